@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import Any
 
 from ddq.config import MS_PER_SECOND, Settings
@@ -58,6 +59,8 @@ class Admission:
 
     Attributes:
         transfers: likewise.
+        on_too_many_waiting: is given the name of an RPC whose call was refused because too many
+            calls wait.
     """
 
     def __init__(
@@ -78,6 +81,7 @@ class Admission:
         # A client needs one Watch for its connection.
         self._public_max_count = settings.connections_max_count
         self.transfers = transfers
+        self.on_too_many_waiting: Callable[[str], None] = lambda _: None
         self._arrived_count = 0
         self._running_count = 0
         self._public_count = 0
@@ -122,6 +126,17 @@ class Admission:
         # A carried call has not waited among those that gRPC has yet to hand over.
         if carried or self._waiting is None or not self._has_to_make_room(name, self._waiting):
             return None
+        self.on_too_many_waiting(name)
+        return self._refused_for_others(name, self._waiting)
+
+    def shed(self, name: str) -> Overloaded | None:
+        """The error for a call that has no handler yet, if too many calls wait.
+
+        A call that is not refused here is not counted: ``refusal`` follows for it.
+        """
+        if self._waiting is None or not self._has_to_make_room(name, self._waiting):
+            return None
+        self.handed_over()
         return self._refused_for_others(name, self._waiting)
 
     def handed_over(self) -> None:

@@ -31,6 +31,7 @@ from ddq.server.maps import MapSizes
 from ddq.server.open_calls import OpenCalls
 from ddq.server.refusing import RefusingHandler
 from ddq.server.rpc import CARRIER
+from ddq.server.shedding import SERVICE, enable_shedding
 from ddq.server.throttled_log import ThrottledLog
 from ddq.server.transfers import Transfers
 
@@ -97,7 +98,10 @@ class Registrar:
             carrier = handler._replace(stream_stream=self.carried.serve)
             methods[CARRIER] = GuardedMethod(self, service, CARRIER, carrier)
         guarded = {f"/{service}/{name}": method.handler() for name, method in methods.items()}
-        self._server.add_generic_rpc_handlers((RefusingHandler(guarded, self.admission),))
+        refusing = RefusingHandler(guarded, self.admission)
+        self._server.add_generic_rpc_handlers((refusing,))
+        if service == SERVICE.full_name:
+            enable_shedding(self._server, refusing, self.admission)
 
 
 class GuardedMethod:

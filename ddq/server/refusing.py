@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 import grpc
@@ -33,7 +34,6 @@ class RefusingHandler(_GenericHandler):
     ) -> None:
         self._handlers = handlers
         self._admission = admission
-        self._last: tuple[Overloaded, grpc.RpcMethodHandler[Any, Any]] | None = None
 
     def service(
         self, handler_call_details: grpc.HandlerCallDetails
@@ -44,11 +44,7 @@ class RefusingHandler(_GenericHandler):
         if handler is None:
             return None
         error = self._admission.refusal(path.rpartition("/")[2])
-        if error is None:
-            return handler
-        if self._last is None or self._last[0] is not error:
-            self._last = error, refusing(error)
-        return self._last[1]
+        return handler if error is None else refusing(error)
 
 
 class UnknownMethods(_GenericHandler):
@@ -66,12 +62,18 @@ class UnknownMethods(_GenericHandler):
         self._admission.handed_over()
 
 
+@lru_cache(maxsize=1)
+def status_of(error: Overloaded) -> grpc.Status:
+    """The status of a refusal; the admission gives the same error to many calls in a row."""
+    return rpc_status.to_status(to_status(error))
+
+
 def refusing(error: Overloaded) -> grpc.RpcMethodHandler[Any, Any]:
     """A handler that answers any call with the error, whatever its request is.
 
     It has the form of a stream, since gRPC reads the request of every other form first.
     """
-    status = rpc_status.to_status(to_status(error))
+    status = status_of(error)
 
     async def refuse(_: Any, context: Any) -> None:
         leave_if_late(context)

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import Counter
 from typing import Any
+from unittest import mock
 
 import grpc
 import pytest
@@ -14,6 +15,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from ddq.config import Settings
 from ddq.errors import Overloaded
+from ddq.server import refusing, shedding
 from ddq.server.waiting_calls import Channelz
 from ddq.v1 import delay_queue_admin_service_pb2 as admin
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -62,10 +64,16 @@ async def scheduled(server: RunningServer) -> int:
     return int(reply.counts.scheduled)
 
 
+@pytest.mark.parametrize("is_tested_grpcio", [True, False])
 async def test_calls_beyond_the_bound_are_refused_and_have_no_effect(
     store_server: StoreServer,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    is_tested_grpcio: bool,
 ) -> None:
-    settings = Settings(drain_ms=1, calls_waiting_max_count=40)
+    if not is_tested_grpcio:
+        monkeypatch.setitem(shedding.TESTED_PARAMETERS, "_handle_rpc", "other parameters")
+    settings = Settings(drain_ms=1, calls_waiting_max_count=40, calls_waiting_max_ms=60_000)
     async with serving(store_server, settings) as server:
         with grpc.insecure_channel(server.address) as channel:
             await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
@@ -79,9 +87,49 @@ async def test_calls_beyond_the_bound_are_refused_and_have_no_effect(
         # Until half of the bound is left.
         assert 15 <= 75 - len(failures) <= 25
         assert await scheduled(server) == 75 - len(failures)
+    assert ("refuses calls more slowly" not in caplog.text) == is_tested_grpcio
 
 
-async def test_calls_beyond_what_grpc_itself_takes_have_no_effect(
+async def test_most_refusals_need_no_handler(
+    store_server: StoreServer,
+) -> None:
+    settings = Settings(drain_ms=1, calls_waiting_max_count=400, calls_waiting_max_ms=60_000)
+    async with serving(store_server, settings) as server:
+        with (
+            grpc.insecure_channel(server.address) as channel,
+            mock.patch.object(refusing, "refusing", wraps=refusing.refusing) as by_handler,
+        ):
+            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+            calls = Calls(channel, 700)
+            calls.block(700)
+            codes = await calls.codes()
+        assert set(codes) == {"OK", "RESOURCE_EXHAUSTED"}
+        assert 0 < by_handler.call_count < codes["RESOURCE_EXHAUSTED"] / 2
+        assert await scheduled(server) == codes["OK"]
+
+
+@pytest.mark.parametrize("later_count", [0, 2 * shedding.REFUSALS_MAX_COUNT])
+async def test_shedding_that_waits_for_calls_serves_them_or_ends_with_the_server(
+    store_server: StoreServer, later_count: int
+) -> None:
+    def shedding_count() -> int:
+        return sum(task.get_name() == "ddq load shedding" for task in asyncio.all_tasks())
+
+    settings = Settings(drain_ms=1, calls_waiting_max_count=4, calls_waiting_max_ms=60_000)
+    async with serving(store_server, settings) as server:
+        with grpc.insecure_channel(server.address) as channel:
+            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+            calls = Calls(channel, 7)
+            calls.block(7)
+            accepted_count = (await calls.codes())["OK"]
+        assert shedding_count() > 0
+        for number in range(later_count):
+            await server.queue.Enqueue(request(100 + number))
+        assert await scheduled(server) == accepted_count + later_count
+    assert shedding_count() == 0
+
+
+async def test_an_ack_is_answered_while_the_queue_of_enqueues_is_full(
     store_server: StoreServer,
 ) -> None:
     settings = Settings(drain_ms=1, calls_waiting_max_count=20)
@@ -90,6 +138,25 @@ async def test_calls_beyond_what_grpc_itself_takes_have_no_effect(
             await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
             calls = Calls(channel, 100)
             calls.block(100)
+            stub: Any = queue_grpc.DelayQueueServiceStub(channel)
+            ack = stub.Ack.future(pb.AckRequest(), timeout=DEADLINE_S)
+            calls.block(101)
+            await calls.codes()
+            # In one queue with the enqueues gRPC ends it with CANCELLED, an unknown outcome.
+            code = await asyncio.to_thread(ack.code)
+        assert code.name in {"RESOURCE_EXHAUSTED", "INVALID_ARGUMENT"}
+
+
+async def test_calls_beyond_what_grpc_itself_takes_have_no_effect(
+    store_server: StoreServer,
+) -> None:
+    # Half of it is more than the refusals under way, which may count as calls that wait.
+    settings = Settings(drain_ms=1, calls_waiting_max_count=80, calls_waiting_max_ms=60_000)
+    async with serving(store_server, settings) as server:
+        with grpc.insecure_channel(server.address) as channel:
+            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+            calls = Calls(channel, 220)
+            calls.block(220)
             codes = await calls.codes()
         assert set(codes) == {"OK", "CANCELLED", "RESOURCE_EXHAUSTED"}
         # gRPC has one call ready for the handlers beside those that wait.
@@ -117,8 +184,9 @@ def long_poll(topics: int = 1) -> pb.RetrieveRequest:
 async def waiting_polls(server: RunningServer, count: int, topics: int) -> list[Any]:
     """Retrieves that wait; they have reached their handlers."""
     polls = [server.queue.Retrieve(long_poll(topics)) for _ in range(count)]
-    # It is handed over after them.
-    await server.admin.ListTopics(admin.ListTopicsRequest())
+    # It is handed over after them, and never refused.
+    stub: Any = health_pb2_grpc.HealthStub(server.channel)
+    await stub.Check(health_pb2.HealthCheckRequest())
     return polls
 
 
@@ -133,9 +201,7 @@ async def test_calls_under_way_are_bounded_and_health_still_answers(
     store_server: StoreServer, settings: Settings, topics: int
 ) -> None:
     async with serving(store_server, settings) as server:
-        polls = await waiting_polls(server, 4, topics)
-        if topics == 1:
-            polls.append(server.queue.Retrieve(long_poll()))
+        polls = await waiting_polls(server, 5 if topics == 1 else 4, topics)
         failure = await failure_of(server.queue.BatchEnqueue(batch()))
         assert (failure.code, failure.reason) == ("RESOURCE_EXHAUSTED", "OVERLOADED")
         assert failure.retry_s == Overloaded.retry_delay_s
