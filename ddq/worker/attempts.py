@@ -41,6 +41,9 @@ class Attempts:
         settled: is called with jobs and what became of them.
         changed: is called when an attempt has ended, or needs its place no longer.
         failed: is called with an error that is the worker's own.
+
+    Attributes:
+        last_ended_s: when the end of a handler was last reported, in the loop's time.
     """
 
     def __init__(
@@ -70,6 +73,7 @@ class Attempts:
         self._running: dict[Execution, None] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._reports_count = 0
+        self.last_ended_s = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         handlers.report_to(Mailbox(self._loop), self._ended)
 
@@ -212,6 +216,7 @@ class Attempts:
 
     def _ended(self, ends: Sequence[Ended]) -> None:
         """Handlers have ended, or will not begin."""
+        self.last_ended_s = self._loop.time()
         finished: list[Job] = []
         for execution, outcome in ends:
             if execution.ended is not None:

@@ -25,6 +25,9 @@ from ddq.worker.storeclock import StoreClock
 
 log = logging.getLogger("ddq.worker")
 
+ANSWER_VALID_S = 0.01
+"""For so long a report of the program's event loop shows that the loop is not blocked."""
+
 _terms = attrgetter("receipt", "expire_time", "remaining", "max_run")
 """What leases of one script have in common."""
 
@@ -187,7 +190,7 @@ class Control:
                     if credit > 0:
                         self._add_credit(stream, credit)
                 elif answering is None and credit > 0:
-                    if self._monitor is None:
+                    if self._monitor is None or self._program_has_just_answered():
                         self._add_credit(stream, credit)
                     else:
                         answering = asyncio.create_task(self._monitor.answers())
@@ -198,6 +201,15 @@ class Control:
         finally:
             if answering is not None:
                 answering.cancel()
+
+    def _program_has_just_answered(self) -> bool:
+        """Whether the program's loop has just reported the end of the last handler.
+
+        If it were asked once more, the acks would reach the store before the credit, and the worker
+        would wait for its next tasks while the store finishes the last ones.
+        """
+        since_s = self._loop.time() - self._attempts.last_ended_s
+        return not self._attempts.running_count and since_s < ANSWER_VALID_S
 
     def _add_credit(self, stream: LeaseStream, tasks: int) -> None:
         if not stream.credit:

@@ -7,11 +7,13 @@ import logging
 import threading
 import time
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 
 from ddq import errors
-from ddq.worker import Job, Verdict
+from ddq.worker import Job, Verdict, control
+from ddq.worker.monitor import LoopMonitor
 from tests.client.queue import FakeQueue, lease
 from tests.client.test_worker import counted, run
 
@@ -129,6 +131,22 @@ async def test_no_task_is_taken_for_a_loop_that_does_not_answer() -> None:
 
     await run(queue, handler, concurrency=2, stop_when_idle=None, max_jobs=2)
     assert retrieves == [3, 4]
+
+
+@pytest.mark.parametrize(("valid_s", "asked_count"), [(WAIT_S, 1), (0.0, 3)])
+async def test_the_end_of_the_last_handler_counts_as_an_answer_for_a_moment(
+    monkeypatch: pytest.MonkeyPatch, valid_s: float, asked_count: int
+) -> None:
+    monkeypatch.setattr(control, "ANSWER_VALID_S", valid_s)
+    queue = FakeQueue(*(lease(name, span=timedelta(minutes=5)) for name in "abc"))
+
+    async def handler(_: Job) -> None:
+        pass
+
+    with mock.patch.object(LoopMonitor, "answers") as answers:
+        options = {"lease": timedelta(minutes=5), "stop_when_idle": None, "max_jobs": 3}
+        await run(queue, handler, concurrency=1, **options)
+    assert answers.call_count == asked_count
 
 
 async def test_a_warning_names_the_handler_and_the_line() -> None:
