@@ -193,9 +193,15 @@ async def play(
 
     Faults that cannot be had here, and those that did not happen, are reported and skipped.
     """
-    async with asyncio.TaskGroup() as group:
-        for number, steps in enumerate(schedule.tracks):
-            group.create_task(_play_track(number, steps, context, tell))
+
+    async def play_tracks() -> None:
+        async with asyncio.TaskGroup() as group:
+            for number, steps in enumerate(schedule.tracks):
+                group.create_task(_play_track(number, steps, context, tell))
+
+    # In Python 3.11 a TaskGroup that fails leaves its task marked as cancelled. In 3.11.2, which
+    # Debian 12 has, the caller's next time-out would then end the whole run without an error.
+    await asyncio.create_task(play_tracks(), name="chaos nemesis")
 
 
 async def _play_track(

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest import mock
+
 import pytest
 
+from chaos.clusters import ClusterError
 from chaos.faults import KINDS, Mode
-from chaos.faults.nemesis import Schedule, Step, draw
+from chaos.faults.nemesis import Schedule, Step, draw, play
 
 
 def test_a_seed_gives_one_schedule_and_what_was_written_plays_again() -> None:
@@ -61,3 +65,15 @@ def test_an_invalid_schedule_is_refused_in_one_line(text: str, says: str) -> Non
 def test_a_schedule_by_hand_needs_no_seed() -> None:
     schedule = Schedule(((Step("kill", "master", hold_ms=5),),), down_after_ms=1_000)
     assert Schedule.from_json(schedule.to_json()) == schedule
+
+
+async def test_a_fault_that_fails_does_not_leave_the_run_marked_as_cancelled() -> None:
+    schedule = Schedule(((Step("kill", "master"),),), 1_000)
+    with (
+        mock.patch("chaos.faults.nemesis._play_step", side_effect=ClusterError("not in sync")),
+        pytest.RaisesGroup(ClusterError),
+    ):
+        await play(schedule, mock.Mock(), lambda _: None)
+    task = asyncio.current_task()
+    assert task is not None
+    assert not task.cancelling()
