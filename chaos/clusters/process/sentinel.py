@@ -12,6 +12,7 @@ from pathlib import Path
 
 from chaos.clusters import ClusterError, NodeKind, StoreNode
 from chaos.clusters.process.nodes import BASE_CONFIG, DATA_PORT, SENTINEL_PORT, ProcessCluster
+from chaos.clusters.process.watching import SYNC_POLL_S
 from chaos.clusters.resp import ReplyError, as_info, as_list, as_pairs, as_text
 from chaos.eventually import NotYetError
 
@@ -208,7 +209,13 @@ class SentinelCluster(ProcessCluster):
         lines = [*self._data_config(node), f"replicaof {master.ip} {master.port}"]
         self.write_config(node, lines)
         await self.launch(node)
-        await self.wait_until_in_sync()
+
+        async def follows() -> bool:
+            return (await self.replication(node)).get("master_link_status") == "up"
+
+        # Not until all are in sync: if another fault replaces the master meanwhile, no Sentinel
+        # knows of this node, and it stays with the old one.
+        await self.until(follows, 30.0, f"{node.name} does not follow {master.name}")
         return node
 
     async def detach_unconfigured(self, node: StoreNode) -> None:
@@ -299,7 +306,7 @@ class SentinelCluster(ProcessCluster):
             all_data = [*self.data, *self.unconfigured]
             return await self.in_sync(master, [node for node in all_data if node != master])
 
-        await self.until(they_are, timeout_s, "the replicas are not in sync")
+        await self.until(they_are, timeout_s, "the replicas are not in sync", SYNC_POLL_S)
 
     async def failover(self, *, coordinated: bool = True) -> StoreNode:
         """SENTINEL FAILOVER, with COORDINATED or without; returns the new master."""

@@ -24,6 +24,8 @@ from chaos.eventually import NotYetError, eventually
 
 # No event reports any of what is waited for.
 POLL_S = 0.02
+SYNC_POLL_S = 0.1
+"""Replicas take ten seconds to be in sync after a failover, and each look opens six connections."""
 
 
 class Net(Protocol):
@@ -128,7 +130,11 @@ class NodeWatcher(ABC):
         return True
 
     async def until(
-        self, condition: Callable[[], Awaitable[bool]], timeout_s: float, otherwise: str
+        self,
+        condition: Callable[[], Awaitable[bool]],
+        timeout_s: float,
+        otherwise: str,
+        poll_s: float = POLL_S,
     ) -> None:
         """Asks again and again; a node that does not answer means not yet.
 
@@ -141,7 +147,7 @@ class NodeWatcher(ABC):
             otherwise,
             error=ClusterError,
             ignoring=(OSError, ReplyError),
-            poll_s=POLL_S,
+            poll_s=poll_s,
         )
 
     async def until_master(
@@ -173,4 +179,4 @@ class NodeWatcher(ABC):
         return found[0]
 
 
-__all__ = ["POLL_S", "Net", "NodeWatcher"]
+__all__ = ["POLL_S", "SYNC_POLL_S", "Net", "NodeWatcher"]
