@@ -16,7 +16,7 @@ from chaos.checker.verdict import HARNESS_FAILED
 from chaos.cli.options import DownAfter, Steps
 from chaos.experiments.conclude import RUNS
 from chaos.experiments.deployment import choose_backend
-from chaos.experiments.matrix.rows import ROWS, row
+from chaos.experiments.matrix.rows import ROWS, MatrixRow, row
 from chaos.experiments.matrix.run import MatrixPlan, measure_matrix
 from chaos.experiments.matrix.table import COLUMNS, Cell, heading, markdown
 from chaos.faults import Mode
@@ -31,6 +31,12 @@ Columns = Annotated[
 Folder = Annotated[Path, typer.Option(help="What is in it is not measured again.")]
 Fresh = Annotated[bool, typer.Option("--fresh", help="Empty the folder first.")]
 ClusterKind = Annotated[str | None, typer.Option("--cluster", help="process or docker.")]
+Jobs = Annotated[
+    int, typer.Option(min=1, max=32, help="Cells that are measured at a time; use it with --rate.")
+]
+WriteRate = Annotated[
+    float, typer.Option(min=0, help="Most enqueues per second; 0: as many as are acknowledged.")
+]
 
 _BY_NAME = {"rule-off" if not rule else mode.value: (mode, rule) for mode, rule in COLUMNS}
 
@@ -63,6 +69,13 @@ def _perform(plan: MatrixPlan, out: Console, *, fresh: bool) -> None:
     raise typer.Exit(exit_code(found))
 
 
+def _rows(names: Sequence[str] | None) -> list[MatrixRow]:
+    try:
+        return [row(name) for name in names] if names else list(ROWS)
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from None
+
+
 def _columns(names: Sequence[str] | None) -> list[tuple[Mode, bool]]:
     try:
         return [_BY_NAME[name] for name in names or _BY_NAME]
@@ -77,18 +90,21 @@ def durability_matrix(  # noqa: PLR0917 - typer calls it by name
     down_after_ms: DownAfter = 1_000,
     folder: Folder = RUNS / "durability-matrix",
     fresh: Fresh = False,
+    jobs: Jobs = 1,
+    rate: WriteRate = 0.0,
 ) -> None:
     """Measures what each durability loses under each fault, on local processes; takes hours."""
-    _start(
+    plan = MatrixPlan(
+        _rows(rows),
+        _columns(column),
+        folder,
         "make durability-matrix",
-        rows=rows,
-        column=column,
-        steps=steps,
-        folder=folder,
+        steps,
         down_after_ms=down_after_ms,
-        fresh=fresh,
-        cluster="process",
+        jobs=jobs,
+        rate=rate,
     )
+    _perform(plan, Console(), fresh=fresh)
 
 
 def matrix(  # noqa: PLR0917 - typer calls it by name
@@ -101,37 +117,12 @@ def matrix(  # noqa: PLR0917 - typer calls it by name
     cluster: ClusterKind = None,
 ) -> None:
     """The same with a few steps per cell, in containers where an engine answers."""
-    _start(
-        "make chaos-matrix",
-        rows=rows,
-        column=column,
-        steps=steps,
-        down_after_ms=down_after_ms,
-        folder=folder,
-        fresh=fresh,
-        cluster=cluster,
-    )
-
-
-def _start(
-    command: str,
-    *,
-    rows: Sequence[str] | None,
-    column: Sequence[str] | None,
-    steps: int,
-    down_after_ms: int,
-    folder: Path,
-    fresh: bool,
-    cluster: str | None,
-) -> None:
     out = Console()
     kind, why = choose_backend(cluster)
     out.print(why, highlight=False)
-    try:
-        chosen = [row(name) for name in rows] if rows else list(ROWS)
-    except ValueError as error:
-        raise typer.BadParameter(str(error)) from None
-    plan = MatrixPlan(chosen, _columns(column), folder, command, steps, kind, down_after_ms)
+    plan = MatrixPlan(
+        _rows(rows), _columns(column), folder, "make chaos-matrix", steps, kind, down_after_ms
+    )
     _perform(plan, out, fresh=fresh)
 
 

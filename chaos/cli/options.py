@@ -45,7 +45,10 @@ Rate = Annotated[
 DownAfter = Annotated[
     int, typer.Option(min=100, max=600_000, help="Sentinel's down-after-milliseconds.")
 ]
-Steps = Annotated[int, typer.Option(min=0, help="Of each row; 0: as many as the row says.")]
+Steps = Annotated[
+    int,
+    typer.Option(min=0, help="Of each cell; 0: 20 where the mode claims the fault, else a few."),
+]
 WorkloadName = Annotated[
     str,
     typer.Option(

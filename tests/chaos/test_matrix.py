@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
+from unittest import mock
 
-import msgspec
 import pytest
 from rich.console import Console
 
 from chaos.cli.matrix import exit_code
+from chaos.clusters import ClusterError
+from chaos.experiments.matrix import run
 from chaos.experiments.matrix.rows import ROWS, row
-from chaos.experiments.matrix.run import MatrixPlan, measure_matrix, read_steps
+from chaos.experiments.matrix.run import MatrixPlan, measure_matrix
 from chaos.experiments.matrix.step import StepResult
 from chaos.experiments.matrix.table import cells, markdown
 from chaos.faults import Mode
@@ -26,7 +33,6 @@ def step(
 
 def test_pauses_and_cuts_go_evenly_from_one_to_three_times_down_after() -> None:
     for name in ("pause", "pause-blind", "cut", "cut-blind"):
-        assert row(name).steps >= 20
         holds = [row(name).schedule(n, 5, 1_000).tracks[0][0].hold_ms for n in range(5)]
         assert holds == [1_000, 1_500, 2_000, 2_500, 3_000]
     # Those who are blind stay so until the old master has stepped down.
@@ -46,12 +52,12 @@ def test_the_rows_are_all_that_the_issue_names_and_claim_what_the_contract_does(
         row("x")
 
 
-def test_a_cell_counts_only_what_happened_and_says_what_was_lost() -> None:
+def test_a_cell_counts_the_steps_that_happened_or_lost_something() -> None:
     found = cells(
         [
             step(number=0, outage_s=2.0, back_s=0.5),
             step(number=1, lost=7, outage_s=5.0, back_s=1.5),
-            step(number=0, happened=False, lost=3),
+            step(number=0, happened=False),
             step(number=1, happened=False, problem="the cluster did not start"),
             step(mode="quorum", rule=False, lost=3),
             step("empty-disk-unguarded", lost=9),
@@ -77,34 +83,95 @@ def test_a_claim_that_is_lost_is_invalid_and_a_control_that_loses_nothing_proves
     assert exit_code(cells([step(happened=False, problem="no cluster")])) == 3
 
 
-async def test_a_matrix_continues_with_the_steps_that_are_missing_or_failed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+QUIET = Console(quiet=True)
+
+
+class FakeDeployments:
+    """Stands for the deployments of a matrix, and for the steps on them.
+
+    Attributes:
+        asked: row and number of each step that was run.
+        outcomes: fields of the result of such a step, once.
+    """
+
+    def __init__(self) -> None:
+        self.asked: list[tuple[str, int]] = []
+        self.outcomes: dict[tuple[str, int], dict[str, Any]] = {}
+        self.started_count = self.open_count = self.most_open_count = 0
+        self.fail_to_end = False
+
+    @asynccontextmanager
+    async def open(self, *_: object) -> AsyncIterator[object]:
+        self.started_count += 1
+        self.open_count += 1
+        self.most_open_count = max(self.most_open_count, self.open_count)
+        deployment = mock.Mock()
+        deployment.system.connect.return_value = nullcontext()
+        yield deployment
+        self.open_count -= 1
+        if self.fail_to_end:
+            raise ClusterError("a node did not end")
+
+    async def run_step(self, _plan: MatrixPlan, job: Any, *_: object) -> StepResult:
+        key = job.row.name, job.number
+        self.asked.append(key)
+        await asyncio.sleep(0)
+        return step(job.row.name, number=job.number, **self.outcomes.pop(key, {}))
+
+
+@pytest.fixture
+def deployments(monkeypatch: pytest.MonkeyPatch) -> FakeDeployments:
+    fake = FakeDeployments()
+    monkeypatch.setattr(run, "open_deployment", fake.open)
+    monkeypatch.setattr(run, "_run_step", fake.run_step)
+    return fake
+
+
+@pytest.fixture
+def plan(tmp_path: Path) -> MatrixPlan:
+    rows = [row("pause"), row("cut"), row("kill")]
+    return MatrixPlan(rows, [(Mode.QUORUM, True)], tmp_path, "make durability-matrix", 2)
+
+
+def test_every_claimed_cell_has_twenty_steps_by_default(plan: MatrixPlan) -> None:
+    whole = replace(plan, steps=0)
+    assert {whole.of(each, mode, rule=True) for each in ROWS for mode in each.claimed} == {20}
+    assert whole.of(row("kill"), Mode.FAST, rule=True) == 3
+
+
+async def test_a_matrix_continues_with_the_steps_that_failed_or_did_not_happen(
+    plan: MatrixPlan, deployments: FakeDeployments
 ) -> None:
-    plan = MatrixPlan(
-        [row("pause"), row("cut")], [(Mode.QUORUM, True)], tmp_path, "make durability-matrix", 2
-    )
-    asked: list[tuple[str, int]] = []
+    deployments.outcomes = {("cut", 0): {"problem": "it failed"}, ("kill", 0): {"happened": False}}
+    await measure_matrix(plan, QUIET)
+    assert deployments.asked == [(each.name, n) for each in plan.rows for n in (0, 1)]
+    # One for each cell, and a new one after the failure.
+    assert deployments.started_count == 4
+    deployments.asked.clear()
+    await measure_matrix(plan, QUIET)
+    assert deployments.asked == [("cut", 0), ("kill", 0)]
+    assert "| pause: " in (plan.folder / "matrix.md").read_text()
 
-    async def run_on_one_deployment(
-        plan: MatrixPlan, jobs: list[object], done: list[StepResult], _: Console
-    ) -> int:
-        job = jobs[0]
-        asked.append((job.row.name, job.number))  # type: ignore[attr-defined]
-        failed = "it failed" if len(asked) == 2 else ""
-        result = step(job.row.name, number=job.number, problem=failed)  # type: ignore[attr-defined]
-        done.append(result)
-        with plan.log.open("ab") as log:
-            log.write(msgspec.json.encode(result) + b"\n")
-        return 1
 
-    monkeypatch.setattr(
-        "chaos.experiments.matrix.run._run_on_one_deployment", run_on_one_deployment
-    )
-    quiet = Console(quiet=True)
-    await measure_matrix(plan, quiet)
-    assert asked == [("cut", 0), ("cut", 1), ("pause", 0), ("pause", 1)]
-    asked.clear()
-    await measure_matrix(plan, quiet)
-    assert asked == [("cut", 1)]
-    assert len(read_steps(plan.log)) == 4
-    assert "| pause: " in (tmp_path / "matrix.md").read_text()
+async def test_a_loss_counts_also_if_a_fault_of_its_step_was_not_verified(
+    plan: MatrixPlan, deployments: FakeDeployments
+) -> None:
+    deployments.outcomes = {("kill", 0): {"happened": False, "lost": 3}}
+    assert exit_code(await measure_matrix(plan, QUIET)) == 1
+    assert exit_code(await measure_matrix(plan, QUIET)) == 1
+
+
+async def test_as_many_cells_as_jobs_are_measured_at_a_time(
+    plan: MatrixPlan, deployments: FakeDeployments
+) -> None:
+    found = await measure_matrix(replace(plan, jobs=2), QUIET)
+    assert deployments.most_open_count == 2
+    assert [cell.steps for cell in found] == [2, 2, 2]
+
+
+async def test_a_deployment_that_does_not_end_costs_no_step(
+    plan: MatrixPlan, deployments: FakeDeployments
+) -> None:
+    deployments.fail_to_end = True
+    found = await measure_matrix(plan, QUIET)
+    assert [(cell.steps, cell.failed) for cell in found] == [(2, 1)] * 3

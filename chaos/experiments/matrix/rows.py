@@ -27,7 +27,7 @@ class MatrixRow:
     Attributes:
         claimed: modes that promise to lose nothing under it.
         tracks: of the step at this share of the row, 0 to 1; times in thousandths of down-after.
-        steps: how many by default.
+        steps: of a cell whose mode does not claim it.
         sharded: on a Cluster instead of Sentinel.
         fsync: replies wait for the disks too.
     """
@@ -89,7 +89,6 @@ ROWS: tuple[MatrixRow, ...] = (
         "master paused (SIGSTOP) for 1 to 3 down-afters; clients hear from the Sentinels",
         QUORUM,
         lambda at: [[_do("pause", "master", _length(at))]],
-        steps=20,
     ),
     MatrixRow(
         "pause-blind",
@@ -99,7 +98,6 @@ ROWS: tuple[MatrixRow, ...] = (
             [_do("pause", "master", _length(at))],
             *_blind(_length(at) + BLIND_FOR),
         ],
-        steps=20,
     ),
     MatrixRow(
         "pause-until-replaced",
@@ -117,7 +115,6 @@ ROWS: tuple[MatrixRow, ...] = (
         "leading Sentinel, cut off for 8 down-afters",
         QUORUM,
         lambda _: [[_do("pause-then-isolate", "master-host", 8.0, second="isolate")]],
-        steps=10,
     ),
     MatrixRow(
         "pause-then-pause",
@@ -125,14 +122,12 @@ ROWS: tuple[MatrixRow, ...] = (
         "3.5 down-afters",
         QUORUM,
         lambda _: [[_do("pause-then-pause", "master-host", 3.5, second="pause")]],
-        steps=10,
     ),
     MatrixRow(
         "cut",
         "master's host cut off for 1 to 3 down-afters; clients reach both sides",
         QUORUM,
         lambda at: [[_do("partition-short", "master-host", _length(at), clients="both")]],
-        steps=20,
     ),
     MatrixRow(
         "cut-blind",
@@ -142,6 +137,7 @@ ROWS: tuple[MatrixRow, ...] = (
             [_do("partition-short", "master-host", _length(at), clients="both")],
             *_blind(_length(at) + BLIND_FOR),
         ],
+        # Without the rule it loses writes in one step of ten.
         steps=20,
     ),
     MatrixRow(
@@ -155,7 +151,6 @@ ROWS: tuple[MatrixRow, ...] = (
         "master killed (SIGKILL), started again 5 down-afters later through ddq node",
         QUORUM,
         lambda _: [[_do("kill", "master", 5.0)]],
-        steps=20,
     ),
     MatrixRow(
         "kill-lagging",
@@ -210,7 +205,6 @@ ROWS: tuple[MatrixRow, ...] = (
         "the same, where replies wait for the disks (fsync, appendfsync always)",
         ALL,
         lambda _: [[_do("power-loss-everywhere", "all-hosts", 1.0)]],
-        steps=20,
         fsync=True,
     ),
     MatrixRow(
@@ -242,8 +236,8 @@ ROWS: tuple[MatrixRow, ...] = (
         ALL,
         lambda _: [
             [_do("stray-replica", "master", 8.0)],
-            [_do("pause", "replica", 0.6, wait=2.0)],
-            [_do("kill", "master", 5.0, wait=2.5)],
+            [_do("pause", "replica", 0.6, wait=3.5)],
+            [_do("kill", "master", 5.0, wait=4.0)],
         ],
     ),
     MatrixRow(

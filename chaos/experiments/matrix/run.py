@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,6 +28,8 @@ from ddq.errors import DdqError
 
 RULE_OFF = "rule-off"
 """The seeded mutation that counts any majority: the control."""
+CLAIMED_STEPS = 20
+"""A fault that loses writes in one step of seven is then seen with a probability of 95 %."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +37,10 @@ class MatrixPlan:
     """What is measured.
 
     Attributes:
-        steps: of each row; 0: as many as the row says.
+        steps: of each cell; 0: CLAIMED_STEPS where the mode claims the row, else those of the row.
         folder: where steps, table and logs are; what is in it already is not run again.
+        jobs: cells that are measured at a time, each on a deployment of its own.
+        rate: most enqueues per second of a step; 0: as many as are acknowledged.
     """
 
     rows: Sequence[MatrixRow]
@@ -43,11 +50,12 @@ class MatrixPlan:
     steps: int = 0
     cluster: str = "process"
     down_after_ms: int = 1_000
-    fsync: bool = False
+    jobs: int = 1
+    rate: float = 0.0
 
-    def of(self, row: MatrixRow) -> int:
-        """How many steps a row has."""
-        return self.steps or row.steps
+    def of(self, row: MatrixRow, mode: Mode, *, rule: bool) -> int:
+        """How many steps a cell has."""
+        return self.steps or (CLAIMED_STEPS if rule and mode in row.claimed else row.steps)
 
     @property
     def log(self) -> Path:
@@ -67,71 +75,75 @@ class _Job:
     def key(self) -> tuple[str, str, bool, int, int]:
         return (self.row.name, self.mode.value, self.rule, self.number, self.of)
 
-    @property
-    def setting(self) -> tuple[Mode, bool, bool, Needs]:
-        """Jobs of one setting may follow one another on one deployment."""
-        needs = Needs(self.row.needs, sharded=self.row.sharded)
-        # Nothing is synchronized at FAST, and a server refuses fsync there.
-        fsync = self.row.fsync and self.mode is not Mode.FAST
-        return (self.mode, self.rule, fsync, needs)
-
 
 async def measure_matrix(plan: MatrixPlan, console: Console) -> list[Cell]:
     """Runs what is not there yet, and writes matrix.json and matrix.md."""
     plan.folder.mkdir(parents=True, exist_ok=True)
     done = read_steps(plan.log)
-    jobs = [job for job in _jobs(plan) if job.key not in {step.key for step in done}]
-    console.print(f"{len(jobs)} steps to run, {len(done)} are in {plan.log}", highlight=False)
-    at = 0
-    while at < len(jobs):
-        at += await _run_on_one_deployment(plan, jobs[at:], done, console)
+    missing = deque(_missing_by_cell(plan, done))
+    count = sum(map(len, missing))
+    console.print(f"{count} steps to run, {len(done)} are in {plan.log}", highlight=False)
+    # Deployments that start at once take the processor from the Sentinels of all others.
+    starting = asyncio.Lock()
+
+    async def measure_cells() -> None:
+        while missing:
+            jobs = missing.popleft()
+            while jobs:
+                await _run_on_one_deployment(plan, jobs, done, console, starting)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(plan.jobs):
+            group.create_task(measure_cells(), name="matrix cells")
     return write_tables(plan, done)
 
 
-def _jobs(plan: MatrixPlan) -> Iterator[_Job]:
-    """By setting, so that as few deployments as possible are started."""
+def _missing_by_cell(plan: MatrixPlan, done: Sequence[StepResult]) -> Iterator[deque[_Job]]:
+    keys = {step.key for step in done if step.counts}
     for mode, rule in plan.columns:
-        for row in sorted(plan.rows, key=lambda row: (row.sharded, row.fsync, sorted(row.needs))):
-            for number in range(plan.of(row)):
-                yield _Job(row, mode, rule, number, plan.of(row))
+        for row in plan.rows:
+            of = plan.of(row, mode, rule=rule)
+            jobs = (_Job(row, mode, rule, number, of) for number in range(of))
+            yield deque(job for job in jobs if job.key not in keys)
 
 
 async def _run_on_one_deployment(
-    plan: MatrixPlan, jobs: Sequence[_Job], done: list[StepResult], console: Console
-) -> int:
-    """Runs jobs until the setting changes or the cluster did not recover; returns how many."""
-    mode, rule, fsync, needs = jobs[0].setting
-    folder = plan.folder / "deployments" / time.strftime("%H-%M-%S")
+    plan: MatrixPlan,
+    jobs: deque[_Job],
+    done: list[StepResult],
+    console: Console,
+    starting: asyncio.Lock,
+) -> None:
+    """Runs and removes the jobs of a cell, at least one, until the cluster does not recover."""
+    job = jobs.popleft()
+    column = job.mode.value if job.rule else RULE_OFF
+    folder = plan.folder / "deployments" / f"{time.strftime('%H-%M-%S')}-{job.row.name}-{column}"
     run = RunPlan(
         "durability-matrix",
         0,
-        mode,
-        fsync=plan.fsync or fsync,
+        job.mode,
+        # Nothing is synchronized at FAST, and a server refuses fsync there.
+        fsync=job.row.fsync and job.mode is not Mode.FAST,
         cluster=plan.cluster,
         down_after_ms=plan.down_after_ms,
-        mutation="" if rule else RULE_OFF,
+        mutation="" if job.rule else RULE_OFF,
     )
-    count = 0
+    needs = Needs(job.row.needs, sharded=job.row.sharded)
     try:
-        async with (
-            open_deployment(run, folder, needs) as deployment,
-            deployment.system.connect(failover=False) as clients,
-        ):
-            for job in jobs:
-                if job.setting != jobs[0].setting:
-                    break
-                count += 1
+        async with AsyncExitStack() as stack:
+            async with starting:
+                deployment = await stack.enter_async_context(open_deployment(run, folder, needs))
+            clients = await stack.enter_async_context(deployment.system.connect(failover=False))
+            while True:
                 step = await _run_step(plan, job, deployment, clients)
                 _keep(plan, done, step, console)
-                if step.problem:
+                if step.problem or not jobs:
                     break
+                job = jobs.popleft()
     except* (ClusterError, DdqError, OSError) as errors:
+        # The deployment could not be started or ended.
         problem = "; ".join(str(error) for error in leaves(errors))
-        # The deployment could not be made or ended: its first step is the one that failed.
-        count += 1
-        job = jobs[count - 1]
         _keep(plan, done, _failed(job, problem), console)
-    return count
 
 
 async def _run_step(
@@ -142,7 +154,7 @@ async def _run_step(
     problem = ""
     step: StepResult | None = None
     try:
-        step = await measure(deployment, clients, schedule, topic, job.mode)
+        step = await measure(deployment, clients, schedule, topic, job.mode, rate=plan.rate)
         step = _named(step, job)
     except* (ClusterError, DdqError, OSError, ReplyError) as errors:
         problem = "; ".join(str(error) for error in leaves(errors))
@@ -199,11 +211,10 @@ def _keep(plan: MatrixPlan, done: list[StepResult], step: StepResult, console: C
 
 
 def read_steps(log: Path) -> list[StepResult]:
-    """The steps that were kept; those that failed are to be run again."""
+    """The steps that were kept."""
     if not log.exists():
         return []
-    steps = [msgspec.json.decode(line, type=StepResult) for line in log.read_bytes().splitlines()]
-    return [step for step in steps if not step.problem]
+    return [msgspec.json.decode(line, type=StepResult) for line in log.read_bytes().splitlines()]
 
 
 def write_tables(plan: MatrixPlan, done: Sequence[StepResult]) -> list[Cell]:

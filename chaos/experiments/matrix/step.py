@@ -37,7 +37,7 @@ class StepResult(msgspec.Struct):
     """What one step has shown.
 
     Attributes:
-        happened: every fault of it was verified; else it counts for nothing.
+        happened: every fault of it was verified; else it counts only if it lost something.
         outage_s: the longest time without an acknowledgement.
         back_s: from a new master's election to the first acknowledgement; None: no failover.
         lost: acknowledged, and not in the surviving store.
@@ -60,6 +60,11 @@ class StepResult(msgspec.Struct):
     problem: str = ""
 
     @property
+    def counts(self) -> bool:
+        """Whether it is evidence for its cell; a step that is not is run again."""
+        return self.lost > 0 or (self.happened and not self.problem)
+
+    @property
     def key(self) -> tuple[str, str, bool, int, int]:
         """Names it among all."""
         return (self.row, self.mode, self.rule, self.number, self.of)
@@ -78,19 +83,21 @@ class StepSession:
     Args:
         clients: each on one API, so that an API that does not answer shows as an outage.
         topic: created for this step; of one shard.
+        rate: most enqueues per second; 0: as many as are acknowledged.
 
     Attributes:
         did_not_happen: a line for each fault that was not verified.
     """
 
     def __init__(
-        self, deployment: Deployment, clients: Sequence[Client], topic: str, mode: Mode
+        self, deployment: Deployment, clients: Sequence[Client], topic: str, mode: Mode, rate: float
     ) -> None:
         self.deployment = deployment
         self.did_not_happen: list[str] = []
         self._clients = clients
         self._topic = topic
         self._mode = mode
+        self._rate = rate
         self._written = _Written()
         self._elected_s: list[float] = []
         self._began_s = self._ended_s = 0.0
@@ -107,10 +114,10 @@ class StepSession:
     @contextlib.asynccontextmanager
     async def load(self) -> AsyncIterator[None]:
         """Writers at work; the election of a new master is timed."""
-        old = await self.deployment.cluster.master()
+        old = await self.deployment.cluster.wait_for_master(None, SYNC_TIMEOUT_S)
         self._began_s = time.monotonic()
         async with (
-            _writing(self._clients, self._topic, self._written),
+            _writing(self._clients, self._topic, self._written, self._rate),
             _timing_election(self.deployment.cluster, old, self._elected_s),
         ):
             yield
@@ -170,14 +177,20 @@ class StepSession:
 
 
 async def measure(
-    deployment: Deployment, clients: Sequence[Client], schedule: Schedule, topic: str, mode: Mode
+    deployment: Deployment,
+    clients: Sequence[Client],
+    schedule: Schedule,
+    topic: str,
+    mode: Mode,
+    *,
+    rate: float,
 ) -> StepResult:
     """Plays one schedule under writes; returns what was seen, without the names.
 
     Raises:
         ClusterError: the cluster did not recover.
     """
-    session = StepSession(deployment, clients, topic, mode)
+    session = StepSession(deployment, clients, topic, mode, rate)
     await run_lifecycle(session, _nemesis(schedule), TIMING)
     return session.result
 
@@ -190,7 +203,9 @@ def _nemesis(schedule: Schedule) -> Driver[StepSession]:
 
 
 @contextlib.asynccontextmanager
-async def _writing(clients: Sequence[Client], topic: str, written: _Written) -> AsyncIterator[None]:
+async def _writing(
+    clients: Sequence[Client], topic: str, written: _Written, rate: float
+) -> AsyncIterator[None]:
     """Writers, each on one of the APIs, until the block ends."""
     stopping = asyncio.Event()
 
@@ -212,6 +227,9 @@ async def _writing(clients: Sequence[Client], topic: str, written: _Written) -> 
                     written.unknown += 1
             else:
                 written.acked_s[task_id] = time.monotonic()
+            if rate:
+                # All writers continue at the same moments, so that they share requests.
+                await asyncio.sleep(-time.monotonic() % (WRITERS / rate))
 
     async with asyncio.TaskGroup() as group:
         for number in range(WRITERS):
@@ -232,9 +250,7 @@ async def _timing_election(
         return await cluster.master() != old
 
     async def watch() -> None:
-        await eventually(
-            changed, None, ignoring=(ClusterError, OSError, ReplyError), poll_s=_POLL_S
-        )
+        await eventually(changed, None, ignoring=(ClusterError, OSError, ReplyError))
         elected_s.append(time.monotonic())
 
     task = asyncio.create_task(watch(), name="matrix election")

@@ -70,7 +70,7 @@ def cells(results: Iterable[StepResult]) -> list[Cell]:
 
 
 def _cell(row: MatrixRow, mode: Mode, rule: bool, steps: Sequence[StepResult]) -> Cell:
-    counted = [step for step in steps if step.happened and not step.problem]
+    counted = [step for step in steps if step.counts]
     outages = sorted(step.outage_s for step in counted)
     backs = sorted(step.back_s for step in counted if step.back_s is not None)
     return Cell(
