@@ -69,11 +69,12 @@ class UnconfiguredReplicaFault:
         return {"node": self._node.name}
 
     async def verify(self) -> Evidence:
-        """It follows a master still: it was in sync, and a failover in between takes it along."""
+        """It still follows a master, or the Sentinels have promoted it, which is the worst case."""
         assert self._node is not None
-        if await self._cluster.role(self._node) is not Role.REPLICA:
-            raise DidNotHappenError(f"{self._node.name} is no longer a replica")
-        return {}
+        role = await self._cluster.role(self._node)
+        if role not in {Role.REPLICA, Role.MASTER}:
+            raise DidNotHappenError(f"{self._node.name} does not answer")
+        return {"role": role.value}
 
     async def heal(self) -> None:
         """Ends it."""
