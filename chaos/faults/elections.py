@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -34,6 +35,7 @@ ATTEMPTS_MAX_COUNT = 16
 _SYNC_TIMEOUT_S = 90.0
 _FAILOVER_TIMEOUT_S = 20.0
 _POLL_S = 0.1
+_PING_PERIOD_S = 1.0
 _SELECTED = "+selected-slave"
 
 
@@ -86,6 +88,9 @@ class PauseThenStrikeFault:
             if evidence is not None:
                 return {**evidence, "attempt": attempt}
             await self._get_ready_again()
+            # The order in which the Sentinels ping decides which one leads. Attempts that follow
+            # each other at a fixed distance can have the same leader each time.
+            await asyncio.sleep(random.Random(attempt).uniform(0, _PING_PERIOD_S))
         raise DidNotHappenError(
             f"in {ATTEMPTS_MAX_COUNT} elections the leading Sentinel was never on the host of the "
             "replica that it selected"
