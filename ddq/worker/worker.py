@@ -206,7 +206,8 @@ class Worker:
     def stop(self, *, now: bool = False) -> None:
         """Take nothing more, let handlers finish within the grace time, then end run().
 
-        May be called from any thread and from a signal handler, and more than once.
+        May be called from any thread and from a signal handler, and more than once. It is final:
+        a later run() returns without taking a task, so create another Worker to continue.
 
         Args:
             now: the grace time is over; what runs is cancelled and handed back.
