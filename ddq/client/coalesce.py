@@ -13,6 +13,7 @@ as one of those has returned. So nothing waits in an idle client, and a batch gr
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
@@ -45,6 +46,9 @@ ends the batch."""
 SPREAD_SHARE = 0.1
 """Nor by more than this share of the time that the first one has left: a call of a second would
 have to be sent again after 50 ms."""
+OWN_TIMERS_S = 1.0
+"""Once a deadline has passed, those within this time get timers of their own. To look through all
+waiting attempts at each deadline would take time that grows with the square of their number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +91,11 @@ class Attempt(Generic[M]):
         if not self.answer.done():
             self.answer.set_exception(AttemptFailedError(failure))
 
+    def expire(self) -> None:
+        """Fails it if it still waits; a request that was sent ends by its own time-out."""
+        if self.waits:
+            self.fail(replace(_NOT_SENT, error=_NOT_SENT.error.copy()))
+
 
 class Coalescer(Generic[M, V]):
     """Coalesces the attempts of one RPC on one topic.
@@ -105,6 +114,7 @@ class Coalescer(Generic[M, V]):
         self._in_flight: set[asyncio.Task[None]] = set()
         self._woken = False
         self._timer: asyncio.TimerHandle | None = None
+        self._timed_until_s = -math.inf
 
     def begin(self, item: Item[M], not_after_ms: int, remaining_s: float) -> Attempt[M]:
         """Begins the first attempt of a call, as ``add`` does, unless too many calls wait: the
@@ -150,7 +160,9 @@ class Coalescer(Generic[M, V]):
             # Sends what waits after the callers that run in this step of the event loop.
             self._woken = True
             loop.call_soon(self._send_waiting)
-        if self._timer is None or ends_s < self._timer.when():
+        if ends_s <= self._timed_until_s:
+            loop.call_at(ends_s, entry.expire)
+        elif self._timer is None or ends_s < self._timer.when():
             self._set_timer(ends_s)
         return entry
 
@@ -171,15 +183,21 @@ class Coalescer(Generic[M, V]):
         self._timer = asyncio.get_running_loop().call_at(at_s, self._end_waits)
 
     def _end_waits(self) -> None:
-        """Fails what waits past its deadline; a request that was sent ends by its own time-out."""
+        """Fails what waits past its deadline, and sets a timer for each deadline that is near."""
         self._timer = None
-        now_s = asyncio.get_running_loop().time()
+        loop = asyncio.get_running_loop()
+        now_s = loop.time()
+        self._timed_until_s = now_s + OWN_TIMERS_S
+        next_s = math.inf
         for entry in self._waiting:
             if entry.ends_s <= now_s:
-                entry.fail(replace(_NOT_SENT, error=_NOT_SENT.error.copy()))
-        left_s = [entry.ends_s for entry in self._waiting if not entry.answer.done()]
-        if left_s:
-            self._set_timer(min(left_s))
+                entry.expire()
+            elif entry.ends_s <= self._timed_until_s:
+                loop.call_at(entry.ends_s, entry.expire)
+            else:
+                next_s = min(next_s, entry.ends_s)
+        if next_s < math.inf:
+            self._set_timer(next_s)
 
     def _send_waiting(self) -> None:
         self._woken = False

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
+from unittest import mock
 
 import pytest
 from google.rpc import status_pb2
@@ -22,6 +23,7 @@ from ddq.task import OnConflict
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 from tests.client.fake import FakeServer, refusal
+from tests.stateful.virtual import run_virtually
 
 OK = status_pb2.Status()
 
@@ -607,3 +609,34 @@ async def test_a_server_that_is_away_gives_each_caller_a_definite_error() -> Non
             *(client.enqueue("mail", b"x") for _ in range(5)), return_exceptions=True
         )
     assert {type(result) for result in results} == {errors.NotConnected}
+
+
+def test_many_deadlines_end_on_time_and_the_queue_is_searched_once_a_second() -> None:
+    async def scenario() -> None:
+        loop, wire = asyncio.get_running_loop(), Wire()
+        wire.hold()
+        sent = []
+        for task_id in ids(0, IN_FLIGHT_MAX_COUNT):
+            sent += wire.start(task_id)
+            await settle()
+
+        async def expire(task_id: str, remaining_s: float) -> None:
+            began_s = loop.time()
+            with pytest.raises(AttemptFailedError) as failed:
+                await wire.attempt(task_id, remaining_s=remaining_s)
+            assert failed.value.failure.definite
+            assert loop.time() - began_s == pytest.approx(remaining_s, abs=0.002)
+
+        async def caller(number: int) -> None:
+            await expire(str(number), number / 100)
+            await expire(str(number), 0.05)
+
+        await asyncio.gather(*map(caller, range(10, 300)))
+        wire.release()
+        await asyncio.gather(*sent)
+        assert len(wire.sent) == IN_FLIGHT_MAX_COUNT
+
+    search = vars(Coalescer)["_end_waits"]
+    with mock.patch.object(Coalescer, "_end_waits", autospec=True, side_effect=search) as searches:
+        run_virtually(scenario())
+    assert searches.call_count <= 4
