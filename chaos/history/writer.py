@@ -15,9 +15,7 @@ from typing import Any
 import msgspec
 
 from chaos.history.notes import WRITE_PROBE
-from chaos.history.operations import (
-    Value,
-)
+from chaos.history.operations import CUT_OFF, Failed, Value
 from chaos.history.reader import Type
 
 FLUSH_S = 0.1
@@ -32,7 +30,8 @@ class HistoryWriter:
         start_ns: monotonic time that counts as 0; None: now.
 
     Attributes:
-        answered: the operations that were answered so far, without those of write probes.
+        answered: the operations that were answered so far. Like the gate "operations" it leaves out
+            those of write probes, and those that their own client has cut off.
     """
 
     def __init__(self, path: Path, *, start_ns: int | None = None) -> None:
@@ -78,7 +77,10 @@ class HistoryWriter:
             # Number and time are taken together: lines are in the order of both.
             index = self._index
             self._index = index + 1
-            self.answered += kind in ANSWERS and not process.startswith(WRITE_PROBE)
+            is_cut_off = isinstance(reply, Failed) and reply.error == CUT_OFF
+            self.answered += (
+                kind in ANSWERS and not is_cut_off and not process.startswith(WRITE_PROBE)
+            )
             event: dict[str, Any] = {
                 "index": index,
                 "time_ns": time.monotonic_ns() - self._start_ns,

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from chaos.history.notes import FaultNote
+from chaos.history.operations import CUT_OFF, Failed
 from chaos.history.reader import FOREVER_NS, BadHistoryError, read_history
 from chaos.history.writer import HistoryWriter
 
@@ -102,3 +103,11 @@ def test_a_written_history_is_read_back(tmp_path: Path) -> None:
     assert history.ops[0].error == "TASK_NOT_FOUND"
     assert history.ops[0].index == 1
     assert history.ops[0].end == 2
+
+
+def test_an_operation_that_its_client_cut_off_is_not_counted_as_answered(tmp_path: Path) -> None:
+    with HistoryWriter(tmp_path / "history.jsonl") as writer:
+        writer.event("1", "fail", "retrieve", reply=Failed(CUT_OFF, "the stream was closed"))
+        assert writer.answered == 0
+        writer.event("1", "fail", "ack", reply=Failed("LEASE_LOST", "superseded"))
+        assert writer.answered == 1
