@@ -137,7 +137,7 @@ ROWS: tuple[MatrixRow, ...] = (
             [_do("partition-short", "master-host", _length(at), clients="both")],
             *_blind(_length(at) + BLIND_FOR),
         ],
-        # Without the rule it loses writes in one step of ten.
+        # Without the rule it loses writes in one step of ten at most.
         steps=20,
     ),
     MatrixRow(
