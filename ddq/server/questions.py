@@ -21,6 +21,8 @@ SHARE_S = 1.0
 LEASING_MAX_S = 5.0
 """A request for the tasks of one shard of several waits at most so long. It is more than for a
 question without effect, since tasks may be leased that reach no client."""
+RECALL_PAUSE_S = 0.05
+"""A shard whose answer was lost is asked so often what it has leased, until the question's end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,8 +112,13 @@ class Question:
         return self._is_over and self.given_s < SHARE_S
 
     @property
+    def left_s(self) -> float:
+        """The time until its deadline, in seconds; negative afterwards."""
+        return self.call.deadline_s - asyncio.get_running_loop().time()
+
+    @property
     def _is_over(self) -> bool:
-        return asyncio.get_running_loop().time() >= self.call.deadline_s
+        return self.left_s <= 0
 
 
 def probe_call() -> Call:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -15,6 +15,7 @@ from ddq.server.absence import Absences, Watch, is_trouble
 from ddq.server.notifier import ReadyNotifier, Waiter
 from ddq.server.questions import (
     LEASING_MAX_S,
+    RECALL_PAUSE_S,
     REPLY_MARGIN_S,
     SHARE_S,
     AskedShard,
@@ -385,15 +386,7 @@ class Retrieval:
             most_s, share = (math.inf, 1.0) if is_alone else (LEASING_MAX_S, 0.5)
             ask = Question.of(call, most_s, share=share)
             try:
-                leases, repeated, ready, again_ms = await self._ask(
-                    shard,
-                    ask.call,
-                    max_tasks=wanted.max_tasks - len(found.leases),
-                    max_bytes=wanted.max_bytes - found.size_bytes,
-                    max_envelopes_bytes=ENVELOPES_MAX_BYTES - found.envelopes_bytes,
-                    first_may_exceed=not found.leases,
-                    lease_ms=wanted.lease_ms,
-                )
+                leases, repeated, ready, again_ms = await self._lease_at(shard, wanted, ask, found)
             except DdqError as error:
                 if is_trouble(error) and not is_alone and ask.shows_absence(error):
                     self._note_absent(shard, error)
@@ -418,6 +411,29 @@ class Retrieval:
             if ready:
                 self._notifier.notify(shard.id, min(ready, WOKEN_MAX_COUNT))
             self._ask_again(shard, again_ms)
+
+    async def _lease_at(
+        self, shard: AskedShard, wanted: Wanted, ask: Question, found: Found
+    ) -> tuple[list[Leased], bool, int, int]:
+        """Leases what the reply still has room for; returns what ``_ask`` does."""
+        try:
+            return await self._ask(
+                shard,
+                ask.call,
+                max_tasks=wanted.max_tasks - len(found.leases),
+                max_bytes=wanted.max_bytes - found.size_bytes,
+                max_envelopes_bytes=ENVELOPES_MAX_BYTES - found.envelopes_bytes,
+                first_may_exceed=not found.leases,
+                lease_ms=wanted.lease_ms,
+            )
+        except WriteOutcomeUnknown:
+            # A caller that gets the tasks of other shards does not repeat its request, and the
+            # tasks that this shard has leased would lose an attempt without a delivery.
+            while found.leases and ask.call.request_id and ask.left_s > 0:
+                with suppress(DdqError):
+                    return await self._ask(shard, ask.call)
+                await asyncio.sleep(min(RECALL_PAUSE_S, ask.left_s))
+            raise
 
     def _ask_again(self, shard: AskedShard, again_ms: int) -> None:
         """Wakes a Retrieve when the pace of the topic lets the next task through."""

@@ -69,6 +69,27 @@ def test_a_call_with_much_time_waits_a_few_seconds_for_a_blocked_shard() -> None
     play(scenario)
 
 
+@pytest.mark.parametrize(
+    ("request_id", "lost_count", "expected", "most_s"),
+    [
+        ("r", 1, ["x", "y"], 0.0),
+        ("r", 20, ["x", "y"], 1.0),
+        ("r", 10_000, ["x"], 5.01),
+        ("", 10_000, ["x"], 0.0),
+    ],
+)
+def test_leases_of_a_lost_answer_are_recalled_where_the_caller_will_not_repeat(
+    request_id: str, lost_count: int, expected: list[str], most_s: float
+) -> None:
+    async def scenario(store: FakeShards) -> None:
+        store.shards[A0].ready, store.shards[A1].ready = ["x"], ["y"]
+        store.shards[A1].lost_answers_count = lost_count
+        ids, took_s = await store.take("a", count=2, request_id=request_id)
+        assert (ids, took_s <= most_s) == (expected, True)
+
+    play(scenario)
+
+
 def test_tasks_that_a_slow_shard_has_leased_are_waited_for() -> None:
     """No client has a task that the reply leaves out, until its lease ends."""
 

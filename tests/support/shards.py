@@ -54,6 +54,7 @@ class FakeShard:
         error: of every call; with ``errors_left_count`` only of so many.
         limited_until_s: until this time the topic's pace lets no task through.
         slow_until_s: until this time it answers nothing.
+        lost_answers_count: so many answers are lost, beginning with the next that has leases.
     """
 
     mode: Mode = Mode.WELL
@@ -61,6 +62,7 @@ class FakeShard:
     errors_left_count: int | None = None
     limited_until_s: float = 0.0
     slow_until_s: float = 0.0
+    lost_answers_count: int = 0
     ready: list[str] = field(default_factory=list)
     records: dict[str, list[Leased]] = field(default_factory=dict)
 
@@ -158,6 +160,10 @@ class FakeShards:
         leases = [self._lease(topic, task_id, lease_ms) for task_id in taken]
         if leases and call.request_id:
             shard.records[call.request_id] = leases
+        if leases and shard.lost_answers_count:
+            shard.error = WriteOutcomeUnknown("the connection was reset")
+            shard.errors_left_count, shard.lost_answers_count = shard.lost_answers_count, 0
+            await shard.wait_as_its_mode_says(call)
         ready_count = len(shard.ready)
         if self.late_s:
             left_s = call.deadline_s - asyncio.get_running_loop().time()
