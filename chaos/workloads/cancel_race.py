@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 from chaos.workloads.actor import Actor, Workload, ms, refused
 from chaos.workloads.working import finish, retrieve
@@ -10,6 +11,8 @@ from ddq.client import NewTask
 
 LEFT_SHARE = 0.25
 """Tasks that are not cancelled: a task that is cancelled when it is due is never late."""
+EARLY_S, LATE_S = 0.012, 0.018
+"""Cancels arrive in this span around the due time; the promotion follows that by a few ms."""
 
 
 async def produce(actor: Actor) -> None:
@@ -18,13 +21,16 @@ async def produce(actor: Actor) -> None:
     task_id = actor.new_id()
     delay_ms = rng.randrange(100, 1_500)
     await actor.pace(2)
+    # From the request and not from its reply: the cancel takes as long to reach the store as the
+    # enqueue. On a slow machine it would otherwise nearly always come after the promotion.
+    due_s = time.monotonic() + delay_ms / 1_000
     with refused():
         await recorder.enqueue_task(
             topic, NewTask(task_id.encode(), task_id, delay=ms(delay_ms)), timeout_s=4.0
         )
     if rng.random() < LEFT_SHARE:
         return
-    await asyncio.sleep(max(0.0, (delay_ms + rng.uniform(-15, 15)) / 1_000))
+    await asyncio.sleep(max(0.0, due_s + rng.uniform(-EARLY_S, LATE_S) - time.monotonic()))
     with refused():
         await recorder.cancel(
             topic, task_id, revoke_lease=rng.random() < 0.2, timeout_s=actor.timeout_s()
