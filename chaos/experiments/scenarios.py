@@ -320,6 +320,8 @@ REGRESSION: tuple[Scenario, ...] = (
                 step("partition-clients", "master", 3.0, direction="both"),
             ]
         ],
+        # Servers lose their subscription to wake-ups too.
+        workload="one-worker",
     ),
     Scenario(
         "sentinel-leader-dies",

@@ -11,6 +11,7 @@ from chaos.workloads.lease_race import LEASE_RACE
 from chaos.workloads.libraries import LIBRARIES
 from chaos.workloads.long_timeouts import LONG_TIMEOUTS
 from chaos.workloads.mixed import MIXED
+from chaos.workloads.one_worker import ONE_WORKER
 from chaos.workloads.operators import OPERATORS
 
 WORKLOADS = {
@@ -22,6 +23,7 @@ WORKLOADS = {
         BANK,
         BURSTS,
         FEW_IDS,
+        ONE_WORKER,
         OPERATORS,
         LIBRARIES,
         LONG_TIMEOUTS,
