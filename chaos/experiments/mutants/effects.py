@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from functools import partial
@@ -9,11 +11,16 @@ from typing import Any
 from unittest import mock
 
 from chaos.experiments.mutants.mistakes import Patch, edited
+from ddq.server.notifier import ReadyNotifier
+from ddq.server.retrieval import Retrieval, Wanted
 from ddq.store import runner
+from ddq.store.job_values import Leased
 from ddq.task import Durability, Receipt
 
 MISSED_COUNT = 20
 """Changes before a purge whose tasks it misses."""
+EMPTY_S = 1.0
+EMPTY_EVERY_S = 5.0
 
 
 def _receipt_that_lies() -> AbstractContextManager[Any]:
@@ -23,6 +30,26 @@ def _receipt_that_lies() -> AbstractContextManager[Any]:
         return Receipt(Durability.ALL, *rest)
 
     return mock.patch.object(runner, "Receipt", of_all)
+
+
+def _wake_up_dropped() -> AbstractContextManager[Any]:
+    """No Retrieve that waits hears of a ready task; the next one that asks finds it."""
+    return mock.patch.object(ReadyNotifier, "notify", return_value=None)
+
+
+def _empty_while_ready() -> AbstractContextManager[Any]:
+    """For some seconds every server answers that there is nothing."""
+    retrieve = Retrieval.retrieve
+
+    async def empty_at_times(
+        retrieval: Retrieval, wanted: Wanted, *args: Any, **kwargs: Any
+    ) -> list[Leased]:
+        if time.monotonic() % EMPTY_EVERY_S < EMPTY_S:
+            await asyncio.sleep(min(wanted.wait_s, EMPTY_S))
+            return []
+        return await retrieve(retrieval, wanted, *args, **kwargs)
+
+    return mock.patch.object(Retrieval, "retrieve", empty_at_times)
 
 
 EFFECTS: Mapping[str, tuple[str, str, str, str, Patch]] = {
@@ -103,6 +130,20 @@ EFFECTS: Mapping[str, tuple[str, str, str, str, Patch]] = {
             "  count(NAME[to], 1)\n",
             "  if to ~= SUCCEEDED then count(NAME[to], 1) end\n",
         ),
+    ),
+    "wake-up-dropped": (
+        "a Retrieve that waits does not hear of a task that becomes ready",
+        "G14",
+        "api-killed",
+        "one-worker",
+        _wake_up_dropped,
+    ),
+    "empty-while-ready": (
+        "a Retrieve is answered with nothing while tasks are ready, for 1 s in 5",
+        "G14",
+        "api-killed",
+        "one-worker",
+        _empty_while_ready,
     ),
     "old-epoch-promotes": (
         "a promotion by a scheduler that was deposed is carried out",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -12,17 +10,12 @@ from unittest import mock
 
 from ddq.scheduler.shard import Shard
 from ddq.scheduler.visit import Visitor
-from ddq.server.notifier import ReadyNotifier
-from ddq.server.retrieval import Retrieval, Wanted
 from ddq.store import scripts
-from ddq.store.job_values import Leased
 from ddq.task import Topic
 
 Patch = Callable[[], AbstractContextManager[Any]]
 
 STANDBY_LATE_S = 5.0
-EMPTY_S = 1.0
-EMPTY_EVERY_S = 5.0
 
 
 _PLAIN = "local function plain_task(id, expected)\n"
@@ -46,7 +39,7 @@ def edited(text: str, other: str) -> AbstractContextManager[Any]:
 
 
 @contextmanager
-def _slow_standby() -> Iterator[None]:
+def slow_standby() -> Iterator[None]:
     """A standby that was turned away waits longer than the leadership of the other one runs."""
     acquire = Visitor._acquire  # noqa: SLF001 - this is what is mutated
 
@@ -60,33 +53,7 @@ def _slow_standby() -> Iterator[None]:
         yield
 
 
-def _wake_up_dropped() -> AbstractContextManager[Any]:
-    """No Retrieve that waits hears of a ready task; the next one that asks finds it."""
-    return mock.patch.object(ReadyNotifier, "notify", return_value=None)
-
-
-def _empty_while_ready() -> AbstractContextManager[Any]:
-    """For some seconds every server answers that there is nothing."""
-    retrieve = Retrieval.retrieve
-
-    async def empty_at_times(
-        retrieval: Retrieval, wanted: Wanted, *args: Any, **kwargs: Any
-    ) -> list[Leased]:
-        if time.monotonic() % EMPTY_EVERY_S < EMPTY_S:
-            await asyncio.sleep(min(wanted.wait_s, EMPTY_S))
-            return []
-        return await retrieve(retrieval, wanted, *args, **kwargs)
-
-    return mock.patch.object(Retrieval, "retrieve", empty_at_times)
-
-
 MISTAKES: Mapping[str, tuple[str, frozenset[str], str, Patch]] = {
-    "slow-standby": (
-        f"a standby takes over {STANDBY_LATE_S:g} s after it could",
-        frozenset({"G6"}),
-        "scheduler-leader-stopped",
-        _slow_standby,
-    ),
     "due-later": (
         "a task is due 3 s later than was asked for, and the reply says so",
         frozenset({"G6"}),
@@ -153,21 +120,12 @@ MISTAKES: Mapping[str, tuple[str, frozenset[str], str, Patch]] = {
         "api-killed",
         partial(
             edited,
-            "elseif t and not replacing then",
-            "elseif t and not replacing and t.state < SUCCEEDED then",
+            "  local t, done = load(id), nil\n",
+            "  local t, done = load(id), nil\n"
+            "  if t and not replacing and t.state == SUCCEEDED then\n"
+            "    mode, expected, replacing = 'replace_finished', '', true\n"
+            "  end\n",
         ),
-    ),
-    "wake-up-dropped": (
-        "a Retrieve that waits does not hear of a task that becomes ready",
-        frozenset({"G14"}),
-        "api-killed",
-        _wake_up_dropped,
-    ),
-    "empty-while-ready": (
-        "a Retrieve is answered with nothing while tasks are ready, for 1 s in 5",
-        frozenset({"G14"}),
-        "api-killed",
-        _empty_while_ready,
     ),
     "another-payload": (
         "a lease brings the payload of the task before it in the batch",

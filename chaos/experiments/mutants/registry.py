@@ -10,7 +10,7 @@ from typing import Any
 from unittest import mock
 
 from chaos.experiments.mutants.effects import EFFECTS
-from chaos.experiments.mutants.mistakes import MISTAKES, Patch, edited
+from chaos.experiments.mutants.mistakes import MISTAKES, STANDBY_LATE_S, Patch, edited, slow_standby
 from chaos.faults import Mode
 from ddq.client import convert
 from ddq.errors import OutcomeUnknown
@@ -35,6 +35,7 @@ class SeededMutation:
         only: the one process that has it; "" for all.
         workload: what clients do in place of what the scenario has them do; "" for that.
         rate: operations a second, for a mistake that shows only for a moment; None: as in any run.
+        duration_s: the faults are repeated for so long, for a mistake that not each of them shows.
     """
 
     name: str
@@ -47,6 +48,7 @@ class SeededMutation:
     only: str = ""
     workload: str = ""
     rate: float | None = None
+    duration_s: float = 0.0
 
 
 @contextmanager
@@ -155,6 +157,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             _rule_off,
             # Between its return and the moment at which its replicas hear of another.
             rate=200.0,
+            duration_s=45.0,
         ),
         SeededMutation(
             "wait-left-out",
@@ -205,6 +208,16 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             Mode.QUORUM,
             _client_clock,
             in_client=True,
+        ),
+        SeededMutation(
+            "slow-standby",
+            f"a standby takes over up to {STANDBY_LATE_S:g} s after it could",
+            frozenset({"G6"}),
+            "scheduler-leader-stopped",
+            Mode.QUORUM,
+            slow_standby,
+            # One of two standbys often happens to ask just when the leadership has lapsed.
+            duration_s=45.0,
         ),
         *(
             SeededMutation(name, doc, breaks, scenario, Mode.QUORUM, patch)

@@ -49,6 +49,7 @@ def _plan(mutation: SeededMutation, seed: int, cluster: str) -> RunPlan:
         mutation.scenario,
         seed,
         mutation.mode,
+        duration_s=mutation.duration_s,
         cluster=cluster,
         workload=mutation.workload,
         mutation=mutation.name,
