@@ -174,16 +174,13 @@ class Admission:
 
     def _has_to_make_room(self, name: str, waiting: WaitingCalls) -> bool:
         """Whether a call is refused for those that wait."""
-        if not self._too_many_wait:
-            if not self._exceeds(waiting, 1.0):
-                return False
-            # It costs more than the count, which may be too high.
-            waiting.recount(self._handed_over_count)
-            self._too_many_wait = self._exceeds(waiting, 1.0)
-        elif not self._exceeds(waiting, RELIEF_SHARE):
+        factor = RELIEF_SHARE if self._too_many_wait else 1.0
+        if not self._exceeds(waiting, factor):
             self._too_many_wait = False
-        else:
-            waiting.recount(self._handed_over_count)
+            return False
+        # It costs more than the count, which may be too high.
+        waiting.recount(self._handed_over_count)
+        self._too_many_wait = self._exceeds(waiting, factor)
         if name in FINISHING or name in DELIVERING:
             return waiting.count > self._waiting_max_count * FINISHING_FACTOR
         return self._too_many_wait

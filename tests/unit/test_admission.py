@@ -147,6 +147,17 @@ async def test_calls_that_ended_while_they_waited_are_not_counted() -> None:
     assert world.waiting.count == 0
 
 
+async def test_the_first_call_after_an_overload_whose_calls_have_expired_is_accepted() -> None:
+    world = World(Settings(calls_waiting_max_count=10))
+    world.arrive(30)
+    assert not await world.hand_over()
+    world.counts.open = 0
+    world.now_s += 60
+    world.arrive(1)
+    assert world.admission.shed("Enqueue") is None
+    assert await world.hand_over()
+
+
 async def test_calls_under_way_are_bounded() -> None:
     world = World(Settings(calls_running_max_count=4))
     end = asyncio.Event()
