@@ -59,6 +59,13 @@ class Calls:
         return Counter(ended)
 
 
+async def connected(server: RunningServer) -> grpc.Channel:
+    """A blocking channel that is ready."""
+    channel = grpc.insecure_channel(server.address)
+    await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+    return channel
+
+
 async def scheduled(server: RunningServer) -> int:
     reply = await server.admin.GetTopicStats(admin.GetTopicStatsRequest(topic="jobs"))
     return int(reply.counts.scheduled)
@@ -75,8 +82,7 @@ async def test_calls_beyond_the_bound_are_refused_and_have_no_effect(
         monkeypatch.setitem(shedding.TESTED_PARAMETERS, "_handle_rpc", "other parameters")
     settings = Settings(drain_ms=1, calls_waiting_max_count=40, calls_waiting_max_ms=60_000)
     async with serving(store_server, settings) as server:
-        with grpc.insecure_channel(server.address) as channel:
-            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+        with await connected(server) as channel:
             calls = Calls(channel, 75)
             calls.block(75)
             failures = await calls.failures()
@@ -96,10 +102,9 @@ async def test_most_refusals_need_no_handler(
     settings = Settings(drain_ms=1, calls_waiting_max_count=400, calls_waiting_max_ms=60_000)
     async with serving(store_server, settings) as server:
         with (
-            grpc.insecure_channel(server.address) as channel,
+            await connected(server) as channel,
             mock.patch.object(refusing, "refusing", wraps=refusing.refusing) as by_handler,
         ):
-            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
             calls = Calls(channel, 700)
             calls.block(700)
             codes = await calls.codes()
@@ -117,8 +122,7 @@ async def test_shedding_that_waits_for_calls_serves_them_or_ends_with_the_server
 
     settings = Settings(drain_ms=1, calls_waiting_max_count=4, calls_waiting_max_ms=60_000)
     async with serving(store_server, settings) as server:
-        with grpc.insecure_channel(server.address) as channel:
-            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+        with await connected(server) as channel:
             calls = Calls(channel, 7)
             calls.block(7)
             accepted_count = (await calls.codes())["OK"]
@@ -134,8 +138,7 @@ async def test_an_ack_is_answered_while_the_queue_of_enqueues_is_full(
 ) -> None:
     settings = Settings(drain_ms=1, calls_waiting_max_count=20)
     async with serving(store_server, settings) as server:
-        with grpc.insecure_channel(server.address) as channel:
-            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+        with await connected(server) as channel:
             calls = Calls(channel, 100)
             calls.block(100)
             stub: Any = queue_grpc.DelayQueueServiceStub(channel)
@@ -153,8 +156,7 @@ async def test_calls_beyond_what_grpc_itself_takes_have_no_effect(
     # Half of it is more than the refusals under way, which may count as calls that wait.
     settings = Settings(drain_ms=1, calls_waiting_max_count=80, calls_waiting_max_ms=60_000)
     async with serving(store_server, settings) as server:
-        with grpc.insecure_channel(server.address) as channel:
-            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+        with await connected(server) as channel:
             calls = Calls(channel, 220)
             calls.block(220)
             codes = await calls.codes()
@@ -169,8 +171,7 @@ async def test_no_call_within_the_bound_is_refused(store_server: StoreServer, co
     """gRPC begins to refuse at 1,000, by chance; a connection has at most 1,000 at a time."""
     settings = Settings(drain_ms=1, calls_waiting_max_ms=60_000)
     async with serving(store_server, settings) as server:
-        with grpc.insecure_channel(server.address) as channel:
-            await asyncio.to_thread(grpc.channel_ready_future(channel).result, DEADLINE_S)
+        with await connected(server) as channel:
             assert await Calls(channel, count).codes() == {"OK": count}
         assert await scheduled(server) == count
 
