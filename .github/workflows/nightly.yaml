@@ -14,6 +14,9 @@ on:
 permissions:
   contents: read
 
+env:
+  SEED: ${{ inputs.seed || github.run_id }}
+
 jobs:
   tests:
     name: many examples on Python ${{ matrix.python }}
@@ -65,8 +68,6 @@ jobs:
         with:
           python-version: "3.11"
       - run: make random-histories SEED="$SEED" ARGS="--count 100000 --minutes 100 --jobs 4"
-        env:
-          SEED: ${{ inputs.seed || github.run_id }}
 
   audit:
     name: known vulnerabilities, and secrets in the history
@@ -150,7 +151,6 @@ jobs:
     env:
       STORE: ${{ matrix.store }}
       SCENARIO: ${{ matrix.scenario }}
-      SEED: ${{ inputs.seed || github.run_id }}
       # Names of artifacts may not contain colons.
       KEPT_AS: chaos-${{ matrix.scenario }}-${{ strategy.job-index }}
     steps:
@@ -182,7 +182,6 @@ jobs:
           - power-lost-everywhere
     env:
       SCENARIO: ${{ matrix.scenario }}
-      SEED: ${{ inputs.seed || github.run_id }}
       KEPT_AS: chaos-${{ matrix.scenario }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -218,7 +217,6 @@ jobs:
           --again "make chaos-nightly CLUSTER=docker"
         env:
           GH_TOKEN: ${{ github.token }}
-          SEED: ${{ inputs.seed || github.run_id }}
 
   report:
     name: report the failure
@@ -236,4 +234,3 @@ jobs:
       - run: python3 -m tools.report_failure --title "The nightly run fails" --seed "$SEED"
         env:
           GH_TOKEN: ${{ github.token }}
-          SEED: ${{ inputs.seed || github.run_id }}

@@ -65,6 +65,14 @@ class TestWorkflow:
         for command in commands(workflow):
             assert "${{" not in command, command
 
+    def test_variables_in_commands_are_set(self, workflow: Path) -> None:
+        whole = load(workflow)
+        for job in whole["jobs"].values():
+            for step in job["steps"]:
+                known = {name for scope in (whole, job, step) for name in scope.get("env", {})}
+                used = re.findall(r"\$(?!GITHUB_|RUNNER_)([A-Z_]+)", step.get("run", ""))
+                assert set(used) <= known, step["run"]
+
     def test_it_may_only_read_unless_a_job_says_otherwise(self, workflow: Path) -> None:
         assert load(workflow)["permissions"] == {"contents": "read"}
 
