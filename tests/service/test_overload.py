@@ -13,9 +13,12 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from chaos.eventually import eventually
 from ddq.config import Settings
 from ddq.errors import Overloaded
 from ddq.server import refusing, shedding
+from ddq.server.admission import Admission
+from ddq.server.transfers import this_task
 from ddq.server.waiting_calls import Channelz
 from ddq.v1 import delay_queue_admin_service_pb2 as admin
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -182,13 +185,19 @@ def long_poll(topics: int = 1) -> pb.RetrieveRequest:
     )
 
 
-async def waiting_polls(server: RunningServer, count: int, topics: int) -> list[Any]:
-    """Retrieves that wait; they have reached their handlers."""
-    polls = [server.queue.Retrieve(long_poll(topics)) for _ in range(count)]
-    # It is handed over after them, and never refused.
-    stub: Any = health_pb2_grpc.HealthStub(server.channel)
-    await stub.Check(health_pb2.HealthCheckRequest())
-    return polls
+@pytest.fixture
+def held_calls(monkeypatch: pytest.MonkeyPatch) -> set[asyncio.Task[Any]]:
+    """The server's tasks of the calls whose requests have been read, until they have ended."""
+    tasks: set[asyncio.Task[Any]] = set()
+    hold = Admission.hold
+
+    def observed(self: Admission, name: str, size_bytes: int) -> Overloaded | None:
+        tasks.add(this_task())
+        this_task().add_done_callback(tasks.discard)
+        return hold(self, name, size_bytes)
+
+    monkeypatch.setattr(Admission, "hold", observed)
+    return tasks
 
 
 @pytest.mark.parametrize(
@@ -199,10 +208,12 @@ async def waiting_polls(server: RunningServer, count: int, topics: int) -> list[
     ],
 )
 async def test_calls_under_way_are_bounded_and_health_still_answers(
-    store_server: StoreServer, settings: Settings, topics: int
+    store_server: StoreServer, held_calls: set[asyncio.Task[Any]], settings: Settings, topics: int
 ) -> None:
     async with serving(store_server, settings) as server:
-        polls = await waiting_polls(server, 5 if topics == 1 else 4, topics)
+        polls = [server.queue.Retrieve(long_poll(topics)) for _ in range(5 if topics == 1 else 4)]
+        # A later call can overtake them: new work has its own queue.
+        await eventually(lambda: len(held_calls) == len(polls), DEADLINE_S)
         failure = await failure_of(server.queue.BatchEnqueue(batch()))
         assert (failure.code, failure.reason) == ("RESOURCE_EXHAUSTED", "OVERLOADED")
         assert failure.retry_s == Overloaded.retry_delay_s
@@ -211,7 +222,7 @@ async def test_calls_under_way_are_bounded_and_health_still_answers(
         assert reply.status == health_pb2.HealthCheckResponse.SERVING
         for poll in polls:
             poll.cancel()
-        await asyncio.gather(*polls, return_exceptions=True)
+        await eventually(lambda: not held_calls, DEADLINE_S)
         await server.queue.Enqueue(request(1))
         assert await scheduled(server) == 1
 
