@@ -37,6 +37,8 @@ _READ_TIMEOUT_S = 10.0
 _SHARDS_LED = "ddq_scheduler_shards_led"
 _COUNTERS = {"ddq_scheduler_deposed_total": "deposed_batches_refused"}
 """Counters of the processes that gates are measured on, by their name in a history."""
+_OBSERVED = "&".join(f"name[]={name}" for name in (_SHARDS_LED, *_COUNTERS))
+"""To parse all metrics every second took an eighth of the harness's time in Python."""
 
 
 class ProcessSystem:
@@ -231,7 +233,7 @@ class ProcessSystem:
 
     async def observe(self) -> Sequence[Observation]:
         """What each scheduler's metrics say now."""
-        found = await asyncio.gather(*map(self.metrics, self._schedulers))
+        found = await asyncio.gather(*map(self._metrics, self._schedulers))
         return [
             Observation(
                 process.name,
@@ -241,12 +243,12 @@ class ProcessSystem:
             for process, metrics in zip(self._schedulers, found, strict=True)
         ]
 
-    async def metrics(self, process: DdqProcess) -> Mapping[str, float]:
-        """The metrics of a process, summed over labels; empty if it does not answer."""
+    async def _metrics(self, process: DdqProcess) -> Mapping[str, float]:
+        """The observed metrics of a process, summed over labels; empty if it does not answer."""
         if not process.alive() or process.paused():
             return {}
         try:
-            text = (await ask_http(process.ip, METRICS_PORT, "/metrics")).body
+            text = (await ask_http(process.ip, METRICS_PORT, f"/metrics?{_OBSERVED}")).body
         except OSError:
             return {}
         sums: dict[str, float] = {}
