@@ -25,20 +25,23 @@ def kind_of(pid):
     where = os.readlink(f"/proc/{pid}/cwd")
     with open(f"/proc/{pid}/cmdline") as file:
         command = file.read().split("\\0")
-    if where.startswith(folder + "/"):
+    # A container has the run's folder itself as its working directory.
+    if (where + "/").startswith(folder + "/"):
         for kind, word in ("scheduler", "scheduler"), ("server", "serve"):
             if word in command:
                 return kind
     is_store = where.startswith(folder + "/store") and "-server" in command[0]
     return "store" if is_store and "[sentinel]" not in " ".join(command) else ""
 
-kinds, looked_s = {}, 0.0
+kinds, seen_s, looked_s = {}, {}, 0.0
 while True:
     if time.monotonic() - looked_s > 0.5:
         looked_s = time.monotonic()
         pids = {pid for pid in os.listdir("/proc") if pid.isdigit()}
         kinds = {pid: kind for pid, kind in kinds.items() if pid in pids}
-        for pid in pids - kinds.keys():
+        seen_s = {pid: seen_s.get(pid, looked_s) for pid in pids}
+        # More than once: the process of a container is the engine's for its first seconds.
+        for pid in [pid for pid in pids if looked_s - seen_s[pid] < 10 and not kinds.get(pid)]:
             try:
                 kinds[pid] = kind_of(pid)
             except (OSError, ValueError):

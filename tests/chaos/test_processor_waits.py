@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Literal
 
@@ -12,6 +13,7 @@ import msgspec
 import pytest
 
 from chaos.clusters.process.launch import launch
+from chaos.eventually import eventually
 from chaos.experiments.processor_waits import processor_waits
 from chaos.history.operations import RetrySettings
 from chaos.history.run_folder import Run
@@ -50,6 +52,25 @@ async def test_a_scheduler_that_shares_its_processor_waits_for_it(
     assert {(sample.kind, sample.process) for sample in read_waits(path)} == {
         ("scheduler", str(children[0].pid))
     }
+
+
+async def test_a_process_is_found_that_starts_as_one_of_a_container(tmp_path: Path) -> None:
+    """It works in the run's folder itself, and is another program at first."""
+    path = Run(tmp_path).waits
+    idle = [sys.executable, "-c", "import signal; signal.pause()"]
+    later = [
+        "/bin/sh",
+        "-c",
+        'until [ -s "$0" ]; do sleep 0.1; done; exec "$@" serve',
+        str(path),
+        *idle,
+    ]
+    async with AsyncExitStack() as stack:
+        for command in (later, [*idle, "scheduler"]):
+            child = await launch(command, log=tmp_path / "idle.log", cwd=tmp_path)
+            stack.push_async_callback(child.kill)
+        async with processor_waits(tmp_path, path):
+            await eventually(lambda: "server" in {each.kind for each in read_waits(path)}, 30.0)
 
 
 def late_by(late_s: float) -> SyntheticHistory:
