@@ -188,7 +188,10 @@ class RecordedSession:
         needed = self._experiment.gates.get("operations", 0)
         # If there are still too few, the gate says so.
         with contextlib.suppress(TimeoutError):
-            await eventually(lambda: self._writer.answered >= needed, LOAD_EXTRA_MAX_S)
+            await eventually(
+                lambda: self._writer.answered >= needed and self._pool.has_operated,
+                LOAD_EXTRA_MAX_S,
+            )
 
     async def drain(self) -> None:
         """Stops producers and drains; where ddq detects a rollback, the operator accepts it."""

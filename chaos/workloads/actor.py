@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -55,6 +56,8 @@ class Actor:
         workers_client: makes what a Worker of the library takes for its client.
         number: of its kind, from 0.
         share: of the load's rate.
+        turns_left: until ``next_of`` has given each choice, and the first one again: at the start
+            of a run that one has nothing to work on.
     """
 
     load: Load
@@ -66,6 +69,7 @@ class Actor:
     share: float
     _count: int = 0
     _turns: int = 0
+    turns_left: float = math.inf
     _next_s: float = 0.0
 
     @property
@@ -85,6 +89,7 @@ class Actor:
     def next_of(self, choices: Sequence[Choice]) -> Choice:
         """One after the other, so that a short run has them all; actors begin at different ones."""
         self._turns += 1
+        self.turns_left = len(choices) + 1 - self._turns
         return choices[(self.number + self._turns) % len(choices)]
 
     def timeout_s(self) -> float:

@@ -103,6 +103,11 @@ class ClientPool:
             )
         )
 
+    @property
+    def has_operated(self) -> bool:
+        """Whether each operator has had all of its turns; True where there are none."""
+        return all(actor.turns_left <= 0 for actor in self._operators)
+
     @contextlib.asynccontextmanager
     async def at_work(self) -> AsyncIterator[None]:
         """All are at work while the block runs; workers stay until its end."""

@@ -51,7 +51,9 @@ async def operate(actor: Actor) -> None:
 
 
 async def _purge(actor: Actor, topic: str) -> None:
-    await actor.recorder.purge_topic(topic, timeout_s=TIMEOUT_S)
+    """Not the first topic: behind a backlog every redriven task could be purged undelivered."""
+    if topic != actor.load.topics[0]:
+        await actor.recorder.purge_topic(topic, timeout_s=TIMEOUT_S)
 
 
 async def _redrive_all(actor: Actor, topic: str) -> None:
@@ -84,14 +86,15 @@ async def _resumed(actor: Actor, topic: str) -> bool:
 
 
 async def _treat_dead(actor: Actor, topic: str) -> None:
-    """Some dead tasks are redriven, one of them twice, and one is deleted."""
+    """Some dead tasks are redriven, and one is deleted."""
     recorder = actor.recorder
     dead: Sequence[Task] = await recorder.list_tasks(topic, TaskState.DEAD, timeout_s=TIMEOUT_S)
-    for task in actor.rng.sample(dead, min(3, len(dead))):
+    chosen = actor.rng.sample(dead, min(4, len(dead)))
+    for task in chosen[1:]:
         with refused():
             await recorder.redrive(topic, [task.id], timeout_s=TIMEOUT_S)
-    for task in actor.rng.sample(dead, min(2, len(dead))):
-        # Of a task that was redriven just now this is refused, by its state or its revision.
+    for task in chosen[:2]:
+        # The second was redriven just now: this is refused, by its state or its revision.
         with refused():
             await recorder.delete_dead(
                 topic, task.id, expected_revision=task.revision, timeout_s=TIMEOUT_S

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
@@ -230,7 +230,9 @@ async def work(actor: Actor) -> None:
 FAKE = Workload("fake", "enqueue, retrieve, ack", produce, work, topics=1, shards=1)
 
 
-async def run(folder: Path, driver: Any, **gates: float) -> tuple[list[str], FakeSystem]:
+async def run(
+    folder: Path, driver: Any, workload: Workload = FAKE, **gates: float
+) -> tuple[list[str], FakeSystem]:
     """A run's problems, and the system that it ran on."""
     system = FakeSystem(folder)
     checked: System = system
@@ -243,7 +245,7 @@ async def run(folder: Path, driver: Any, **gates: float) -> tuple[list[str], Fak
         yield Deployment(folder, cluster, checked, FaultContext(cluster, checked.targets), [])
         await checked.stop()
 
-    experiment = Experiment("a fake queue", driver, FAKE, gates, Timing(0.05, 0.05))
+    experiment = Experiment("a fake queue", driver, workload, gates, Timing(0.05, 0.05))
     problems = await perform(
         experiment, PLAN, folder, Console(quiet=True), open_deployment=deployed
     )
@@ -290,10 +292,22 @@ async def test_a_driver_may_be_a_procedure(tmp_path: Path) -> None:
     assert notes == [("operator", "queue 1")] * 2
 
 
-async def test_load_lasts_until_a_run_has_the_operations_that_it_needs(tmp_path: Path) -> None:
-    async def nothing(_: RecordedSession) -> None:
-        pass
+async def nothing(_: RecordedSession) -> None:
+    pass
 
+
+async def test_load_lasts_until_operators_have_had_all_of_their_turns(tmp_path: Path) -> None:
+    turns: list[str] = []
+
+    async def operate(actor: Actor) -> None:
+        turns.append(actor.next_of("abcdefgh"))
+        await asyncio.sleep(0.1)
+
+    await run(tmp_path, nothing, replace(FAKE, operate=operate))
+    assert "".join(turns).startswith("bcdefghab")
+
+
+async def test_load_lasts_until_a_run_has_the_operations_that_it_needs(tmp_path: Path) -> None:
     await run(tmp_path, nothing, operations=4_000)
     ops = read_history(Run(tmp_path).history).ops
     assert len(ops) >= 4_000
