@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
+from itertools import chain
 
 from chaos.history.reader import History
 
@@ -61,7 +62,7 @@ class StoreClock:
 
     def __init__(self, history: History) -> None:
         found: dict[int, tuple[int, int, int]] = {}
-        spans: dict[int, tuple[int, int]] = {}
+        offsets_ns: dict[int, list[int]] = {}
         for op in history.ops:
             if op.outcome != "ok" or op.op in {"retrieve", "get"}:
                 continue
@@ -70,8 +71,7 @@ class StoreClock:
             if took_ns > LONG_NS or not store_ms:
                 continue
             near, at_ns = store_ms // APART_MS, op.begin_ns + took_ns // 2
-            first_ns, last_ns = spans.get(near, (at_ns, at_ns))
-            spans[near] = min(first_ns, at_ns), max(last_ns, at_ns)
+            offsets_ns.setdefault(near, []).append(at_ns - store_ms * MS)
             # The quickest of those at the same time says most.
             best = found.get(near)
             if best is None or took_ns < best[0]:
@@ -79,8 +79,16 @@ class StoreClock:
         pairs = sorted(found.values(), key=lambda pair: pair[1])
         self._store_ms = [pair[1] for pair in pairs]
         self._ns = [pair[2] for pair in pairs]
-        # What differs by less is the error of the pairs.
-        self._spans_ns = {near: span for near, span in spans.items() if span[1] - span[0] > LONG_NS}
+        by_pair = [offsets_ns[store_ms // APART_MS] for store_ms in self._store_ms]
+        self._offsets_ns: list[tuple[int, int]] = []
+        for at, (_, store_ms, at_ns) in enumerate(pairs):
+            # With its neighbours: the clock may have been set while no request was quick.
+            around = [*chain(*by_pair[max(0, at - 1) : at + 2])]
+            least_ns, most_ns = min(around), max(around)
+            if most_ns - least_ns <= LONG_NS:
+                # So much is the error of the pairs.
+                least_ns = most_ns = at_ns - store_ms * MS
+            self._offsets_ns.append((least_ns, most_ns))
 
     @property
     def known(self) -> bool:
@@ -94,8 +102,8 @@ class StoreClock:
 
     def span_ns(self, at_ms: int) -> tuple[int, int]:
         """The first and the last moment, by the controller's time, at which it may have said so."""
-        span = self._spans_ns.get(self._store_ms[self._nearest(at_ms)] // APART_MS)
-        return span or (self.ns_of(at_ms),) * 2
+        least_ns, most_ns = self._offsets_ns[self._nearest(at_ms)]
+        return at_ms * MS + least_ns, at_ms * MS + most_ns
 
     def _nearest(self, at_ms: int) -> int:
         at = bisect_left(self._store_ms, at_ms)

@@ -627,6 +627,29 @@ def test_a_moment_of_a_clock_that_stands_still_is_a_span(tmp_path: Path) -> None
     assert results.verdict == "VALID", explanation(results)
 
 
+@pytest.mark.parametrize(("quick_count", "pause_s"), [(8, 3.0), (0, 0.45)])
+def test_slow_requests_during_and_after_a_standstill_of_the_clock_are_in_time(
+    tmp_path: Path, quick_count: int, pause_s: float
+) -> None:
+    """Found by `make chaos SEED=4101 CLUSTER=docker`: only quick requests show the clock."""
+    history = SetBack()
+    history.wait(0.95)
+    history.enqueue("a")
+    history.promote()
+    lease = history.lease()
+    history.wait(0.05)
+    for number in range(quick_count):
+        history.enqueue(f"b{number}", delay_ms=60_000)
+        history.wait(0.05)
+    history.wait(pause_s)
+    history.ack(lease)
+    found(history, "ack")["time_ns"] += 200 * MS
+    history.wait(5.0)
+    history.enqueue("c", delay_ms=60_000)
+    results = judged(tmp_path, history)
+    assert results.verdict == "VALID", explanation(results)
+
+
 def test_the_clock_errors_of_both_ends_of_a_delay_are_allowed_for(tmp_path: Path) -> None:
     history = SyntheticHistory()
     history.enqueue("a")
