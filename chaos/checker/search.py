@@ -166,7 +166,6 @@ class Search:
         self._compared = [name for name in ("promotion", "run", "attempt") if name not in ignored]
         self._view = view
         self._case = case
-        self._policy = view.policy(case)
         settings = view.settings(case.topic)
         self._retention_ms = settings.retention_ms
         self._lease_ms = settings.lease_ms
@@ -304,16 +303,17 @@ class Search:
     def _apply(self, node: _Node, op: Op, now_ms: int) -> tuple[Task | None, str]:
         request, task_id = op.request, self._case.id
         if op.op == "enqueue":
+            policy = self._view.policy_of_enqueue(op)
             # A replacement also ends what was there, in whatever state its reply says it was.
             call: spec.Operation = spec.Enqueue(
                 task_id,
                 request.payload.encode(),
                 spec.When(request.delay_ms or 0),
                 spec.Policy(
-                    self._policy.max_attempts or 1,
-                    self._policy.initial_backoff_ms or 0,
-                    self._policy.max_backoff_ms or 0,
-                    int((self._policy.multiplier or 1.0) * 1000),
+                    policy.max_attempts or 1,
+                    policy.initial_backoff_ms or 0,
+                    policy.max_backoff_ms or 0,
+                    int((policy.multiplier or 1.0) * 1000),
                     0,
                 ),
                 request.on_conflict,

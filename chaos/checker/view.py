@@ -143,10 +143,13 @@ class RunView:
             for op in makers
             if op.ok and op.reply.created and op.reply.incarnation == incarnation
         ]
-        topic = self.settings(case.topic).policy
-        return [_fill(op.request.policy, topic) for op in mine or makers] or [
-            self._policy_of(case.topic)
-        ]
+        return [*map(self.policy_of_enqueue, mine or makers)] or [self._policy_of(case.topic)]
+
+    def policy_of_enqueue(self, op: Op) -> RetrySettings:
+        """The retry policy of the incarnation that an enqueue makes, every field filled."""
+        if op.request.policy is None:
+            return self._policy_of(op.request.topic)
+        return _fill(op.request.policy, self.settings(op.request.topic).policy)
 
     def policy(self, case: Case, delivery: Delivery | None = None) -> RetrySettings:
         """The most lenient of them; for a topic that the run did not make, as the lease has it."""

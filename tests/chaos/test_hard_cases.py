@@ -650,6 +650,19 @@ def test_slow_requests_during_and_after_a_standstill_of_the_clock_are_in_time(
     assert results.verdict == "VALID", explanation(results)
 
 
+def test_each_incarnation_dies_by_its_own_policy(tmp_path: Path) -> None:
+    """Found by `make chaos SEED=4101 CLUSTER=docker`."""
+    history = SyntheticHistory(policy=QUICK)
+    history.enqueue("a", policy=RetrySettings(1, 0, 0, 1.0, 0.0))
+    history.promote()
+    history.nack(history.lease())
+    assert history.enqueue("a", on_conflict="replace_finished")
+    history.promote()
+    history.ack(history.lease())
+    results = judged(tmp_path, history)
+    assert results.verdict == "VALID", explanation(results)
+
+
 def test_the_clock_errors_of_both_ends_of_a_delay_are_allowed_for(tmp_path: Path) -> None:
     history = SyntheticHistory()
     history.enqueue("a")

@@ -16,6 +16,8 @@ SETTLING = (
     "ack", "ack", "ack", "run_again", "run_again", "nack", "nack", "release", "snooze", "extend",
 )  # fmt: skip
 """How leases are ended, as often as each is needed for every seeded mutation to take effect."""
+OWN_POLICIES = {4: RetrySettings(1, 0, 400, 2.0, 0.1), 8: RetrySettings(3, 200, 400, 2.0, 0.1)}
+"""Of some tasks, in place of their topic's, by the last digit of the history's number."""
 
 
 class HistoryGenerator:
@@ -26,6 +28,8 @@ class HistoryGenerator:
         retention_ms = self.rng.choice([3_600_000, 3_600_000, 2_000])
         policy = RetrySettings(self.rng.choice([1, 2, 4]), self.rng.choice([0, 100]), 400, 2.0, 0.1)
         self.history = SyntheticHistory(seed=seed, policy=policy, retention_ms=retention_ms)
+        # By content, since the digest of a real task covers its policy.
+        self.policies = {"two": OWN_POLICIES.get(seed % 10)}
         self.leases: list[Lease] = []
         self.requests: list[str] = []
         self.lives = 0
@@ -74,7 +78,13 @@ class HistoryGenerator:
             delay_ms = rng.choice([0, 100])
             limit_ms = rng.choice([50, 150]) if mode == "debounce" else None
             history.enqueue(
-                task, content, delay_ms=delay_ms, on_conflict=mode, limit_ms=limit_ms, **self.how()
+                task,
+                content,
+                delay_ms=delay_ms,
+                on_conflict=mode,
+                policy=self.policies.get(content),
+                limit_ms=limit_ms,
+                **self.how(),
             )
         elif kind < 0.7:
             history.cancel(task, revoke=rng.random() < 0.3, **self.how())
