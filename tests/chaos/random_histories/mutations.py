@@ -42,7 +42,8 @@ def enqueue_ignores_tombstones(shard: Shard, op: spec.Enqueue, context: Context)
 
 def cancel_is_forgotten(shard: Shard, op: spec.Cancel, context: Context) -> tuple[Shard, Any]:
     """A cancel is answered and has no effect."""
-    return shard, queue.cancel(shard, op, context)[1]
+    after, result = queue.cancel(shard, op, context)
+    return (shard if result[0] == "CANCELLED" else after), result
 
 
 def cancel_of_leased_is_done(shard: Shard, op: spec.Cancel, context: Context) -> Any:
