@@ -75,7 +75,8 @@ def _of_a_producer(case: Case, op: Op) -> Finding:
     makers = [each for each in case.makers if each.may_have_happened and each.begin_ns < op.end_ns]
     if not makers:
         return "G13", "and its id was free"
-    if op.error == "TASK_ID_CONFLICT" and all(each.request == op.request for each in makers):
+    is_for_content = op.error == "TASK_ID_CONFLICT" and not _true_in(op)
+    if is_for_content and all(each.request == op.request for each in makers):
         return "G13", "as another task, and is the same", makers[0]
     return None
 
@@ -132,10 +133,21 @@ def _of_a_revision(view: RunView, case: Case, op: Op) -> Finding:
 
 def _of_a_state(view: RunView, case: Case, op: Op) -> Finding:
     """A request that was refused for a state that the task had at no moment of it."""
-    states = states_during(view, case, op) if op.error in TRUE_IN else set()
-    if not states or not states.isdisjoint(TRUE_IN[op.error]):
+    true_in = _true_in(op)
+    states = states_during(view, case, op) if true_in else set()
+    if not states or not states.isdisjoint(true_in):
         return None
     return "G4", f"and was {' or '.join(sorted(states))}"
+
+
+def _true_in(op: Op) -> frozenset[str]:
+    """The states that a refusal names; none if it has another reason."""
+    if (
+        op.error == "TASK_ID_CONFLICT"
+        and getattr(op.request, "on_conflict", "") == "replace_finished"
+    ):
+        return frozenset({"scheduled"})
+    return TRUE_IN.get(op.error, frozenset())
 
 
 __all__ = ["false_refusals"]

@@ -663,6 +663,16 @@ def test_each_incarnation_dies_by_its_own_policy(tmp_path: Path) -> None:
     assert results.verdict == "VALID", explanation(results)
 
 
+def test_a_finished_task_is_no_conflict_for_its_replacement(tmp_path: Path) -> None:
+    history = SyntheticHistory()
+    history.enqueue("a")
+    history.cancel("a")
+    history.wait(3.0)
+    history.enqueue("a", "another")
+    history.events[-2]["request"]["on_conflict"] = "replace_finished"
+    assert broken(judged(tmp_path, history)) == {"G4"}
+
+
 def test_the_clock_errors_of_both_ends_of_a_delay_are_allowed_for(tmp_path: Path) -> None:
     history = SyntheticHistory()
     history.enqueue("a")

@@ -16,7 +16,7 @@ from chaos.checker.trouble import NEAR_NS
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
 from chaos.history.journal import Entry
-from chaos.history.operations import ENDED
+from chaos.history.operations import ENDED, Lease
 from chaos.history.reader import Op
 
 
@@ -128,8 +128,7 @@ def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
 def _granted_again(view: RunView, found: Found, first: tuple[Op, list[Entry]], op: Op) -> bool:
     """A repeat of a Retrieve without a reply that leased others than that one had leased."""
     unanswered, entries = first
-    granted = {entry.revision for entry in entries}
-    other = next((each for each in op.reply.leases if each.revision not in granted), None)
+    other = next((each for each in op.reply.leases if _is_another(view, each, entries, op)), None)
     begun = all(view.store_span_ns(entry.at_ms)[1] + NEAR_NS < op.begin_ns for entry in entries)
     kept_ms = max(entry.at_ms for entry in entries) + REMEMBERED_MS
     if other is None or not begun or other.store_ms >= kept_ms:
@@ -141,6 +140,23 @@ def _granted_again(view: RunView, found: Found, first: tuple[Op, list[Entry]], o
     case = view.grouped.case(other.topic, other.id)
     found.anomalies.append(view.anomaly("G13", summary, case, unanswered, op))
     return True
+
+
+def _is_another(view: RunView, lease: Lease, entries: list[Entry], repeat: Op) -> bool:
+    """Whether a lease that a repeat reports cannot be of the attempt that made these entries.
+
+    That attempt made all its leases of one shard by one script, and asked other shards by others.
+    """
+    case = view.grouped.case(lease.topic, lease.id)
+    made = next((entry for _, entry in case.entries if entry.revision == lease.revision), None)
+    if made is None:
+        return True
+    scripts = {
+        each.lineage for each in entries if (each.topic, each.shard) == (made.topic, made.shard)
+    }
+    if scripts:
+        return made.lineage not in scripts
+    return view.store_span_ns(made.at_ms)[0] + NEAR_NS >= repeat.begin_ns
 
 
 def _enqueues(view: RunView, found: Found, case: Case) -> None:
