@@ -10,14 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import random
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Protocol, cast
 
-from chaos.clusters import ClusterError, Kill, NodeKind, NotAvailableError, StoreNode
-from chaos.clusters.resp import ReplyError, Subscription, as_info
+from chaos.clusters import Cluster, ClusterError, Kill, NodeKind, NotAvailableError, StoreNode
+from chaos.clusters.resp import ReplyError, Subscription, as_info, as_list, as_pairs
 from chaos.eventually import eventually
 from chaos.faults.model import (
     FAILOVER_TIMEOUT_S,
@@ -31,11 +30,11 @@ from chaos.faults.signals import PauseFault
 from chaos.faults.targets import nodes, on_host
 
 ATTEMPTS_MAX_COUNT = 16
-"""Which Sentinel leads is a matter of milliseconds: an attempt succeeds about every second time."""
+"""Which Sentinel leads is a matter of milliseconds: the first attempt succeeds about every second
+time. The later ones choose the leader, and fail only if the replicas have different offsets."""
 _SYNC_TIMEOUT_S = 90.0
 _FAILOVER_TIMEOUT_S = 20.0
 _POLL_S = 0.1
-_PING_PERIOD_S = 1.0
 _SELECTED = "+selected-slave"
 
 
@@ -84,13 +83,13 @@ class PauseThenStrikeFault:
     async def inject(self) -> Evidence:
         """Repeats until the second host was hit between the selection and the promotion."""
         for attempt in range(1, ATTEMPTS_MAX_COUNT + 1):
-            evidence = await self._strike()
+            async with contextlib.AsyncExitStack() as stack:
+                if attempt > 1:
+                    await stack.enter_async_context(leader_beside_successor(self._context.cluster))
+                evidence = await self._strike()
             if evidence is not None:
                 return {**evidence, "attempt": attempt}
             await self._get_ready_again()
-            # The order in which the Sentinels ping decides which one leads. Attempts that follow
-            # each other at a fixed distance can have the same leader each time.
-            await asyncio.sleep(random.Random(attempt).uniform(0, _PING_PERIOD_S))
         raise DidNotHappenError(
             f"in {ATTEMPTS_MAX_COUNT} elections the leading Sentinel was never on the host of the "
             "replica that it selected"
@@ -183,6 +182,33 @@ class PauseThenStrikeFault:
         first, self._first = self._first, None
         if first is not None:
             await first.heal()
+
+
+@contextlib.asynccontextmanager
+async def leader_beside_successor(cluster: Cluster) -> AsyncIterator[None]:
+    """Lets only the Sentinel beside the likely successor begin an election while the block runs.
+
+    Of replicas with equal offsets Sentinel selects the one with the lowest run id. The Sentinels
+    beside the others get a quorum that needs the master's host too; they still vote. Without this
+    the same Sentinel can lead each time: 16 attempts in a row have failed.
+    """
+    master = await cluster.wait_for_master()
+    hosts = {
+        as_info(await cluster.command(node, "INFO", "server"))["run_id"]: node.host
+        for node in cluster.group(master)
+        if node != master
+    }
+    sentinels = [node for node in cluster.nodes if node.kind is NodeKind.SENTINEL]
+    async with contextlib.AsyncExitStack() as stack:
+        for sentinel in sentinels:
+            if sentinel.host not in (master.host, hosts[min(hosts)]):
+                (watched,) = map(
+                    as_pairs, as_list(await cluster.command(sentinel, "SENTINEL", "MASTERS"))
+                )
+                words = ("SENTINEL", "SET", watched["name"], "quorum")
+                stack.push_async_callback(cluster.command, sentinel, *words, watched["quorum"])
+                await cluster.command(sentinel, *words, str(len(sentinels)))
+        yield
 
 
 @contextlib.asynccontextmanager

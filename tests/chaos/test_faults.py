@@ -13,10 +13,12 @@ from pathlib import Path
 import pytest
 
 from chaos.clusters import Ability, NotAvailableError, Role, StoreNode
-from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster
+from chaos.clusters.process import FAST_PERIODS_MS, MASTER_NAME, SentinelCluster, ShardedCluster
 from chaos.clusters.process.launch import process_state
+from chaos.clusters.resp import as_info, as_pairs
 from chaos.faults import KINDS, DidNotHappenError, FaultContext, FaultRow, Mode, Target, kind
 from chaos.faults.catalogue import ALL, EVERY, QUORUM
+from chaos.faults.elections import leader_beside_successor
 from chaos.faults.model import PROCESS_TARGETS, Clocked
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
 from chaos.faults.targets import NodeTarget
@@ -190,6 +192,29 @@ async def test_a_power_loss_takes_what_was_not_synchronized_and_nothing_else(
             await cluster.command(node, "EXISTS", name) for name in ("kept", "synchronized", "lost")
         ]
         assert found == [1, 1, 0]
+
+
+async def test_only_the_sentinel_beside_the_likely_successor_may_lead(tmp_path: Path) -> None:
+    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
+
+    async def held_back() -> list[str]:
+        words = ("SENTINEL", "MASTER", MASTER_NAME)
+        return [
+            node.host
+            for node in cluster.sentinels
+            if as_pairs(await cluster.command(node, *words))["quorum"] != "2"
+        ]
+
+    async with running(cluster):
+        master = await cluster.wait_for_master()
+        hosts = {
+            as_info(await cluster.command(node, "INFO"))["run_id"]: node.host
+            for node in cluster.data
+            if node != master
+        }
+        async with leader_beside_successor(cluster):
+            assert await held_back() == [hosts[max(hosts)]]
+        assert await held_back() == []
 
 
 @pytest.mark.parametrize("name", ["pause-then-isolate", "pause-then-pause"])
