@@ -18,6 +18,8 @@ ROOMS := $(wildcard ddq models chaos tests tools)
 .DELETE_ON_ERROR:
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
+# Container images often set it. Each process that a test starts would then compile all it imports.
+unexport PYTHONDONTWRITEBYTECODE
 
 # What is released; asked for by the targets of a release.
 BRANCH ?=
