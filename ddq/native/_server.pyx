@@ -184,7 +184,8 @@ def enqueue_results(outcomes):
     cdef list results = []
     cdef bytes receipt = b""
     last_given = None
-    for value, error, given in outcomes:
+    for outcome in outcomes:
+        value, error, given = <tuple>outcome
         if given is not last_given:
             last_given, receipt = given, receipt_field(given)
         if error is None:
@@ -211,7 +212,7 @@ cdef bytes field(int number, bytes value):
 
 cdef bytes enqueue_result(value, bytes receipt):
     cdef Py_ssize_t id_size, receipt_size = PyBytes_GET_SIZE(receipt)
-    id, created, state, revision, incarnation, due = value
+    id, created, state, revision, incarnation, due = <tuple>value
     cdef const char* text = PyUnicode_AsUTF8AndSize(id, &id_size)
     cdef int64_t due_ms = due
     cdef uint8_t moment[24]

@@ -4,8 +4,11 @@
 Each function has the name, the arguments and the result of a Python function, which describes it.
 """
 
-from cpython.bytes cimport PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.unicode cimport PyUnicode_AsUTF8String
 from libc.stdint cimport uint8_t
+
+from ddq.native.protobuf cimport write_bytes
 
 from ddq.store.job_values import Enqueued
 from ddq.store.stamp import AtSend
@@ -13,10 +16,10 @@ from ddq.task import NO_OVERRIDES, STATES, OnConflict, Outcome
 
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
-    object PyUnicode_FromFormat(const char* form, ...)
     Py_ssize_t PyUnicode_GET_LENGTH(object text)
 
 cdef object new = tuple.__new__
+cdef const char* LINE_END = b"\r\n"
 cdef object FAIL = OnConflict.FAIL
 
 cdef enum:
@@ -28,13 +31,13 @@ cdef enum:
 def task_arguments(tasks, any_task):
     cdef list args = []
     for task in tasks:
-        id, payload, headers, schedule, overrides, digest, mode, _, _ = task
+        id, payload, headers, schedule, overrides, digest, mode, _, _ = <tuple>task
         if overrides is not NO_OVERRIDES or mode is not FAIL or headers:
             args += any_task(task)
             continue
-        value_ms, absolute = schedule
+        value_ms, absolute = <tuple>schedule
         args.append(packed_id(id))
-        args.append(value_ms if absolute else PyUnicode_FromFormat("+%lld", <long long>value_ms))
+        args.append(value_ms if absolute else f"+{<long long>value_ms}")
         args.append(digest)
         args.append(b"")
         args.append(payload)
@@ -88,11 +91,62 @@ def enqueue_outcomes(tasks, results, receipt, refuse):
 def sent_arguments(args):
     cdef list sent = []
     for arg in args:
-        if type(arg) is bytes or type(arg) is str or not isinstance(arg, AtSend):
+        if type(arg) is bytes or type(arg) is str or type(arg) is int or not isinstance(arg, AtSend):
             sent.append(arg)
         else:
             sent.append(arg.value())
     return sent
+
+
+def packed_commands(commands):
+    # For each command the number of its arguments, and then these as bytes.
+    cdef list parts = []
+    cdef Py_ssize_t size = 0
+    for command in commands:
+        parts.append(len(command))
+        size += size_of_length(len(command))
+        for arg in command:
+            if type(arg) is not bytes:
+                arg = as_bytes(arg)
+            parts.append(arg)
+            size += size_of_length(PyBytes_GET_SIZE(arg)) + PyBytes_GET_SIZE(arg) + 2
+    cdef bytes data = PyBytes_FromStringAndSize(NULL, size)
+    cdef uint8_t* at = <uint8_t*>PyBytes_AS_STRING(data)
+    for part in parts:
+        if isinstance(part, bytes):
+            at = write_length(at, c"$", PyBytes_GET_SIZE(part))
+            at = write_bytes(at, PyBytes_AS_STRING(part), PyBytes_GET_SIZE(part))
+            at = write_bytes(at, LINE_END, 2)
+        else:
+            at = write_length(at, c"*", part)
+    return data
+
+
+cdef bytes as_bytes(arg):
+    if isinstance(arg, str):
+        return PyUnicode_AsUTF8String(arg)
+    if type(arg) is int or type(arg) is float:
+        return PyUnicode_AsUTF8String(repr(arg))
+    # Raises TypeError for a bool or None, as hiredis does.
+    return bytes(memoryview(arg))
+
+
+cdef Py_ssize_t size_of_length(Py_ssize_t length) noexcept nogil:
+    # The mark, the digits, and the end of the line.
+    cdef Py_ssize_t size = 4
+    while length >= 10:
+        length //= 10
+        size += 1
+    return size
+
+
+cdef uint8_t* write_length(uint8_t* at, uint8_t mark, Py_ssize_t length) noexcept nogil:
+    cdef Py_ssize_t position, digits = size_of_length(length) - 3
+    at[0] = mark
+    for position in range(digits, 0, -1):
+        at[position] = <uint8_t>(c"0" + length % 10)
+        length //= 10
+    return write_bytes(at + 1 + digits, LINE_END, 2)
 
 
 def size_bytes(value):

@@ -44,8 +44,10 @@ def rows(values: Sequence[Any]) -> Sequence[Sequence[Any]]:
     """The results of a batch: a script returns how many values each has, and then all of them."""
     if len(values) < 2:
         return []
-    columns = values[0]
-    return [values[at : at + columns] for at in range(1, len(values), columns)]
+    rest = iter(values)
+    columns = next(rest)
+    # itertools.batched of Python 3.12.
+    return [*zip(*[rest] * columns, strict=True)]
 
 
 async def run_batch(

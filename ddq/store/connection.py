@@ -13,6 +13,8 @@ import hiredis
 import redis.exceptions
 from redis.asyncio.connection import AbstractConnection, DefaultParser
 
+from ddq.native import compiled
+
 Command = tuple[str | bytes | int, ...]
 Reply = Any
 """A decoded RESP value, or a redis ResponseError in its place."""
@@ -62,9 +64,7 @@ class RedisConnection:
                 end_s = loop.time() + timeout_s
                 self._exchange = await self._open(timeout_s)
                 timeout_s = end_s - loop.time()
-            # redis-py packs in Python, which takes several times as long.
-            packed = b"".join([hiredis.pack_command(command) for command in commands])  # type: ignore[arg-type]
-            return await self._exchange.send(packed, len(commands), timeout_s)
+            return await self._exchange.send(packed_commands(commands), len(commands), timeout_s)
         except BaseException:
             # Whatever is still on its way would be taken for the answer to the next command.
             await self.close()
@@ -91,6 +91,12 @@ class RedisConnection:
         driver, self._driver, self._exchange = self._driver, None, None
         if driver is not None:
             await driver.disconnect(nowait=True)
+
+
+@compiled("store")
+def packed_commands(commands: Sequence[Command]) -> bytes:
+    """The commands in RESP. redis-py packs in Python, which takes several times as long."""
+    return b"".join([hiredis.pack_command(command) for command in commands])  # type: ignore[arg-type]
 
 
 _INCOMPLETE = object()

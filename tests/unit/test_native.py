@@ -22,7 +22,7 @@ from ddq.client import new_tasks as client_tasks
 from ddq.errors import TaskIdConflict, TopicFull
 from ddq.native import TWINS
 from ddq.server import answers, new_tasks, wire
-from ddq.store import enqueueing, pending
+from ddq.store import connection, enqueueing, pending
 from ddq.store.job_values import Enqueued
 from ddq.store.stamp import AtSend
 from ddq.task import (
@@ -91,6 +91,7 @@ def test_the_functions_are_compiled_where_there_is_a_compiler() -> None:
             entropy.uuid7_of.__name__,
             pending.sent_arguments.__name__,
             pending.size_bytes.__name__,
+            connection.packed_commands.__name__,
         }
 
 
@@ -310,3 +311,17 @@ def test_results_of_an_enqueue_are_read_alike(given_results: list[tuple[Any, ...
     assert [value is None for value in values] == [bool(each[5]) for each in given_results]
     if None not in values:
         both("enqueued_results", reply)
+
+
+ARGUMENTS = st.one_of(
+    IDS,
+    st.integers(),
+    st.floats(),
+    st.binary(),
+    st.sampled_from([9, 10, 99, 100, 100_000]).map(bytes),
+)
+
+
+@given(st.lists(st.lists(ARGUMENTS, min_size=1, max_size=12).map(tuple), max_size=3))
+def test_commands_are_packed_alike(commands: list[tuple[Any, ...]]) -> None:
+    both("packed_commands", commands)
