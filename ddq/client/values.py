@@ -36,7 +36,8 @@ class RetryPolicy:
     jitter: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
+# Not frozen: that took an eighth of a producer's time. A call reads its tasks once, when it begins.
+@dataclass(slots=True)
 class NewTask:
     """A task for enqueue_batch.
 
