@@ -108,6 +108,8 @@ class Coalescer(Generic[M, V]):
     def __init__(self, form: Form[M, V], on_idle: Callable[[], None]) -> None:
         self._form = form
         self._on_idle = on_idle
+        # To ask for the running loop costs a system call in Python 3.11.
+        self._loop = asyncio.get_running_loop()
         # As keys: a deque looks through all that wait to take out one whose caller has gone.
         self._waiting: OrderedDict[Attempt[M], None] = OrderedDict()
         self._waiting_bytes = 0
@@ -150,8 +152,7 @@ class Coalescer(Generic[M, V]):
     def add(self, item: Item[M], not_after_ms: int, remaining_s: float) -> Attempt[M]:
         """Begins an attempt, as ``attempt`` describes it; its caller awaits the answer, and
         withdraws the attempt in any case."""
-        loop = asyncio.get_running_loop()
-        size_bytes = item.size_bytes
+        loop, size_bytes = self._loop, item.size_bytes
         ends_s = loop.time() + remaining_s
         entry = Attempt(item, not_after_ms, ends_s, loop.create_future(), size_bytes)
         self._waiting[entry] = None
@@ -180,20 +181,19 @@ class Coalescer(Generic[M, V]):
         """One timer for all that wait: one for each attempt would cost more than to send it."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_at(at_s, self._end_waits)
+        self._timer = self._loop.call_at(at_s, self._end_waits)
 
     def _end_waits(self) -> None:
         """Fails what waits past its deadline, and sets a timer for each deadline that is near."""
         self._timer = None
-        loop = asyncio.get_running_loop()
-        now_s = loop.time()
+        now_s = self._loop.time()
         self._timed_until_s = now_s + OWN_TIMERS_S
         next_s = math.inf
         for entry in self._waiting:
             if entry.ends_s <= now_s:
                 entry.expire()
             elif entry.ends_s <= self._timed_until_s:
-                loop.call_at(entry.ends_s, entry.expire)
+                self._loop.call_at(entry.ends_s, entry.expire)
             else:
                 next_s = min(next_s, entry.ends_s)
         if next_s < math.inf:
