@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
@@ -104,15 +104,27 @@ class BatchOutcome(Generic[V]):
 
         Otherwise the error of the first batch would deny what the second one may have done.
         """
-        kinds = {type(result.error) for result in self.results}
-        if self.answered or len(kinds) != 1:
+        if self.answered or len({type(result.error) for result in self.results}) != 1:
             return
         if (error := self.results[0].error) is not None:
             raise error from error.__cause__
 
 
+@compiled("client")
+def is_one_batch(items: Sequence[Item[Any]], max_count: int, max_bytes: int) -> bool:
+    """Whether the items are of one topic and fit into one request, as nearly always."""
+    return (
+        len(items) <= max_count
+        and len({item.topic for item in items}) == 1
+        and sum(item.size_bytes for item in items) <= max_bytes
+    )
+
+
 def split(items: Sequence[Item[I]]) -> Iterator[Sequence[Sequence[int]]]:
     """The positions of the items, topic by topic, in batches that a server accepts."""
+    if is_one_batch(items, LIMITS.batch_max_items, LIMITS.batch_max_bytes):
+        yield [range(len(items))]
+        return
     by_topic: dict[str, list[int]] = {}
     for position, item in enumerate(items):
         by_topic.setdefault(item.topic, []).append(position)
@@ -158,7 +170,7 @@ class DatedExchange(Generic[I, B]):
         self._may_have_acted = False
         self.ok_reply: BatchReply | None = None
 
-    async def __call__(self, items: Sequence[I], remaining_s: float) -> Sequence[B]:
+    async def __call__(self, items: Sequence[I], remaining_s: float) -> Iterable[B]:
         self.ok_reply = None
         asked = self._store_time.asked()
         try:
@@ -166,12 +178,11 @@ class DatedExchange(Generic[I, B]):
         except AttemptFailedError as attempt:
             if not self._learned(attempt.failure.error, asked):
                 raise
-            return self._noted(self._answers(await self._attempt(items, remaining_s)))
-        answers: Sequence[Any] = self._answers(reply)
+            return self._noted([*self._answers(await self._attempt(items, remaining_s))])
         if are_ok(reply):
             self.ok_reply = reply
-            return answers
-        answers = [*answers]
+            return self._answers(reply)
+        answers: list[Any] = [*self._answers(reply)]
         failures = [
             None if is_ok(answer) else failure_of_status(answer.status) for answer in answers
         ]
@@ -181,7 +192,7 @@ class DatedExchange(Generic[I, B]):
             if failure is not None and isinstance(failure.error, RequestExpired)
         ]
         if any(failure is not None and self._learned(failure.error, asked) for failure in failures):
-            again: Sequence[Any]
+            again: Iterable[Any]
             try:
                 again = self._answers(
                     await self._attempt([items[index] for index in late], remaining_s)
@@ -207,9 +218,9 @@ class DatedExchange(Generic[I, B]):
         return answers
 
     @staticmethod
-    def _answers(reply: BatchReply) -> Sequence[B]:
-        answers: Sequence[B] = reply.results
-        return answers
+    def _answers(reply: BatchReply) -> Iterator[B]:
+        """Lazily: a caller that reads ``ok_reply`` from its bytes does not need it parsed."""
+        yield from reply.results
 
     def _learned(self, error: DdqError, asked: Asked) -> bool:
         # Another date makes another request of it, which is safe as long as no attempt of the first
@@ -228,12 +239,12 @@ class Resumed(Generic[I, B]):
     """
 
     def __init__(
-        self, exchange: DatedExchange[I, B], first: Sequence[B] | AttemptFailedError
+        self, exchange: DatedExchange[I, B], first: Iterable[B] | AttemptFailedError
     ) -> None:
         self._exchange = exchange
-        self._first: Sequence[B] | AttemptFailedError | None = first
+        self._first: Iterable[B] | AttemptFailedError | None = first
 
-    async def __call__(self, items: Sequence[I], remaining_s: float) -> Sequence[B]:
+    async def __call__(self, items: Sequence[I], remaining_s: float) -> Iterable[B]:
         first, self._first = self._first, None
         if isinstance(first, AttemptFailedError):
             raise first
@@ -245,7 +256,7 @@ async def run_batch(
     rpc: Rpc,
     items: Sequence[Item[I]],
     *,
-    exchange: Callable[[Sequence[I], float], Awaitable[Sequence[B]]],
+    exchange: Callable[[Sequence[I], float], Awaitable[Iterable[B]]],
     read: Callable[[B], V],
     deadline_s: float,
     on_result: Callable[[int, ItemResult[V]], None] | None = None,

@@ -95,7 +95,7 @@ def usual_item(task_id, payload, delay, due):
     cdef int when_field = 4
     if due is not None:
         when_field = 5
-        if not isinstance(due, datetime) or due.utcoffset() is None:
+        if not isinstance(due, datetime) or (due.tzinfo is not UTC and due.utcoffset() is None):
             return None
         delay = due - EPOCH
     # The fields are read from the memory of a timedelta: a number there gives a random delay.
@@ -176,6 +176,19 @@ def usual_items(topic, tasks, uint64_t now_ms, bytes random):
             ))
         position += 10
     return items
+
+
+def is_one_batch(items, Py_ssize_t max_count, Py_ssize_t max_bytes):
+    if not 0 < len(items) <= max_count:
+        return False
+    cdef Py_ssize_t size_bytes = 0
+    topic = items[0].topic
+    for item in items:
+        if item.topic != topic:
+            return False
+        message = item.message
+        size_bytes += PyBytes_GET_SIZE(message) if type(message) is bytes else message.ByteSize()
+    return size_bytes <= max_bytes
 
 
 cdef Py_ssize_t write_span(uint8_t* at, delay) except -2:

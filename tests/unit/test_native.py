@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from ddq import entropy
 from ddq.client import NewTask as ClientTask
 from ddq.client import new_tasks as client_tasks
+from ddq.client.batch import Item, is_one_batch
 from ddq.errors import TaskIdConflict, TopicFull
 from ddq.native import TWINS
 from ddq.server import answers, new_tasks, wire
@@ -92,6 +93,7 @@ def test_the_functions_are_compiled_where_there_is_a_compiler() -> None:
             pending.sent_arguments.__name__,
             pending.size_bytes.__name__,
             connection.packed_commands.__name__,
+            is_one_batch.__name__,
         }
 
 
@@ -325,3 +327,12 @@ ARGUMENTS = st.one_of(
 @given(st.lists(st.lists(ARGUMENTS, min_size=1, max_size=12).map(tuple), max_size=3))
 def test_commands_are_packed_alike(commands: list[tuple[Any, ...]]) -> None:
     both("packed_commands", commands)
+
+
+@given(
+    st.lists(st.sampled_from("aab"), max_size=4),
+    st.sampled_from([b"12", pb.AckRequest(topic="t")]),
+    st.integers(0, 9),
+)
+def test_one_batch_is_recognized_alike(topics: list[str], message: Any, max_bytes: int) -> None:
+    both("is_one_batch", [Item(topic, "id", message) for topic in topics], 3, max_bytes)
