@@ -158,14 +158,21 @@ class Handlers:
             return _failed(error)
         if Forks.count != self._process:
             end_fork(self._process, None)
+        task = execution.run
+        if task is not None and not task.cancelling():
+            # As nearly always. The callback would cost another step of the event loop.
+            task.remove_done_callback(self._ended_in_loop)
+            self._note_end(task, RETURNED)
         return RETURNED
 
     def _ended_in_loop(self, task: asyncio.Task[Outcome]) -> None:
+        stopped = task.cancelled() or task.exception() is not None
+        self._note_end(task, CANCELLED if stopped else task.result())
+
+    def _note_end(self, task: asyncio.Task[Outcome], outcome: Outcome) -> None:
         execution = self._runs.pop(task)
         # Else the traceback of its error would refer to itself, and keep the payload for a while.
         execution.run = None
-        stopped = task.cancelled() or task.exception() is not None
-        outcome = CANCELLED if stopped else task.result()
         self._ended.append((execution, outcome))
         if len(self._ended) == 1:
             # A program that ends cancels all tasks of its loop at once. One turn later the worker

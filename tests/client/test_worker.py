@@ -559,6 +559,16 @@ async def test_a_thread_that_outlasts_the_grace_time_is_left_behind() -> None:
         free.set()
 
 
+async def test_a_handler_that_cancels_its_own_task_and_returns_is_not_acknowledged() -> None:
+    async def handler(_: Job) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        task.cancel()
+
+    made = await run(FakeQueue(lease("a")), handler)
+    assert counted(made) == {Verdict.NACKED: 1}
+
+
 async def test_a_cancelled_handler_may_clean_up_after_its_task_was_handed_back() -> None:
     queue = FakeQueue(lease("a", span=timedelta(seconds=60)))
     started, steps = asyncio.Event(), []
