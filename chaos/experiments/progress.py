@@ -29,6 +29,7 @@ class Progress:
     faults: dict[str, str] = field(default_factory=dict)
     master: str = "?"
     leader: str = "?"
+    failovers: int = 0
     done: Callable[[], int] = lambda: 0
     unknown: Callable[[], int] = lambda: 0
     _began_s: float = field(default_factory=time.monotonic)

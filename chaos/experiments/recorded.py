@@ -228,6 +228,13 @@ class RecordedSession:
         await self.deployment.cluster.wait_until_in_sync(self._experiment.health_timeout_s)
         await self.deployment.system.wait_until_serving(self._experiment.health_timeout_s)
 
+    async def sees_failovers(self, count: int, timeout_s: float) -> bool:
+        """Whether the master has changed so often in this run, now or within the time."""
+        try:
+            return await eventually(lambda: self._progress.failovers >= count, timeout_s)
+        except TimeoutError:
+            return False
+
     def begin_schedule(self, schedule: Schedule) -> None:
         """Keeps a schedule on disk before it is played."""
         self.played.append(schedule)

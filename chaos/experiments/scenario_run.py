@@ -22,6 +22,9 @@ SERVED_SHARE = 0.95
 OPERATIONS_SHARE = 0.3
 """The share of what producers would start at their rate that is required: faults, and this
 machine, take the rest."""
+SCHEDULES_FOR_FAILOVERS_MAX_COUNT = 3
+"""A fault does not always lead to a failover: the votes of the Sentinels can be split."""
+_FAILOVER_SEEN_S = 5.0
 _MOST_SCHEDULES = 1_000
 
 
@@ -57,7 +60,7 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
 
 
 def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
-    """Plays schedules until the plan's time is over; at least one."""
+    """Plays schedules until the plan's time is over and the failovers happened; at least one."""
 
     async def drive(session: RecordedSession) -> None:
         began_s = time.monotonic()
@@ -71,7 +74,10 @@ def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
             session.problems += early
             if early:
                 break
-            if not plan.schedules and time.monotonic() - began_s >= plan.duration_s:
+            if plan.schedules or time.monotonic() - began_s < plan.duration_s:
+                continue
+            is_last = len(session.played) >= SCHEDULES_FOR_FAILOVERS_MAX_COUNT
+            if is_last or await session.sees_failovers(chosen.failovers, _FAILOVER_SEEN_S):
                 break
 
     return drive
@@ -88,7 +94,9 @@ def _drawn(plan: RunPlan, chosen: Scenario, deployment: Deployment) -> Sequence[
                 and kind.unavailable(deployment.context, target) is None
             ),
         )
-        for again in range(_MOST_SCHEDULES if plan.duration_s else 1)
+        for again in range(
+            _MOST_SCHEDULES if plan.duration_s else SCHEDULES_FOR_FAILOVERS_MAX_COUNT
+        )
     ]
 
 

@@ -54,6 +54,7 @@ class Watch:
 
     def _note_role(self, node: StoreNode, role: RoleName) -> None:
         if role == "master":
+            self._progress.failovers += self._progress.master not in ("?", node.name)
             self._progress.master = node.name
         if self._roles.get(node.name) != role:
             self._roles[node.name] = role

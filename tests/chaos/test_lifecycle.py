@@ -20,6 +20,8 @@ from chaos.experiments.deployment import Deployment, Needs
 from chaos.experiments.lifecycle import Timing
 from chaos.experiments.plan import RunPlan
 from chaos.experiments.recorded import Experiment, RecordedSession, perform
+from chaos.experiments.scenario import Scenario
+from chaos.experiments.scenario_run import nemesis
 from chaos.faults import FaultContext, Mode, Target
 from chaos.faults.nemesis import Schedule, Step, play
 from chaos.history.reader import read_history
@@ -290,6 +292,17 @@ async def test_a_driver_may_be_a_procedure(tmp_path: Path) -> None:
     history = read_history(Run(tmp_path).history)
     notes = [(note.process, note.value.target) for note in history.notes if note.op == "fault"]
     assert notes == [("operator", "queue 1")] * 2
+
+
+@pytest.mark.parametrize(("failovers", "schedules_count"), [(0, 1), (1, 3)])
+async def test_faults_are_played_again_while_a_required_failover_has_not_happened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failovers: int, schedules_count: int
+) -> None:
+    monkeypatch.setattr("chaos.experiments.scenario_run._FAILOVER_SEEN_S", 0.1)
+    kill = Step("kill", "api", hold_ms=20, settle=False)
+    scenario = Scenario("fake", "nothing", lambda _: [[kill]], failovers=failovers)
+    _, system = await run(tmp_path, nemesis(PLAN, scenario))
+    assert system.queue.done.count("kill") == schedules_count
 
 
 async def nothing(_: RecordedSession) -> None:
