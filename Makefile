@@ -221,7 +221,7 @@ ifneq ($(CLUSTER),docker)
 endif
 
 .PHONY: chaos
-chaos: $(READY) chaos-image ## run the core scenarios, or SCENARIO=, and judge them (under ten minutes)
+chaos: $(READY) chaos-image ## run the core scenarios, or SCENARIO=, and judge them (about twelve minutes)
 	@$(CHAOS) $(if $(SCENARIO),run $(SCENARIO) $(if $(DURATION),--duration $(DURATION)),all) \
 		$(CHAOS_FLAGS)
 
