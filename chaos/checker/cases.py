@@ -344,10 +344,10 @@ class Grouped:
 
 
 def _plain(kind: str) -> Any:
-    def deployment(grouped: Grouped, op: Op, _: dict[str, int]) -> None:
+    def add(grouped: Grouped, op: Op, _: dict[str, int]) -> None:
         grouped.case(op.request.topic, op.request.id).add(kind, op)
 
-    return deployment
+    return add
 
 
 def _settling(kind: str) -> Any:

@@ -220,7 +220,7 @@ def _one_replica_is_enough() -> Iterator[None]:
 
 @contextmanager
 def _cancel_in_two_steps() -> Iterator[None]:
-    """SharedRefresh first and removes afterwards, and reports what it saw."""
+    """Reads first and removes afterwards, and reports what it saw."""
     true_remove = JobStore.remove
 
     async def remove(self: JobStore, topic: str, removals: Any, call: Call) -> Any:
