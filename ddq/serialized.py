@@ -26,17 +26,6 @@ class Serialized:
     def ByteSize(self) -> int:  # noqa: N802
         return len(self._data)
 
-    def beginning(self) -> Message:
-        """The message with the first element of its first field only, which are messages."""
-        size, at, shift = 0, 1, 0
-        while at < len(self._data):
-            byte = self._data[at]
-            size |= (byte & 0x7F) << shift
-            at, shift = at + 1, shift + 7
-            if byte < 0x80:
-                break
-        return self._kind.FromString(self._data[: at + size])
-
     def __getattr__(self, name: str) -> Any:
         if self._parsed is None:
             self._parsed = self._kind.FromString(self._data)

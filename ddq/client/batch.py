@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Generic, Protocol, TypeVar, cast
 
 import grpc
 from google.protobuf.message import Message
@@ -64,7 +64,7 @@ class BatchReply(Protocol):
 
 @compiled("client_leases")
 def are_ok(reply: BatchReply) -> bool:
-    """Whether a reply has a result for each item, and no error, as nearly always."""
+    """Whether a reply has no error, as nearly always."""
     codes = [answer.status.code for answer in reply.results]
     # OK is 0.
     return not any(codes)
@@ -178,11 +178,11 @@ class DatedExchange(Generic[I, B]):
         except AttemptFailedError as attempt:
             if not self._learned(attempt.failure.error, asked):
                 raise
-            return self._noted([*self._answers(await self._attempt(items, remaining_s))])
+            return self._noted((await self._attempt(items, remaining_s)).results)
         if are_ok(reply):
             self.ok_reply = reply
-            return self._answers(reply)
-        answers: list[Any] = [*self._answers(reply)]
+            return cast("Sequence[B]", reply.results)
+        answers: list[Any] = [*reply.results]
         failures = [
             None if is_ok(answer) else failure_of_status(answer.status) for answer in answers
         ]
@@ -194,9 +194,7 @@ class DatedExchange(Generic[I, B]):
         if any(failure is not None and self._learned(failure.error, asked) for failure in failures):
             again: Iterable[Any]
             try:
-                again = self._answers(
-                    await self._attempt([items[index] for index in late], remaining_s)
-                )
+                again = (await self._attempt([items[index] for index in late], remaining_s)).results
             except AttemptFailedError as attempt:
                 # That says nothing about the other items, which have their answers.
                 again = [NoAnswer(attempt.failure)] * len(late)
@@ -216,11 +214,6 @@ class DatedExchange(Generic[I, B]):
         if not all(failure.definite for failure in failures):
             self._may_have_acted = True
         return answers
-
-    @staticmethod
-    def _answers(reply: BatchReply) -> Iterator[B]:
-        """Lazily: a caller that reads ``ok_reply`` from its bytes does not need it parsed."""
-        yield from reply.results
 
     def _learned(self, error: DdqError, asked: Asked) -> bool:
         # Another date makes another request of it, which is safe as long as no attempt of the first

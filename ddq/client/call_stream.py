@@ -19,6 +19,7 @@ from ddq.client.status import (
     Failure,
     failure_of_status,
     transport_failure,
+    unreadable_reply,
 )
 from ddq.v1 import delay_queue_service_pb2 as pb
 
@@ -192,6 +193,11 @@ class CallStream:
         why = "the server has ended the stream"
         try:
             while (response := await self._stream.read()) is not EOF:
+                if response is None:
+                    # gRPC could not parse it, so that the call that it answers is not known.
+                    self._stream.cancel()
+                    self._end(unreadable_reply())
+                    return
                 self._answer(response)
         except grpc.aio.AioRpcError as error:
             why = f"the stream broke: {error.code().name}: {error.details()}"

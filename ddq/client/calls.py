@@ -35,7 +35,7 @@ from ddq.client.connection import Connection
 from ddq.client.items import ItemRpc
 from ddq.client.repeat import Backoff, Repeater, SystemTiming, Timing
 from ddq.client.rpcs import Rpc
-from ddq.client.status import AttemptFailedError, Failure, failure_of_rpc_error
+from ddq.client.status import AttemptFailedError, Failure, failure_of_rpc_error, unreadable_reply
 from ddq.client.storetime import Asked, StoreTime, store_time_ms
 from ddq.client.values import ItemResult
 from ddq.config import LIMITS
@@ -305,7 +305,9 @@ class Caller:
         remaining_s -= await self._connection.ready(remaining_s)
         asked = self._store_time.asked()
         try:
-            answer: A = await method(request, timeout=max(0.001, remaining_s), metadata=metadata)
+            answer: A | None = await method(
+                request, timeout=max(0.001, remaining_s), metadata=metadata
+            )
         except grpc.aio.AioRpcError as error:
             raise AttemptFailedError(failure_of_rpc_error(error)) from error
         except asyncio.CancelledError:
@@ -315,6 +317,9 @@ class Caller:
             if not self._connection.is_closed or (task is not None and task.cancelling()):
                 raise
             raise self._connection.closed_failure(definite=False) from None
+        if answer is None:
+            # gRPC's value for bytes that it could not parse.
+            raise AttemptFailedError(unreadable_reply())
         if (store_ms := store_time_ms(answer)) is not None:
             self._store_time.observe(store_ms, asked)
         return answer
@@ -339,9 +344,11 @@ class Caller:
         async def together(
             items: Sequence[M], not_after_ms: int, remaining_s: float, request_id: str | None
         ) -> Sequence[V | Failure]:
-            not_after = convert.timestamp(not_after_ms)
-            request = kind.batch_request(topic, items, not_after, request_id)
-            return kind.values(await self._attempt(kind.batch_method, request, remaining_s))
+            request = functools.partial(kind.batch_request, request_id=request_id)
+            reply = await self._exchange(
+                request, kind.batch_method, topic, items, not_after_ms, remaining_s
+            )
+            return kind.values(reply)
 
         made = Coalescer(Form(alone, together, self._new_id), lambda: self._forget_coalescer(key))
         self._coalescers[key] = made
@@ -461,7 +468,12 @@ class Caller:
         remaining_s: float,
     ) -> Any:
         not_after = convert.timestamp(not_after_ms)
-        return await self._attempt(method, request(topic, items, not_after), remaining_s)
+        reply = await self._attempt(method, request(topic, items, not_after), remaining_s)
+        if len(reply.results) != len(items):
+            # Results belong to items by their positions only.
+            problem = f"has {len(reply.results)} results for {len(items)} items"
+            raise AttemptFailedError(unreadable_reply(problem))
+        return reply
 
 
 def _check_size(request: Message) -> None:

@@ -13,20 +13,18 @@ server takes its time, and begins with the calls of a stream before all others.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import grpc.aio
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
 from ddq import tracing
 from ddq.client.access import Metadata
 from ddq.client.call_stream import CallStream
-from ddq.client.status import Failure
+from ddq.client.status import AttemptFailedError, Failure, unreadable_reply
 from ddq.config import MIB
-from ddq.serialized import serialize, serialized
+from ddq.serialized import serialize
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 BUSY_S = 0.1
@@ -118,15 +116,11 @@ class CarriedMethod:
     def __init__(self, carrier: Carrier, channel: grpc.aio.Channel, method: Any) -> None:
         self._carrier = carrier
         self._name: str = method.name
-        kind = GetMessageClass(method.output_type)
-        # The results of a batch are read from their bytes.
-        self._read: Callable[[bytes], Message] = (
-            partial(serialized, kind) if method.name.startswith("Batch") else kind.FromString
-        )
+        self._read = GetMessageClass(method.output_type).FromString
         self._unary: Any = channel.unary_unary(
             f"/{_SERVICE.full_name}/{method.name}",
             request_serializer=serialize,
-            response_deserializer=self._read,
+            response_deserializer=None,
         )
 
     async def __call__(
@@ -146,5 +140,10 @@ class CarriedMethod:
         """
         stream = self._carrier.stream(request.ByteSize(), metadata)
         if stream is None:
-            return await self._unary(request, timeout=timeout, metadata=metadata)
-        return self._read(await stream.call(self._name, request.SerializeToString(), timeout))
+            reply = await self._unary(request, timeout=timeout, metadata=metadata)
+        else:
+            reply = await stream.call(self._name, request.SerializeToString(), timeout)
+        try:
+            return self._read(reply)
+        except DecodeError as error:
+            raise AttemptFailedError(unreadable_reply()) from error

@@ -149,6 +149,14 @@ def transport_failure(code: grpc.StatusCode, message: str) -> Failure:
     )
 
 
+def unreadable_reply(problem: str = "is not a valid message") -> Failure:
+    """The failure of an attempt whose reply does not say what has happened."""
+    return transport_failure(
+        grpc.StatusCode.INTERNAL,
+        f"the server's reply {problem}; check the address, and any proxy in between",
+    )
+
+
 def failure_of_rpc_error(error: grpc.aio.AioRpcError) -> Failure:
     """From a call that ended with a status."""
     for key, value in cast("_Pairs", error.trailing_metadata() or ()):

@@ -13,7 +13,6 @@ from google.protobuf.message import Message
 from ddq.config import Settings
 from ddq.durations import span_text
 from ddq.errors import DdqError, InvalidArgument, RequestExpired
-from ddq.serialized import Serialized
 
 if TYPE_CHECKING:
     from ddq.client.repeat import Timing
@@ -96,9 +95,6 @@ class StoreTime:
 
 def store_time_ms(reply: Message) -> int | None:
     """The store's time in a reply, or in the first of its items that has one."""
-    if isinstance(reply, Serialized):
-        # Of a batch, whose first item has it unless no script has answered: the next reply will do.
-        reply = reply.beginning()
     for item in chain((reply,), getattr(reply, "results", ()), getattr(reply, "tasks", ())):
         receipt = getattr(item, "receipt", None)
         if receipt is not None and receipt.HasField("store_time"):

@@ -14,7 +14,12 @@ from ddq.client import convert
 from ddq.client.arguments import check_spans
 from ddq.client.calls import check_topics
 from ddq.client.leases import LeaseCalls
-from ddq.client.status import AttemptFailedError, failure_of_rpc_error, transport_failure
+from ddq.client.status import (
+    AttemptFailedError,
+    failure_of_rpc_error,
+    transport_failure,
+    unreadable_reply,
+)
 from ddq.client.streaming import POLL_S, STREAM_MAX_BYTES, LeaseStream
 from ddq.client.subscription import StreamCall
 from ddq.client.tasks import TaskCalls
@@ -114,6 +119,9 @@ class RpcStreamCall:
             _pass_on_own_cancellation()
             failure = transport_failure(grpc.StatusCode.CANCELLED, "the call was cancelled")
             raise failure.error from None
+        if reply is None:
+            # gRPC could not parse it. Taken for the end, its leases would not be asked for again.
+            raise unreadable_reply().error
         return reply if isinstance(reply, pb.StreamRetrieveResponse) else None
 
     async def close_requests(self) -> None:

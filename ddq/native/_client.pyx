@@ -263,6 +263,9 @@ def enqueued_values(reply):
     cdef bint ok
     while has_more(&message):
         tag = read_varint(&message)
+        if tag != (1 << 3 | LENGTH):
+            skip(&message, tag)
+            continue
         answer = read_part(&message)
         ok = True
         result.at = result.end = given.at = given.end = NULL

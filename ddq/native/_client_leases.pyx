@@ -238,9 +238,12 @@ def are_ok(reply):
     cdef bytes data = reply.SerializeToString()
     cdef Reader message = reader_of(data)
     cdef Reader result, status
+    cdef uint64_t tag
     while has_more(&message):
-        if read_varint(&message) != (1 << 3 | LENGTH):
-            return False
+        tag = read_varint(&message)
+        if tag != (1 << 3 | LENGTH):
+            skip(&message, tag)
+            continue
         result = read_part(&message)
         if has_more(&result) and result.at[0] == (1 << 3 | LENGTH):
             result.at += 1
