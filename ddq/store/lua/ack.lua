@@ -12,14 +12,14 @@ if refusal then return refusal end
 
 return finish(each_item(ARGS + 1, 2, function(id, at)
   local token = ARGV[at + 1]
-  local incarnation, promotion, attempt, run_number, due_ms, digest = plain_task(id, LEASED)
+  local incarnation, promotion, attempt, run_number, due_ms = plain_task(id, LEASED)
   -- The token of a plain task is at this place.
   if incarnation and hashes[K.states][id]:sub(49, 64) == token then
     if control.max_bytes > 0 then count('bytes', -counted_bytes(id, incarnation)) end
-    -- Verdict ACKED, no token, the settled one, the digest for late repeats, no other texts.
-    local texts = '\1\0\16' .. token .. '\16' .. digest .. '\0\0\0'
-    local revision, record = move_plain('ack', id, LEASED, SUCCEEDED, now, texts,
-      incarnation, promotion, attempt, run_number, due_ms)
+    -- The tombstone keeps the digest, for late repeats of the enqueue.
+    local digest = digest_of(hashes[K.payloads][id])
+    local revision, record = move_plain('ack', id, LEASED, SUCCEEDED, now,
+      incarnation, promotion, attempt, run_number, due_ms, ACKED, '', token, digest)
     -- The batch may have the same id again.
     hashes[K.states][id], hashes[K.payloads][id] = record, false
     return 'OK', revision

@@ -47,7 +47,7 @@ end
 local function debounced_since(t)
   local waits = t and not t.cut_from and t.state <= READY
   if not waits or t.attempt > 0 or t.run > 1 or t.verdict == SNOOZED then return now end
-  local _, _, enqueued_ms = unpack_payload(t.record)
+  local _, enqueued_ms = unpack_payload(t.record)
   return math.min(enqueued_ms, now)
 end
 

@@ -18,7 +18,6 @@ if not is_leader(ARGV[ARGS + 1], tonumber(ARGV[ARGS + 2])) then
 end
 set_control('leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 
-local WITHOUT_TOKEN = '\0\0' .. NO_TEXTS   -- verdict and length of the token
 local moved, taken, late_ms = 0, 0, -1
 if control.paused == 0 then
   local due = renamed(K.tasks, run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
@@ -29,8 +28,8 @@ if control.paused == 0 then
     local incarnation, promotion, attempt, run_number, due_ms = plain_task(id, SCHEDULED)
     local t = not incarnation and examine(id, SCHEDULED)
     if incarnation then
-      move_plain('promote', id, SCHEDULED, READY, due_ms, WITHOUT_TOKEN,
-        incarnation, promotion + 1, attempt, run_number, due_ms)
+      move_plain('promote', id, SCHEDULED, READY, due_ms,
+        incarnation, promotion + 1, attempt, run_number, due_ms, NONE, '', '', '')
     elseif t then
       due_ms = t.due_ms
       t.promotion = t.promotion + 1

@@ -83,8 +83,8 @@ if control.paused == 0 and not recall_only and most > 0 then
     local t = not incarnation and examine(id, READY)
     if incarnation then
       local _
-      _, state = move_plain('lease', id, READY, LEASED, expiry_ms, '\0\16' .. token .. NO_TEXTS,
-        incarnation, promotion, attempt + 1, run_number, due_ms)
+      _, state = move_plain('lease', id, READY, LEASED, expiry_ms,
+        incarnation, promotion, attempt + 1, run_number, due_ms, NONE, token, '', '')
     elseif t then
       t.attempt = t.attempt + 1
       t.token, t.settled_token, t.verdict = token, '', NONE
@@ -93,7 +93,7 @@ if control.paused == 0 and not recall_only and most > 0 then
     end
     if incarnation or t then
       add_lease(id, payload, state, expiry_ms)
-      granted[#granted + 1] = struct.pack('>I2c0', #id, id) .. token
+      granted[#granted + 1] = pack_bytes('>I2c0c0', #id, id, token)
     end
   end
   if #granted > 0 then

@@ -71,11 +71,11 @@ end
 
 local function upgrade_record(id)
   local record = get_field(K.payloads, id)
-  local incarnation, digest, enqueued_ms, due_ms = unpack_payload(record)
+  local incarnation, enqueued_ms, due_ms = unpack_payload(record)
   if not incarnation or record:byte(1) ~= RECORD then return end
   local head = packed_policy(record) .. struct.pack('>I4', headers_bytes(record))
   local content = record:sub(head_bytes(record) + 1)
-  set_field(K.payloads, id, pack_payload(incarnation, enqueued_ms, due_ms, head, digest, content))
+  set_field(K.payloads, id, pack_payload(incarnation, enqueued_ms, due_ms, head, digest_of(record), content))
 end
 
 while limit > 0 and INDEXES[place] do

@@ -27,8 +27,8 @@ local function headers_bytes(record)
   return first >= 128 and first < 192 and 0 or unpack_bytes('>I4', record, head_bytes(record) - 3)
 end
 
--- What a payload record says of its task: incarnation, digest, times of its enqueue and of its first due
--- time. Nothing if the record cannot be read.
+-- What a payload record says of its task: incarnation, times of its enqueue and of its first due time.
+-- Nothing if the record cannot be read.
 local function unpack_payload(record)
   local first = record and byte(record, 1)
   if not first or first < 128 and first ~= 1 then return nil end
@@ -39,18 +39,24 @@ local function unpack_payload(record)
     if #record < head or #record < head + headers_bytes(record) then return nil end
   end
   if first == 1 then
-    local incarnation, enqueued_ms, due_ms, _, digest = unpack_bytes('>I8I8I8c28c16', record, 2)
+    local incarnation, enqueued_ms, due_ms = unpack_bytes('>I8I8I8', record, 2)
     if incarnation > MAX_MS then return nil end
-    return incarnation, digest, enqueued_ms, due_ms
+    return incarnation, enqueued_ms, due_ms
   end
   local policy = first % 64
   if policy < 63 and #control.policies < (policy + 1) * 28 then return nil end
-  local enqueued_ms, incarnation, high, wait_ms, digest = unpack_bytes('>I5I5BI5c16', record, 2)
+  local enqueued_ms, incarnation, high, wait_ms = unpack_bytes('>I5I5BI5', record, 2)
   if high > 0 then
     enqueued_ms = enqueued_ms + math.floor(high / 16) * 2 ^ 40
     incarnation = incarnation + high % 16 * 2 ^ 40
   end
-  return incarnation, digest, enqueued_ms, enqueued_ms + wait_ms
+  return incarnation, enqueued_ms, enqueued_ms + wait_ms
+end
+
+-- The digest in a payload record that can be read. It is separate because each new string costs an
+-- allocation, and most transitions do not need this one.
+local function digest_of(record)
+  return byte(record, 1) == 1 and record:sub(54, 69) or record:sub(18, 33)
 end
 
 -- The retry policy of a payload record that can be read, packed.
@@ -213,14 +219,14 @@ local function load(id)
   t.id, t.record, t.cut_from = id, '', false
   if state and not unpack_state(t, state) then return false end
   if not state or HELD[t.state] then
-    local incarnation, digest, _, due_ms = unpack_payload(record)
+    local incarnation, _, due_ms = unpack_payload(record)
     if not incarnation or state and incarnation ~= t.incarnation then return false end
     if not state then
       t.state, t.revision, t.incarnation, t.due_ms = SCHEDULED, incarnation, incarnation, due_ms
       t.promotion, t.attempt, t.run, t.updated_ms, t.verdict, t.snoozes = 0, 0, 1, 0, NONE, 0
       t.token, t.settled_token, t.request_id, t.last_error = '', '', '', ''
     end
-    t.record, t.digest = record, digest
+    t.record, t.digest = record, digest_of(record)
     if is_cut(incarnation) then t.cut_from, t.state = t.state, PURGED end
   end
   return t

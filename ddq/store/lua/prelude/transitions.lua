@@ -120,14 +120,15 @@ local function examine(id, expected)
   end
   if t and t.state == expected then return t end
   if t == false then
-    local incarnation, digest, _, due_ms = unpack_payload(get_field(K.payloads, id))
+    local record = get_field(K.payloads, id)
+    local incarnation, _, due_ms = unpack_payload(record)
     local state = get_field(K.states, id)
     state = state and unpack_state({}, state)
     if incarnation and not state then
       t = {
         id = id, state = expected, incarnation = incarnation, promotion = 0,
         attempt = 0, run = 1, due_ms = due_ms, verdict = NONE, token = '',
-        settled_token = '', digest = digest, request_id = '', snoozes = 0,
+        settled_token = '', digest = digest_of(record), request_id = '', snoozes = 0,
         last_error = 'the state record could not be read',
       }
       transition('set_aside', t, DEAD, now)
