@@ -7,6 +7,7 @@ from tests.bench.systems.arq import Arq
 from tests.bench.systems.asynq import Asynq
 from tests.bench.systems.beanstalkd import Beanstalkd
 from tests.bench.systems.bullmq import BullMq
+from tests.bench.systems.ceiling import Ceiling
 from tests.bench.systems.celery import CeleryPeer
 from tests.bench.systems.chasquimq import ChasquiMq
 from tests.bench.systems.ddq import Ddq, ThreeNodes, Unary
@@ -28,6 +29,7 @@ ALONE: dict[str, System] = {
         ThreeNodes("ddq-3-nodes-fast", durability="fast"),
         ThreeNodes("ddq-3-nodes-quorum", durability="quorum"),
         ThreeNodes("ddq-3-nodes-all", durability="all"),
+        Ceiling(),
     )
 }
-"""Variants of ddq."""
+"""Variants of ddq, and the most that grpc.aio allows."""

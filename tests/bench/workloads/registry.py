@@ -34,7 +34,7 @@ WORKLOADS: dict[str, Workload] = {
 }
 
 ALONE: tuple[tuple[str, tuple[str, ...]], ...] = (
-    ("single-50", ("ddq", *UNARY, *THREE_NODES)),
+    ("single-50", ("ddq", "grpc-ceiling", *UNARY, *THREE_NODES)),
     ("bulk-100", ("ddq", "ddq-2-shards", "ddq-4-shards", *THREE_NODES)),
     ("drain", ("ddq", "ddq-2-shards", "ddq-4-shards", *THREE_NODES)),
     *((f"steady-{rate}", ("ddq",)) for rate in (500, 2_000, 5_000)),
