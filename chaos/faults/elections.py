@@ -27,7 +27,7 @@ from chaos.faults.model import (
 )
 from chaos.faults.partitions import PartitionFault, around
 from chaos.faults.signals import PauseFault
-from chaos.faults.targets import nodes, on_host
+from chaos.faults.targets import nodes, on_host, replicas
 
 ATTEMPTS_MAX_COUNT = 16
 """Which Sentinel leads is a matter of milliseconds: the first attempt succeeds about every second
@@ -195,8 +195,7 @@ async def leader_beside_successor(cluster: Cluster) -> AsyncIterator[None]:
     master = await cluster.wait_for_master()
     hosts = {
         as_info(await cluster.command(node, "INFO", "server"))["run_id"]: node.host
-        for node in cluster.group(master)
-        if node != master
+        for node in await replicas(cluster)
     }
     sentinels = [node for node in cluster.nodes if node.kind is NodeKind.SENTINEL]
     async with contextlib.AsyncExitStack() as stack:
