@@ -69,6 +69,26 @@ jobs:
           python-version: "3.11"
       - run: make random-histories SEED="$SEED" ARGS="--count 100000 --minutes 100 --jobs 4"
 
+  mutations:
+    name: every seeded mutation is found (${{ matrix.levels }})
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        levels: [simulation, cluster]
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.11"
+      - if: matrix.levels == 'simulation'
+        run: make bugs ARGS=--quick
+      - if: matrix.levels == 'cluster'
+        run: make chaos-mutations CLUSTER=docker SEED="$SEED"
+
   audit:
     name: known vulnerabilities, and secrets in the history
     runs-on: ubuntu-24.04
@@ -220,7 +240,7 @@ jobs:
 
   report:
     name: report the failure
-    needs: [tests, lateness, histories, audit]
+    needs: [tests, lateness, histories, mutations, audit]
     if: failure()
     runs-on: ubuntu-24.04
     timeout-minutes: 10
