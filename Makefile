@@ -241,6 +241,9 @@ chaos-bench: $(READY)
 chaos-second-opinion: $(READY)
 	@$(CHAOS) second-opinion $(RUN) $(ARGS)
 
+.PHONY: chaos-mutants
+chaos-mutants: chaos-mutations
+
 chaos-%: $(READY) chaos-image
 	@$(CHAOS) $* $(RUN) $(if $(SCENARIO),--scenario $(SCENARIO)) $(CHAOS_FLAGS)
 
