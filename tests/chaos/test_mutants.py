@@ -13,6 +13,7 @@ from chaos.experiments.campaign import RunOutcome
 from chaos.experiments.mutants.registry import MUTATIONS, find_mutation
 from chaos.experiments.mutants.run import found_by
 from chaos.experiments.scenarios import scenario
+from chaos.faults import Mode
 from chaos.history.journal import Journal
 from chaos.history.notes import MetricNote, RunNote, TopicSettings
 from chaos.history.reader import History, Note
@@ -37,7 +38,7 @@ def policy(mode: Durability = Durability.QUORUM) -> Policy:
 
 def test_each_mutation_has_a_scenario_that_bears_its_faults_and_promises_that_exist() -> None:
     for each in MUTATIONS.values():
-        assert each.mode in scenario(each.scenario).modes, each.name
+        assert Mode[each.mode.name] in scenario(each.scenario).modes, each.name
         assert each.breaks
         assert each.breaks <= BY_ID.keys()
     with pytest.raises(ValueError, match="no mutation is called 'none'"):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -104,3 +105,10 @@ async def test_clients_lose_a_node_that_is_well(tmp_path: Path) -> None:
         assert await deployment.cluster.master() == master
         await deployment.system.wait_until_serving()
         await enqueue(deployment)
+
+
+async def test_ddq_starts_with_a_seeded_mutation(tmp_path: Path) -> None:
+    plan = replace(PLAN, mutation="purge-misses")
+    async with open_deployment(plan, tmp_path, Needs()) as deployment:
+        await enqueue(deployment)
+    assert "SEEDED MUTATION purge-misses" in (tmp_path / "ddq" / "api1.log").read_text()

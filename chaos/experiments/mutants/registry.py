@@ -11,12 +11,12 @@ from unittest import mock
 
 from chaos.experiments.mutants.effects import EFFECTS
 from chaos.experiments.mutants.mistakes import MISTAKES, STANDBY_LATE_S, Patch, edited, slow_standby
-from chaos.faults import Mode
 from ddq.client import convert
 from ddq.errors import OutcomeUnknown
 from ddq.store.barrier import Answer, Chain, Policy, Timing
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.topology import Node, SentinelTopology
+from ddq.task import Durability
 
 WAIT_S = 2.0
 """How long WAIT may take, where nothing else bounds it."""
@@ -42,7 +42,7 @@ class SeededMutation:
     doc: str
     breaks: frozenset[str]
     scenario: str
-    mode: Mode
+    mode: Durability
     apply: Patch
     in_client: bool = False
     only: str = ""
@@ -153,7 +153,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "a majority under WAIT counts at any time",
             frozenset({"G2", "G4", "G7", "G9"}),
             "old-master-believed",
-            Mode.QUORUM,
+            Durability.QUORUM,
             _rule_off,
             # Between its return and the moment at which its replicas hear of another.
             rate=200.0,
@@ -164,7 +164,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "replies leave when the master has it",
             frozenset({"G2", "G4", "G9"}),
             "old-master-believed",
-            Mode.QUORUM,
+            Durability.QUORUM,
             _wait_left_out,
         ),
         SeededMutation(
@@ -172,7 +172,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "ALL waits for one replica",
             frozenset({"G2", "G4", "G9"}),
             "cut-through-a-host",
-            Mode.ALL,
+            Durability.ALL,
             _wait_with_too_few,
         ),
         SeededMutation(
@@ -180,7 +180,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "the barrier is sent on a connection of its own",
             frozenset({"G2", "G4", "G9"}),
             "master-cut-off",
-            Mode.QUORUM,
+            Durability.QUORUM,
             _stale_master_trusted,
         ),
         SeededMutation(
@@ -188,7 +188,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "a client that gets no reply takes it for a refusal",
             frozenset({"G1", "G2", "G3", "G4", "G9"}),
             "half-open",
-            Mode.QUORUM,
+            Durability.QUORUM,
             _timeout_is_failure,
             in_client=True,
         ),
@@ -197,7 +197,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "a scheduler that was deposed continues",
             frozenset({"G3", "G8", "G12"}),
             "scheduler-leader-stopped",
-            Mode.QUORUM,
+            Durability.QUORUM,
             _epoch_unchecked,
         ),
         SeededMutation(
@@ -205,7 +205,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "the client computes when a task is due, by a clock 3 s slow",
             frozenset({"G5"}),
             "planned-failover",
-            Mode.QUORUM,
+            Durability.QUORUM,
             _client_clock,
             in_client=True,
         ),
@@ -214,13 +214,13 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             f"a standby takes over up to {STANDBY_LATE_S:g} s after it could",
             frozenset({"G6"}),
             "scheduler-leader-stopped",
-            Mode.QUORUM,
+            Durability.QUORUM,
             slow_standby,
             # One of two standbys often happens to ask just when the leadership has lapsed.
             duration_s=45.0,
         ),
         *(
-            SeededMutation(name, doc, breaks, scenario, Mode.QUORUM, patch)
+            SeededMutation(name, doc, breaks, scenario, Durability.QUORUM, patch)
             for name, (doc, breaks, scenario, patch) in MISTAKES.items()
         ),
         *(
@@ -229,7 +229,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
                 doc,
                 frozenset({promise}),
                 scenario,
-                Mode.QUORUM,
+                Durability.QUORUM,
                 patch,
                 workload=workload,
             )

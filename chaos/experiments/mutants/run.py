@@ -11,6 +11,7 @@ from rich.table import Table
 from chaos.experiments.campaign import RunOutcome, run_one
 from chaos.experiments.mutants.registry import MUTATIONS, SeededMutation, find_mutation
 from chaos.experiments.plan import RunPlan
+from chaos.faults import Mode
 
 
 def found_by(mutation: SeededMutation, outcome: RunOutcome) -> list[str]:
@@ -48,7 +49,7 @@ def _plan(mutation: SeededMutation, seed: int, cluster: str) -> RunPlan:
     plan = RunPlan(
         mutation.scenario,
         seed,
-        mutation.mode,
+        Mode[mutation.mode.name],
         duration_s=mutation.duration_s,
         cluster=cluster,
         workload=mutation.workload,
@@ -64,7 +65,7 @@ def _show(found: Sequence[tuple[SeededMutation, RunOutcome]], out: Console) -> N
         table.add_row(
             mutation.name,
             mutation.scenario,
-            mutation.mode.value,
+            mutation.mode.name.lower(),
             by,
             f"{outcome.seconds:.0f}",
             outcome.folder,
