@@ -109,6 +109,9 @@ class Failing(Protocol):
     def ended_count(self) -> int:
         """How often it has ended by itself and been started again."""
 
+    def ready(self) -> bool:
+        """Whether it has said since its last start that it is ready for work."""
+
 
 @dataclass(frozen=True, slots=True)
 class FaultContext:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from typing import cast
 
@@ -20,7 +21,8 @@ from chaos.faults.model import (
 from chaos.faults.targets import find_targets, replicas
 
 _POLL_S = 0.005
-_FAILPOINT_TIMEOUT_S = 10.0
+_FAILPOINT_TIMEOUT_S = 30.0
+"""For a death and for a start, which has taken 12 s in a container on a busy machine."""
 
 
 class KillFault:
@@ -167,6 +169,10 @@ class FailpointFault:
             raise DidNotHappenError(
                 f"{process.name} did not get to {self._failpoint} within {_FAILPOINT_TIMEOUT_S:g} s"
             ) from None
+        # Else the next failpoint would hit its start, and no request. Another fault may keep it
+        # from becoming ready.
+        with contextlib.suppress(TimeoutError):
+            await eventually(process.ready, _FAILPOINT_TIMEOUT_S)
         return {}
 
     async def heal(self) -> None:

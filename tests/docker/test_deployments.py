@@ -112,3 +112,9 @@ async def test_ddq_starts_with_a_seeded_mutation(tmp_path: Path) -> None:
     async with open_deployment(plan, tmp_path, Needs()) as deployment:
         await enqueue(deployment)
     assert "SEEDED MUTATION purge-misses" in (tmp_path / "ddq" / "api1.log").read_text()
+
+
+async def test_the_first_process_of_a_container_dies_at_a_failpoint(tmp_path: Path) -> None:
+    async with open_deployment(PLAN, tmp_path, Needs(frozenset({Ability.FAILPOINT}))) as deployment:
+        await enqueue(deployment)
+        await inject(deployment, "failpoint", "api", failpoint="before-send")

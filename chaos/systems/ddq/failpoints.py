@@ -41,7 +41,8 @@ def die(failpoint: Failpoint) -> NoReturn:
     """Ends this process, and says so in its log only."""
     print(f"FAILPOINT {failpoint}", file=sys.stderr, flush=True)
     os.kill(os.getpid(), signal.SIGKILL)
-    raise AssertionError("SIGKILL returned")
+    # The first process of a container cannot be killed from inside of it.
+    os._exit(128 + signal.SIGKILL)
 
 
 def failing(file: Path) -> AbstractContextManager[object]:
