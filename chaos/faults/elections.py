@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Protocol, cast
 
 from chaos.clusters import Cluster, ClusterError, Kill, NodeKind, NotAvailableError, StoreNode
@@ -82,6 +83,15 @@ class PauseThenStrikeFault:
 
     async def inject(self) -> Evidence:
         """Repeats until the second host was hit between the selection and the promotion."""
+        # A leader that an earlier step has paused resumes its election 30 s later (TILT). It would
+        # replace the master without another selection, which is the event that this waits for.
+        await eventually(
+            partial(elections_are_over, self._context.cluster),
+            _SYNC_TIMEOUT_S,
+            "an earlier election did not end",
+            poll_s=_POLL_S,
+            error=DidNotHappenError,
+        )
         for attempt in range(1, ATTEMPTS_MAX_COUNT + 1):
             async with contextlib.AsyncExitStack() as stack:
                 if attempt > 1:
@@ -184,6 +194,21 @@ class PauseThenStrikeFault:
             await first.heal()
 
 
+async def elections_are_over(cluster: Cluster) -> bool:
+    """Whether no Sentinel that answers has a failover in progress."""
+    for sentinel in (node for node in cluster.nodes if node.kind is NodeKind.SENTINEL):
+        with contextlib.suppress(OSError, ReplyError):
+            if "failover_in_progress" in (await _watched(cluster, sentinel))["flags"]:
+                return False
+    return True
+
+
+async def _watched(cluster: Cluster, sentinel: StoreNode) -> Mapping[str, str]:
+    """What a Sentinel says of its master."""
+    (master,) = as_list(await cluster.command(sentinel, "SENTINEL", "MASTERS"))
+    return as_pairs(master)
+
+
 @contextlib.asynccontextmanager
 async def leader_beside_successor(cluster: Cluster) -> AsyncIterator[None]:
     """Lets only the Sentinel beside the likely successor begin an election while the block runs.
@@ -201,9 +226,7 @@ async def leader_beside_successor(cluster: Cluster) -> AsyncIterator[None]:
     async with contextlib.AsyncExitStack() as stack:
         for sentinel in sentinels:
             if sentinel.host not in (master.host, hosts[min(hosts)]):
-                (watched,) = map(
-                    as_pairs, as_list(await cluster.command(sentinel, "SENTINEL", "MASTERS"))
-                )
+                watched = await _watched(cluster, sentinel)
                 words = ("SENTINEL", "SET", watched["name"], "quorum")
                 stack.push_async_callback(cluster.command, sentinel, *words, watched["quorum"])
                 await cluster.command(sentinel, *words, str(len(sentinels)))

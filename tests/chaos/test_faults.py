@@ -15,10 +15,11 @@ import pytest
 from chaos.clusters import Ability, NotAvailableError, Role, StoreNode
 from chaos.clusters.process import FAST_PERIODS_MS, MASTER_NAME, SentinelCluster, ShardedCluster
 from chaos.clusters.process.launch import process_state
-from chaos.clusters.resp import as_info, as_pairs
+from chaos.clusters.resp import ReplyError, as_info, as_pairs
+from chaos.eventually import eventually
 from chaos.faults import KINDS, DidNotHappenError, FaultContext, FaultRow, Mode, Target, kind
 from chaos.faults.catalogue import ALL, EVERY, QUORUM
-from chaos.faults.elections import leader_beside_successor
+from chaos.faults.elections import elections_are_over, leader_beside_successor
 from chaos.faults.model import PROCESS_TARGETS, Clocked
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
 from chaos.faults.targets import NodeTarget
@@ -215,6 +216,21 @@ async def test_only_the_sentinel_beside_the_likely_successor_may_lead(tmp_path: 
         async with leader_beside_successor(cluster):
             assert await held_back() == [hosts[max(hosts)]]
         assert await held_back() == []
+
+
+async def test_an_election_is_not_over_before_its_promotion(tmp_path: Path) -> None:
+    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
+    async with running(cluster):
+        assert await elections_are_over(cluster)
+        for node in cluster.data:
+            await cluster.command(node, "ACL", "SETUSER", "default", "-slaveof", "-replicaof")
+        # It is refused until the Sentinel has heard from a replica.
+        await eventually(
+            lambda: cluster.command(cluster.sentinels[-1], "SENTINEL", "FAILOVER", "mymaster"),
+            30,
+            ignoring=(ReplyError,),
+        )
+        assert not await elections_are_over(cluster)
 
 
 @pytest.mark.parametrize("name", ["pause-then-isolate", "pause-then-pause"])
