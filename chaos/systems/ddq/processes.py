@@ -30,6 +30,8 @@ from ddq.store.keys import ShardId
 
 API_PORT = 50_051
 _FIRST_API, _FIRST_SCHEDULER = 101, 121
+_START_TIMEOUT_S = 120.0
+"""Six containers have taken more than 30 s to start beside other runs. Nothing is judged by it."""
 _LEADER_TIMEOUT_S = 10.0
 _EQUAL_TIMEOUT_S = 15.0
 """How long replicas may take to hold what their master does, once no request is under way."""
@@ -185,10 +187,10 @@ class ProcessSystem:
             for failed in await asyncio.gather(*restarts, return_exceptions=True):
                 if failed is not None:
                     raise failed
-            await self.wait_until_serving()
+            await self.wait_until_serving(_START_TIMEOUT_S)
             for one in starting:
                 problem = f"{one.name} is not ready (see {one.log})"
-                await eventually(one.ready, 30.0, problem, error=ClusterError)
+                await eventually(one.ready, _START_TIMEOUT_S, problem, error=ClusterError)
         except BaseException:
             await self.stop()
             raise
