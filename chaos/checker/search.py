@@ -170,7 +170,7 @@ class Search:
         self._retention_ms = settings.retention_ms
         self._lease_ms = settings.lease_ms
         self._ops = asked(view, case, doubted)
-        self._redriven = bool(case.redrives or view.grouped.redrives_all.get(case.topic))
+        self._redrives = [*case.redrives, *view.grouped.redrives_all.get(case.topic, ())]
         known = {delivery.op.index for delivery in case.deliveries}
         ghosts = [
             op
@@ -406,12 +406,21 @@ class Search:
                 )
                 yield node._replace(task=after, ghosts=node.ghosts + 1)
         elif task.state == State.DEAD:
-            if self._redriven:
+            if self._may_be_redriven(node, limit_ns):
                 after, _ = self._step(task, spec.Redrive((task.id,)), node.mark_ms)
                 yield node._replace(task=after)
         else:
             forgotten_ms = max(node.mark_ms, task.at_ms + self._retention_ms)
             yield node._replace(task=None, mark_ms=forgotten_ms, incarnation=0)
+
+    def _may_be_redriven(self, node: _Node, limit_ns: int) -> bool:
+        """Whether a redrive can take effect after the operations of a node, and by a moment."""
+        done = (found for position, found in enumerate(self._ops) if node.done >> position & 1)
+        since_ns = max((begin_ns for begin_ns, _, _ in done), default=0)
+        return any(
+            op.begin_ns <= limit_ns and (not op.ok or op.end_ns >= since_ns)
+            for op in self._redrives
+        )
 
 
 def _step_to(node: _Node, after: _Node) -> int | None:

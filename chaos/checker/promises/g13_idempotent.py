@@ -284,11 +284,6 @@ def _taken(view: RunView, found: Found, case: Case) -> None:
     if sum(entry.op == "enqueue" for _, entry in case.entries) < 2:
         return
     next_runs = case.next_runs()
-    replacing = [
-        op
-        for op in case.enqueues
-        if op.request.on_conflict in {"replace_finished", "debounce"} and op.may_have_happened
-    ]
     keep_ms = view.settings(case.topic).retention_ms
     for before, witness in pairwise(case.entries):
         last, entry = before[1], witness[1]
@@ -297,11 +292,7 @@ def _taken(view: RunView, found: Found, case: Case) -> None:
         if last.op in {"replace", "set_aside"}:
             continue
         finished = last.after in ENDED
-        replaced = any(
-            not op.ok or op.reply.incarnation == entry.incarnation or not op.reply.created
-            for op in replacing
-        )
-        if finished and (replaced or entry.at_ms >= last.at_ms + keep_ms):
+        if finished and (_may_replace(case, entry) or entry.at_ms >= last.at_ms + keep_ms):
             continue
         kept = f"kept its tombstone for {keep_ms} ms" if finished else "was there"
         summary = (
@@ -310,3 +301,18 @@ def _taken(view: RunView, found: Found, case: Case) -> None:
         )
         found.anomalies.append(view.of_entries("G13", summary, before, witness))
         return
+
+
+def _may_replace(case: Case, entry: Entry) -> bool:
+    """Whether an enqueue that may replace a finished task can have made this entry."""
+    named = [
+        op
+        for op in case.enqueues
+        if op.ok and op.reply.created and op.reply.incarnation == entry.incarnation
+    ]
+    # Where a reply says that its request made the entry, no request without a reply did.
+    makers = [op for op in named if op.reply.lineage == entry.lineage] or [
+        *named,
+        *(op for op in case.enqueues if op.may_have_happened and not (op.ok and op.reply.created)),
+    ]
+    return any(op.request.on_conflict in {"replace_finished", "debounce"} for op in makers)
