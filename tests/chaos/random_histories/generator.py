@@ -128,8 +128,8 @@ def generate(seed: int) -> SyntheticHistory:
 def overlap(history: SyntheticHistory, seed: int) -> SyntheticHistory:
     """Lets operations overlap: each takes longer, and what it did happened when it did before.
 
-    A lease is used only when the reply that brought it has arrived. An operation whose outcome is
-    unknown may take effect when its caller has given up.
+    A lease is used only when the reply that brought it has arrived, which is before it expires.
+    An operation whose outcome is unknown may take effect when its caller has given up.
     """
     rng = random.Random(seed)
     most_ns = int(rng.choice(SPREAD_MS) * 1e6)
@@ -149,10 +149,13 @@ def overlap(history: SyntheticHistory, seed: int) -> SyntheticHistory:
         if end["type"] == "info":
             end["time_ns"] = begin["time_ns"] + rng.randint(0, 2 * spread_ns)
             continue
+        leases = end["reply"].get("leases", [])
+        lasts_ns = [(lease["expire_ms"] - lease["store_ms"]) * 1_000_000 for lease in leases]
+        late_ns = min([rng.randint(0, spread_ns), *lasts_ns])
         # A lease that is reported again has perhaps been used by now.
-        tokens = {lease["token"] for lease in end["reply"].get("leases", [])} - arrived_ns.keys()
+        tokens = {lease["token"] for lease in leases} - arrived_ns.keys()
         uses_ns = [first_use_ns[token] for token in tokens if token in first_use_ns]
-        end["time_ns"] = min([end["time_ns"] + rng.randint(0, spread_ns), *uses_ns])
+        end["time_ns"] = min([end["time_ns"] + late_ns, *uses_ns])
         arrived_ns |= dict.fromkeys(tokens, end["time_ns"])
     history.events.sort(key=lambda event: event["time_ns"])
     return history

@@ -7,6 +7,7 @@ from enum import Enum
 from pathlib import Path
 
 from chaos.checker.judge import Results, judge
+from chaos.checker.store_clock import LONG_NS
 from chaos.history.synthetic import SyntheticHistory, write_run
 from tests.chaos.random_histories.generator import HistoryGenerator, generate, overlap
 from tests.chaos.random_histories.mutations import MUTATIONS, explanation, mutated
@@ -53,12 +54,24 @@ def false_alarm(folder: Path, number: int) -> str:
     for journal in (True, False):
         results = judge(write_run(folder, history, journal=journal)).results
         unknown = {p.id for p in results.promises if p.verdict == "UNKNOWN"} - NOT_KNOWN[journal]
+        if unknown and not _shows_clock(history):
+            unknown.discard("G14")
         if named := broken(results) | unknown:
             said = [a["summary"] for p in results.promises if p.id in named for a in p.anomalies]
             said += [why for p in results.promises if p.id in unknown for why in p.unknown]
             where = "with" if journal else "without"
             return f"number {number} {where} a journal: {'; '.join(said[:3])}"
     return ""
+
+
+def _shows_clock(history: SyntheticHistory) -> bool:
+    """Whether a write was acknowledged quickly. G14 needs one to compare the clocks."""
+    begun_ns = {e["process"]: e["time_ns"] for e in history.events if e["type"] == "invoke"}
+    return any(
+        "store_ms" in event["reply"] and event["time_ns"] - begun_ns[event["process"]] <= LONG_NS
+        for event in history.events
+        if event["type"] == "ok" and event["op"] != "get"
+    )
 
 
 def judge_wrong(folder: Path, number: int) -> Wrong:
