@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextlib
 from typing import cast
 
-from chaos.clusters import Cluster, Disk, FullDisk, Kill, NodeKind, Role, StoreNode
-from chaos.clusters.resp import as_info
+from chaos.clusters import Cluster, Disk, FullDisk, Kill, NodeKind, StoreNode
+from chaos.clusters.resp import ReplyError, as_info
 from chaos.eventually import eventually
 from chaos.faults.model import (
     FAILOVER_TIMEOUT_S,
@@ -150,6 +150,22 @@ class KillInRewriteFault(KillFault):
         return {"node": node.name}
 
 
+async def rewrite_log(cluster: Cluster, node: StoreNode) -> None:
+    """Has a node rewrite its append-only file, and waits until it has.
+
+    Raises:
+        OSError: the node does not answer.
+        ReplyError: it refuses, as during another rewrite.
+    """
+
+    async def has_ended() -> bool:
+        info = as_info(await cluster.command(node, "INFO", "persistence"))
+        return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
+
+    await cluster.command(node, "BGREWRITEAOF")
+    await eventually(has_ended, None, poll_s=_POLL_S)
+
+
 class FullDiskFault:
     """A data node has no room for its append-only file: a master refuses writes, a replica ends."""
 
@@ -177,7 +193,7 @@ class FullDiskFault:
         return {}
 
     async def heal(self) -> None:
-        """Gives the room back, and starts a node that has ended, as its supervisor would."""
+        """Gives the room back, and starts the node or has it rewrite its log, as operators do."""
         node, self._node = self._node, None
         if node is None:
             return
@@ -185,12 +201,14 @@ class FullDiskFault:
         kill = cast("Kill", self._context.cluster)
 
         # A replica cannot refuse what its master has done, and ends over it, with a long report
-        # (replica-ignore-disk-write-errors).
-        async def ended_or_answers() -> bool:
-            role = await self._context.cluster.role(node)
-            return role is not Role.UNREACHABLE or not kill.alive(node)
+        # (replica-ignore-disk-write-errors). A node that continues can have zeros in its file, and
+        # would not start from it: see "After a full disk" in docs/OPERATIONS.md.
+        async def ended_or_repaired() -> bool:
+            if kill.alive(node):
+                await rewrite_log(self._context.cluster, node)
+            return True
 
-        await eventually(ended_or_answers, None, poll_s=_POLL_S)
+        await eventually(ended_or_repaired, None, poll_s=_POLL_S, ignoring=(OSError, ReplyError))
         if not kill.alive(node):
             await kill.restart(node)
 

@@ -19,6 +19,7 @@ from chaos.clusters.resp import ReplyError, as_info, as_pairs
 from chaos.eventually import eventually
 from chaos.faults import KINDS, DidNotHappenError, FaultContext, FaultRow, Mode, Target, kind
 from chaos.faults.catalogue import ALL, EVERY, QUORUM
+from chaos.faults.disks import rewrite_log
 from chaos.faults.elections import elections_are_over, leader_beside_successor
 from chaos.faults.model import PROCESS_TARGETS, Clocked
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
@@ -164,6 +165,39 @@ async def test_damaged_logs_lost_power_and_slow_nodes_happen_and_are_undone(
         assert all(cluster.alive(node) and not cluster.paused(node) for node in cluster.nodes)
 
 
+async def test_a_node_can_read_its_log_after_a_full_disk_was_healed(tmp_path: Path) -> None:
+    cluster = SentinelCluster(
+        data_nodes=1,
+        sentinels=1,
+        folder=tmp_path,
+        sentinel_periods_ms=FAST_PERIODS_MS,
+        disk_bytes=8_000_000,
+    )
+    async with running(cluster) as context:
+        if why := kind("full-disk").unavailable(context, "master"):
+            pytest.skip(why)
+        (node,) = cluster.data
+
+        async def write(value: str) -> None:
+            await eventually(
+                lambda: cluster.command(node, "SET", "key", value),
+                30,
+                ignoring=(OSError, ReplyError),
+            )
+
+        # Only a file that a rewrite has begun is damaged, by a write of which a part still fits.
+        await rewrite_log(cluster, node)
+        await write("first")
+        fault = kind("full-disk").make(context, "master", {})
+        await fault.inject()
+        await write("x" * 100_000)
+        await fault.heal()
+        await write("last")
+        await cluster.kill(node)
+        await cluster.restart(node, guarded=False)
+        await write("after the start")
+
+
 async def test_a_power_loss_takes_what_was_not_synchronized_and_nothing_else(
     tmp_path: Path,
 ) -> None:
@@ -224,7 +258,7 @@ async def test_an_election_is_not_over_before_its_promotion(tmp_path: Path) -> N
         assert await elections_are_over(cluster)
         for node in cluster.data:
             await cluster.command(node, "ACL", "SETUSER", "default", "-slaveof", "-replicaof")
-        # It is refused until the Sentinel has heard from a replica.
+        # It is refused until the Sentinel has received the INFO of a replica.
         await eventually(
             lambda: cluster.command(cluster.sentinels[-1], "SENTINEL", "FAILOVER", "mymaster"),
             30,
