@@ -38,15 +38,19 @@ def promise_of_answer(op: ops.Operation, *answers: ops.Response) -> str:
     said = {answer.status for answer in answers} | {
         result[0] for results in _disputed(answers) for result in results if result
     }
-    if said & {"NOT_LEADER", "LEASE_LOST"}:
+    moments = {answer.now_ms for answer in answers}
+    is_time_only = len(moments) > 1 and len({answer.results for answer in answers}) == 1
+    if said & {"NOT_LEADER", "LEASE_LOST"} and not is_time_only:
         return "G8 fenced"
     if "CLOCK_UNSAFE" in said:
         return "G5 never early"
     if "REQUEST_EXPIRED" in said:
         return "G13 idempotent"
-    moments = {answer.now_ms for answer in answers}
-    if len(moments) > 1 and len({answer.results for answer in answers}) == 1:
+    if is_time_only:
         return "G5 never early"
+    if isinstance(op, ops.Ack) and len(answers) > 1 and _same_but_for(1, answers):
+        # The same statuses with another revision: a repeat had an effect of its own.
+        return "G13 idempotent"
     if isinstance(op, ops.Enqueue) and _same_but_for(4, answers):
         if op.on_conflict == "debounce" and len(answers) > 1 and _later(4, answers):
             return "G6 bounded lateness"
@@ -81,7 +85,7 @@ def _disputed(answers: tuple[ops.Response, ...]) -> list[tuple[Any, ...]]:
 
 
 def _same_but_for(field: int, answers: tuple[ops.Response, ...]) -> bool:
-    """Whether answers differ in the due times alone, which stand at ``field``, the last one."""
+    """Whether answers differ only in ``field``, the last one of each result."""
     return len({tuple(result[:field] for result in answer.results) for answer in answers}) == 1
 
 
