@@ -160,7 +160,8 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
         entry = witness[1]
         key = (entry.incarnation, entry.run)
         if entry.op in waits and entry.after == "scheduled":
-            backoff_ms = base_backoff_ms(policy, entry.attempt)
+            own = view.policies(case, entry.incarnation) if known else [policy]
+            backoff_ms = min(base_backoff_ms(each, entry.attempt) for each in own)
             if entry.due_ms < entry.at_ms + backoff_ms and not view.journal_alone:
                 summary = (
                     f"is to be tried again {entry.due_ms - entry.at_ms} ms after attempt "
