@@ -55,8 +55,17 @@ def _task(actor: Actor) -> NewTask:
 
 async def _change(actor: Actor, topic: str, done: Enqueued) -> None:
     """At the revision that was reported, which the task may have left by then."""
-    rng, recorder = actor.rng, actor.recorder
+    rng = actor.rng
     await asyncio.sleep(rng.choice((0.0, 0.05, 0.5)))
+    await _change_once(actor, topic, done)
+    # Without a backlog a task is leased as soon as it is due, and then refused for its state. Only
+    # a second change is sure to meet a task that still waits and has another revision.
+    if rng.random() < 0.5:
+        await _change_once(actor, topic, done)
+
+
+async def _change_once(actor: Actor, topic: str, done: Enqueued) -> None:
+    rng, recorder = actor.rng, actor.recorder
     if rng.random() < 0.5:
         delay = ms(rng.randrange(0, 500))
         await recorder.reschedule(
