@@ -1,7 +1,9 @@
-"""The command line of a child process that ends with its parent, however the parent ends."""
+"""Child processes: a command line that ends with its parent, and signals to them."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import os
 import sys
 from collections.abc import Sequence
@@ -27,3 +29,13 @@ def launched(command: Sequence[str]) -> list[str]:
         command: the path of a program, and its arguments.
     """
     return [sys.executable, "-I", "-S", "-c", _LAUNCHER, str(os.getpid()), *command]
+
+
+def send_signal(process: asyncio.subprocess.Process, number: int) -> None:
+    """Send a signal, unless the process has ended.
+
+    Process.send_signal may reap a child that is exiting. asyncio then reports the exit status 255.
+    """
+    with contextlib.suppress(ProcessLookupError):
+        if process.returncode is None:
+            os.kill(process.pid, number)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
+import signal
 import sys
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
+
+from ddq.child import send_signal
 
 STOP_TIMEOUT_S = 15.0
 
@@ -77,7 +79,7 @@ class WorkerPool:
     async def kill(self, member: Member) -> set[str]:
         """SIGKILL. Returns what it was working on, which only its leases remember now."""
         member.killed = True
-        member.process.kill()
+        send_signal(member.process, signal.SIGKILL)
         await member.process.wait()
         # All that it had written is read before what it held is known.
         await asyncio.gather(self._readers[self.members.index(member)])
@@ -97,9 +99,7 @@ class WorkerPool:
     async def end(self) -> None:
         """Leaves no process behind, whatever happened."""
         for member in self.members:
-            if member.process.returncode is None:
-                with contextlib.suppress(ProcessLookupError):
-                    member.process.kill()
+            send_signal(member.process, signal.SIGKILL)
             await member.process.wait()
         await asyncio.gather(*self._readers, return_exceptions=True)
 

@@ -10,6 +10,7 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ddq.child import send_signal
 from ddq.processes.figures import Family, Snapshot
 from ddq.processes.member import LINE_MAX_BYTES
 
@@ -93,8 +94,7 @@ class Child:
 
     def signal(self, number: signal.Signals) -> None:
         """Sends it a signal, if it still runs."""
-        with contextlib.suppress(ProcessLookupError):
-            self._process.send_signal(number)
+        send_signal(self._process, number)
 
     async def _read(self, reader: asyncio.StreamReader) -> None:
         try:

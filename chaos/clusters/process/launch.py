@@ -11,7 +11,7 @@ from pathlib import Path
 from signal import Signals
 
 from chaos.clusters import ClusterError
-from ddq.child import launched
+from ddq.child import launched, send_signal
 
 
 class Child:
@@ -36,10 +36,7 @@ class Child:
 
     def signal(self, number: Signals) -> None:
         """Sends a signal; one that is gone does not mind."""
-        # Process.send_signal may reap the child, and asyncio then reports 255 as its exit status.
-        with contextlib.suppress(ProcessLookupError):
-            if self.alive:
-                os.kill(self.pid, number)
+        send_signal(self._process, number)
 
     async def send(self, number: Signals) -> None:
         """Send a signal without blocking the event loop."""

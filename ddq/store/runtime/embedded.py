@@ -11,6 +11,7 @@ import contextlib
 import hashlib
 import logging
 import os
+import signal
 import sys
 import tempfile
 from pathlib import Path
@@ -21,7 +22,7 @@ import redis.exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ddq.child import launched
+from ddq.child import launched, send_signal
 from ddq.store.runtime.binary import StoreStartError as StoreStartError  # noqa: PLC0414 - re-exported
 from ddq.store.runtime.binary import wheel_server
 
@@ -222,13 +223,13 @@ class EmbeddedStore:
         process, self._process = self._process, None
         try:
             if process is not None and process.returncode is None:
-                process.terminate()
+                send_signal(process, signal.SIGTERM)
                 try:
                     async with asyncio.timeout(STOP_TIMEOUT_S):
                         await process.wait()
                 except TimeoutError:
                     # Nothing is lost: every write was synced before it was answered.
-                    process.kill()
+                    send_signal(process, signal.SIGKILL)
                     await process.wait()
         finally:
             self.socket_path.unlink(missing_ok=True)
