@@ -22,7 +22,6 @@ _POLL_S = 0.05
 _SLOW_TIMEOUT_S = 10.0
 # Rounds of the event loop in which nothing was written take no time, and count.
 _FELT_SHARE = 0.1
-# Longer than any command, so that at least one of them has no beginning.
 _SPOILT_BYTES = 16_384
 _REWRITE_DELAY_US = 100_000
 

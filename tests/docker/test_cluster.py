@@ -22,6 +22,7 @@ from chaos.clusters.docker.cleanup import sweep
 from chaos.clusters.docker.engine import RUN_LABEL, Engine
 from chaos.clusters.process import FAST_PERIODS_MS
 from chaos.clusters.resp import ReplyError
+from tests.chaos.test_disk import check_that_damage_stops_the_node
 
 
 @pytest.fixture
@@ -144,6 +145,12 @@ async def test_clocks_and_disks_can_be_spoilt_and_are_good_again(client: Any) ->
         await cluster.restart(replica)
         await cluster.wait_until_in_sync()
     assert things_of(client, cluster.net.number) == []
+
+
+@pytest.mark.parametrize("value_bytes", [0, 1_000_000])
+async def test_a_damaged_log_is_never_loaded(value_bytes):
+    async with started(data_nodes=1, sentinels=1, appendfsync="always") as cluster:
+        await check_that_damage_stops_the_node(cluster, value_bytes)
 
 
 async def _is_off_by(cluster: DockerCluster, node: StoreNode, offset_ms: int) -> bool:

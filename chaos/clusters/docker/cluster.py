@@ -40,10 +40,13 @@ gone=$(( size < $2 ? size : $2 ))
 truncate -s $(( size - gone )) "$part"
 echo "$gone"
 """
+# As spoil_middle in chaos/clusters/process/disk.py.
 _SPOIL = f"""{_NEWEST_PART}
 spoilt=$(( size / 2 < $2 ? size / 2 : $2 ))
-from=$(( (size - spoilt) / 2 ))
-dd if=/dev/zero of="$part" bs=1 count="$spoilt" seek="$from" conv=notrunc 2>/dev/null
+spoilt=$(( spoilt > 0 ? spoilt : 1 ))
+middle=$(( (size - spoilt) / 2 ))
+from=$(head -c "$middle" "$part" | grep -abx '[*][0-9]*\r' | tail -n 1 | cut -d: -f1)
+dd if=/dev/zero of="$part" bs=1 count="$spoilt" seek="${{from:-0}}" conv=notrunc 2>/dev/null
 echo "$spoilt"
 """
 _FILL = 'cat /dev/zero >>"$1/filler" 2>/dev/null; true'

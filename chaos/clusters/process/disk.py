@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 from chaos.clusters import ClusterError
 
 FILLER = "filler"
+_COMMAND = re.compile(rb"^\*\d+\r$", re.MULTILINE)
 
 
 def why_not_small() -> str | None:
@@ -39,13 +41,15 @@ def truncate_tail(folder: Path, tail_bytes: int) -> int:
 def spoil_middle(folder: Path, middle_bytes: int) -> int:
     """Writes zeros over the middle of the append-only file; returns over how many bytes.
 
-    More than one command is long, so that the server cannot take them for a value.
+    They begin where a command does: the file has no checksum, so within a large value the server
+    would load them as data.
     """
     part = _newest_part(folder)
     size = part.stat().st_size
-    spoilt = min(size // 2, middle_bytes)
+    spoilt = max(1, min(size // 2, middle_bytes))
     with part.open("r+b") as file:
-        file.seek((size - spoilt) // 2)
+        commands = _COMMAND.finditer(file.read(max(0, size - spoilt) // 2))
+        file.seek(max((command.start() for command in commands), default=0))
         file.write(bytes(spoilt))
     return spoilt
 
