@@ -13,7 +13,9 @@ T = TypeVar("T")
 
 def alias(path: str) -> Any:
     """Return a read-only property for the attribute at this dotted path."""
-    return property(attrgetter(path), doc=f"Alias of ``{path}``.")
+    get = attrgetter(path)
+    # In Python 3.14 a dataclass with slots needs a property's getter to be a Python function.
+    return property(lambda self: get(self), doc=f"Alias of ``{path}``.")  # noqa: PLW0108
 
 
 def old_constructor(adapter: Callable[..., None]) -> Callable[[type[T]], type[T]]:
