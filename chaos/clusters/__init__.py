@@ -198,11 +198,13 @@ class Cut:
 
     Attributes:
         share: of the packets that are dropped, each by chance; 1: all of them.
+        lets_connect: SYN packets pass, so a new connection opens and then stays silent.
     """
 
     source_ip: str
     target_ip: str
     share: float = 1.0
+    lets_connect: bool = False
 
 
 class Partition(Protocol):

@@ -42,8 +42,11 @@ class PartitionFault:
     async def inject(self) -> Evidence:
         """Cuts, all of it at the same moment."""
         share = float(self._strength.get("share", 1.0))
+        # Toxiproxy connects upstream within its accept loop, without a timeout. A dropped SYN would
+        # block the proxy until TCP's next retry, which can be 30 s after the partition is healed.
+        proxies = set(self._context.client_ips if self._context.links else ())
         cuts = [
-            replace(cut, share=share)
+            replace(cut, share=share, lets_connect=bool(proxies & {cut.source_ip, cut.target_ip}))
             for cut in await self._shape(self._context, self._target, self._strength)
         ]
         self._name = await self._cluster.cut(cuts)

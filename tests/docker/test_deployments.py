@@ -107,6 +107,20 @@ async def test_clients_lose_a_node_that_is_well(tmp_path: Path) -> None:
         await enqueue(deployment)
 
 
+async def test_a_partition_does_not_block_the_proxy(tmp_path):
+    async with open_deployment(PLAN, tmp_path, Needs()) as deployment:
+        link = deployment.context.links["api-store"]
+        fault = kind("partition-clients").make(deployment.context, "master", {})
+        await fault.inject()
+        assert (await link.answer_s(2.0)).count(None) == 1
+        await link.close()
+        assert set(await link.answer_s(2.0)) == {None}
+        await link.open()
+        await fault.verify()
+        await fault.heal()
+        assert None not in await link.answer_s(10.0)
+
+
 async def test_ddq_starts_with_a_seeded_mutation(tmp_path: Path) -> None:
     plan = replace(PLAN, mutation="purge-misses")
     async with open_deployment(plan, tmp_path, Needs()) as deployment:

@@ -33,8 +33,9 @@ def drop_rule(chain: str, cut: Cut, name: str) -> str:
         name: stands in the rule's comment, so that it can be found again.
     """
     some = f"-m statistic --mode random --probability {cut.share:.3f} " if cut.share < 1 else ""
+    not_syn = "-p tcp --tcp-flags SYN NONE " if cut.lets_connect else ""
     return (
-        f"-I {chain} 1 -s {cut.source_ip}/32 -d {cut.target_ip}/32 {some}"
+        f"-I {chain} 1 -s {cut.source_ip}/32 -d {cut.target_ip}/32 {not_syn}{some}"
         f"-m comment --comment {name} -j DROP"
     )
 
