@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Literal
 
-from chaos.eventually import eventually
 from chaos.experiments.progress import Progress
 from chaos.faults.nemesis import FaultEvent, FaultPhase
 from chaos.history.notes import FaultNote
@@ -125,13 +125,17 @@ class FaultRecorder:
         self._writer.note("operator", "fault", FaultNote(kind, name, "heal"))
 
     async def probe(self) -> None:
-        """Returns when a write is acknowledged, or when the time for that is over."""
-        try:
-            await eventually(
-                self._served, SERVED_TIMEOUT_S, "no write was acknowledged", poll_s=PROBE_PAUSE_S
-            )
-        except TimeoutError as error:
-            self.unserved.append(str(error))
+        """Wait until a write is acknowledged; the timeout runs only while no fault is active."""
+        left_s, last_s = SERVED_TIMEOUT_S, time.monotonic()
+        while not await self._served():
+            now_s = time.monotonic()
+            if not self.active:
+                left_s -= now_s - last_s
+            last_s = now_s
+            if left_s <= 0:
+                self.unserved.append(f"no write was acknowledged within {SERVED_TIMEOUT_S:g} s")
+                return
+            await asyncio.sleep(PROBE_PAUSE_S)
 
     async def _served(self) -> bool:
         try:

@@ -196,6 +196,8 @@ class RecordedSession:
     async def heal(self) -> None:
         """Workloads stop planning far ahead; a write is acknowledged."""
         self._pool.load.healed = True
+        # Faults of a schedule that ended early are healed without a report.
+        self.faults.active.clear()
         await self.faults.probe()
 
     async def settle(self) -> None:

@@ -132,3 +132,21 @@ async def test_a_fault_that_is_not_available_leaves_no_window_open(tmp_path: Pat
     assert not first.verified
     assert first.end_ns <= second.begin_ns
     assert recorder.not_available == {"pause master": "no room"}
+
+
+@pytest.mark.parametrize("serves_again", [True, False])
+async def test_a_probe_times_out_only_while_no_fault_is_active(tmp_path, monkeypatch, serves_again):
+    monkeypatch.setattr("chaos.experiments.fault_recorder.SERVED_TIMEOUT_S", 0.01)
+    client = Probed()
+    with HistoryWriter(tmp_path / "h.jsonl") as writer:
+        recorder = FaultRecorder(writer, Progress("x"), [client])
+        async with recorder.windows():
+            recorder.record(at(FaultPhase.BEGUN))
+            recorder.record(at(FaultPhase.BEGUN, "1.0"))
+            recorder.record(at(FaultPhase.HEALED))
+            await asyncio.sleep(0.2)
+            assert not recorder.problems
+            if serves_again:
+                client.serves.set()
+            recorder.record(at(FaultPhase.HEALED, "1.0"))
+    assert bool(recorder.unserved) != serves_again
