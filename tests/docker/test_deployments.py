@@ -13,6 +13,7 @@ from chaos.experiments.deployment import Deployment, Needs, open_deployment
 from chaos.experiments.plan import RunPlan
 from chaos.faults import Mode, kind
 from chaos.systems.ddq.processes import ProcessSystem
+from ddq.errors import OutcomeUnknown, StoreUnreachable
 
 PLAN = RunPlan("master-killed", 1, Mode.QUORUM, cluster="docker")
 CONNECTIONS = ("slow", "stalled", "cut", "reset", "sliced", "throttled")
@@ -96,7 +97,7 @@ async def test_clients_lose_a_node_that_is_well(tmp_path: Path) -> None:
         try:
             await fault.inject()
             # It is the APIs' way to the master that is cut, so a call waits for the store.
-            with pytest.raises(Exception, match=r"DEADLINE|UNREACHABLE|UNKNOWN|UNAVAILABLE"):
+            with pytest.raises((OutcomeUnknown, StoreUnreachable)):
                 async with deployment.system.connect(failover=False) as (client, *_):
                     await client.enqueue("orders", b"x", timeout_s=3.0)
             await fault.verify()
