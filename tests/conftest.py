@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from pathlib import Path
@@ -23,6 +24,12 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has it ignored by what a script starts in the background, and so would the processes
     # that tests start and interrupt.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.fixture(autouse=True)
+def _unfrozen():
+    """Undo a command's gc.freeze(): Hypothesis warns if the collector cannot see its state."""
+    gc.unfreeze()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -24,6 +24,7 @@ from ddq.client import Client
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc as queue_grpc
 from tests.cli.conftest import PROGRAM, TIMEOUT_S
+from tests.support.pidfd import pidfd_open
 from tests.support.store import StoreServer
 
 FREE = "127.0.0.1:0"
@@ -127,7 +128,7 @@ async def refused(*arguments: str) -> tuple[int | None, str]:
 @contextmanager
 def watched(pids: Sequence[int]) -> Iterator[list[int]]:
     """Descriptors that become readable when a process has ended."""
-    descriptors = [os.pidfd_open(pid) for pid in pids]
+    descriptors = [pidfd_open(pid) for pid in pids]
     try:
         yield descriptors
     finally:

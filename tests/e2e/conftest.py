@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.pidfd import pidfd_open
 from tools.repo import ROOT
 
 DDQ = [sys.executable, "-c", "import sys; from ddq.cli import main; sys.exit(main())"]
@@ -68,7 +69,7 @@ class Dev:
     def kill(self, pid: int) -> int:
         """SIGKILL for ddq or its store; returns ddq's status when both are gone."""
         assert self._process is not None
-        store = os.pidfd_open(self.store_pid)
+        store = pidfd_open(self.store_pid)
         try:
             os.kill(pid, signal.SIGKILL)
             status = self._process.wait(TIMEOUT_S)

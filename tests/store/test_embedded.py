@@ -16,6 +16,7 @@ import redis
 
 from ddq.config import Settings
 from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from tests.support.pidfd import pidfd_open
 from tests.support.queue import Queue
 from tests.support.store import ControlledStore, StoreServer
 
@@ -145,7 +146,7 @@ async def test_no_process_is_left_behind_by_a_parent_that_is_killed(
     async with asyncio.timeout(TIMEOUT_S):
         pid = int(await parent.stdout.readline())
     ended = asyncio.Event()
-    descriptor = os.pidfd_open(pid)
+    descriptor = pidfd_open(pid)
     try:
         asyncio.get_running_loop().add_reader(descriptor, ended.set)
         assert not ended.is_set()

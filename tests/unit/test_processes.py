@@ -29,6 +29,7 @@ from ddq.processes import (
 from ddq.processes.figures import Snapshot, lasting, merged, metrics_of, snapshot
 from ddq.processes.link import Child
 from ddq.telemetry.health import Readiness
+from tests.support.pidfd import pidfd_open
 
 DEADLINE_S = 30.0
 STOP_S = 20.0
@@ -261,7 +262,7 @@ async def test_a_second_signal_reaches_the_processes(tmp_path: Path) -> None:
 async def gone(pid: int) -> None:
     """Waits until a process has ended."""
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = pidfd_open(pid)
     except ProcessLookupError:
         return
     try:
