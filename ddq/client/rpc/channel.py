@@ -66,7 +66,9 @@ class Channel:
         try:
             await self.health.Check(HealthCheckRequest(), timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
-            return error
+            # In Python 3.12 the traceback forms a cycle with the caller's frame. It would keep the
+            # call alive, and gRPC does not finish closing a channel that still has one.
+            return error.with_traceback(None)
         return None
 
     async def responds(self, timeout_s: float) -> bool:
