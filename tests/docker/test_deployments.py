@@ -33,9 +33,10 @@ async def inject(deployment: Deployment, name: str, target: str, **strength: str
 
 
 async def until_led(deployment: Deployment) -> None:
-    """A killed leader's lease runs for seconds more."""
+    """A killed leader's lease runs for seconds more, and only a shard with work gets a new one."""
     async with asyncio.timeout(30):
         while True:
+            await enqueue(deployment)
             try:
                 await deployment.system.targets["scheduler-leader"]()
             except ClusterError:
