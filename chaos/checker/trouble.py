@@ -11,8 +11,8 @@ leadership has lapsed, so a fault that can hit one excuses the lateness of so lo
 A pause of a topic excuses lateness until it is resumed. One whose outcome is unknown, or whose end
 is, excuses none after the next promotion or lease in that shard: it would not have happened.
 
-A task that is ready needs no scheduler: its delivery is excused by trouble with writes, and by
-faults of the link over which servers hear of ready tasks.
+A task that is ready needs no scheduler: its delivery is excused by trouble with writes, by
+faults of the link over which servers hear of ready tasks, and by a slow disk while it is slow.
 
 Except for pauses, every excuse ends once the store has been healthy for the recovery limit.
 """
@@ -197,9 +197,9 @@ class Trouble:
                 spells.append(Spell(window.begin_ns, window.end_ns + recovery_ns))
             elif window.target in _NO_SCHEDULER:
                 continue
-            elif window.kind == "stutter" or window.target == "scheduler-store":
+            elif window.kind in {"stutter", "slow-disk"} or window.target == "scheduler-store":
                 # All schedulers share the link, so that no standby is better off. A scheduler, or a
-                # store, that runs only now and then hinders promotions all the time too.
+                # store, that is slow in every request hinders promotions all the time too.
                 spells.append(Spell(window.begin_ns, window.end_ns + takeover_ns))
             else:
                 spells += [
@@ -208,9 +208,11 @@ class Trouble:
         return spells
 
     def _of_servers(self, timeline: Timeline) -> list[Spell]:
-        """Faults that can keep servers from hearing of ready tasks, while writes succeed."""
+        """Faults that can keep servers from delivering ready tasks, while writes succeed."""
         recovery_ns = self._bounds.recovery_ms * MS
-        return [
+        # Each write may be just within SLOW_NS, while a delivery takes several in a row.
+        slow = [Spell(w.begin_ns, w.end_ns) for w in timeline.windows if w.kind == "slow-disk"]
+        return slow + [
             Spell(window.begin_ns, window.end_ns + recovery_ns)
             for window in timeline.windows
             if window.target == "api-store"

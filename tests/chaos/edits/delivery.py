@@ -191,6 +191,12 @@ def a_server_that_is_stopped_meanwhile(run: Edited) -> None:
     _fault(run, begin_ns, end_ns, "pause", "api")
 
 
+@edit("G14", "A slow disk excuses nothing once it is healed.")
+def a_disk_that_was_slow_before(run):
+    begin_ns, _ = ready_times(run, long_ready(run))
+    _fault(run, begin_ns - 1_000 * MS, begin_ns, "slow-disk", "master")
+
+
 @edit("G14", "Trouble of another topic's shards excuses nothing.")
 def trouble_of_another_topic(run: Edited) -> None:
     task = long_ready(run)
@@ -351,6 +357,12 @@ def a_link_to_the_store_that_is_stalled(run: Edited) -> None:
     task = long_ready(run)
     begin_ns, end_ns = ready_times(run, task)
     _fault(run, begin_ns - 500 * MS, end_ns, "stalled", "api-store")
+
+
+@legal("With a slow disk each write may be just in time, and a delivery takes several.")
+def a_disk_that_is_slow(run):
+    begin_ns, end_ns = ready_times(run, long_ready(run))
+    _fault(run, begin_ns - 500 * MS, end_ns, "slow-disk", "master")
 
 
 @legal("A shard that takes no writes gives no leases.")
