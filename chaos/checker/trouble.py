@@ -197,9 +197,9 @@ class Trouble:
                 spells.append(Spell(window.begin_ns, window.end_ns + recovery_ns))
             elif window.target in _NO_SCHEDULER:
                 continue
-            elif window.kind in {"stutter", "slow-disk"} or window.target == "scheduler-store":
+            elif window.kind == "stutter" or window.target == "scheduler-store":
                 # All schedulers share the link, so that no standby is better off. A scheduler, or a
-                # store, that is slow in every request hinders promotions all the time too.
+                # store, that runs only now and then hinders promotions all the time too.
                 spells.append(Spell(window.begin_ns, window.end_ns + takeover_ns))
             else:
                 spells += [
