@@ -38,6 +38,7 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         a_wait_that_got_other_tasks a_full_reply_that_came_late a_stream_that_gets_nothing
         a_wait_without_an_answer a_scheduler_that_is_stopped_meanwhile
         a_server_that_is_stopped_meanwhile trouble_of_another_topic handed_back_and_not_delivered
+        a_disk_that_was_slow_before
         an_expired_lease_that_is_given_back_late an_expired_lease_that_is_never_given_back
         late_and_a_pause_without_effect not_delivered_and_a_pause_without_effect
         late_and_a_resume_without_a_reply an_empty_reply a_lease_without_a_reply_that_never_ends
