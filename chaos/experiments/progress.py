@@ -22,6 +22,8 @@ class Progress:
     """Where a run is; the runner fills it in.
 
     Attributes:
+        failovers: as the gate counts them: several without an acknowledged write between them are
+            one.
         done: operations so far; ``unknown``: of them with unknown outcome.
     """
 

@@ -260,7 +260,7 @@ class RecordedSession:
         await self.deployment.system.wait_until_serving(self._experiment.health_timeout_s)
 
     async def sees_failovers(self, count: int, timeout_s: float) -> bool:
-        """Whether the master has changed so often in this run, now or within the time."""
+        """Whether the run has had so many failovers that count, now or within the timeout."""
         try:
             return await eventually(lambda: self._progress.failovers >= count, timeout_s)
         except TimeoutError:

@@ -38,6 +38,7 @@ class Watch:
         self._deployment = deployment
         self._writer = writer
         self._progress = progress
+        self._writes_at_failover = 0
         self._roles: dict[str, RoleName] = {}
         self._leaders: dict[str, float] = {}
         self._counters: dict[tuple[str, str], float] = {}
@@ -76,8 +77,10 @@ class Watch:
             await asyncio.sleep(ROLE_PERIOD_S)
 
     def _note_role(self, node: StoreNode, role: RoleName) -> None:
-        if role == "master":
-            self._progress.failovers += self._progress.master not in ("?", node.name)
+        if role == "master" and self._progress.master != node.name:
+            if self._progress.master != "?":
+                self._progress.failovers += self._writer.writes > self._writes_at_failover
+                self._writes_at_failover = self._writer.writes
             self._progress.master = node.name
         if self._roles.get(node.name) != role:
             self._roles[node.name] = role

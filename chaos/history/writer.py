@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from chaos.history.notes import WRITE_PROBE
-from chaos.history.operations import CUT_OFF, Failed, Value
+from chaos.history.operations import CUT_OFF, READS, Failed, Value
 from chaos.history.reader import Type
 
 FLUSH_S = 0.1
@@ -32,6 +32,7 @@ class HistoryWriter:
     Attributes:
         answered: the operations that were answered so far. Like the gate "operations" it leaves out
             those of write probes, and those that their own client has cut off.
+        writes: the acknowledged operations so far that are not reads.
     """
 
     def __init__(self, path: Path, *, start_ns: int | None = None) -> None:
@@ -43,6 +44,7 @@ class HistoryWriter:
         self._write_lock = threading.Lock()
         self._index = 0
         self.answered = 0
+        self.writes = 0
         self._closing = threading.Event()
         self._error: OSError | None = None
         self._flusher = threading.Thread(target=self._flush_often, name="history", daemon=True)
@@ -81,6 +83,7 @@ class HistoryWriter:
             self.answered += (
                 kind in ANSWERS and not is_cut_off and not process.startswith(WRITE_PROBE)
             )
+            self.writes += kind == "ok" and op not in READS
             event: dict[str, Any] = {
                 "index": index,
                 "time_ns": time.monotonic_ns() - self._start_ns,

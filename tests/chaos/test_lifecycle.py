@@ -17,6 +17,7 @@ from rich.console import Console
 
 from chaos.checker.judge import judge
 from chaos.clusters import Cluster, ClusterError, NodeKind, Role, StoreNode
+from chaos.eventually import eventually
 from chaos.experiments.deployment import Deployment, Needs
 from chaos.experiments.lifecycle import Timing
 from chaos.experiments.plan import RunPlan
@@ -314,6 +315,44 @@ async def test_faults_are_played_again_while_a_required_failover_has_not_happene
     scenario = Scenario("fake", "nothing", lambda _: [[kill]], failovers=failovers)
     _, system = await run(tmp_path, nemesis(PLAN, scenario))
     assert system.queue.done.count("kill") == schedules_count
+
+
+@pytest.mark.parametrize(("writes_between", "counted"), [(True, 2), (False, 1)])
+async def test_a_run_counts_failovers_as_its_gate_does(
+    tmp_path, monkeypatch, writes_between, counted
+):
+    nodes = [StoreNode(f"d{n}", NodeKind.DATA, f"h{n}", "127.0.0.1", n) for n in (1, 2, 3)]
+    monkeypatch.setattr(FakeCluster, "nodes", nodes)
+    seen = []
+
+    async def fail_over_twice(session):
+        queue = session.deployment.system.queue
+
+        async def serve():
+            queue.up, before = True, queue.enqueued
+            await eventually(lambda: queue.enqueued > before + 1, 30)
+
+        async def stop_serving():
+            queue.up = False
+            await eventually(lambda: not queue.leased, 30)
+
+        async def master_is(node):
+            nodes.sort(key=lambda each: each.name != node)
+            await eventually(lambda: session._progress.master == node, 30)
+
+        await master_is("d1")
+        await serve()
+        await stop_serving()
+        await master_is("d2")
+        if writes_between:
+            await serve()
+        await master_is("d3")
+        seen.extend([await session.sees_failovers(count, 0.01) for count in (1, 2, 3)])
+        await serve()
+
+    await run(tmp_path, fail_over_twice, failovers=2)
+    (gate,) = judge(Run(tmp_path)).results.gates
+    assert gate.measured == sum(seen) == counted
 
 
 async def nothing(_: RecordedSession) -> None:
