@@ -31,6 +31,17 @@ def _mutations() -> list[str]:
     return [*MUTATIONS]
 
 
+_cluster = known("cluster", lambda: ["docker", "process"])
+ClusterKind = Annotated[
+    str | None,
+    typer.Option(
+        "--cluster", callback=_cluster, help="docker or process; else docker if an engine answers."
+    ),
+]
+SavedCluster = Annotated[
+    str | None,
+    typer.Option("--cluster", callback=_cluster, help="docker or process; else the saved run's."),
+]
 Seed = Annotated[int | None, typer.Option(help="What everything random comes from; else any.")]
 Duration = Annotated[
     float,

@@ -13,18 +13,19 @@ from rich.console import Console
 
 from chaos.checker.verdict import Verdict
 from chaos.cli.options import (
+    ClusterKind,
     DdqConfig,
     DownAfter,
     Duration,
     Minutes,
     MutationName,
     Rate,
+    SavedCluster,
     Seed,
     SentinelConfig,
     StoreConfig,
     Verbose,
     WorkloadName,
-    known,
 )
 from chaos.experiments.campaign import exit_code, run_all, show_whole
 from chaos.experiments.conclude import RUNS
@@ -43,14 +44,6 @@ Durability = Annotated[
     typer.Option(help="Else QUORUM where it claims the scenario's faults, and ALL elsewhere."),
 ]
 Fsync = Annotated[bool, typer.Option("--fsync", help="Replies also wait for the disks.")]
-ClusterKind = Annotated[
-    str | None,
-    typer.Option(
-        "--cluster",
-        callback=known("cluster", lambda: ["docker", "process"]),
-        help="docker or process; else docker if an engine answers.",
-    ),
-]
 Variant = Annotated[
     str | None,
     typer.Option(help=f"plain, or some of {', '.join(FEATURES)}; else drawn from the seed."),
@@ -293,11 +286,11 @@ def replay(
     folder: Annotated[Path, typer.Argument(help="The folder that a run left.")],
     durability: Durability = None,
     verbose: Verbose = False,
+    cluster: SavedCluster = None,
 ) -> None:
     """Runs a saved run's schedule again: the same faults, seed and settings."""
     plan = read_plan(Run(folder).schedule)
-    if durability is not None:
-        plan = replace(plan, mode=durability)
+    plan = replace(plan, mode=durability or plan.mode, cluster=cluster or plan.cluster)
     raise typer.Exit(exit_code(run_all([plan], Console(), verbose=verbose)))
 
 

@@ -12,7 +12,7 @@ from rich.console import Console
 
 from chaos.checker.judge import judge
 from chaos.checker.verdict import Verdict
-from chaos.cli.options import Minutes
+from chaos.cli.options import Minutes, SavedCluster
 from chaos.clusters import ClusterError
 from chaos.experiments.campaign import replay_command, run_one
 from chaos.experiments.plan import read_plan, saved_bounds
@@ -30,12 +30,14 @@ def shrink_run(
     attempts: Annotated[
         int, typer.Option(min=1, help="How often to try a removal before keeping the fault.")
     ] = 2,
+    cluster: SavedCluster = None,
 ) -> None:
     """Remove faults from a failing run while it still breaks one of the same promises."""
     out = Console(soft_wrap=True, highlight=False, markup=False)
     deadline_s = time.monotonic() + 60 * minutes
     run = Run(folder)
     plan = read_plan(run.schedule)
+    plan = replace(plan, cluster=cluster or plan.cluster)
     results = judge(run, saved_bounds(run.schedule)).results
     broken = {promise.id for promise in results.promises if promise.verdict == "INVALID"}
     if not broken:

@@ -88,6 +88,17 @@ def test_a_run_shrinks_to_its_causes_if_there_is_time(capsys):
     assert main(["replay", smallest]) == 1
 
 
+@pytest.mark.parametrize("command", ["replay", "shrink"])
+@pytest.mark.parametrize(("flags", "cluster"), [([], "docker"), (["--cluster=process"], "process")])
+def test_a_saved_run_keeps_its_cluster_unless_another_is_given(capsys, command, flags, cluster):
+    main(["run", "everything", "--cluster=docker"])
+    original = replayed(capsys)
+    main([command, original, *flags])
+    again = replayed(capsys)
+    assert again != original
+    assert read_plan(Path(again, "schedule.json")).cluster == cluster
+
+
 def test_a_passing_run_cannot_be_shrunk(capsys):
     main(["run", "api-killed", "--cluster=process", "-v"])
     assert main(["shrink", replayed(capsys)]) == 3
