@@ -260,7 +260,7 @@ class RecordedSession:
         await self.deployment.system.wait_until_serving(self._experiment.health_timeout_s)
 
     async def sees_failovers(self, count: int, timeout_s: float) -> bool:
-        """Whether the run has had so many failovers that count, now or within the timeout."""
+        """Wait for ``count`` failovers, as the gate counts them; return False on timeout."""
         try:
             return await eventually(lambda: self._progress.failovers >= count, timeout_s)
         except TimeoutError:

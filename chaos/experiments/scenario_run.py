@@ -25,8 +25,9 @@ OPERATIONS_SHARE = 0.3
 """The share of what producers would start at their rate that is required: faults, and this
 machine, take the rest."""
 SCHEDULES_FOR_FAILOVERS_MAX_COUNT = 3
-"""A fault does not always lead to a failover: the votes of the Sentinels can be split. And two
-count as one without a write between them, which ALL refuses while a replica is missing."""
+"""A fault does not always lead to a failover: the votes of the Sentinels can be split. Also,
+two failovers count as one unless a write is acknowledged between them, and ALL acknowledges none
+while a replica is missing."""
 _FAILOVER_SEEN_S = 5.0
 _MOST_SCHEDULES = 1_000
 
