@@ -66,7 +66,7 @@ def _warn_once(literal: str, expanded: str) -> None:
         parent = shlex.quote(str(Path(expanded).parent))
         advice = f"to move it, stop ddq and run: mkdir -p {parent} && mv {source} {target}"
     log.warning(
-        "using the store in %(folder)s, not the home folder: it is found only from this working "
-        "directory; %(advice)s",
+        "using the existing store in %(folder)s, whose ~ is a literal folder name and not the home "
+        "folder, so that store is found only from this working directory; %(advice)s",
         {"folder": literal, "advice": advice},
     )

@@ -48,7 +48,10 @@ def current_job() -> Job:
         LookupError: the function was not called by a worker.
     """
     if (job := _job.get()) is None:
-        raise LookupError("no task is running; in a test, use the ddq_queue fixture")
+        raise LookupError(
+            "current_job() was called while no task is running; "
+            "in a test, use the ddq_queue fixture"
+        )
     return job
 
 
@@ -127,7 +130,9 @@ class App:
             function = function.function
         name = name or name_of(function)
         if name in self._functions:
-            raise ValueError(f"{self.topic} already has a task {name!r}; give another name=")
+            raise ValueError(
+                f"the App {self.topic} already has a task {name!r}; give another name="
+            )
         self._functions[name] = TaskFunction(
             function, name, self.topic, self._connect, retry_policy, **options
         )
@@ -170,7 +175,10 @@ class App:
         elif every is not None and cron is None and timezone in ("UTC", UTC):
             schedule = Interval(every)
         else:
-            raise ValueError("give either cron= with an optional timezone=, or every=")
+            raise ValueError(
+                "a recurring task needs a schedule; "
+                "give either cron= with an optional timezone=, or every="
+            )
         if isinstance(args, str | bytes) or not isinstance(args, Sequence):
             raise TypeError(f"args is {args!r}; give a list, such as args=[{args!r}]")
 
@@ -180,7 +188,9 @@ class App:
                 call = task.codec.encode(args, kwargs or {}).payload
             except ArgumentError as error:
                 del self._functions[task.name]
-                raise ArgumentError(f"{error}; check args= and kwargs= of its schedule") from None
+                raise ArgumentError(
+                    f"{error}; check args= and kwargs= of its schedule in recurring()"
+                ) from None
             self._series[task.name] = Series(
                 task.name, schedule, retry_policy, skip_stale, call, options
             )
@@ -215,7 +225,7 @@ class App:
         """
         if self.error_hook is not None:
             raise ValueError(
-                f"{self.topic} already has an error hook; combine both in one function"
+                f"the App {self.topic} already has an error hook; combine both in one function"
             )
         self.error_hook = hook
         return hook
@@ -352,10 +362,12 @@ class App:
                 series = self._series.get(name)
                 if series is None or not series.includes(envelope["occurrence"]):
                     if job.lease.task.snoozes < OBSOLETE_SNOOZES:
-                        raise _for_another_worker(job, f"no schedule of {name!r} has this time")
+                        raise _for_another_worker(
+                            job, f"no schedule of {name!r} includes this task's time"
+                        )
                     log.warning(
                         "%(topic)s/%(task)s: dropped this occurrence of a recurring task, "
-                        "because no worker has had its schedule for an hour",
+                        "because for an hour no worker had a schedule that includes it",
                         {"topic": job.topic, "task": job.id},
                     )
                     return None
@@ -367,7 +379,9 @@ class App:
                 raise _for_another_worker(job, f"unknown function {name!r}")
             args, kwargs = task.codec.decode_call(payload)
         except ValidationError as error:
-            raise DeadLetter(f"cannot decode the call: {problems(error)}") from None
+            raise DeadLetter(
+                f"cannot decode the payload as a function call: {problems(error)}"
+            ) from None
         return task.function(*args, **kwargs)
 
 
@@ -375,7 +389,8 @@ def _for_another_worker(job: Job, reason: str) -> Snooze:
     # Not Retry: the default five attempts would be used up 15 s into a rolling deploy.
     if job.lease.task.snoozes % OBSOLETE_SNOOZES == 0:
         log.warning(
-            "%(topic)s/%(task)s: %(reason)s; left for another worker",
+            "this worker cannot run %(topic)s/%(task)s: %(reason)s; the task is postponed and "
+            "left for another worker",
             {"topic": job.topic, "task": job.id, "reason": reason},
         )
     return Snooze(UNKNOWN_DELAY, reason)

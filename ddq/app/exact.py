@@ -49,8 +49,8 @@ def check_conversion(given: Any, validated: Any, path: Path = ()) -> None:
     if isinstance(given, dict) and isinstance(validated, dict):
         if len(validated) < len(given):
             raise ValueError(
-                f"{'.'.join(path)}: this dict would lose keys; pass only the keys that its "
-                "annotation declares"
+                f"{'.'.join(path)}: this dict would lose keys when the task is stored; pass only "
+                "the keys that its annotation declares"
             )
         check_conversion(list(given), list(validated), (*path, "keys"))
     elif isinstance(given, set | frozenset) and isinstance(validated, set | frozenset):
@@ -178,6 +178,6 @@ def _class_error(sent: object, received: object, path: Path) -> ValueError:
 
 def _value_error(sent: object, path: Path) -> ValueError:
     return ValueError(
-        f"{'.'.join(path)}: JSON would change this {type(sent).__name__}; "
+        f"{'.'.join(path)}: JSON would change this {type(sent).__name__} on its way to the worker; "
         "annotate its exact type, or pass a plain value"
     )

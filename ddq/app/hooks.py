@@ -23,7 +23,9 @@ def check_hook(name: str, hook: object) -> None:
     try:
         inspect.signature(hook).bind()
     except TypeError as error:
-        raise TypeError(f"{name} hooks get no arguments, but {hook!r} is {error}") from None
+        raise TypeError(
+            f"{name} hooks get no arguments, but {hook!r} needs some: {error}"
+        ) from None
     except ValueError:
         pass  # Some built-in functions have no signature.
 

@@ -109,7 +109,8 @@ class Backlog:
             return
         self._warned[series.name] = now
         log.warning(
-            "%(topic)s: the schedule of %(function)s is %(lag_s).0f s behind; %(advice)s",
+            "%(topic)s: the schedule of %(function)s is %(lag_s).0f s behind, so this recurring "
+            "task runs late; %(advice)s",
             {
                 "topic": topic,
                 "function": series.name,

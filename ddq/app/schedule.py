@@ -27,9 +27,9 @@ class Interval:
 
     def __init__(self, every: timedelta) -> None:
         if not isinstance(every, timedelta):
-            raise TypeError(f"every is {every!r}; give a timedelta")
+            raise TypeError(f"the interval every= is {every!r}; give a timedelta")
         if not timedelta(seconds=1) <= every <= timedelta(days=366):
-            raise ValueError(f"every is {every}; give 1 second to 366 days")
+            raise ValueError(f"the interval every= is {every}; give 1 second to 366 days")
         self._every = every
 
     def __str__(self) -> str:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ddq.node.survey import Survey
 
 app = typer.Typer(
-    no_args_is_help=True, help="Inspect and reopen a store whose data nodes were all down."
+    no_args_is_help=True, help="Inspect and restart a store whose data nodes were all down."
 )
 
 
@@ -69,7 +69,7 @@ def elect(
     sentinel_ca: SentinelCaOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Reopen the store from one waiting data node. Writes that only other nodes have are lost.
+    """Restart the store from one waiting node's data. Writes that only other nodes have are lost.
 
     The command is rejected while a data node is running, or if a waiting node has newer data.
     """
@@ -90,15 +90,21 @@ def elect(
         await check()
         report = await peers.query(node, password, peers.ELECT)
         if isinstance(report, State):
-            raise CommandError(f"{node} is no longer waiting: {report.value}", ExitCode.CONFLICT)
+            raise CommandError(
+                f"cannot restart the store from {node}, which is no longer waiting: {report.value}",
+                ExitCode.CONFLICT,
+            )
 
     async def confirm() -> None:
         await check()
-        sure(f"Reopen the store from {node}, and lose writes that only other nodes have?", yes=yes)
+        sure(
+            f"Restart the store from {node}, and lose writes that only other nodes have?",
+            yes=yes,
+        )
         await send()
 
     guarded(confirm())
-    output.say(f"{node} reopens the store; the other nodes will copy its data")
+    output.say(f"the store restarts from the data of {node}; the other nodes will copy it")
 
 
 def _sentinels(

@@ -84,5 +84,5 @@ def _set_up_django() -> None:
     try:
         _ = settings.INSTALLED_APPS  # loads the settings
     except Exception as error:
-        raise _SettingsError(f"DJANGO_SETTINGS_MODULE={name}: {error!r}") from error
+        raise _SettingsError(f"cannot load DJANGO_SETTINGS_MODULE={name}: {error!r}") from error
     django.setup()

@@ -184,9 +184,9 @@ def node(
     """Start a Valkey or Redis data node under Sentinel, without risking stale data.
 
     The node starts as a replica of the master that a majority of the Sentinels reports, and opens
-    its port once it is in sync. If all data nodes were down, they compare their data and the newest
-    reopens the store; `ddq cold-start status` shows the comparison. Valkey or Redis then replaces
-    this process.
+    its port once it is in sync. If all data nodes were down, they compare their data and the store
+    restarts from the newest; `ddq cold-start status` shows the comparison. Valkey or Redis then
+    replaces this process.
     """
     # Late, so that other commands do not load it.
     from ddq.node.decision import Follow, Lead  # noqa: PLC0415

@@ -96,7 +96,7 @@ Processes = Annotated[
 def log_implementation() -> None:
     """Log whether the compiled modules are in use."""
     log.info(
-        "ddq %(version)s runs with %(implementation)s",
+        "starting ddq %(version)s; build: %(implementation)s",
         {"version": __version__, "implementation": native.describe()},
     )
 

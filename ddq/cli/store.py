@@ -104,7 +104,8 @@ def accept_rollback(
             )
         _require_all(results)
         names = ", ".join([*(each.name for each in found), *missing]) or "-"
-        say(f"Accepted for {'the registry and' if with_registry else 'these topics'}: {names}")
+        scope = "the topic registry and these topics" if with_registry else "these topics"
+        say(f"Data loss accepted for {scope}: {names}")
         if topic and with_registry:
             say(
                 "Topics that are missing from the topic registry were accepted too, and start "

@@ -93,7 +93,10 @@ def create(
         from ddq.access.tokens import Sealed, new_id, new_secret, token_text  # noqa: PLC0415
 
         if certificate is not None and out is not None:
-            raise UsageError("--certificate creates no token to write; remove --out")
+            raise UsageError(
+                "--certificate authorizes a client certificate and creates no token to write; "
+                "remove --out"
+            )
         entry_id, secret = new_id(), new_secret()
         created_s = now_s()
         try:

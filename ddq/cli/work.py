@@ -224,10 +224,15 @@ def work(
 def _names_app(topics: list[str], *, prints_or_executes: bool, reload: bool) -> bool:
     if not any(":" in topic for topic in topics):
         if reload:
-            raise UsageError(f"--reload needs an App: ddq work {_meant(topics[0])} --reload")
+            raise UsageError(
+                f"--reload needs an App instead of a topic: ddq work {_meant(topics[0])} --reload"
+            )
         return False
     if len(topics) > 1 or prints_or_executes:
-        raise UsageError("give MODULE:APP without other topics, a command or --raw")
+        raise UsageError(
+            "MODULE:APP runs the App's own functions; give it without other topics, a command "
+            "or --raw"
+        )
     return True
 
 
@@ -269,7 +274,7 @@ def _command(execute: str | None, behind_dashes: list[str] | None) -> list[str]:
     try:
         command = behind_dashes or shlex.split(execute or "")
     except ValueError as error:
-        raise UsageError(f"--exec {execute!r}: {error}") from None
+        raise UsageError(f"cannot parse --exec {execute!r}: {error}") from None
     if not command:
         raise UsageError("--exec is empty")
     if not hasattr(os, "killpg"):

@@ -129,7 +129,7 @@ class Queue:
         elif handler is not None:
             topic, hook, lifespan = target, None, contextlib.nullcontext
         else:
-            raise TypeError("give an App, or a topic and its handler")
+            raise TypeError("the handler is missing; give an App, or a topic and its handler")
         verdicts: dict[str, Verdict] = {}
         errors: list[BaseException] = []
 

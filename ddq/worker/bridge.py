@@ -132,7 +132,10 @@ class LoopMonitor:
                     self.is_blocked = True
                     on_change()
                     if not await wait_for_any(responded, timeout_s=self.limit_s * 9 / 10):
-                        log.warning("%(complaint)s", {"complaint": self._warning()})
+                        log.warning(
+                            "blocking code delays tasks: %(complaint)s",
+                            {"complaint": self._warning()},
+                        )
                         await responded.wait()
                     self.is_blocked = False
                     on_change()

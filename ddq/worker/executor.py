@@ -202,7 +202,8 @@ class Executor:
         self.is_stalled |= is_prefetched
         log.log(
             logging.INFO if is_prefetched else logging.WARNING,
-            "%(topic)s/%(task)s could not start in time, and is released",
+            "%(topic)s/%(task)s could not start in time on this worker, and is released back "
+            "to the queue",
             {"topic": execution.job.topic, "task": execution.job.id},
         )
         self._release(execution)
@@ -279,7 +280,8 @@ class Executor:
                 self._abandoned.add(execution)
                 self._handlers.replace_thread()
                 log.warning(
-                    "%(topic)s/%(task)s hangs and cannot be killed; its slot goes to other tasks",
+                    "the handler of %(topic)s/%(task)s hangs and cannot be killed; it keeps "
+                    "running, but no longer counts against the worker's concurrency",
                     {"topic": job.topic, "task": job.id},
                 )
                 return
@@ -292,7 +294,7 @@ class Executor:
         fields = {"topic": job.topic, "task": job.id}
         log.log(
             logging.INFO if reason is StopReason.OVERTIME else logging.WARNING,
-            "%(topic)s/%(task)s is asked to stop: %(reason)s",
+            "the handler of %(topic)s/%(task)s is asked to stop: %(reason)s",
             fields | {"reason": reason.value},
         )
         job.lose()
@@ -306,7 +308,9 @@ class Executor:
             was_delivered = await wait_for_any(ended, timeout_s=CANCEL_S) or job.saw_stop
             reason = reason if was_delivered else StopReason.BLOCKED
         if not await wait_for_any(ended, timeout_s=_clean_up_s(execution)):
-            log.warning("%(topic)s/%(task)s still runs after it was asked to stop", fields)
+            log.warning(
+                "the handler of %(topic)s/%(task)s still runs after it was asked to stop", fields
+            )
         return reason
 
 

@@ -77,7 +77,7 @@ class Fetcher:
 
     async def run(self) -> None:
         """Work until stopped. Raises a non-retryable error, or the first one passed to ``fail``."""
-        log.info("starting the worker, with %(build)s", {"build": native.describe()})
+        log.info("starting the worker; build: %(build)s", {"build": native.describe()})
         executor, background = self.executor, BackgroundTasks(self.fail)
         if self._monitor is not None:
             watch = self._monitor.watch(lambda: executor.held_count > 0, self._changed.set)
@@ -288,7 +288,8 @@ class Fetcher:
                 continue
             except DdqError as error:
                 log.warning(
-                    "cannot check whether the limits of %(topic)s hold back ready tasks: %(error)s",
+                    "the idle worker cannot check whether %(topic)s still has ready tasks that "
+                    "its rate or concurrency limit delays: %(error)s",
                     {"topic": name, "error": error},
                 )
                 is_unknown = True

@@ -91,7 +91,8 @@ class Heartbeater:
             left_s = job.deadline_s - now_s
             if left_s <= 0:
                 log.warning(
-                    "the lease on %(topic)s/%(task)s expired before it could be extended",
+                    "the lease on %(topic)s/%(task)s expired before it could be extended; the "
+                    "task may run again",
                     {"topic": job.topic, "task": job.id},
                 )
                 self._on_lost(execution)
@@ -143,7 +144,9 @@ class Heartbeater:
                 log.warning("the lease on %(topic)s/%(task)s is lost: %(error)s", fields)
                 self._on_lost(execution)
                 return
-            log.warning("could not extend the lease on %(topic)s/%(task)s: %(error)s", fields)
+            log.warning(
+                "could not extend the lease on %(topic)s/%(task)s, retrying: %(error)s", fields
+            )
             next_s = now_s + execution.lease_s / 20
         else:
             # Counted from the send, the earliest moment at which the store can have extended it.

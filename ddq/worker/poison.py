@@ -54,7 +54,8 @@ class Isolator:
             await fetcher.release([suspect])
             return
         log.warning(
-            "%(topic)s/%(task)s is isolated: a worker crashed or froze during its last attempt",
+            "%(topic)s/%(task)s is isolated (run apart from other tasks), because a worker "
+            "crashed or froze during its previous attempt",
             {"topic": suspect.topic, "task": suspect.id},
         )
         fetcher.deliver([suspect])

@@ -321,7 +321,7 @@ async def _call_hook(
             await result
     except Exception:
         log.exception(
-            "on_error failed for %(topic)s/%(task)s", {"topic": job.topic, "task": job.id}
+            "the on_error hook failed for %(topic)s/%(task)s", {"topic": job.topic, "task": job.id}
         )
 
 

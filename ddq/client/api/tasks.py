@@ -153,7 +153,7 @@ class TaskCalls(Invoker):
         """Return the items of the tasks, and the keys that they have."""
         for task in tasks:
             if not isinstance(task, NewTask):
-                raise TypeError(f"tasks has one of type {type(task).__name__}; give a NewTask")
+                raise TypeError(f"tasks has an item of type {type(task).__name__}; give a NewTask")
         keys: set[Key] = set()
 
         def encoded(task: NewTask) -> Item[bytes]:

@@ -85,7 +85,10 @@ class StoreTime:
         self.offset_ms = 0 if right else min(max(self.offset_ms, least_ms), most_ms)
         off = timedelta(milliseconds=abs(self.offset_ms))
         if right:
-            log.warning("this machine's clock agrees with the store's again")
+            log.warning(
+                "this machine's clock agrees with the store's again; the client no longer "
+                "corrects its request deadlines"
+            )
         else:
             log.warning(
                 "this machine's clock is %(offset)s %(direction)s the store's. The client "

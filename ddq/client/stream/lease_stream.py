@@ -164,9 +164,9 @@ class LeaseStream:
             RuntimeError: the stream was closed.
         """
         if tasks < 1:
-            raise ValueError(f"tasks is {tasks}; give at least 1")
+            raise ValueError(f"the number of tasks to request is {tasks}; give at least 1")
         if self._closing.is_set():
-            raise RuntimeError("the stream is closed")
+            raise RuntimeError("cannot request more tasks: the stream is closed")
         self._credit += tasks
         self._wanted.set()
         if self._pump is None:
