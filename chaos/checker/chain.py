@@ -77,8 +77,8 @@ def _links(case: Case) -> Iterator[tuple[str, str, Witnesses]]:
             last = before[1]
             done = f"was {PAST.get(entry.op, entry.op)} at {entry.at_ms} ms"
             if entry.incarnation != last.incarnation:
-                summary = f"{done} as incarnation {entry.incarnation}, which had given way to "
-                yield "G8", f"{summary}{last.incarnation}", (before, witness)
+                summary = f"{done} as incarnation {entry.incarnation}, after its replacement by "
+                yield "G8", f"{summary}incarnation {last.incarnation}", (before, witness)
             elif last.after not in LEGAL.get(entry.op, frozenset({last.after})):
                 summary = f"{done}, though it was {last.after} since {last.at_ms} ms"
                 yield _promise(last, entry), summary, (before, witness)

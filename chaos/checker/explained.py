@@ -27,7 +27,7 @@ def unexplained(view: RunView, case: Case) -> Anomaly | None:
         return None
     op, later = _first_of_no_order(view, case, denied)
     what = f"was answered with {op.error} to {op.op}" if op.error else f"was {DONE[op.op]}"
-    summary = f"{what} at {view.at(op)}, which no order of its operations explains"
+    summary = f"{what} at {view.at(op)}, which is impossible in any order of its operations"
     return view.anomaly(_promise(view, case, denied, op, later), summary, case, op)
 
 

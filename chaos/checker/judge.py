@@ -190,7 +190,7 @@ def judge_journal(path: Path, max_attempts: int | None = None) -> Judgement:
         journal = read_journal(path)
         view = RunView(History([], [], []), journal, None, Bounds(), journal_alone=True)
         if not journal.entries:
-            journal.problems.append(f"{path.name}: no entry is in it")
+            journal.problems.append(f"{path.name}: the journal has no entries")
         if max_attempts is not None:
             for topic in {entry.topic for entry in journal.entries}:
                 view.run.topics[topic] = TopicSettings(journal=True)
@@ -255,7 +255,7 @@ def _run(view: RunView, checker: Checker) -> Found:
     if Need.DRAIN in checker.needs and view.final is None:
         missing.append(Need.DRAIN)
     if missing:
-        return Found(unknown=[f"needs {need.value}, which is not there" for need in missing])
+        return Found(unknown=[f"needs {need.value}, which this run lacks" for need in missing])
     try:
         found = checker.check(view)
     except Exception as error:  # noqa: BLE001 - a checker's crash is not a verdict
@@ -295,7 +295,7 @@ def _cross_check(view: RunView, found: dict[str, Found]) -> None:
             wrong = unexplained(view, case)
         except TooLargeError:
             found["G4"].unknown.append(
-                f"task {case.name}: whether its replies can be explained took more than "
+                f"task {case.name}: the search for a valid order of its replies gave up after "
                 f"{view.bounds.search_nodes} tries"
             )
         else:

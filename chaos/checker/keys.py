@@ -144,8 +144,8 @@ class _Call:
                 )
                 may_run = "leased" in states and not op.request.revoke
                 if outlived and not may_run:
-                    summary = f"was {' or '.join(sorted(states))} all through {self._name}"
-                    yield view.anomaly("G4", f"{summary}, which missed it", case, op)
+                    summary = f"was {' or '.join(sorted(states))} throughout {self._name}"
+                    yield view.anomaly("G4", f"{summary}, which did not cancel it", case, op)
                 running.add(certain=outlived and may_run, possible=may_run)
                 for entry in during:
                     if entry.op == "cancel" and (op.request.revoke or entry.before in _WAITING):

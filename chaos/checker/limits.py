@@ -83,7 +83,7 @@ def _excesses(
         if entry.op == "lease" and leased_count > share:
             summary = (
                 f"was leased at {entry.at_ms} ms, when shard {shard} had {share} tasks leased, "
-                f"its share of {settings.max_leased}"
+                f"its share of max_leased {settings.max_leased}"
             )
             yield witness, summary
             break
@@ -96,7 +96,7 @@ def _excesses(
         taken_until_us = max(taken_until_us, now_us)
         if taken_until_us > now_us + BURST_US:
             summary = (
-                f"was leased at {entry.at_ms} ms, sooner than the pace of "
+                f"was leased at {entry.at_ms} ms, sooner than the rate limit of "
                 f"{settings.max_leases_per_second} tasks a second allows shard {shard}"
             )
             yield witness, summary

@@ -76,28 +76,35 @@ def loose_links(view: RunView) -> Iterator[Anomaly]:
 def _broken(before: Entry | None, entry: Entry) -> tuple[str, str] | None:
     """The promise that an entry breaks, and how."""
     if entry.op == "set_aside":
-        return "G2", "since its record could not be read, and nothing damages records in a run"
+        return "G2", "because its record was unreadable, although no fault corrupts records"
     if entry.after not in LEADS_TO.get(entry.op, {entry.after}):
         return "G8", f"which made it {entry.after}"
     if before is None:
         begins = (entry.attempt, entry.promotion, entry.run) == (0, 0, 1)
-        return None if begins or entry.op != "enqueue" else ("G10", "which had attempts before it")
+        return (
+            None
+            if begins or entry.op != "enqueue"
+            else (
+                "G10",
+                "but its attempt, promotion and run counters are not at their initial values",
+            )
+        )
     if entry.at_ms < before.at_ms:
-        return "G5", f"where it had {before.op} at {before.at_ms} ms already"
+        return "G5", f"earlier than the preceding {before.op} at {before.at_ms} ms"
     if entry.before != before.after:
-        return "G8", f"which found it {entry.before}, where it was {before.after}"
+        return "G8", f"from state {entry.before}, but the previous entry left it {before.after}"
     if entry.shard != before.shard:
-        return "G2", f"in shard {entry.shard}, where it was in shard {before.shard}"
+        return "G2", f"in shard {entry.shard}, but the previous entry has shard {before.shard}"
     if entry.run != before.run + (entry.op == "redrive"):
-        return "G10", f"in run {entry.run}, where it was in run {before.run}"
+        return "G10", f"in run {entry.run}, but the previous entry has run {before.run}"
     spent = 0 if entry.op == "redrive" else before.attempt + SPENDS.get(entry.op, 0)
     if entry.attempt != spent:
-        return "G10", f"with {entry.attempt} attempts spent, where it had spent {spent}"
+        return "G10", f"with {entry.attempt} attempts used instead of {spent}"
     if entry.promotion != before.promotion + (entry.op == "promote"):
-        return "G3", f"in promotion {entry.promotion}, where it was in promotion {before.promotion}"
+        return "G3", f"as promotion {entry.promotion}, after promotion {before.promotion}"
     if entry.due_ms != before.due_ms and entry.op not in DEFERS:
         promise = "G6" if entry.due_ms > before.due_ms else "G5"
-        return promise, f"due at {entry.due_ms} ms, where it was due at {before.due_ms} ms"
+        return promise, f"due at {entry.due_ms} ms, but it had been due at {before.due_ms} ms"
     return None
 
 

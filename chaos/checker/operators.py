@@ -102,7 +102,7 @@ def _alive(view: RunView, case: Case, incarnation: int, end: Op) -> Anomaly | No
         if entry.incarnation == incarnation and (
             view.store_span_ns(entry.at_ms)[0] > end.end_ns + NEAR_NS
         ):
-            summary = f"{ended}, and {entry.op} was done to it at {entry.at_ms} ms"
+            summary = f"{ended}, and the journal has a later {entry.op} at {entry.at_ms} ms"
             return view.of_entries("G4", summary, witness)
     topic = view.final.topics.get(case.topic) if view.final else None
     for state, ids in topic.held.items() if topic else ():
@@ -227,7 +227,7 @@ def denied_topics(view: RunView) -> Iterator[Anomaly]:
                 named.add(topic)
                 yield Anomaly(
                     "G2",
-                    f"topic {topic} was there, and {op.op} at {view.at(op)} was answered with "
+                    f"topic {topic} existed, but {op.op} at {view.at(op)} was answered with "
                     f"TOPIC_NOT_FOUND",
                     topic,
                     events=(op.end,),
@@ -251,7 +251,7 @@ def served_after_its_end(view: RunView) -> Iterator[Anomaly]:
                 yield Anomaly(
                     "G4",
                     f"topic {topic} was deleted, and {op.op} at {view.at(op)} was answered as if "
-                    f"it was there",
+                    f"it still existed",
                     topic,
                     events=(op.end,),
                 )
@@ -294,8 +294,8 @@ def replaced_in_another_state(view: RunView) -> Iterator[Anomaly]:
             before = ended.get(op.reply.revision) if op.ok and op.reply.created else None
             if before and before.before not in REPLACED.get(op.request.on_conflict, frozenset()):
                 summary = (
-                    f"was {before.before}, and gave way at {view.at(op)} to an enqueue with "
-                    f"{op.request.on_conflict}"
+                    f"was {before.before}, but was replaced at {view.at(op)} by an enqueue with "
+                    f"on_conflict {op.request.on_conflict}"
                 )
                 yield view.anomaly("G2", summary, case, op)
                 break
@@ -330,7 +330,7 @@ def changed_at_another_revision(view: RunView) -> Iterator[Anomaly]:
             ]
             if before and before[-1].revision != expected:
                 summary = (
-                    f"was to change at {view.at(op)} if it had revision {expected}, and did so at "
+                    f"was changed at {view.at(op)} with expected revision {expected}, but had "
                     f"revision {before[-1].revision}"
                 )
                 yield view.anomaly("G8", summary, case, op)

@@ -43,7 +43,7 @@ def _fault(refund: Entry, latest: Entry | None) -> str:
     if refund.due_ms != refund.at_ms:
         return f"and is due at {refund.due_ms} ms instead of at once"
     if latest is not None and latest.op != "lease":
-        return f"after {latest.op} at {latest.at_ms} ms, where only a lease is refunded"
+        return f"after {latest.op} at {latest.at_ms} ms, but only a lease can be refunded"
     return ""
 
 

@@ -62,7 +62,7 @@ def false_refusals(view: RunView) -> Iterator[Anomaly]:
             )
         if found is not None:
             promise, why, *ops = found
-            summary = f"was refused {op.op} with {op.error} at {view.at(op)}, {why}"
+            summary = f"had its {op.op} rejected with {op.error} at {view.at(op)}, {why}"
             yield view.anomaly(promise, summary, case, *ops, op)
 
 
@@ -79,10 +79,10 @@ def _of_a_producer(case: Case, op: Op) -> Finding:
         return None
     makers = [each for each in case.makers if each.may_have_happened and each.begin_ns < op.end_ns]
     if not makers:
-        return "G13", "and its id was free"
+        return "G13", "although its id was free"
     is_for_content = op.error == "TASK_ID_CONFLICT" and not _true_in(op)
     if is_for_content and all(each.request == op.request for each in makers):
-        return "G13", "as another task, and is the same", makers[0]
+        return "G13", "although the request was identical to the first enqueue", makers[0]
     return None
 
 
@@ -111,7 +111,7 @@ def _of_a_token(view: RunView, case: Case, op: Op) -> Finding:
         return None
     keeps = _ACK_KEEPS if op.op in {"ack", "run_again"} else _KEEPS
     end = next((each for each in behind[1:] if each.op not in keeps or each.after == "dead"), None)
-    held = "G8", "while its token held", delivery.op
+    held = "G8", "although its lease token was valid", delivery.op
     if end is None or view.store_span_ns(end.at_ms)[0] > op.end_ns + near_ns(view):
         return held
     # Without any clock: the token ended its lease by a request that had not been sent by then.
@@ -149,11 +149,11 @@ def _of_a_revision(view: RunView, case: Case, op: Op) -> Finding:
         return None
     expected = op.request.expected_revision
     if expected is None:
-        return "G8", "and had named no revision"
+        return "G8", "although the request had no expected revision"
     entries = entries_during(view, case, op)
     if len(entries) > 1 or entries[0] is None or entries[0].revision != expected:
         return None
-    return "G8", f"and had revision {expected} all the time"
+    return "G8", f"although the task had the expected revision {expected} throughout"
 
 
 def _of_a_state(view: RunView, case: Case, op: Op) -> Finding:
@@ -162,7 +162,7 @@ def _of_a_state(view: RunView, case: Case, op: Op) -> Finding:
     states = states_during(view, case, op) if true_in else set()
     if not states or not states.isdisjoint(true_in):
         return None
-    return "G4", f"and was {' or '.join(sorted(states))}"
+    return "G4", f"although the task was {' or '.join(sorted(states))}"
 
 
 def _true_in(op: Op) -> frozenset[str]:

@@ -60,7 +60,7 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
                 for op in _able(view, case, entry)
             ):
                 summary = (
-                    f"has {entry.op} in the journal at {entry.at_ms} ms, which no request made"
+                    f"has {entry.op} in the journal at {entry.at_ms} ms, but no client requested it"
                 )
                 yield view.of_entries(PROMISES.get(entry.op, "G2"), summary, witness)
                 break

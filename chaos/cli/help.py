@@ -8,11 +8,14 @@ import typer
 
 
 def name_values(group: Any) -> Any:
-    """Give each option's value a name, such as N or MS, instead of its type; return the group."""
+    """Name each option's value, such as N or MS, and hide Python types; return the group."""
     for command in group.commands.values():
         for parameter in command.get_params(typer.Context(command)):
             if parameter.param_type_name == "option" and parameter.metavar is None:
                 parameter.metavar = _value_name(parameter)
+            elif parameter.param_type_name == "argument":
+                # Typer prints an argument's Python type beside its name, even with a metavar.
+                parameter.display_type_rich = lambda **_: None
     return group
 
 

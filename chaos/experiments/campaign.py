@@ -31,6 +31,7 @@ from chaos.faults import KINDS, FaultRow
 from chaos.history.reader import BadHistoryError
 from chaos.history.run_folder import Run
 from chaos.report.failure import first_anomaly
+from chaos.report.labels import describe_gate
 from chaos.report.terminal import COLOURS, show
 from ddq.errors import DdqError
 
@@ -169,7 +170,7 @@ def _line(one: RunOutcome) -> str:
 def _explain(folder: Path, judgement: Judgement) -> list[str]:
     results = judgement.results
     doubts = [
-        *(_gate(gate) for gate in results.gates if not gate.met),
+        *(describe_gate(gate) for gate in results.gates if not gate.met),
         *(f"{one.id} UNKNOWN: {one.unknown[0]}" for one in results.promises if one.unknown),
     ]
     return [
@@ -178,11 +179,6 @@ def _explain(folder: Path, judgement: Judgement) -> list[str]:
         f"report: {Run(folder).report}",
         f"replay: {replay_command(folder)}",
     ]
-
-
-def _gate(gate: Gate) -> str:
-    mark = "met" if gate.met else "not met"
-    return f"coverage gate {mark}: {gate.name} {gate.measured:g}, required {gate.required:g}"
 
 
 def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
@@ -289,7 +285,7 @@ def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: boo
     gates = whole_gates(outcomes)
     for gate in gates:
         if verbose or not gate.met:
-            console.print(f"all runs: {_gate(gate)}", highlight=False, soft_wrap=True)
+            console.print(f"all runs: {describe_gate(gate)}", highlight=False, soft_wrap=True)
     return all(gate.met for gate in gates)
 
 

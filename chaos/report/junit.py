@@ -6,6 +6,7 @@ from pathlib import Path
 from xml.sax.saxutils import quoteattr
 
 from chaos.checker.judge import Results
+from chaos.report.labels import label
 
 
 def write_junit(path: Path, name: str, results: Results) -> None:
@@ -17,7 +18,8 @@ def write_junit(path: Path, name: str, results: Results) -> None:
         cases.append((f"{promise.id} {promise.name}", kind, "; ".join(messages)))
     for gate in results.gates:
         kind = "" if gate.met else "error"
-        cases.append((f"gate {gate.name}", kind, f"{gate.measured:g} of {gate.required:g}"))
+        message = f"{gate.measured:g} (needs at least {gate.required:g})"
+        cases.append((f"gate {label(gate.name)}", kind, message))
     cases += [("run", "error", problem) for problem in results.problems]
     failures = sum(kind == "failure" for _, kind, _ in cases)
     errors = sum(kind == "error" for _, kind, _ in cases)

@@ -23,6 +23,7 @@ from chaos.history.operations import (
 from chaos.history.reader import Op
 from chaos.history.run_folder import Run
 from chaos.report.failure import anomalies_in_order, first_anomaly, on_run_scale
+from chaos.report.labels import LABELS
 from chaos.report.lateness import excuses, late_tasks
 from models.promises import BY_ID
 
@@ -64,6 +65,7 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
     waits = judged_waits(view)
     return {
         "results": results,
+        "labels": LABELS,
         "first": first_anomaly(judgement),
         "anomalies": anomalies,
         "run": plain(view.run),

@@ -7,6 +7,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from chaos.checker.judge import PromiseResult, Results
+from chaos.report.labels import describe_gate, label
 
 COLOURS = {"VALID": "green", "UNKNOWN": "yellow", "INVALID": "red"}
 FIRST = 3
@@ -21,7 +22,7 @@ def show(results: Results, console: Console) -> None:
     table.add_column("verdict", no_wrap=True)
     table.add_column("checked", justify="right")
     table.add_column("broken", justify="right")
-    table.add_column("of these, in a lost lineage", justify="right")
+    table.add_column("involving a lost write", justify="right")
     for promise in results.promises:
         table.add_row(
             promise.id,
@@ -39,10 +40,7 @@ def show(results: Results, console: Console) -> None:
     for promise in results.promises:
         _notes(promise, console)
     for gate in results.gates:
-        mark = "[green]met[/]" if gate.met else "[yellow]not met[/]"
-        console.print(
-            f"coverage gate {mark}: {gate.name} {gate.measured:g}, required {gate.required:g}"
-        )
+        console.print(describe_gate(gate), style=None if gate.met else "yellow", soft_wrap=True)
     for problem in results.problems:
         console.print(f"[yellow]problem[/]: {escape(problem)}", soft_wrap=True)
     asked = sum(results.operations.values())
@@ -50,8 +48,8 @@ def show(results: Results, console: Console) -> None:
         f"{results.events:,} events, {asked:,} operations on {results.tasks:,} tasks, "
         f"{results.failovers} failover{'' if results.failovers == 1 else 's'}, "
         f"{results.unknowns.get('all', 0):,} unknown outcomes "
-        f"({results.unknowns.get('applied', 0):,} proved applied, "
-        f"{results.unknowns.get('absent', 0):,} proved absent), judged in {results.seconds:.1f} s",
+        f"({results.unknowns.get('applied', 0):,} took effect, "
+        f"{results.unknowns.get('absent', 0):,} did not), checked in {results.seconds:.1f} s",
         soft_wrap=True,
     )
     if not results.gates:
@@ -64,16 +62,18 @@ def show(results: Results, console: Console) -> None:
 
 def _notes(promise: PromiseResult, console: Console) -> None:
     for anomaly in promise.anomalies[:FIRST]:
-        lost = " [dim](lost lineage)[/]" if anomaly["lost_lineage"] else ""
+        lost = " [dim](involves a lost write)[/]" if anomaly["lost_lineage"] else ""
         console.print(f"[red]{escape(anomaly['summary'])}[/]{lost}", soft_wrap=True)
     if promise.anomaly_count > FIRST:
-        console.print(f"{promise.id}: and {promise.anomaly_count - FIRST:,} more reports")
+        noun = "task" if all(anomaly["task"] for anomaly in promise.anomalies) else "case"
+        broken = f"{promise.broken_count:,} {noun}{'' if promise.broken_count == 1 else 's'}"
+        console.print(f"{promise.id}: broken for {broken}; only {FIRST} anomalies are shown")
     for reason in promise.unknown:
         console.print(f"[yellow]{promise.id} UNKNOWN[/]: {escape(reason)}", soft_wrap=True)
     for name, value in promise.figures.items():
         if isinstance(value, dict):
-            inner = ", ".join(f"{key} {inner}" for key, inner in value.items())
-            console.print(f"[dim]{promise.id} {name}: {inner}[/]", soft_wrap=True)
+            inner = ", ".join(f"{label(key)} {inner}" for key, inner in value.items())
+            console.print(f"[dim]{promise.id} {label(name)}: {inner}[/]", soft_wrap=True)
 
 
 def _coloured(verdict: str) -> str:

@@ -31,7 +31,7 @@ def judged(folder, **limits):
     ("limits", "says"),
     [
         ({"max_leased": 7}, "had 7 tasks leased"),
-        ({"max_leases_per_second": 40}, "sooner than the pace of 40"),
+        ({"max_leases_per_second": 40}, "sooner than the rate limit of 40"),
     ],
 )
 def test_a_lease_beyond_a_limit_is_invalid(tmp_path, limits, says):

@@ -458,7 +458,7 @@ def test_the_search_gives_up_at_its_bound(tmp_path: Path) -> None:
     run = write_run(tmp_path, lost_retrieve(), journal=False)
     (g4,) = [p for p in judge(run, Bounds(search_nodes=2)).results.promises if p.id == "G4"]
     assert g4.verdict == "UNKNOWN"
-    assert "took more than 2 tries" in g4.unknown[0]
+    assert "gave up after 2 tries" in g4.unknown[0]
 
 
 def test_a_gate_that_is_not_met_is_unknown(tmp_path: Path) -> None:

@@ -225,7 +225,7 @@ def test_a_topic_is_not_denied_before_it_is_deleted(tmp_path: Path) -> None:
     history.events.sort(key=lambda event: event["time_ns"])
     results = judged_without_its_end(tmp_path, history)
     assert "G2" in broken(results), explanation(results)
-    assert "topic short was there" in explanation(results)
+    assert "topic short existed" in explanation(results)
 
 
 def test_nothing_is_delivered_from_a_topic_that_was_deleted(tmp_path: Path) -> None:
@@ -240,13 +240,13 @@ def test_nothing_is_delivered_from_a_topic_that_was_deleted(tmp_path: Path) -> N
 CASES: list[tuple[str, Callable[[], OperatedHistory], Callable[[OperatedHistory], None], str]] = [
     ("G5", paused, promoted_in_a_pause, "was promoted .* while its topic was paused"),
     ("G5", paused, delivered_in_a_pause, "was delivered at .* while its topic was paused"),
-    ("G4", purged, missed_by_a_purge, "was ended by purge .* promote was done to it"),
+    ("G4", purged, missed_by_a_purge, "was ended by purge .* has a later promote"),
     ("G4", purged, delivered_after_a_purge, "was ended by purge at .*, and delivered at"),
     ("G2", purged, counted_by_a_purge, "counted 3 tasks in the purge .* the journal has 2"),
     ("G2", redriven, redrive_without_effect, "counted 5 tasks in the redrive .* the journal has 2"),
-    ("G13", redriven, redriven_twice, "3 times redrive"),
+    ("G13", redriven, redriven_twice, "3 redrive entries"),
     ("G2", redriven, listed_as_another, "seen as ready"),
-    ("G8", redriven, deleted_at_another_revision, "if it had revision"),
+    ("G8", redriven, deleted_at_another_revision, "with expected revision"),
     ("G4", redriven, delivered_after_its_deletion, "was ended by delete_dead .* delivered at"),
 ]
 

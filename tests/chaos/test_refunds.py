@@ -57,7 +57,7 @@ def test_a_refund_before_the_expiry_takes_the_task_from_its_holder(tmp_path):
 def test_a_lease_is_refunded_once(tmp_path):
     history = refunded(is_late=True, max_attempts=2)
     entry(history, "expire").update(op="refund", due_ms=entry(history, "expire")["at_ms"])
-    assert "where only a lease is refunded" in explanation(judged(tmp_path, history))
+    assert "but only a lease can be refunded" in explanation(judged(tmp_path, history))
 
 
 def test_many_lost_retrieves_do_not_exhaust_the_search(tmp_path):

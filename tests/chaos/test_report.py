@@ -5,10 +5,12 @@ import re
 
 import pytest
 
+from chaos.checker.gates import GATES
 from chaos.cli.app import main
 from chaos.history.notes import FaultNote, LeaderNote, RoleNote
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import SyntheticHistory, write_run
+from chaos.report.labels import GATE_LABELS
 from tests.chaos.test_campaign import promoted_early
 from tests.chaos.test_operators import OperatedHistory
 from tests.chaos.test_processor_waits import late_by, write_waits
@@ -55,7 +57,9 @@ def test_a_task_with_several_reports_is_one_broken_task(tmp_path, capsys):
             lease["payload"] = "another"
     phantom = page(tmp_path, history)["results"]["promises"][0]
     assert (phantom["anomaly_count"], phantom["broken_count"]) == (6, 2)
-    assert re.search(r"G1 +no phantom +INVALID +\d+ +2 ", capsys.readouterr().out)
+    out = capsys.readouterr().out
+    assert re.search(r"G1 +no phantom +INVALID +\d+ +2 ", out)
+    assert "G1: broken for 2 tasks;" in out
 
 
 def test_the_excused_time_on_the_page_is_the_share_of_the_verdict(tmp_path):
@@ -142,3 +146,24 @@ def test_help_names_the_values_of_options(command, capsys):
     options = capsys.readouterr().out.partition("─ Options")[2]
     assert re.search(r" (N|MS) ", options)
     assert not re.search(r"<(int|bool|str|float|path)", options)
+
+
+@pytest.mark.parametrize("command", ["run", "check", "mutations", "replay"])
+def test_help_shows_no_python_types_for_arguments(command, capsys):
+    assert main([command, "--help"]) == 0
+    out = capsys.readouterr().out
+    assert "─ Arguments" in out
+    assert not re.search(r"<(list|path)", out)
+
+
+def test_every_gate_label_belongs_to_a_gate():
+    assert set(GATE_LABELS) <= set(GATES)
+
+
+def test_a_gate_is_shown_by_its_label_and_saved_by_its_name(tmp_path, capsys):
+    name = "deposed batches refused"
+    run = write_run(tmp_path, with_a_fault_left_in_place())
+    run.schedule.write_text(json.dumps({"gates": {name: 1}}))
+    assert main(["check", str(tmp_path)]) == 2
+    assert f"not met: {GATE_LABELS[name]}: 0 (needs at least 1)" in capsys.readouterr().out
+    assert [gate["name"] for gate in json.loads(run.results.read_text())["gates"]] == [name]

@@ -152,15 +152,15 @@ def deletes_nothing(shard, *_):
 
 
 WRONG = [
-    (keyed, spec.CancelByKey, without("scheduled"), "G4", "was scheduled all through"),
+    (keyed, spec.CancelByKey, without("scheduled"), "G4", "was scheduled throughout"),
     (keyed, spec.CancelByKey, without("leased"), "G4", "reported 0 tasks as running"),
-    (revoked, spec.CancelByKey, without("leased"), "G4", "leased all through"),
+    (revoked, spec.CancelByKey, without("leased"), "G4", "leased throughout"),
     (revoked, spec.CancelByKey, without("ready"), "G4", "was delivered at .* after the cancel"),
-    (keyed, spec.CancelByKey, matches_prefixes, "G2", "other was enqueued .* never ended"),
+    (keyed, spec.CancelByKey, matches_prefixes, "G2", "other was enqueued .* never finished"),
     (keyed, spec.CancelByKey, forgets_its_request, "G13", "to the retry"),
-    (keyed, spec.CancelByKey, always_revokes, "G4", "leased has cancel .* no request made"),
+    (keyed, spec.CancelByKey, always_revokes, "G4", "leased has cancel .* no client requested it"),
     (expired_in_a_pause, spec.ExpireTasks, rests_in_a_pause, "G15", "was to expire"),
-    (cleared, spec.Collect, collects_early, "G2", "new has purge .* no request made"),
+    (cleared, spec.Collect, collects_early, "G2", "new has purge .* no client requested it"),
     (cleared, spec.PurgeDead, deletes_nothing, "G2", "still is after the delete_dead_tasks"),
 ]
 

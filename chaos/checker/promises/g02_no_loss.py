@@ -52,7 +52,7 @@ def check(view: RunView) -> Found:
         if topic is None and case.topic in view.grouped.deleted:
             topic = FinalTopic([])
         if topic is None:
-            found.unknown.append(f"what topic {case.topic} holds at the end is not known")
+            found.unknown.append(f"the final contents of topic {case.topic} are unknown")
             break
         held = {ids[case.id] for ids in topic.held.values() if case.id in ids}
         survived = {entry.incarnation for _, entry in case.entries if entry.op == "enqueue"}
@@ -65,8 +65,8 @@ def check(view: RunView) -> Found:
             if forgotten or not _ended(view, case, incarnation, op, certain=False):
                 where = ", nor in the surviving journal" if forgotten else ""
                 summary = (
-                    f"was enqueued at {view.at(op)}, never ended, and is not held after the "
-                    f"drain{where}"
+                    f"was enqueued at {view.at(op)}, never finished, and is not in the store "
+                    f"after the drain{where}"
                 )
                 found.anomalies.append(view.anomaly("G2", summary, case, op))
     return found
@@ -179,7 +179,7 @@ def _served(view: RunView, note: Note) -> Anomaly | None:
             return Anomaly(
                 "G2",
                 f"topic {loss.topic} acknowledged {lost.op} at {view.at(lost)} and lost it, and "
-                f"{verb} {op.op} at {view.at(op)} as if it had not",
+                f"{verb} {op.op} at {view.at(op)} without reporting the loss",
                 loss.topic,
                 events=(lost.end, note.index, op.end),
             )

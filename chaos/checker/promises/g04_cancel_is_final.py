@@ -152,17 +152,18 @@ def _true_when_said(view: RunView, found: Found, case: Case, refused: list[Op]) 
             cancel = refused[0]
     except TooLargeError:
         found.unknown.append(
-            f"task {case.name}: whether a refusal was true took more than "
+            f"task {case.name}: the check of a rejected cancel gave up after "
             f"{view.bounds.search_nodes} tries"
         )
         return
     said = {
-        "TASK_NOT_FOUND": "not to be found",
-        "TASK_LEASED": "to be leased",
-        "TASK_FINISHED": "to have finished",
+        "TASK_NOT_FOUND": "not found",
+        "TASK_LEASED": "leased",
+        "TASK_FINISHED": "finished",
     }[cancel.error]
     witnesses = [op for op in case.all_ops() if op.ok and op.begin_ns < cancel.end_ns][-3:]
     summary = (
-        f"was said {said} at {view.at(cancel)}, which was not true at any moment of that request"
+        f"was reported as {said} to the cancel at {view.at(cancel)}, "
+        "which was not true at any moment of that request"
     )
     found.anomalies.append(view.anomaly("G4", summary, case, *witnesses, cancel))

@@ -188,8 +188,8 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
     late.sort(key=lambda sample: sample.excused_ms - sample.late_ms)
     if view.journal is None:
         found.unknown.append(
-            f"{len(late)} deliveries were later than {bound_ms} ms; whether the tasks or the "
-            f"workers were, only the journal tells"
+            f"{len(late)} deliveries were later than {bound_ms} ms; without a journal, it is "
+            "unknown whether ddq or the workers were late"
         )
         return
     for sample in late[:WORST]:
@@ -197,10 +197,10 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
         was_due, became = _wait(sample.witness[1])
         excuse = f", of which {sample.excused_ms:.0f} ms are excused" if sample.excused_ms else ""
         if sample.waited_ms:
-            excuse += f", {sample.waited_ms} ms of it waiting for a processor"
+            excuse += f", {sample.waited_ms} ms of it waiting for a CPU"
         summary = (
             f"{was_due} {sample.due_ms} ms and {became} {sample.late_ms:.0f} ms later{excuse}; "
-            f"the bound is {bound_ms} ms, {len(late)} were beyond it"
+            f"the limit is {bound_ms} ms, exceeded in {len(late)} case(s)"
         )
         found.anomalies.append(view.of_entries("G6", summary, sample.witness))
 
@@ -208,7 +208,7 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
 def _wait(entry: Entry) -> tuple[str, str]:
     """Words for the beginning and the end of a wait, from the entry that ends or leaves it."""
     if entry.reaps:
-        return "had a lease until", "was given back"
+        return "had a lease until", "was requeued"
     if entry.after == "leased":
         return "had a lease until", "was still leased"
     if entry.after == "scheduled":

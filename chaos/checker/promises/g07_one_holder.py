@@ -80,8 +80,8 @@ def _judge(view: RunView, found: Found, case: Case, first: Delivery, second: Del
         view.anomaly(
             "G7",
             f"was delivered at {view.at(first.op)} with a lease until {expire_ms} ms, and to "
-            f"another at {view.at(second.op)}, {second.at_ms} ms by the store's clock, while "
-            f"the first had not been ended",
+            f"another worker at {view.at(second.op)}, {second.at_ms} ms by the store's clock, "
+            "while the first lease was still active",
             case,
             first.op,
             second.op,

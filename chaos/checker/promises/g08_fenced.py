@@ -104,7 +104,7 @@ def _without_its_token(view: RunView, found: Found, case: Case) -> None:
             for op in case.with_token(tokens[lease.revision], *SETTLING[entry.op])
         ):
             summary = (
-                f"was {PAST[entry.op]} at {entry.at_ms} ms, and no request had brought the "
+                f"was {PAST[entry.op]} at {entry.at_ms} ms, and no request had carried the "
                 f"token of its lease from {lease.at_ms} ms"
             )
             found.anomalies.append(view.of_entries("G8", summary, witness))
@@ -147,8 +147,8 @@ def _next_lease(
             if op.op == "run_again" and other.lease.incarnation != delivery.lease.incarnation:
                 continue  # a repeat reports the run that it made, whatever holds that by now
             if other.end_ns < op.begin_ns or op.reply.revision > other.lease.revision:
-                summary = f"was delivered to another at {view.at(other.op)}, and {PAST[op.op]} at "
-                late = f"{view.at(op)} with the token from before that"
+                summary = f"was delivered again at {view.at(other.op)}, and {PAST[op.op]} at "
+                late = f"{view.at(op)} with the token of the earlier lease"
                 yield summary + late, (delivery.op, other.op, op)
 
 
@@ -165,7 +165,10 @@ def _cancelled(
             # An ack after a cancel that could not revoke says that the cancel was none: G4.
             if op.begin_ns > cancel.end_ns and (revoked or op.op != "ack"):
                 summary = f"was cancelled at {view.at(cancel)}, and {PAST[op.op]} at {view.at(op)}"
-                yield f"{summary} with the token that this revoked", (delivery.op, cancel, op)
+                yield (
+                    f"{summary} with the token that the cancel had revoked",
+                    (delivery.op, cancel, op),
+                )
 
 
 def _rescheduled(
@@ -178,4 +181,4 @@ def _rescheduled(
         for op in accepted:
             if op.op == "ack" and op.begin_ns > move.end_ns:
                 summary = f"was rescheduled at {view.at(move)}, and acked at {view.at(op)}"
-                yield f"{summary} with a token from before", (delivery.op, move, op)
+                yield f"{summary} with a token from before the reschedule", (delivery.op, move, op)

@@ -60,7 +60,7 @@ def _reported(view: RunView, found: Found, case: Case) -> None:
         name = next(name for name in names if getattr(said, name) != getattr(policies[0], name))
         summary = (
             f"was delivered at {view.at(delivery.op)} with {name} {getattr(said, name)} in its "
-            f"retry policy, and has {getattr(policies[0], name)}"
+            f"retry policy instead of {getattr(policies[0], name)}"
         )
         found.anomalies.append(view.anomaly("G10", summary, case, delivery.op))
         return
@@ -89,8 +89,8 @@ def _count(
         if second.lease.attempt <= first.lease.attempt and not _given_back(case, first):
             summary = (
                 f"was delivered as attempt {first.lease.attempt} at {view.at(first.op)}, and "
-                f"again as attempt {second.lease.attempt} at {view.at(second.op)}: the count "
-                f"that bounds retries did not move"
+                f"again as attempt {second.lease.attempt} at {view.at(second.op)}: the attempt "
+                "count did not increase"
             )
             found.anomalies.append(view.anomaly("G10", summary, case, first.op, second.op))
             return
@@ -187,7 +187,7 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
         ):
             summary = (
                 f"was handed back at {entry.at_ms} ms with {entry.attempt} attempts spent, after "
-                f"attempt {before.attempt}: it gives back one"
+                f"attempt {before.attempt}: the count should have decreased by one"
             )
             found.anomalies.append(view.of_entries("G10", summary, witness))
             return
@@ -199,7 +199,7 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
         ):
             summary = (
                 f"was {PAST[entry.op]} at {entry.at_ms} ms with {entry.attempt} attempts spent, "
-                f"after attempt {before.attempt}: it counts"
+                f"after attempt {before.attempt}: the count should not have changed"
             )
             found.anomalies.append(view.of_entries("G10", summary, witness))
             return
@@ -215,7 +215,7 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
             if same and before is not None and entry.attempt != before.attempt + 1:
                 summary = (
                     f"was leased at {entry.at_ms} ms as attempt {entry.attempt}, after attempt "
-                    f"{before.attempt}: the count that bounds retries did not move by one"
+                    f"{before.attempt}: the attempt count did not increase by one"
                 )
                 found.anomalies.append(view.of_entries("G10", summary, witness))
                 return
@@ -249,8 +249,8 @@ def _retries(view: RunView, found: Found, case: Case) -> None:
             if entry.op == "nack" and named_dead:
                 continue
             summary = (
-                f"died at {entry.at_ms} ms after attempt {entry.attempt} of {most}, "
-                f"and no worker had asked for that"
+                f"became a dead letter at {entry.at_ms} ms after attempt {entry.attempt} of "
+                f"{most}, and no worker had asked for that"
             )
         else:
             continue

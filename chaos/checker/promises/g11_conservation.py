@@ -58,8 +58,8 @@ def check(view: RunView) -> Found:
 def _wrong(topic: str, shard: int, counts: Counts) -> Iterator[str]:
     """What is wrong with a shard's counts by themselves."""
     if counts.accounted != counts.enqueued:
-        enqueued = f"topic {topic} shard {shard} has enqueued {counts.enqueued}"
-        yield f"{enqueued} and accounts for {counts.accounted}"
+        enqueued = f"topic {topic} shard {shard} counts {counts.enqueued} enqueued tasks"
+        yield f"{enqueued}, but its counts by state add up to {counts.accounted}"
     if counts.set_aside:
         # Nothing damages records in a run.
         yield f"topic {topic} shard {shard} has {counts.set_aside} tasks in quarantine"
@@ -115,8 +115,8 @@ def _looks(view: RunView, steps: dict[tuple[str, int], list[Step]]) -> Iterator[
                 named.add(topic)
                 summary = (
                     f"topic {topic} shard {shard} counted {_words(_values(counts))} at "
-                    f"{seconds(op.end_ns)} (op {op.end}), which by the journal it did at no moment "
-                    f"of that request"
+                    f"{seconds(op.end_ns)} (op {op.end}), but the journal has these counts at no "
+                    "moment of that request"
                 )
                 yield Anomaly("G11", summary, topic, events=(op.end,))
                 break

@@ -56,7 +56,9 @@ def _two_owners(view: RunView) -> Iterator[Anomaly]:
             # The journal of an old release names no owners.
             if shard in owned and (entry.op == "promote" or entry.reaps):
                 named.add(shard)
-                summary = f"was {PAST[entry.op]} at {entry.at_ms} ms by no scheduler"
+                summary = (
+                    f"was {PAST[entry.op]} at {entry.at_ms} ms, but not by a leading scheduler"
+                )
                 yield view.of_entries("G12", summary, (position, entry))
             continue
         owned.add(shard)

@@ -233,7 +233,7 @@ def _lives(view: RunView, found: Found, case: Case) -> None:
         ops = [delivery.op for delivery in firsts.values()]
         summary = (
             f"was delivered as {len(firsts)} incarnations, the last at {view.at(ops[-1])}, and was "
-            f"asked for {asked} times"
+            f"enqueued only {asked} time(s)"
         )
         found.anomalies.append(view.anomaly("G13", summary, case, *ops))
 
@@ -262,7 +262,7 @@ def _more_than_asked(view: RunView, found: Found, case: Case) -> None:
             entries = [witness for witness in case.entries if witness[1].op == kind]
             anomaly = view.of_entries(
                 "G13",
-                f"has {made[kind]} times {kind} in the journal, and was asked {len(able)} times "
+                f"has {made[kind]} {kind} entries in the journal for only {len(able)} request(s) "
                 f"(first at {view.at(able[0])})",
                 *entries,
             )
@@ -308,10 +308,10 @@ def _taken(view: RunView, found: Found, case: Case) -> None:
         finished = last.after in ENDED
         if finished and (_may_replace(case, entry) or entry.at_ms >= last.at_ms + keep_ms):
             continue
-        kept = f"kept its tombstone for {keep_ms} ms" if finished else "was there"
+        kept = f"kept its tombstone for {keep_ms} ms" if finished else "still existed"
         summary = (
-            f"was made as incarnation {entry.incarnation} at {entry.at_ms} ms, while incarnation "
-            f"{last.incarnation}, {last.after} since {last.at_ms} ms, {kept}"
+            f"was created as incarnation {entry.incarnation} at {entry.at_ms} ms, while "
+            f"incarnation {last.incarnation}, {last.after} since {last.at_ms} ms, {kept}"
         )
         found.anomalies.append(view.of_entries("G13", summary, before, witness))
         return

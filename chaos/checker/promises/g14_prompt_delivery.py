@@ -79,7 +79,7 @@ def check(view: RunView) -> Found:
     bound_ms = view.bounds.lateness_ms
     if not view.clock.known:
         if _may_be_late(view):
-            found.unknown.append("no reply names the store's clock: its times cannot be compared")
+            found.unknown.append("no reply has the store's time, so waits cannot be measured")
         return found
     waits = list(_waits(view))
     found.looked_at = len(waits)
@@ -105,7 +105,7 @@ def check(view: RunView) -> Found:
         ended = "to the end" if last is entry else f"until it was {PAST.get(last.op, last.op)}"
         summary = (
             f"was ready from {entry.at_ms} ms {ended}, and for {wait.counted_ms:.0f} ms of that a "
-            f"worker waited for it; the bound is {bound_ms} ms, {len(late)} were beyond it"
+            f"worker waited for it; the limit is {bound_ms} ms, exceeded in {len(late)} case(s)"
         )
         found.anomalies.append(view.of_entries("G14", summary, *wait.witnesses))
     for wait in [each for each in waits if each.denied and each not in late][:WORST]:
@@ -140,7 +140,7 @@ def _over(view: RunView) -> Iterator[Anomaly]:
                 and not trouble.covered(leased_ns, delivery.end_ns)
             ):
                 summary = f"was delivered at {view.at(op)} with a lease until {lease.expire_ms} ms"
-                yield view.anomaly("G14", f"{summary}, which was over", case, op)
+                yield view.anomaly("G14", f"{summary}, which had already expired", case, op)
 
 
 def _may_be_late(view: RunView) -> bool:

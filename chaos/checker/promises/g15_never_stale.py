@@ -142,8 +142,8 @@ def _expired_late(view: RunView) -> Iterator[Anomaly]:
         assert sample.witness is not None
         summary = (
             f"was to expire at {sample.due_ms} ms and still waited {sample.late_ms:.0f} ms later, "
-            f"of which {sample.excused_ms:.0f} ms are excused; the bound is {bound_ms} ms, "
-            f"{len(late)} were beyond it"
+            f"of which {sample.excused_ms:.0f} ms are excused; the limit is {bound_ms} ms, "
+            f"exceeded in {len(late)} case(s)"
         )
         yield view.of_entries("G15", summary, sample.witness)
 

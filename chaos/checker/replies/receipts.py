@@ -26,9 +26,9 @@ def weak_receipts(view: RunView) -> Iterator[Anomaly]:
             op, weak = found
             named.add(case.topic)
             said = (
-                f"was answered to {op.op} at {view.at(op)} after {weak.durability} with "
-                f"{weak.replicas_acked} of {view.run.replicas} replicas, where the topic asks "
-                f"for {asked or 'what servers do by default'}"
+                f"had its {op.op} confirmed at {view.at(op)} with durability {weak.durability} and "
+                f"{weak.replicas_acked} of {view.run.replicas} replicas, but the topic requires "
+                f"{asked or 'the default durability'}"
             )
             yield view.anomaly("G2", said, case, op)
 

@@ -80,7 +80,7 @@ def false_statements(view: RunView, case: Case) -> Iterator[FalseReply]:
             yield FalseReply(
                 UNDONE[op.op],
                 f"was {DONE[op.op]} at {witness[1].at_ms} ms by the journal, and the reply at "
-                f"{view.at(op)} had left at {op.reply.store_ms} ms",
+                f"{view.at(op)} was sent earlier, at {op.reply.store_ms} ms",
                 case,
                 op,
                 witness,
@@ -210,7 +210,7 @@ def _spared(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[Fal
     """A task that was to die, whatever attempts are left, and is to be tried again."""
     nacks = case.with_token(op.request.token, "nack")
     if all(each.request.dead for each in nacks if each.may_have_happened):
-        said = f"was to die by the nack at {view.at(op)}, and did not"
+        said = f"was not made a dead letter, although the nack at {view.at(op)} requested it"
         yield FalseReply("G10", said, case, op, witness)
 
 
@@ -221,8 +221,8 @@ def _another_end(view: RunView, case: Case, op: Op, witness: Witness) -> Iterato
     if said_ms and not first_ms <= said_ms <= last_ms:
         yield FalseReply(
             "G7",
-            f"was {DONE[op.op]} at {view.at(op)} with a lease until {said_ms} ms, where its worker "
-            f"has it until {last_ms} ms",
+            f"was {DONE[op.op]} at {view.at(op)} with a lease until {said_ms} ms, but the worker's "
+            f"lease lasts until {last_ms} ms",
             case,
             op,
             witness,
@@ -250,7 +250,9 @@ def _another_due_time(view: RunView, case: Case, op: Op, witness: Witness) -> It
         limited_ms = _waits_since_ms(case, witness) + (op.request.debounce_limit_ms or 0)
         earliest_ms = max(entry.at_ms, min(asked_ms, limited_ms))
     if not earliest_ms <= entry.due_ms <= asked_ms:
-        at_the_earliest = f", {earliest_ms} ms by its limit" if earliest_ms < asked_ms else ""
+        at_the_earliest = (
+            f", {earliest_ms} ms by its debounce limit" if earliest_ms < asked_ms else ""
+        )
         yield FalseReply(
             "G5" if entry.due_ms < earliest_ms else "G6",
             f"is due at {entry.due_ms} ms by the journal, {op.op} at {view.at(op)} asked for "

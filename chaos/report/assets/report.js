@@ -23,6 +23,7 @@
   }
   const number = (value) => Number(value).toLocaleString("en");
   const seconds = (value) => `${value.toFixed(3)} s`;
+  const label = (name) => data.labels[name] || name;
   const pill = (kind, text = kind) => el("span", { class: `pill ${kind}`, text });
   function table(heads, rows) {
     const head = el("tr");
@@ -44,12 +45,12 @@
   $("headline").textContent = broken.length
     ? `Broken: ${names(broken)}`
     : open.length
-      ? `Not known: ${names(open)}`
+      ? `Too little evidence: ${names(open)}`
       : results.verdict === "VALID"
         ? "Every promise was kept"
         : missed.length
-          ? `Coverage gates not met: ${missed.map((gate) => gate.name).join(", ")}`
-          : "The run is not whole";
+          ? `Coverage gates not met: ${missed.map((gate) => label(gate.name)).join(", ")}`
+          : "The run had problems; see below";
   document.title = `${results.verdict}: ddq chaos run`;
   const run = data.run;
   $("subtitle").textContent = [
@@ -69,9 +70,9 @@
     [`${data.duration.toFixed(1)} s`, "duration"],
     counted(results.failovers || 0, "failover"),
     counted(faults.length, "fault"),
-    [`${Math.round(100 * (results.excused_share || 0))}%`, "of the time excused, in the worst shard"],
-    [seconds((results.recovery_ms || 0) / 1000), "longest wait for a write on a usable store"],
-    [number(unknowns.all || 0), `unknown outcomes, ${unknowns.applied || 0} proved applied, ${unknowns.absent || 0} absent`],
+    [`${Math.round(100 * (results.excused_share || 0))}%`, "of the time excused from the lateness limit (worst shard)"],
+    [seconds((results.recovery_ms || 0) / 1000), "longest time from a usable master to a confirmed write"],
+    [number(unknowns.all || 0), `unknown outcomes: ${unknowns.applied || 0} took effect, ${unknowns.absent || 0} did not`],
   ];
   $("tiles").append(...tiles.map(([value, name]) => el("div", { class: "tile" }, el("b", { text: value }), el("span", { text: name }))));
   if ((results.problems || []).length) {
@@ -81,7 +82,7 @@
 
   // Promises --------------------------------------------------------------------------------
   $("promises").append(table(
-    [["id"], ["promise"], ["verdict"], ["judged", "n"], ["broken", "n"], ["in a lost lineage", "n"]],
+    [["id"], ["promise"], ["verdict"], ["checked", "n"], ["broken", "n"], ["involving a lost write", "n"]],
     results.promises.map((p) => {
       const what = el("td", {}, el("b", { text: p.name }), el("small", { text: p.sentence }));
       (p.unknown || []).forEach((text) => what.append(el("small", { class: "why", text })));
@@ -100,13 +101,13 @@
     $("first").append(...data.first.map((text) => el("p", { text })));
     anomalies.forEach((anomaly) => {
       const button = el("button", { type: "button", class: "anomaly" }, el("time", { class: "tag", text: `${seconds(anomaly.at)} ` }), el("span", { text: anomaly.summary }));
-      if (anomaly.lost_lineage) button.append(el("div", { class: "tag", text: "involves a lineage that was lost" }));
+      if (anomaly.lost_lineage) button.append(el("div", { class: "tag", text: "involves a lost write: the store confirmed it and no longer has it" }));
       button.addEventListener("click", () => choose(button, anomaly));
       $("anomaly-list").append(el("li", {}, button));
     });
     const count = results.promises.reduce((sum, p) => sum + (p.anomaly_count || 0), 0);
     if (count > anomalies.length) {
-      $("anomaly-list").append(el("li", { class: "quiet", text: `and ${number(count - anomalies.length)} more reports` }));
+      $("anomaly-list").append(el("li", { class: "quiet", text: "Further anomalies are not listed. The table of promises counts every broken task." }));
     }
   }
   function choose(button, anomaly) {
@@ -128,7 +129,7 @@
       const took = step.end - step.begin;
       const line = el("summary", {}, el("time", { text: seconds(step.begin) }), el("b", { text: step.what }), ` ${headline(step)} `,
         el("span", { class: "quiet", text: step.outcome === "journal" ? "journal" : `${step.who}, ${took ? `${(took * 1000).toFixed(1)} ms` : "at once"}, op ${step.events.join("–")}` }));
-      if (step.lost) line.append(el("span", { class: "quiet", text: " · lost lineage" }));
+      if (step.lost) line.append(el("span", { class: "quiet", text: " · lost write" }));
       return el("li", { class: `${step.outcome}${witness ? " witness" : ""}` },
         el("details", {}, line, el("pre", { text: JSON.stringify(step.detail, null, 1) })));
     })));
@@ -136,7 +137,7 @@
   function headline(step) {
     const detail = step.detail;
     if (step.outcome === "journal") return `${detail.from} → ${detail.to}, revision ${detail.revision}`;
-    if (step.outcome === "fail") return `refused: ${detail.error}`;
+    if (step.outcome === "fail") return `rejected: ${detail.error}`;
     if (step.outcome === "info") return `unknown: ${detail.error || "never answered"}${detail["later proved"] ? `, later proved ${detail["later proved"]}` : ""}`;
     const reply = detail.reply || {};
     const parts = [];
@@ -309,7 +310,7 @@
   $("charts").append(
     chart("Operations by outcome", "per second", [
       { name: "ok", values: curves.throughput.ok, colour: "a" },
-      { name: "refused", values: curves.throughput.fail, colour: "c" },
+      { name: "rejected", values: curves.throughput.fail, colour: "c" },
       { name: "unknown", values: curves.throughput.info, colour: "b" },
     ], { stacked: true }),
     chart("Latency, without Retrieve", "ms", [
@@ -340,26 +341,26 @@
   $("faults").append(...data.windows.map((fault) => el("span", {
     class: fault.verified ? "" : "unseen",
     title: fault.detail || "",
-    text: `${fault.by_harness ? "harness: " : ""}${fault.kind} ${fault.target} ${seconds(fault.begin)}–${seconds(fault.end)}${fault.verified ? "" : " (not seen to happen)"}${fault.stays ? `, then left in place until ${seconds(fault.until)}` : ""}`,
+    text: `${fault.by_harness ? "harness: " : ""}${fault.kind} ${fault.target} ${seconds(fault.begin)}–${seconds(fault.end)}${fault.verified ? "" : " (no effect observed)"}${fault.stays ? `, then left in place until ${seconds(fault.until)}` : ""}`,
   })));
 
   // Gates, outages, figures -----------------------------------------------------------------
   $("gates").append((results.gates || []).length
     ? table([["gate"], ["measured", "n"], ["required", "n"], [""]], results.gates.map((gate) => el("tr", {},
-      el("td", { text: gate.name }), el("td", { class: "n", text: number(gate.measured) }),
+      el("td", { text: label(gate.name) }), el("td", { class: "n", text: number(gate.measured) }),
       el("td", { class: "n", text: number(gate.required) }),
       el("td", {}, pill(gate.met ? "met" : "missed", gate.met ? "met" : "not met")))))
-    : el("p", { class: "quiet", text: "None was declared: nothing says how much this run has proved." }));
+    : el("p", { class: "quiet", text: "No gates were declared, so the verdict does not show that the run tested enough." }));
   const outages = Object.entries(results.outage_ms || {}).sort((a, b) => b[1] - a[1]);
   const worst = Math.max(1, ...outages.map(([, ms]) => ms));
   $("outages").append(table([["operation"], [""], ["longest, ms", "n"]], outages.map(([name, ms]) => el("tr", {},
     el("td", { text: name }), el("td", { style: "width:50%" }, el("div", { class: "bar", style: `width:${(100 * ms) / worst}%` })),
     el("td", { class: "n", text: number(Math.round(ms)) })))));
   const figures = results.promises.flatMap((p) => Object.entries(p.figures || {}).map(([name, value]) => el("tr", {},
-    el("td", { text: p.id }), el("td", { text: name }),
-    el("td", { text: typeof value === "object" ? Object.entries(value).map(([k, v]) => `${k}: ${typeof v === "number" ? number(v) : v}`).join(" · ") : number(value) }))));
+    el("td", { text: p.id }), el("td", { text: label(name) }),
+    el("td", { text: typeof value === "object" ? Object.entries(value).map(([k, v]) => `${label(k)}: ${typeof v === "number" ? number(v) : v}`).join(" · ") : number(value) }))));
   const bounds = Object.entries(results.bounds || {}).map(([name, value]) => el("tr", {},
-    el("td", { text: "bound" }), el("td", { text: name }), el("td", { text: number(value) })));
-  $("figures").append(table([[""], ["what"], ["value"]], [...figures, ...bounds]));
-  $("footer").textContent = `${number(results.events || 0)} events judged in ${(results.seconds || 0).toFixed(1)} s. ${run.command ? `Again: ${run.command}` : ""}`;
+    el("td", { text: "limit" }), el("td", { text: name }), el("td", { text: number(value) })));
+  $("figures").append(table([[""], ["name"], ["value"]], [...figures, ...bounds]));
+  $("footer").textContent = `${number(results.events || 0)} events checked in ${(results.seconds || 0).toFixed(1)} s. ${run.command ? `To run it again: ${run.command}` : ""}`;
 })();
