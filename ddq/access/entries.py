@@ -93,7 +93,7 @@ def read_entries(path: Path) -> Sequence[Entry]:
     except OSError as error:
         raise AccessFileError(f"{name} cannot be read: {error.strerror or error}") from None
     if mode & stat.S_IWOTH:
-        raise AccessFileError(f"{name} can be written by everyone; chmod o-w {path}")
+        raise AccessFileError(f"{name} can be written by everyone; run chmod o-w {path}")
     try:
         return _parse(json.loads(data))
     except (ValueError, KeyError, TypeError, RecursionError) as error:

@@ -282,7 +282,10 @@ class Guard:
         try:
             entries = read_entries(self._path)
         except AccessFileError as error:
-            log.error("%(error)s; the previously loaded entries stay in effect", {"error": error})  # noqa: TRY400 - one line
+            log.error(  # noqa: TRY400 - one line
+                "%(error)s; the previously loaded entries of the access file stay in effect",
+                {"error": error},
+            )
             return
         self._take(entries)
         log.info(

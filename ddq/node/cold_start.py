@@ -1,4 +1,4 @@
-"""Chooses the node that reopens the store when no data node is running: no I/O, no clock.
+"""Chooses the node whose data restarts the store when no data node is running: no I/O, no clock.
 
 ADR 013 gives the reasons for each rule.
 """
@@ -76,7 +76,7 @@ class Elect:
 def decide_cold_start(
     reports: Mapping[str, Report], *, master: str, min_replicas_count: int = 0
 ) -> Elect | Wait:
-    """Return the node that reopens the store, or the reason why all nodes keep waiting.
+    """Return the node whose data restarts the store, or the reason why all nodes keep waiting.
 
     Args:
         reports: the report of every data node that a Sentinel knows, by ip:port.

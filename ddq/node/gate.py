@@ -132,7 +132,11 @@ class Gate:
         while True:
             info = await self.server.info() if self._following else None
             if info and has_synchronized(info) and self._following:
-                _log.info("in sync with %(master)s; opening the port", {"master": self._following})
+                _log.info(
+                    "this data node is in sync with %(master)s; opening the port to clients and "
+                    "Sentinels",
+                    {"master": self._following},
+                )
                 return Follow(self._following)
             await asyncio.sleep(_POLL_INTERVAL_S)
 
@@ -203,7 +207,7 @@ class Gate:
         if master != self._following:
             if master:
                 _log.info(
-                    "starting as a replica of %(master)s, which the Sentinels name",
+                    "starting as a replica of %(master)s, which the Sentinels name as master",
                     {"master": master},
                 )
             await self.server.follow(master)

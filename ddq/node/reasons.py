@@ -22,5 +22,7 @@ class WaitLog:
         """Log the reason if it is due."""
         now_s = time.monotonic()
         if reason != self._said or now_s - self._said_at_s >= REMIND_INTERVAL_S:
-            _log.warning("waiting: %(reason)s", {"reason": reason})
+            _log.warning(
+                "this data node does not serve yet and is waiting: %(reason)s", {"reason": reason}
+            )
             self._said, self._said_at_s = reason, now_s

@@ -95,7 +95,7 @@ async def wait_for_role(options: NodeOptions, *, follow_self: bool = False) -> F
             case Follow():
                 return decision
             case Lead(why):
-                _log.warning("starting as MASTER: %(reason)s", {"reason": why})
+                _log.warning("this data node is starting as MASTER: %(reason)s", {"reason": why})
                 return decision
 
 

@@ -47,7 +47,7 @@ class Survey:
             return obstacle
         choice = decide_cold_start(self.reports, master=self.master)
         if isinstance(choice, Elect):
-            return f"{choice.node} has the newest data and reopens the store by itself."
+            return f"{choice.node} has the newest data; the store restarts from it automatically."
         missing = self._in_state(State.UNREACHABLE)
         if not self._positions:
             return f"Start {missing}."

@@ -217,7 +217,7 @@ class Supervisor(Collector):
             except (ChildKilledError, OSError) as error:
                 why = str(error)
             else:
-                log.info("%(child)s is ready", {"child": _name(child)})
+                log.info("replacement %(child)s is ready", {"child": _name(child)})
                 return
 
     async def _start_ready(self, number: int) -> Child:
@@ -251,7 +251,7 @@ class Supervisor(Collector):
                     {"error": error},
                 )
             else:
-                log.info("reload: done")
+                log.info("reload: done; all processes were replaced")
 
     async def _replace_all(self) -> None:
         for number, lock in self._locks.items():

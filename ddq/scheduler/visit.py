@@ -152,7 +152,7 @@ class Visitor:
         self._metrics.acquired.inc()
         self._prolong(shard)
         log.debug(
-            "leads shard %(shard)s by epoch %(epoch)d",
+            "this scheduler now leads shard %(shard)s; its term is identified by epoch %(epoch)d",
             {"shard": shard.id.tag, "epoch": acquired.leadership.epoch},
         )
         return True
@@ -162,7 +162,11 @@ class Visitor:
         if not moved.deposed:
             self._prolong(shard)
             return False
-        log.info("shard %(shard)s is led by another scheduler now", {"shard": shard.id.tag})
+        log.info(
+            "shard %(shard)s is led by another scheduler now; this scheduler stops scheduling "
+            "its tasks",
+            {"shard": shard.id.tag},
+        )
         self._metrics.deposed.inc()
         shard.leadership = None
         return True

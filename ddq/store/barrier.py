@@ -122,7 +122,7 @@ class DataNodes:
         for part in text.split(","):
             host, _, port = part.strip().rpartition(":")
             if not host or not port.isdecimal():
-                raise ValueError(f"data_nodes holds {part.strip()!r}; {forms}")
+                raise ValueError(f"data_nodes has the invalid address {part.strip()!r}; {forms}")
             addresses.append((host.strip("[]"), int(port)))
         if len(set(addresses)) < len(addresses):
             raise ValueError(f"data_nodes names a node twice; {forms}")
@@ -238,7 +238,7 @@ class Chain:
 
     policy: Policy
     trusted_s: float = float("-inf")
-    broken_because: str = "the connection is new"
+    broken_because: str = "the connection is new, and a failover is not ruled out yet"
     _settled_s: float | None = field(default=None)
     """When the settling time is over; None until a majority confirms a barrier after the break."""
     _elections_over_s: float = field(default=float("-inf"))
@@ -361,8 +361,8 @@ class Chain:
         silent_s = answer.answered_s - last.sent_s
         if silent_s > timing.window_s:
             return (
-                f"{silent_s:.3f} s passed without a confirmed barrier (a WAIT that a majority "
-                "answered)"
+                f"{silent_s:.3f} s passed without a confirmation (WAIT) by a majority of the data "
+                "nodes"
             )
         if not last.attached <= answer.attached:
             return "a replica has left"

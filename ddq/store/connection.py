@@ -84,7 +84,9 @@ class RedisConnection:
             raise NotSentError(_describe(error)) from error
         if self._driver is not driver:
             await driver.disconnect(nowait=True)
-            raise NotSentError("the connection was closed while it was being established")
+            raise NotSentError(
+                "the connection to the store was closed while it was being established"
+            )
         # redis-py has no public name for it.
         transport: Any = driver._writer.transport  # type: ignore[union-attr]  # noqa: SLF001
         return Exchange(transport)

@@ -163,8 +163,8 @@ class HintFeed:
                     await self._take(self._subscription)
             except (OSError, redis.exceptions.RedisError, DdqError) as error:
                 log.warning(
-                    "wake-up hints are interrupted, so tasks may be late until ddq has "
-                    "resubscribed to the store: %(error)s",
+                    "the store's notifications of new tasks (wake-up hints) are interrupted, so "
+                    "tasks may be late until ddq has resubscribed to the store: %(error)s",
                     {"error": str(error) or type(error).__name__},
                 )
             finally:

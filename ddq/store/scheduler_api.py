@@ -336,5 +336,8 @@ class StoreOffset:
             ValueError: no reply has come yet.
         """
         if self._ahead_ms is None:
-            raise ValueError("the node's clock is not known before its first reply")
+            raise ValueError(
+                "cannot convert a store time to local time: the store node's clock is not known "
+                "before its first reply"
+            )
         return (store_ms - self._ahead_ms) / MS_PER_SECOND

@@ -51,7 +51,9 @@ class Subscription:
                 kind, *rest = await self._connection.read_response(disable_decoding=True)
         except TimeoutError:
             raise TimeoutError(
-                "interrupted" if self._interrupted else f"silent for {SILENCE_MAX_S:g} s"
+                "interrupted"
+                if self._interrupted
+                else f"the Pub/Sub connection was silent for {SILENCE_MAX_S:g} s"
             ) from None
         finally:
             self._silence = None

@@ -449,5 +449,5 @@ async def test_an_embedded_store_that_ends_takes_the_server_down_loudly() -> Non
             process: Any = store.sync.info("server")
             store.sync.close()
             os.kill(process["process_id"], signal.SIGKILL)
-            with pytest.raises(StoreStartError, match="ended by itself"):
+            with pytest.raises(StoreStartError, match="exited unexpectedly"):
                 await task

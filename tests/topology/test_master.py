@@ -54,10 +54,10 @@ class Wire:
         ([b"sentinel", []], "store:1 is a sentinel now, not a master"),
         (b"OK", "not a master"),
         ([], "not a master"),
-        (redis.exceptions.NoPermissionError("no permissions"), "does not say its role: no perm"),
+        (redis.exceptions.NoPermissionError("no permissions"), "query for its role: no perm"),
         (NotSentError("refused"), "store:1: refused"),
         # Only the question for the role was sent: the script had no effect.
-        (ReplyLostError("cut"), "store:1 did not say its role: cut"),
+        (ReplyLostError("cut"), "store:1 did not report its role .*: cut"),
     ],
 )
 async def test_anything_but_a_master_gets_no_script(role: Any, words: str) -> None:
@@ -88,7 +88,7 @@ async def test_the_time_for_the_role_is_part_of_the_whole() -> None:
         await asyncio.sleep(0.02)
 
     wire.while_asked = dawdle
-    with pytest.raises(NotSentError, match="took too long to say its role"):
+    with pytest.raises(NotSentError, match="took too long to report its role"):
         await connection.send([("EVALSHA", "x")], 0.01)
 
 

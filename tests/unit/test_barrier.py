@@ -94,7 +94,7 @@ def test_a_chain_silent_for_long_enough_for_a_replacement_starts_again() -> None
     assert not connection.barrier(1, C, took_s=WINDOW_S)
     assert not connection.barrier(1, C)
     assert connection.chain.wants_all(connection.now_s)
-    assert "passed without a confirmed barrier" in connection.chain.broken_because
+    assert "passed without a confirmation" in connection.chain.broken_because
 
 
 def test_a_while_without_requests_is_a_silence_too() -> None:

@@ -382,7 +382,7 @@ async def test_an_internal_error_leaves_no_request_waiting(
     async with asyncio.timeout(5):
         with pytest.raises(WriteOutcomeUnknown, match="internal error"):
             await run(commit, "a")
-    assert "the group commit has failed" in caplog.text
+    assert "(group commit); all pending requests fail" in caplog.text
     connection.answer = echo
     assert (await run(commit, "b")).reply == "b"
     await commit.close()

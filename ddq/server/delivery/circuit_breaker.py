@@ -72,7 +72,8 @@ class CircuitBreaker:
             circuit.error = error.copy()
             return
         log.warning(
-            "%(shard)s is skipped until it answers: %(error)s", {"shard": name, "error": error}
+            "%(shard)s is skipped until it answers, so workers get no tasks from it: %(error)s",
+            {"shard": name, "error": error},
         )
         circuit = self._open[name] = _Circuit(error.copy(), watch)
         # Without the context of the request that noticed it, which ends before.
@@ -95,7 +96,7 @@ class CircuitBreaker:
                     if is_shard_failure(error):
                         circuit.error = error.copy()
                         continue
-                log.info("%(shard)s answers again", {"shard": name})
+                log.info("%(shard)s answers again; delivery of its tasks resumes", {"shard": name})
                 break
         finally:
             del self._open[name]

@@ -166,8 +166,8 @@ class Withdrawals:
 def _warn(offer: Offer, reason: str) -> None:
     throttled.warning(
         "withdrawal",
-        "could not withdraw an unsent reply of topic %(topic)r, so any tasks leased for it lose an "
-        "attempt although no worker received them: %(reason)s",
+        "could not withdraw the leases of a response that was never sent; these tasks of topic "
+        "%(topic)r lose an attempt although no worker received them: %(reason)s",
         {"topic": offer.topic.name, "reason": reason},
     )
 
@@ -236,8 +236,8 @@ class Offers:
         """
         if self.left_s <= 0:
             raise WriteOutcomeUnknown(
-                "the store took most of the lease duration to confirm the leases; they were not "
-                "sent and cost no attempt. Retry with the same request_id"
+                "the store took most of the lease duration to confirm the leases; the tasks were "
+                "not delivered and lose no attempt. Retry with the same request_id"
             )
         for entry in self._open.values():
             entry.timer.cancel()

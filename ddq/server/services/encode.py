@@ -329,14 +329,14 @@ def cursor(token: str) -> Cursor:
         return Cursor()
     try:
         if len(token) > LIMITS.page_token_max_bytes:
-            raise ValueError("too long")
+            raise ValueError("the page token is too long")
         shard, score, last_id = json.loads(base64.urlsafe_b64decode(token.encode()))
         if not isinstance(shard, int) or shard < 0:
-            raise ValueError("no shard")
+            raise ValueError("the page token has no valid shard index")
         if score != "":
             score = repr(float(score))
             if score == "nan":
-                raise ValueError("no score")
+                raise ValueError("the page token has no valid position in the listing")
         return Cursor(shard, score, base64.b64decode(last_id, validate=True))
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
         description = (

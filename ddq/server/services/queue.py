@@ -142,8 +142,8 @@ class QueueService:
             # This process was stopped or starved, and gRPC would drop the reply.
             offers.withdraw_all()
             raise WriteOutcomeUnknown(
-                "the deadline passed before the leases could be sent; retry with the same "
-                "request_id"
+                "the deadline passed before the leased tasks could be sent to the worker; retry "
+                "with the same request_id"
             )
         on_unsent.set(offers.withdraw_all)
         return serialized(pb.RetrieveResponse, leased_tasks(leased))
@@ -319,7 +319,11 @@ class QueueService:
         check.topic_name(problems, request.topic)
         key = listed_key(problems, request)
         if request.state == 0 and not request.HasField("key"):
-            problems.add("state", "is not given; a listing is of one state, or of one key")
+            problems.add(
+                "state",
+                "is not given; a listing is of one state, or of one key: give the state or the "
+                "key of the tasks to list",
+            )
         state = check.enum(problems, request.state, TaskState, "state", default=TaskState.SCHEDULED)
         limit = page_size(problems, request)
         full = view_is_full(problems, request.view)

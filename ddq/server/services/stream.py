@@ -70,7 +70,11 @@ class Credit:
             ),
         ):
             if value > most:
-                problems.add(field, f"raises the unused credit to {value}; the limit is {most}")
+                problems.add(
+                    field,
+                    f"raises the stream's unused flow-control credit to {value}; the limit is "
+                    f"{most}",
+                )
         problems.raise_if_any()
         self.tasks += request.add_credit_tasks
         self.bytes += request.add_credit_bytes
@@ -200,8 +204,9 @@ class Streams:
                 # Each further query would get the same answer, for as long as the store
                 # remembers it.
                 raise LeaseLost(
-                    f"the request id {call.request_id!r} of the next response was already used, "
-                    "and its leases are no longer valid; subscribe again with a new request_id"
+                    f"the request id {call.request_id!r}, derived from this subscription's "
+                    "request_id, was already used, and the leases granted for it are no longer "
+                    "valid; subscribe again with a new request_id"
                 )
             return False
         credit.take(leases)

@@ -247,7 +247,9 @@ class RpcHandler:
             self._count("INTERNAL")
             # Throttled, since a client may be able to trigger it at will.
             throttled.exception(
-                (self._name, type(error)), "%(method)s failed", {"method": self._name}
+                (self._name, type(error)),
+                "%(method)s failed with an unexpected error; the client gets INTERNAL",
+                {"method": self._name},
             )
             raise HandlerFailedError from error
         else:

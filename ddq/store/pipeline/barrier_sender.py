@@ -321,8 +321,9 @@ class BarrierSender:
         lost_s, self._suspended_before_s = now_s - self._suspended_before_s, now_s
         if lost_s > SUSPENSION_MIN_S:
             log.info(
-                "this machine was suspended for %(suspended_s).1f s; QUORUM writes wait for "
-                "all replicas until a failover is ruled out",
+                "this machine was suspended for %(suspended_s).1f s; writes with durability "
+                "QUORUM wait for all replicas, instead of a majority, until a failover is ruled "
+                "out",
                 {"suspended_s": lost_s},
             )
             self.drop_chain()
@@ -366,11 +367,11 @@ def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
     otherwise = f"or {otherwise} for servers and topics"
     if "unknown command" in text:
         store = "Redis 7.2, Valkey 7.2 or newer" if fsync else "a store that has it"
-        return f"the server does not have {command}", f"use {store}, {otherwise}"
+        return f"the store does not have {command}", f"use {store}, {otherwise}"
     if "appendonly" in text:
         return "WAITAOF needs the AOF, and appendonly is no", f"enable it, {otherwise}"
     return (
-        f"the server rejects {command} ({text})",
+        f"the store rejects {command} ({text})",
         f"allow ddq's user +{command.lower()}, {otherwise}",
     )
 
@@ -400,8 +401,14 @@ def _read_barrier(
         # The checks at start cover only the default durability; a topic may ask for more.
         raise DemotedError("; ".join(problem), own)
     if isinstance(role, redis.exceptions.NoPermissionError):
-        raise DemotedError(f"the server rejects ROLE ({role}); allow ddq's user +role", own)
+        raise DemotedError(
+            f"the store rejects ROLE ({role}); add +role to the ACL of ddq's user", own
+        )
     if not isinstance(acked, int) or not isinstance(role, list) or role[0] != b"master":
-        raise DemotedError(f"the node was demoted: {acked!r:.80}", own)
+        raise DemotedError(
+            "the store node was demoted and is no longer the master; its reply to WAIT: "
+            f"{acked!r:.80}",
+            own,
+        )
     attached = frozenset((host.decode(), int(port)) for host, port, _ in role[2])
     return Answer(sent_s, answered_s, acked, attached)

@@ -208,7 +208,8 @@ class GroupCommit:
         else:
             request.fail(
                 StoreUnreachable(
-                    f"{request.script.name} was not sent to the store before the deadline"
+                    f"the {request.script.name} request was not sent to the store before the "
+                    "deadline"
                 )
             )
 
@@ -217,7 +218,8 @@ class GroupCommit:
         if loop_task.cancelled() or loop_task.exception() is None:
             return
         log.critical(
-            "the group commit has failed, and so do all requests that it had pending for the store",
+            "internal error in the loop that sends batches to the store (group commit); all "
+            "pending requests fail, and the next request restarts the loop",
             exc_info=loop_task.exception(),
         )
         self._sender.drop_chain()

@@ -73,7 +73,7 @@ class ReplicaGuard:
 
     def reject(self, reason: str) -> None:
         """Reject QUORUM and ALL until the store's checks have found no replica for a while."""
-        self.rejection = f"QUORUM and ALL cannot be confirmed: {reason}"
+        self.rejection = f"writes with durability QUORUM and ALL cannot be confirmed: {reason}"
         self._clear_since_s = None
 
     def note_no_replica(self, now_s: float) -> None:
@@ -84,8 +84,8 @@ class ReplicaGuard:
             self._clear_since_s = now_s
         if now_s - self._clear_since_s >= RESUME_AFTER_S:
             log.info(
-                "the store is a single node again, as configured (--data-nodes); "
-                "QUORUM and ALL requests are accepted again"
+                "the store is a single node again, as configured (--data-nodes); requests with "
+                "durability QUORUM or ALL are accepted again"
             )
             self.rejection, self._clear_since_s = "", None
 

@@ -127,15 +127,22 @@ class Router:
                 if not waits_for_slot:
                     if isinstance(error.reply, ClusterDownError):
                         # The node is cut off, or no master has the slot: that may take long.
-                        raise StoreUnreachable(f"{script.name} was not run: {error}") from None
+                        raise StoreUnreachable(
+                            f"the store's Cluster is down, so the {script.name} request was not "
+                            f"run: {error}"
+                        ) from None
                     raise SlotMovingError(
-                        f"{script.name} was not run: its Cluster slot is being moved ({error})"
+                        f"the {script.name} request was not run: its Cluster slot is being moved "
+                        f"({error})"
                     ) from None
                 await self._pause(deadline_s, script, error)
 
     async def _pause(self, deadline_s: float, script: Script, error: NotHereError) -> None:
         if asyncio.get_running_loop().time() + MIGRATION_PAUSE_S >= deadline_s:
-            raise StoreUnreachable(f"{script.name} was not run before the deadline: {error}")
+            raise StoreUnreachable(
+                f"the {script.name} request was not run before the deadline; the store's last "
+                f"reply: {error}"
+            )
         await asyncio.sleep(MIGRATION_PAUSE_S)
 
     def keep_time(self, timing: Timing | None, *, may_widen: bool = True) -> None:
@@ -214,7 +221,8 @@ class Router:
 
     def _retire(self, node: Node, reason: str) -> None:
         log.warning(
-            "%(node)s is no longer used as a master: %(reason)s", {"node": node, "reason": reason}
+            "store node %(node)s is no longer used as a master: %(reason)s",
+            {"node": node, "reason": reason},
         )
         self._metrics.masters_lost.inc()
         for (of, barrier), connection in self._connections.items():

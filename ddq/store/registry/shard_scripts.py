@@ -104,13 +104,17 @@ class ShardScripts:
                 ahead = await self._shard_settings.configure(current, shard, call)
                 if ahead is not None:
                     await self._topics.catch_up(current, ahead, call)
-        raise TopicChanged(f"the settings of topic {topic.name!r} keep changing; try again")
+        raise TopicChanged(
+            f"the settings of topic {topic.name!r} keep changing during this request; try again"
+        )
 
 
 def _check_shard(asked: Topic, index: int, current: Topic) -> None:
     """Reject a shard that the topic does not have as it is now."""
     if current.shards != asked.shards:
-        raise TopicChanged(f"topic {asked.name!r} was recreated with another number of shards")
+        raise TopicChanged(
+            f"topic {asked.name!r} was recreated with another number of shards during this request"
+        )
     if index >= current.shards:
         # A scheduler may remember a shard of an earlier topic.
         raise TopicNotFound(f"topic {asked.name!r} has no shard {index}")

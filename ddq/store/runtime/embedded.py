@@ -78,8 +78,8 @@ class EmbeddedStore:
         private.mkdir(mode=0o700, exist_ok=True)
         if private.stat().st_uid != os.getuid() or private.stat().st_mode & 0o077:
             raise StoreStartError(
-                f"{private} can be written by others; remove it, or use a data folder with a "
-                "shorter path"
+                f"{private}, the folder for the embedded store's socket, can be written by "
+                "others; remove it, or use a data folder with a shorter path"
             )
         return private / f"{name}.sock"
 

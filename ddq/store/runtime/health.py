@@ -78,7 +78,11 @@ class _Watcher:
                 self._responds = True
             except DdqError as error:
                 if self._responds:
-                    log.warning("not serving: %(error)s", {"error": error})
+                    log.warning(
+                        "not serving: the health check of the store failed, so this process "
+                        "reports not ready until a check succeeds: %(error)s",
+                        {"error": error},
+                    )
                 self._health.report("store", str(error))
                 self._responds = False
             if on_look is not None:
@@ -111,7 +115,11 @@ class _Watcher:
             self._check_error = ""
         except DdqError as error:
             if not self._check_error:
-                log.warning("the store's settings cannot be read: %(error)s", {"error": error})
+                log.warning(
+                    "the store's settings cannot be read, so their periodic check is retried "
+                    "later: %(error)s",
+                    {"error": error},
+                )
             self._check_error = str(error)
 
     async def _check_settings(self) -> None:
@@ -137,7 +145,10 @@ class _Watcher:
     def _warn(self, check: str, findings: tuple[Finding, ...]) -> None:
         for finding in findings:
             if finding not in self._warnings.get(check, ()):
-                log.warning("store check: %(finding)s", {"finding": finding})
+                log.warning(
+                    "the check of the store's configuration warns: %(finding)s",
+                    {"finding": finding},
+                )
         self._warnings[check] = findings
 
 
@@ -149,7 +160,8 @@ async def _watch_nodes(store: Store, kind: str, count: Callable[[float], Awaitab
         store.metrics.nodes_missing.labels(kind).set(missing)
         if missing > before:
             log.warning(
-                "missing %(kind)ss: %(count)d; run `ddq store check` to see which",
+                "the store has missing %(kind)ss: %(count)d (down or out of sync); run `ddq "
+                "store check` to see which",
                 {"kind": kind, "count": missing},
             )
         before = missing

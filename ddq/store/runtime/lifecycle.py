@@ -122,7 +122,7 @@ async def _store_process(
     if ended:
         # Every reply that left was synced before; a new start continues from there.
         raise StoreStartError(
-            f"the embedded store ended by itself; see {embedded.folder}/valkey.log, then "
+            f"the embedded store exited unexpectedly; see {embedded.folder}/valkey.log, then "
             "start again: no confirmed write is lost"
         )
 
@@ -139,7 +139,7 @@ async def _started(embedded: EmbeddedStore, stop: asyncio.Event) -> None:
     try:
         await asyncio.wait({start, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if not start.done():
-            raise StartupError(f"stopped while the embedded store loaded {embedded.folder}")
+            raise StartupError(f"ddq was stopped while the embedded store loaded {embedded.folder}")
     finally:
         stopped.cancel()
         start.cancel()
@@ -167,7 +167,9 @@ async def _check_settings(store: Store, url: StoreUrl) -> None:
     """
     examination = await examine_store(store)
     for warning in (*examination.risks, *examination.warnings):
-        log.warning("store check: %(finding)s", {"finding": warning})
+        log.warning(
+            "the check of the store's configuration warns: %(finding)s", {"finding": warning}
+        )
     if not examination.findings:
         return
     said = "".join(f"\n  {finding}" for finding in examination.findings)
@@ -280,7 +282,7 @@ async def wait_for_store(
                 await stop.wait()
         except TimeoutError:
             continue
-        raise StartupError(f"stopped while it waited for the store at {store}")
+        raise StartupError(f"ddq was stopped while it waited for the store at {store}")
 
 
 def _may_pass(error: DdqError) -> bool:

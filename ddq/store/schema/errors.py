@@ -76,8 +76,9 @@ def store_error(script: Script, error: redis.exceptions.RedisError) -> DdqError:
     if isinstance(error, redis.exceptions.OutOfMemoryError) or "OOM" in text:
         return StoreFull(
             "the store is at its maxmemory and takes no new tasks; raise maxmemory, or let tasks "
-            "finish. Each finished id keeps about 211 bytes until its topic's tombstone retention "
-            "is over, even after a purge: see `ddq topics update --tombstone-retention`"
+            "finish. The id of each finished task takes about 211 bytes until its topic's "
+            "tombstone retention is over, even after a purge: see `ddq topics update "
+            "--tombstone-retention`"
         )
     if "NOREPLICAS" in text:
         return NotEnoughReplicas(
@@ -120,7 +121,7 @@ _REFUSALS: dict[str, tuple[type[DdqError], str]] = {
     ),
     "OLD_FORMAT": (
         UpgradeRequired,
-        "{name} has options, which the format of the store cannot hold; " + UPGRADE_ADVICE,
+        "{name} has options that the store's data format does not support; " + UPGRADE_ADVICE,
     ),
     "NOT_FOUND": (TaskNotFound, "{name} was not found"),
     "NOT_DEAD": (TaskNotDead, "{name} is not dead"),

@@ -51,5 +51,5 @@ def _unpack_value(option: Option, packed: bytes) -> int | str:
         return packed.decode()
     value: int = _DURATION.unpack(packed)[0]
     if value > option.maximum:
-        raise ValueError(f"its {option.name} is out of range")
+        raise ValueError(f"the stored task option {option.name} is out of range")
     return value

@@ -159,7 +159,9 @@ def lease_token(state: bytes) -> bytes:
     try:
         return _lease_token(state)
     except IndexError as error:
-        raise StoreMalformed("a state record in the store is too short") from error
+        raise StoreMalformed(
+            "a task's state record in the store is too short to be read"
+        ) from error
 
 
 def _state_tail(state: bytes) -> tuple[str, int, int, str]:

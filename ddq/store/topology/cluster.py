@@ -263,7 +263,8 @@ class ClusterTopology:
 
     def _tell(self, node: Node, reason: str) -> None:
         log.warning(
-            "%(node)s is not a master any more: %(reason)s", {"node": node, "reason": reason}
+            "store node %(node)s is not a master any more: %(reason)s",
+            {"node": node, "reason": reason},
         )
         for listener in self._listeners:
             listener(node, reason)

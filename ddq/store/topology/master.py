@@ -60,11 +60,16 @@ async def _query_role(
             (info,) = await inner.send([INFO_REPLICATION], timeout_s)
             role = role_from_info(info) if "role" in info_fields(info) else role
     except ReplyLostError as error:
-        raise NotSentError(f"{node} did not say its role: {error}") from error
+        raise NotSentError(
+            f"store node {node} did not report its role (master or replica): {error}"
+        ) from error
     except NotSentError as error:
         raise NotSentError(f"{node}: {error}") from error
     if isinstance(role, redis.exceptions.ResponseError):
-        raise NotSentError(f"{node} does not say its role: {role}; ddq needs +role and +info")
+        raise NotSentError(
+            f"store node {node} rejected the query for its role: {role}; the ACL of ddq's user "
+            "needs +role and +info"
+        )
     if not isinstance(role, list) or not role or role[0] != b"master":
         found = role[0].decode(errors="replace") if isinstance(role, list) and role else role
         found = "replica" if found == "slave" else found
@@ -111,7 +116,10 @@ class MasterConnection:
                 self._on_role(True)
             left_s = end_s - loop.time()
             if left_s <= 0:
-                raise NotSentError(f"{self._node} took too long to say its role")
+                raise NotSentError(
+                    f"store node {self._node} took too long to report its role (master or "
+                    "replica); the request was not sent"
+                )
             send = self._send_without_role if self._lacks_role else self._inner.send
             replies = await send(commands, left_s)
         except BaseException as error:

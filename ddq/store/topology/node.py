@@ -50,9 +50,9 @@ def parse_node(text: str, default_port: int) -> Node:
         host, colon, port_text = text.partition(":")
         port_text = port_text if colon else str(default_port)
     if not host:
-        raise ValueError(f"{text!r} lacks its host")
+        raise ValueError(f"address {text!r} lacks its host")
     if not port_text.isdecimal() or not 1 <= int(port_text) <= PORT_MAX:
-        raise ValueError(f"{text!r} has the invalid port {port_text!r}")
+        raise ValueError(f"address {text!r} has the invalid port {port_text!r}")
     return Node(host, int(port_text))
 
 

@@ -161,7 +161,9 @@ class SentinelTopology:
         """
         views = _by_run_id(answers)
         if not views:
-            raise StoreUnreachable(f"no Sentinel names the master {self._name!r} ({answers})")
+            raise StoreUnreachable(
+                f"cannot find the store: no Sentinel names the master {self._name!r} ({answers})"
+            )
         epoch = max(view.epoch for view in views)
         votes = Counter(view.master for view in views if view.epoch == epoch).most_common()
         master, count = votes[0]
@@ -212,7 +214,7 @@ class SentinelTopology:
             if not self._doubt:
                 # Once, and not for each of the requests that met the same.
                 log.info(
-                    "looking for the master again after an error from %(node)s: %(error)s",
+                    "looking for the store's master again after an error from %(node)s: %(error)s",
                     {"node": node, "error": error or type(error).__name__},
                 )
             self._raise_doubt()
@@ -228,7 +230,8 @@ class SentinelTopology:
 
     def _tell(self, node: Node, reason: str) -> None:
         log.warning(
-            "%(node)s is not the master any more: %(reason)s", {"node": node, "reason": reason}
+            "store node %(node)s is not the master any more: %(reason)s",
+            {"node": node, "reason": reason},
         )
         for listener in self._listeners:
             listener(node, reason)
@@ -278,7 +281,10 @@ class SentinelTopology:
         """See Topology.replicas."""
         views = [view for view in await self._views(deadline_s) if view.master == master]
         if not views:
-            raise StoreUnreachable(f"no Sentinel names {master} as master {self._name!r}")
+            raise StoreUnreachable(
+                f"cannot list the replicas of {master}: no Sentinel names it as master "
+                f"{self._name!r}"
+            )
         return max(views, key=lambda view: view.epoch).replicas
 
     async def _views(self, deadline_s: float) -> list[SentinelReport]:
@@ -288,7 +294,9 @@ class SentinelTopology:
         except TimeoutError:
             raise StoreUnreachable("no Sentinel answered before the deadline") from None
         if not answers.given:
-            raise StoreUnreachable(f"no Sentinel names the master {self._name!r} ({answers})")
+            raise StoreUnreachable(
+                f"cannot find the store: no Sentinel names the master {self._name!r} ({answers})"
+            )
         return _by_run_id(answers)
 
     async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:
@@ -372,7 +380,7 @@ class SentinelTopology:
 
     def _on_switch(self, message: str) -> None:
         if self._master is not None:
-            self.suspect(self._master, f"Sentinel says {message}")
+            self.suspect(self._master, f"a Sentinel announced a failover: {message}")
 
     async def close(self) -> None:
         """See Topology.close."""

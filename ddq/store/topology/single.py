@@ -160,7 +160,8 @@ class SingleTopology:
             await connection.close()
         if found.replaces(self._destination):
             log.info(
-                "%(node)s now points to a different or restarted server; reconnecting",
+                "the store's address %(node)s now points to a different or restarted server; "
+                "reconnecting",
                 {"node": self._node},
             )
             self._replaced.set()
@@ -196,7 +197,9 @@ async def replicas_by_role(
         timeout_s = deadline_s - asyncio.get_running_loop().time()
         role = await ask_role(connection, master, timeout_s)
     except NotSentError as error:
-        raise StoreUnreachable(f"the replicas of {master} are not known: {error}") from error
+        raise StoreUnreachable(
+            f"cannot list the replicas of store node {master}: {error}"
+        ) from error
     finally:
         await connection.close()
     return _replicas(role)

@@ -230,7 +230,9 @@ def _read_archive(path: Path, archive: zipfile.ZipFile) -> Backup:
     with _reading(path):
         text = archive.read(MANIFEST)
         if _Version.model_validate_json(text).version != VERSION:
-            raise InvalidArgument(f"{path} was written by a newer ddq; restore it with that one")
+            raise InvalidArgument(
+                f"{path} was written by a newer ddq; restore it with that version of ddq"
+            )
         manifest = _Manifest.model_validate_json(text)
         topics = [_saved_topic(path, t.name, t.record, t.shards) for t in manifest.topics]
     sizes = {each.name: each.shards for each in manifest.topics}
@@ -238,7 +240,7 @@ def _read_archive(path: Path, archive: zipfile.ZipFile) -> Backup:
     if unknown:
         raise InvalidArgument(
             f"{path} holds keys that this ddq does not know ({', '.join(sorted(unknown))}); "
-            "restore it with the ddq that wrote it"
+            "restore it with the version of ddq that wrote it"
         )
 
     def dumps(shard: ShardId) -> Dumps:

@@ -49,8 +49,9 @@ def installation_error(shard: ShardId, status: bytes) -> DdqError | None:
     """Return the error for a status of the script ``restore``; None if the shard is in place."""
     if status == b"LEFTOVERS":
         return FailedPrecondition(
-            f"shard {shard.tag} still holds tasks of a topic that the registry has lost, and they "
-            "may be newer than the backup; give --discard-leftover-tasks to replace them"
+            f"shard {shard.tag} still holds tasks of a topic that is missing from the topic "
+            "registry, and these tasks may be newer than the backup; give "
+            "--discard-leftover-tasks to replace them"
         )
     if status == b"DELETED":
         return FailedPrecondition(
@@ -58,7 +59,9 @@ def installation_error(shard: ShardId, status: bytes) -> DdqError | None:
             f"`ddq topics delete {shard.topic}`"
         )
     if status == b"INCOMPLETE":
-        return StoreUnreachable(f"the store lost the temporary keys of shard {shard.tag}")
+        return StoreUnreachable(
+            f"the store lost the temporary keys of shard {shard.tag} during the restore"
+        )
     return None
 
 
@@ -127,8 +130,8 @@ class _Restore:
             self.progress("restored", done, total)
         if self.store.topics.is_lost:
             report.warnings.append(
-                "the store has a detected loss of confirmed writes; run `ddq store "
-                "accept-rollback` to serve it again"
+                "ddq has detected that the store lost confirmed writes; run `ddq store "
+                "accept-rollback` to resume service"
             )
         return report
 
@@ -160,7 +163,7 @@ class _Restore:
         version = await self.store.topics.version(operator_call(self.store))
         if version.changes and needed > self.store.topics.store_format:
             raise FailedPrecondition(
-                f"the backup has format {needed}, and the store has format "
+                f"the backup has data format {needed}, and the store has format "
                 f"{self.store.topics.store_format}; run `ddq store upgrade` first"
             )
 

@@ -89,8 +89,9 @@ async def save(
             report.warnings.append(f"topic {topic.name!r} is being deleted, and was not saved")
         elif len(sizes) < topic.shards:
             raise StoreMalformed(
-                f"a shard of topic {topic.name!r} is deleted or belongs to another topic of that "
-                f"name; `ddq stats {topic.name}` repairs it or names the remedy"
+                f"backup failed: a shard of topic {topic.name!r} is deleted or belongs to another "
+                f"topic of that name; run `ddq stats {topic.name}`, which repairs the shard or "
+                "says how to"
             )
         else:
             writer.add_topic(topic.name, record, sizes)
@@ -107,7 +108,7 @@ async def save(
         writer.finish()
     if store.topics.is_lost:
         report.warnings.append(
-            "the store has a detected loss of confirmed writes; keep your earlier backups"
+            "ddq has detected that the store lost confirmed writes; keep your earlier backups"
         )
     return report
 

@@ -141,7 +141,8 @@ class Staging:
         shard_format, *counters = (int(number or 0) for number in numbers)
         if shard_format > FORMAT:
             raise InvalidArgument(
-                f"shard {shard.tag} has format {shard_format}; restore it with a newer ddq"
+                f"shard {shard.tag} of the backup has format {shard_format}; restore it with a "
+                "newer ddq"
             )
         return max(shard_format, 1), dict(zip(HELD_INDEXES, counters, strict=True))
 

@@ -14,7 +14,7 @@ MAX_LAG_S = 2
 
 def config_set(name: str, value: object) -> str:
     """Return the advice to change a node's setting so that it survives a restart."""
-    return f"CONFIG SET {name} {value}, and in its configuration file"
+    return f"CONFIG SET {name} {value}, and set it in the node's configuration file"
 
 
 def of_managed_node(
@@ -128,6 +128,7 @@ def of_priorities(priorities: Mapping[Node, str]) -> list[Finding]:
         Finding(
             "replica-priority", f"differs or is 0: {said}",
             "the preferred replica is promoted even if it lacks writes that other replicas have",
-            "CONFIG SET replica-priority 100 on every data node, and in its configuration file",
+            "CONFIG SET replica-priority 100 on every data node, and set it in their "
+            "configuration files",
         )
     ]  # fmt: skip

@@ -113,7 +113,7 @@ def _of_undeclared(found: ReplicaSet, settings: Settings) -> list[Finding]:
     return [
         Finding(
             "data_nodes", f"is not set, and {evidence}",
-            "without all data nodes a majority is not defined", remedy,
+            "ddq cannot count a majority without knowing all data nodes", remedy,
             fatal=settings.durability != "fast",
         )
     ]  # fmt: skip
@@ -139,7 +139,7 @@ def _of_extra(found: ReplicaSet, nodes: DataNodes, settings: Settings) -> list[F
     return [
         Finding(
             where, f"a replica is attached that data_nodes does not name: {names}",
-            "WAIT cannot choose which replicas it counts, so nothing is confirmed",
+            "WAIT cannot choose which replicas it counts, so no write is confirmed",
             f"{_DETACH[found.kind]}, or {give}",
             fatal=settings.durability != "fast" and not nodes.replicas_count,
         )
@@ -164,7 +164,7 @@ def _of_master_address(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
     return [
         Finding(
             str(found.master), problem,
-            "nothing is confirmed once it returns as an unlisted replica after a failover",
+            "no write is confirmed once this node returns as an unlisted replica after a failover",
             f"{remedy} for every ddq process", risk=True,
         )
     ]  # fmt: skip

@@ -25,7 +25,8 @@ def of_sentinels(sentinels: tuple[SentinelSettings, ...]) -> list[Finding]:
             findings.append(
                 Finding(
                     where, f"failover-timeout is {each.failover_timeout_ms} ms",
-                    "if a Sentinel dies during its failover, the next waits twice that long",
+                    "if a Sentinel dies during its failover, the next failover waits twice that "
+                    "long",
                     f"SENTINEL SET {_name(each)} failover-timeout 10000",
                 )
             )  # fmt: skip
