@@ -34,7 +34,9 @@ def test_a_limited_topic_delivers_as_soon_as_it_may(
 
 
 @pytest.mark.parametrize(
-    ("limits", "says"), [((1, 0), "its share of 1"), ((0, 2), "sooner than the pace")], ids=str
+    ("limits", "says"),
+    [((1, 0), "its share of max_leased 1"), ((0, 2), "sooner than the rate limit")],
+    ids=str,
 )
 def test_a_limit_that_is_ignored_is_found(
     stateful_socket: str, limits: tuple[int, int], says: str
