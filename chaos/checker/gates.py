@@ -17,7 +17,7 @@ from chaos.checker.availability import served, served_share
 from chaos.checker.end_to_end.calm import LONG_HANDLERS, STARTS_JUDGED
 from chaos.checker.promises.g06_bounded_lateness import waits_in_calm
 from chaos.checker.resolve import Resolution
-from chaos.checker.timeline import MS
+from chaos.checker.timeline import MS, Quiet
 from chaos.checker.uses import USES
 from chaos.checker.view import RunView
 from chaos.history.notes import WRITE_PROBE
@@ -137,7 +137,7 @@ def _metric(given: Material, name: str) -> float:
 
 
 def _under_faults(given: Material) -> float:
-    quiet = given.view.timeline.quiet(0)
+    quiet = Quiet(sorted((w.begin_ns, w.end_ns) for w in given.view.timeline.faults), 0)
     return sum(op.ok and quiet.troubled(op.begin_ns, op.end_ns) for op in given.ops)
 
 
@@ -180,10 +180,8 @@ GATES: dict[str, Callable[[Material], float]] = {
         served(op) is not None and not op.process.startswith(WRITE_PROBE) for op in given.ops
     ),
     "failovers": _failovers,
-    "faults verified": lambda given: sum(w.verified for w in given.view.timeline.windows),
-    "kinds of faults": lambda given: len(
-        {w.kind for w in given.view.timeline.windows if w.verified}
-    ),
+    "faults verified": lambda given: len(given.view.timeline.faults),
+    "kinds of faults": lambda given: len({w.kind for w in given.view.timeline.faults}),
     "operations during faults": _under_faults,
     "served share when healthy": _healthy_share,
     "seconds of calm": lambda given: (given.view.calm[1] - given.view.calm[0]) // MS / 1_000,

@@ -31,6 +31,13 @@ class Window:
     detail: str = ""
     stays: bool = False
 
+    @property
+    def is_upkeep(self) -> bool:
+        """Whether this is the harness's own upkeep, which the history notes like a fault."""
+        return self.kind == "repair" or (
+            self.kind == "restart" and self.target.startswith("Sentinel ")
+        )
+
 
 @dataclass(slots=True)
 class Span:
@@ -56,6 +63,11 @@ class Timeline:
     failovers_ns: list[int] = field(default_factory=list)
     roles: list[Span] = field(default_factory=list)
     leaders: list[Span] = field(default_factory=list)
+
+    @property
+    def faults(self) -> list[Window]:
+        """The windows of faults that were seen to happen, without the harness's upkeep."""
+        return [window for window in self.windows if window.verified and not window.is_upkeep]
 
     def failover_number(self, time_ns: int) -> int:
         """How many failovers there were until then."""

@@ -681,3 +681,20 @@ def test_the_clock_errors_of_both_ends_of_a_delay_are_allowed_for(tmp_path: Path
     found(history, "enqueue")["reply"]["store_ms"] -= 100
     found(history, "retrieve")["reply"]["leases"][0]["store_ms"] += 200
     assert 300 <= judged(tmp_path, history).bounds.clock_error_ms <= 311
+
+
+def test_upkeep_by_the_harness_meets_no_gate_for_faults(tmp_path: Path) -> None:
+    def measured(kind: str, target: str) -> list[float]:
+        history = SyntheticHistory()
+        history.fault(kind, target, "inject")
+        history.enqueue("t", delay_ms=3_600_000)
+        history.fault(kind, target, "heal")
+        run = write_run(tmp_path / f"{kind} {target}", history)
+        run.schedule.write_text(
+            '{"gates": {"faults verified": 1, "kinds of faults": 1, "operations during faults": 1}}'
+        )
+        return [gate.measured for gate in judge(run).results.gates]
+
+    assert measured("restart", "api1 1") == [1, 1, 1]
+    assert measured("restart", "Sentinel s1 1") == [0, 0, 0]
+    assert measured("repair", "fault left in place 2") == [0, 0, 0]
