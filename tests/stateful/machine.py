@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from hypothesis import event
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from ddq.config import UNLIMITED_ATTEMPTS
 from ddq.store.schema.records import FORMAT
@@ -454,6 +454,22 @@ class QueueMachine(RuleBasedStateMachine):
         self.now_ms += later_ms
         self.ask(how(*lease))
 
+    @rule(task_id=IDS, attempts=st.sampled_from([2, UNLIMITED_ATTEMPTS]))
+    def settle_in_every_way(self, task_id: str, attempts: int) -> None:
+        """An expired lease is settled; then its successor, twice in one batch, and once more."""
+        for how in (ops.Ack, ops.Nack, ops.Release, ops.Snooze):
+            self._renew(task_id, policy=ops.Policy(max_attempts=attempts))
+            self.retrieve_some(4, 40)
+            expired = self._lease_of(task_id)
+            self.lapse(40)
+            self.deliver_again(1_000)
+            self.ask(how(*expired))
+            lease = self._lease_of(task_id)
+            self.ask(*(how(*each) for each in self._each_once([lease, lease])))
+            self.now_ms += 1
+            self.ask(how(*lease))
+            self.same_state()
+
     @rule(task_id=IDS)
     def die(self, task_id: str) -> None:
         """A task is ready, leased and given up."""
@@ -706,6 +722,16 @@ class QueueMachine(RuleBasedStateMachine):
     def upgrade_step(self, limit: int) -> None:
         """The other rules find the shard before, between and behind these."""
         self.upgrade(limit)
+
+    @precondition(lambda self: not self.real.has_options)
+    @rule()
+    def upgrade_with_a_backlog(self) -> None:
+        """An index has more entries than a step converts, and the last id needs a new name."""
+        for delay_ms, task_id in enumerate(("a", "b", UUID), 500):
+            self.ask(ops.Enqueue(task_id, b"one", ops.When(delay_ms)))
+        for _ in range(8):
+            self.upgrade(limit=1)
+            self.same_state()
 
     def upgrade(self, limit: int) -> bool:
         """One step; whether it was the last one. To a client it is as if nothing had happened."""
