@@ -234,14 +234,16 @@ class Chain:
             loop's time: when the last barrier that a majority confirmed was sent, on this
             connection or on the one before it, or when another node was last named as master.
         broken_because: why only all replicas count for now; empty once the chain has settled.
+        elections_over_s: until then, in the event loop's time, a Sentinel that does not answer may
+            be a candidate because of an earlier silence. The next connection inherits it.
     """
 
     policy: Policy
     trusted_s: float = float("-inf")
     broken_because: str = "the connection is new, and a failover is not ruled out yet"
+    elections_over_s: float = float("-inf")
     _settled_s: float | None = field(default=None)
     """When the settling time is over; None until a majority confirms a barrier after the break."""
-    _elections_over_s: float = field(default=float("-inf"))
     _quiet: bool = field(default=False)
     _last: Answer | None = field(default=None)
 
@@ -301,13 +303,16 @@ class Chain:
             return
         if answer.pending:
             self.broken_because = answer.pending
-        elif not answer.complete and asked_s < self._elections_over_s:
+        elif not answer.complete and asked_s < self.elections_over_s:
             self.broken_because = (
                 "the master was silent for long enough to be replaced, and an unreachable "
                 "Sentinel may have begun an election"
             )
         else:
             self._quiet = True
+            if answer.complete:
+                # No Sentinel is a candidate, and none becomes one without another silence.
+                self.elections_over_s = float("-inf")
 
     def judge(self, answer: Answer) -> bool:
         """Whether replies to everything that was written before this barrier may be released."""
@@ -381,7 +386,7 @@ class Chain:
             # may last, and elections begin until its end.
             self._settled_s = answer.answered_s + timing.settle_s
             if answer.answered_s - self.trusted_s >= timing.down_after_s:
-                self._elections_over_s = answer.answered_s + timing.election_s
+                self.elections_over_s = answer.answered_s + timing.election_s
         elif self._quiet and answer.sent_s >= self._settled_s:
             # By its sending: WAIT may have been answered up to a window before the reply arrived.
             self.broken_because = ""

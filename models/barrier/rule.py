@@ -215,7 +215,7 @@ def hear(after: bytearray, *, pending: bool, complete: bool, rule: Rule) -> None
         complete: every Sentinel answered.
     """
     if not pending and (complete or not rule.candidates or not after[ELECTION_IN]):
-        after[QUIET] = 1
+        after[QUIET], after[ELECTION_IN] = 1, 0
 
 
 def _is_pending(state: State, answering: list[int], rule: Rule) -> bool:

@@ -262,6 +262,14 @@ def test_a_second_break_does_not_shorten_the_wait_for_an_election() -> None:
     assert connection.now_s >= began_s + ELECTION_S
 
 
+def test_an_answer_of_all_sentinels_ends_the_wait_for_an_election() -> None:
+    """A host that is lost afterwards took no election with it."""
+    connection = Connection()
+    connection.settle(B, C)
+    connection.elections = INCOMPLETE
+    assert connection.settle(C) < SETTLE_S + 1
+
+
 def test_after_a_quiet_time_the_first_barrier_asks_for_all() -> None:
     """The window has passed, so a majority will not count: waiting for one only costs time."""
     connection = Connection()

@@ -204,6 +204,36 @@ def test_a_suspension_of_the_servers_machine_breaks_the_chain() -> None:
     assert after_s > Timing.of(1.0).settle_s
 
 
+@pytest.mark.parametrize("cause", ["lost reply", "suspension"])
+def test_a_new_chain_continues_the_wait_for_an_election(cause):
+    """The Sentinel that does not answer may still be a candidate, whatever befalls a connection."""
+    slept_s, timing = [0.0], Timing.of(2.0)
+
+    async def lose_reply(command):
+        raise ReplyLostError("reset")
+
+    async def play():
+        loop, master = asyncio.get_running_loop(), FakeMaster(replicas_count=1)
+        sentinels = Sentinels([ElectionAnswer(complete=False)] * 1_000)
+        connection = commit(master, 2.0, sentinels, lambda: slept_s[0])
+        began_s = loop.time()
+        first = asyncio.create_task(answered_after_s(connection))
+        await asyncio.sleep(3.0)
+        if cause == "suspension":
+            slept_s[0] += 0.1
+        else:
+            master._answer = lose_reply
+        await asyncio.sleep(0.4)
+        vars(master).pop("_answer", None)
+        await answered_after_s(connection)
+        took_s = loop.time() - began_s
+        await asyncio.gather(first, return_exceptions=True)
+        await connection.close()
+        return took_s
+
+    assert timing.election_s <= in_virtual_time(play()) < timing.election_s + 1.0
+
+
 def test_an_election_is_the_reason_that_callers_are_given() -> None:
     pending = ElectionAnswer("Sentinel s2 voted in epoch 7", complete=False)
 

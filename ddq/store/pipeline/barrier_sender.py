@@ -143,6 +143,7 @@ class BarrierSender:
         self._on_no_election = on_no_election
         self._chain: Chain | None = None
         self._trusted_s = trusted_s
+        self._elections_over_s = float("-inf")
         self._suspended_s = suspended_s
         self._suspended_before_s = suspended_s()
         self._ask_elections = ask_elections
@@ -236,7 +237,9 @@ class BarrierSender:
                 # Slots move: a heartbeat for one that is gone would keep the chain from settling.
                 self._heartbeat_key = heartbeat_key(request.keys[0])
         if self._chain is None:
-            self._chain = Chain(self._policy, self._trusted_s)
+            self._chain = Chain(
+                self._policy, self._trusted_s, elections_over_s=self._elections_over_s
+            )
         if all(isinstance(reply, redis.exceptions.RedisError) for reply in written):
             # Nothing was written, so WAIT answered for an older write, from memory: it does not
             # show that a replica still follows this node. Ask again, with a write; at once, unless
@@ -310,9 +313,10 @@ class BarrierSender:
     # The chain -----------------------------------------------------------------------------
 
     def drop_chain(self) -> None:
-        """Drop the chain of a closed connection, keeping how long the node was trusted."""
+        """Drop the chain of a closed connection, keeping what it knew about past silences."""
         if self._chain is not None:
             self._trusted_s = self._chain.trusted_s
+            self._elections_over_s = self._chain.elections_over_s
         self._chain = None
 
     def _notice_suspension(self) -> None:
