@@ -36,15 +36,15 @@ class Progress:
     done: Callable[[], int] = lambda: 0
     unknown: Callable[[], int] = lambda: 0
     _began_s: float = field(default_factory=time.monotonic)
-    _last: tuple[float, int] = (0.0, 0)
+    _last: tuple[float, int] | None = None
     _rate: float = 0.0
 
     def words(self) -> dict[str, str]:
         """What there is to say now, by its name."""
         now_s, done = time.monotonic(), self.done()
-        last_s, last_done = self._last
+        last_s, last_done = self._last or (self._began_s, 0)
         if now_s - last_s >= 1.0:
-            self._rate = (done - last_done) / (now_s - last_s) if last_s else 0.0
+            self._rate = (done - last_done) / (now_s - last_s)
             self._last = (now_s, done)
         return {
             "time": f"{now_s - self._began_s:.0f} s",

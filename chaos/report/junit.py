@@ -6,7 +6,7 @@ from pathlib import Path
 from xml.sax.saxutils import quoteattr
 
 from chaos.checker.judge import Results
-from chaos.report.labels import label
+from chaos.report.labels import describe_gate
 
 
 def write_junit(path: Path, name: str, results: Results) -> None:
@@ -18,8 +18,8 @@ def write_junit(path: Path, name: str, results: Results) -> None:
         cases.append((f"{promise.id} {promise.name}", kind, "; ".join(messages)))
     for gate in results.gates:
         kind = "" if gate.met else "error"
-        message = f"{gate.measured:g} (needs at least {gate.required:g})"
-        cases.append((f"gate {label(gate.name)}", kind, message))
+        # CI servers track a case by its name.
+        cases.append((f"gate {gate.name}", kind, describe_gate(gate)))
     cases += [("run", "error", problem) for problem in results.problems]
     failures = sum(kind == "failure" for _, kind, _ in cases)
     errors = sum(kind == "error" for _, kind, _ in cases)

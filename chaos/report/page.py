@@ -80,7 +80,7 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
                 "detail": window.detail,
                 "stays": window.stays,
                 "until": _in_place_until_ns(view, window) / 1e9,
-                "by_harness": _is_harness_step(window),
+                "by_harness": window.is_upkeep,
             }
             for window in view.timeline.windows
         ],
@@ -93,13 +93,6 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
         "curves": _curves(view, waits),
         "timelines": _timelines(view, anomalies),
     }
-
-
-def _is_harness_step(window: Window) -> bool:
-    """Return whether the window is the harness's own upkeep, which the history notes as a fault."""
-    return window.kind == "repair" or (
-        window.kind == "restart" and window.target.startswith("Sentinel ")
-    )
 
 
 def _in_place_until_ns(view: RunView, fault: Window) -> int:

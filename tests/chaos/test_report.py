@@ -167,3 +167,4 @@ def test_a_gate_is_shown_by_its_label_and_saved_by_its_name(tmp_path, capsys):
     assert main(["check", str(tmp_path)]) == 2
     assert f"not met: {GATE_LABELS[name]}: 0 (needs at least 1)" in capsys.readouterr().out
     assert [gate["name"] for gate in json.loads(run.results.read_text())["gates"]] == [name]
+    assert f'name="gate {name}"' in (tmp_path / "junit.xml").read_text()

@@ -9,8 +9,8 @@
 local refusal = begin({ any_topic = true, while_deleting = true, any_clock = true, accepts_loss = true })
 if refusal then return refusal end
 
--- The recorded loss names the recovery number that clears it, and that number may be ahead of the operator's
--- clock.
+-- Accepting a loss raises control.recovery, normally to the operator's clock in ms. control.lost starts with the
+-- lowest value that accepts this loss. The operator's clock may be behind that value, so use the larger one.
 local needed = control.lost and tonumber(control.lost:match('^%d+')) or 0
 control.recovery = math.max(control.recovery + 1, tonumber(ARGV[ARGS + 1]), needed)
 redis.call('HDEL', K.control, 'lost')
