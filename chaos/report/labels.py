@@ -7,6 +7,7 @@ from chaos.checker.gates import Gate
 GATE_LABELS = {
     "failovers": "failovers with confirmed writes before and after",
     "faults verified": "faults that were seen to take effect",
+    "kinds of faults": "different kinds of faults injected",
     "operations during faults": "successful operations during faults",
     "served share when healthy": "share of requests served while no fault was active",
     "seconds of calm": "seconds in the calm phase after the faults",

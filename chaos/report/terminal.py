@@ -22,7 +22,7 @@ def show(results: Results, console: Console) -> None:
     table.add_column("verdict", no_wrap=True)
     table.add_column("checked", justify="right")
     table.add_column("broken", justify="right")
-    table.add_column("involving a lost write", justify="right")
+    table.add_column("of those, by a lost write", justify="right")
     for promise in results.promises:
         table.add_row(
             promise.id,
@@ -36,7 +36,7 @@ def show(results: Results, console: Console) -> None:
     if idle := [
         each.id for each in results.promises if each.verdict == "VALID" and not each.judged
     ]:
-        console.print(f"nothing was judged for {', '.join(idle)}")
+        console.print(f"nothing was judged for {', '.join(idle)}: the run had no such case")
     for promise in results.promises:
         _notes(promise, console)
     for gate in results.gates:

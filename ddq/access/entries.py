@@ -192,9 +192,13 @@ def _entry(given: Any) -> Entry:
     texts = given.get("scopes", [])
     if not isinstance(texts, list):
         raise TypeError(f"scopes is {texts!r}; it must be a list of strings")
-    for value in (*texts, *(value for name, value in given.items() if name != "scopes")):
-        if not isinstance(value, str):
-            raise TypeError(f"an entry has the value {value!r}, which must be a string")
+    for name, values in given.items():
+        for value in values if name == "scopes" else [values]:
+            if not isinstance(value, str):
+                raise TypeError(
+                    f"the field {name} of entry {given.get('id')!r} has the value {value!r}, "
+                    "which must be a string"
+                )
     if not _ID.fullmatch(given["id"]):
         raise ValueError(f"invalid id {given['id']!r}")
     sealed = None

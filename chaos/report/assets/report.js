@@ -82,7 +82,7 @@
 
   // Promises --------------------------------------------------------------------------------
   $("promises").append(table(
-    [["id"], ["promise"], ["verdict"], ["checked", "n"], ["broken", "n"], ["involving a lost write", "n"]],
+    [["id"], ["promise"], ["verdict"], ["checked", "n"], ["broken", "n"], ["of those, by a lost write", "n"]],
     results.promises.map((p) => {
       const what = el("td", {}, el("b", { text: p.name }), el("small", { text: p.sentence }));
       (p.unknown || []).forEach((text) => what.append(el("small", { class: "why", text })));

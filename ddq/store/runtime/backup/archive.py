@@ -220,7 +220,7 @@ def _saved_topic(path: Path, name: str, encoded: str, sizes: list[Sizes] | None)
     if not 0 < topic.shards <= _SHARDS_MAX_COUNT or (
         sizes is not None and len(sizes) != topic.shards
     ):
-        raise ValueError(f"topic {name!r} has a wrong number of shards")
+        raise ValueError(f"the saved topic {name!r} has an invalid number of shards")
     return SavedTopic(topic, record, sizes)
 
 

@@ -65,7 +65,7 @@ async def query(topology: Topology, node: Node, command: Command, deadline_s: fl
         (reply,) = await connection.send([command], timeout_s)
     if isinstance(reply, Exception) and str(reply).startswith("BUSY"):
         # It must not be mistaken for a disabled command.
-        raise StoreUnreachable(f"{node}: {reply}")
+        raise StoreUnreachable(f"store node {node} is busy and cannot be checked: {reply}")
     return reply
 
 
