@@ -16,13 +16,18 @@ from chaos.systems.ddq.application.design import Design, Topic
 from chaos.systems.ddq.application.producer import Producer
 from chaos.systems.ddq.application.workers import work
 from ddq.client import Access, Client
+from ddq.client.stream import subscription
 
 CLIENTS = 4
 """A server merges single requests of different clients; one client would batch them itself."""
+RENEW_S = 8.0
+"""With ddq's own period, few runs are long enough for a worker to replace its stream."""
 
 
 async def play(role: str, address: str, design: Design) -> None:
     """Play one role."""
+    if "stream-renewal" in design.features:
+        subscription.RENEW_S = RENEW_S
     async with contextlib.AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(Client(address, access=Access.from_environment()))

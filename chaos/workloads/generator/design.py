@@ -138,6 +138,9 @@ FEATURES = (
     "recurring",
     "polling",
     "prefetch",
+    "hooks",
+    "blocking-calls",
+    "stream-renewal",
 )
 
 

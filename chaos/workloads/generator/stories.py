@@ -123,6 +123,9 @@ class Stories:
         elif ending and not (is_polled and ending == "run-again"):
             orders |= {"ending": ending, "delay_ms": rng.randrange(1, 700)}
         request = self.enqueue(rng.choice((0, rng.randrange(1_500))), **orders)
+        # Only here: calls from threads have no order.
+        if "function" in request.options and "blocking-calls" in self.design.features:
+            request.options["in_thread"] = rng.random() < 0.5
         if ending == "exhaust":
             request.options["retry_policy"] = msgspec.to_builtins(RetryPolicy(2, ms(100)))
         return [Step([request])]

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
 from chaos.systems.ddq.application.design import Design
 from chaos.systems.ddq.application.handlers import Handlers
 from ddq.app import App, TaskFunction, current_job
+from ddq.worker import Job
 
 
 def make_app(
@@ -30,4 +33,21 @@ def make_app(
         def tick() -> None:
             handlers.blocking(current_job())
 
+    if "hooks" in design.features:
+        _add_hooks(app)
     return app, {"blocking": blocking, "coroutine": coroutine}
+
+
+def _add_hooks(app: App) -> None:
+    """Add middleware and hooks that do nothing, so that no task may fare differently."""
+
+    @app.middleware
+    def around(_job: Job) -> Iterator[None]:
+        yield
+
+    @app.on_error
+    async def failed(_job: Job, _error: BaseException) -> None:
+        await asyncio.sleep(0.01)
+
+    app.on_start(lambda: None)
+    app.on_stop(lambda: None)

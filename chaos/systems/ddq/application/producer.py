@@ -31,8 +31,8 @@ class Request(msgspec.Struct):
 
     Attributes:
         options: fields of a NewTask, or a topic's ``shards`` and ``settings``, and how to send it:
-            as a ``batch``, by a task ``function``, with an ``absolute`` due time, or
-            ``conditional`` on the last revision that this producer has seen.
+            as a ``batch``, by a task ``function`` (perhaps ``in_thread``), with an ``absolute`` due
+            time, or ``conditional`` on the last revision that this producer has seen.
     """
 
     type: str
@@ -143,8 +143,10 @@ class Producer:
         keywords = {name: value for name, value in keywords.items() if value is not None}
         reply: Enqueued
         if "function" in options:
-            function = self._functions[topic][options["function"]]
-            reply = await function.options(**keywords).enqueue_async(request.payload)
+            function = self._functions[topic][options["function"]].options(**keywords)
+            if options.get("in_thread"):
+                return await asyncio.to_thread(function.enqueue, request.payload)
+            reply = await function.enqueue_async(request.payload)
             return reply
         if options.get("batch"):
             return (await client.enqueue_batch(topic, [task]))[0].unwrap()
