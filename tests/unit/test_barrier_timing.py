@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
@@ -14,9 +15,10 @@ from ddq.store.barrier import NO_ELECTIONS, Barrier, DataNodes, ElectionAnswer, 
 from ddq.store.connection import Command, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.router import Router
+from ddq.store.runtime import chains
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node
-from ddq.task import Durability
+from ddq.task import Durability, TopicSettings
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import VirtualLoop
 
@@ -373,3 +375,41 @@ def test_after_a_lost_host_a_request_waits_at_most_the_settling_time(idle_s):
         return took_s
 
     assert in_virtual_time(play()) < max(0.0, timing.settle_s - idle_s) + 0.3
+
+
+@pytest.mark.parametrize("lost", ["master", "replica"])
+@pytest.mark.parametrize("default", ["fast", "all"])
+def test_a_server_that_never_served_a_quorum_topic_does_not_wait_out_an_election(
+    monkeypatch, default, lost
+):
+    timing, quorum, settings = (
+        Timing.of(2.0),
+        Barrier(Durability.QUORUM),
+        Settings(durability=default),
+    )
+
+    async def read_topics(topology, timeout_s):
+        yield SimpleNamespace(settings=TopicSettings(durability=Durability.QUORUM, fsync=False))
+
+    monkeypatch.setattr(chains, "read_topics", read_topics)
+
+    async def play():
+        loop, topology = asyncio.get_running_loop(), LostHost()
+        if lost == "replica":
+            topology.master, topology.successor.replicas_count = Node("b", 1), 2
+        router = Router(topology, SCRIPTS, settings, DataNodes(3), timing, null_metrics())
+        keeping = asyncio.create_task(chains.keep_chains(router, settings))
+        await asyncio.sleep(100.0)
+        if lost == "replica":
+            topology.successor.replicas_count = 1
+        else:
+            await topology.lose_host()
+        await asyncio.sleep(5.0)
+        began_s = loop.time()
+        await router.run(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
+        took_s = loop.time() - began_s
+        keeping.cancel()
+        await router.close()
+        return took_s
+
+    assert in_virtual_time(play()) < 0.3

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from ddq.errors import DdqError
+from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
 from ddq.store.runtime.checks.topics import examine_topics
@@ -48,6 +49,8 @@ async def watch_store(
         if topology.kind == "sentinel":
             count = partial(count_missing_sentinels, topology)
             group.create_task(_watch_nodes(store, "sentinel", count), name="ddq Sentinels")
+            if nodes.majority_replicas_count < nodes.replicas_count:
+                group.create_task(keep_chains(store.router, store.settings), name="ddq chains")
 
 
 class _Watcher:

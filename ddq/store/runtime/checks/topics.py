@@ -55,7 +55,7 @@ async def examine_topics(
     names = sorted(
         {
             topic.name
-            async for topic in _topics(topology, settings.store_timeout_ms / MS_PER_SECOND)
+            async for topic in read_topics(topology, settings.store_timeout_ms / MS_PER_SECOND)
             if topic.settings.durability is Durability.QUORUM and not topic.deleting
         }
     )
@@ -76,7 +76,7 @@ async def examine_topics(
     return tuple(findings)
 
 
-async def _topics(topology: Topology, timeout_s: float) -> AsyncIterator[Topic]:
+async def read_topics(topology: Topology, timeout_s: float) -> AsyncIterator[Topic]:
     """Yield all topics, with a timeout per page.
 
     The registry's script writes, so it would fail while replicas are missing; HSCAN does not.
