@@ -173,7 +173,7 @@ def generate(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
 def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
     """Yield faults and operator's tasks, then the fault that stays, then a task that ends a run."""
     rng = random.Random(f"faults/{plan.seed}")
-    possible = _possible(plan)
+    possible, is_cluster = _possible(plan), topology(plan) is Topology.CLUSTER
 
     def track(kinds: Iterable[Kind], at: Possible, length: float = 0.0) -> tuple[Step, ...]:
         """Draw faults for ``length`` times down-after: at least one, if any is possible."""
@@ -197,11 +197,12 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         return target in kind.stays and (plan.mode is not Mode.ALL or target in _WITHOUT_DATA)
 
     def in_the_store(_: Kind, target: str) -> bool:
-        # A Cluster has one run in a round, which must see a failover.
-        is_cluster = topology(plan) is Topology.CLUSTER
         return target.startswith("master") if is_cluster else target not in _OF_DDQ
 
     store = [step for row in hand.rows for step in track(_of_the_store(row), in_the_store)]
+    # A Cluster has one run in a round, which must see a failover. A short pause causes none.
+    if is_cluster and all(step.kind != "kill" for step in store):
+        store += track([_short(kind_named("kill"))], in_the_store)
     beside = track(map(_short, KINDS), lambda kind, target: (kind.name, target) == hand.process)
     beside += track(map(_short, KINDS), lambda _, target: target in _OF_DDQ, BESIDE)
     tasks = {kind.name: track([kind], lambda *_: True) for kind in hand.operator}

@@ -105,3 +105,10 @@ def test_make_chaos_plays_a_round_and_the_default_scenarios(started):
 def test_fail_fast_stops_at_the_first_invalid_run(started):
     assert main(["all", "--cluster=docker", "--mutation=rule-off", "--fail-fast"]) == 1
     assert len(started) == 2
+
+
+def test_the_cluster_of_every_round_loses_a_master():
+    for number in ROUNDS:
+        (plan,) = (plan for plan in dealt(number) if topology(plan) is Topology.CLUSTER)
+        kills = [step.target for step in faults(plan.schedules) if step.kind == "kill"]
+        assert any(target.startswith("master") for target in kills), plan.name
