@@ -96,12 +96,14 @@ def _run_to_the_drain(simulation: Simulation, exchanges: Exchanges) -> Evidence:
     exchanges.note("driver", "fault", FaultNote("interleaving", phase="heal"))
     last = Client(simulation, exchanges, "last worker")
     finishing = simulation.spawn(last.finish(), "last worker")
-    assert simulation.drain(lambda: all(client.done() for client in clients)), "clients hang"
+    returned = simulation.drain(lambda: all(client.done() for client in clients))
     drained = simulation.drain(lambda: _all_ended(simulation))
     finishing.cancel()
     simulation.loop.settle()
     evidence = _evidence(simulation, exchanges, drained=drained)
     require_promises(evidence)
+    # Last: clients also retry for long after a detected loss, which a promise names better.
+    assert returned, "clients hang"
     return evidence
 
 
