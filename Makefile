@@ -195,7 +195,7 @@ stories:
 	@$(MAKE) --no-print-directory counterexamples
 
 .PHONY: barrier-model
-barrier-model: $(READY) #+ model-check the replication barrier, such as ARGS='paused isolated --without votes'
+barrier-model: $(READY) #+ search a model of Sentinel for faults that lose a confirmed write; ARGS=--help lists the options
 	@$(BIN)/python -m models.barrier $(ARGS)
 
 .PHONY: branches

@@ -130,7 +130,7 @@ async def abort(context: Any, error: DdqError | HandlerFailedError) -> NoReturn:
     except grpc.aio.InternalError:
         # gRPC would log that the status could not be sent, with a traceback for each such call.
         raise asyncio.CancelledError from None
-    raise AssertionError("abort_with_status returned")
+    raise AssertionError("internal error: gRPC's abort_with_status() returned instead of raising")
 
 
 async def abort_with(context: Any, code: grpc.StatusCode, message: str) -> NoReturn:
@@ -140,4 +140,4 @@ async def abort_with(context: Any, code: grpc.StatusCode, message: str) -> NoRet
         await context.abort(code, message)
     except grpc.aio.InternalError:
         raise asyncio.CancelledError from None
-    raise AssertionError("abort returned")
+    raise AssertionError("internal error: gRPC's abort() returned instead of raising")

@@ -31,7 +31,9 @@ class Channelz:
         while servers := _query("GetServers", start_server_id=self._id + 1).server:
             self._id = max(server.ref.server_id for server in servers)
         if not self._id:
-            raise ValueError("cannot count queued calls: gRPC's channelz lists no server")
+            raise ValueError(
+                "cannot count queued calls: gRPC's statistics service (channelz) lists no server"
+            )
 
     def started_count(self) -> int:
         """Return the number of calls that have ever arrived."""
@@ -54,7 +56,9 @@ class Channelz:
 
 class _RaisingContext:
     def set_code(self, code: object) -> None:
-        raise ValueError(f"cannot count queued calls: gRPC's channelz failed with {code}")
+        raise ValueError(
+            f"cannot count queued calls: gRPC's statistics service (channelz) failed with {code}"
+        )
 
 
 def _query(method: str, **fields: int) -> Any:
