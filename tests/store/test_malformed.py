@@ -477,6 +477,7 @@ RECORDS = (
     b"\x00" * 24 + b"[]",
     b"\x00" * 24 + b"{}",
     b"\x00" * 24 + b'{"shards":"x","settings":{}}',
+    b"\x00" * 24 + b'{"shards":1e999,"settings":{"retry_policy":{},"durability":"FAST"}}',
     b"\x00" * 24 + b"[" * 100_000,
 )
 

@@ -30,11 +30,14 @@ async def keep_chains(router: Router, settings: Settings) -> None:
     of_topics: set[Barrier] = set()
     scan_s = loop.time()
     while True:
-        # With QUORUM as the default, the health check has opened that chain already.
+        # With QUORUM as the default, the health check has opened the chain that most topics need.
         if settings.durability != "quorum" and loop.time() >= scan_s:
             with contextlib.suppress(DdqError):
                 topics = read_topics(router.topology, timeout_s)
-                of_topics = {Barrier.of(topic.settings) async for topic in topics}
+                of_topics = {
+                    Barrier(topic.settings.durability, bool(topic.settings.fsync))
+                    async for topic in topics
+                }
                 scan_s = loop.time() + SCAN_INTERVAL_S
         for barrier in of_topics | {barrier for _, barrier in router.connections()}:
             if barrier.mode is Durability.QUORUM:
