@@ -323,7 +323,7 @@ class Settings:
         60 * SECOND_MS,
         "how long to keep sending heartbeats to the store after the last request; longer while a "
         "replica is down. Once they stop, the next quorum write needs all replicas instead of a "
-        "majority",
+        "majority. With Sentinels, a process sends a request of its own every 30 s",
         least=0,
         most=1 * DAY_MS,
     )

@@ -354,8 +354,15 @@ class Chain:
         self._last = answer
         if answer.acked_count < attached_count:
             return False
+        self._note_silence(answer)
         self.trusted_s = max(self.trusted_s, answer.sent_s)
         return True
+
+    def _note_silence(self, answer: Answer) -> None:
+        """Begin the wait for an election, if the master was silent until this answer."""
+        timing = self.policy.timing
+        if answer.answered_s - self.trusted_s >= timing.down_after_s:
+            self.elections_over_s = answer.answered_s + timing.election_s
 
     def _break_reason(self, answer: Answer, *, has_majority: bool) -> str:
         timing, last = self.policy.timing, self._last
@@ -380,13 +387,11 @@ class Chain:
 
     def _confirm(self, answer: Answer) -> None:
         """A majority has confirmed the barrier, at some moment until its answer."""
-        timing = self.policy.timing
         if self._settled_s is None:
             # From the first confirmation after the break, not from the break: what breaks a chain
             # may last, and elections begin until its end.
-            self._settled_s = answer.answered_s + timing.settle_s
-            if answer.answered_s - self.trusted_s >= timing.down_after_s:
-                self.elections_over_s = answer.answered_s + timing.election_s
+            self._settled_s = answer.answered_s + self.policy.timing.settle_s
+            self._note_silence(answer)
         elif self._quiet and answer.sent_s >= self._settled_s:
             # By its sending: WAIT may have been answered up to a window before the reply arrived.
             self.broken_because = ""

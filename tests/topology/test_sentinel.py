@@ -410,6 +410,15 @@ async def test_the_sentinels_are_queried_when_they_agree_that_the_master_is_down
     assert scene.changes == []
 
 
+async def test_a_suspension_counts_as_time_since_the_old_master_was_named(scene, monkeypatch):
+    """The event loop's clock stands still meanwhile, and the new master may have been silent."""
+    await scene.find()
+    before_s = scene.topology.trusted_s(scene.new.node)
+    total_s = sentinel_module.suspended_s()
+    monkeypatch.setattr(sentinel_module, "suspended_s", lambda: total_s + 600.0)
+    assert scene.topology.trusted_s(scene.new.node) == pytest.approx(before_s - 600.0, abs=1.0)
+
+
 async def test_without_the_down_event_the_sentinels_are_queried_within_down_after(
     scene, monkeypatch
 ):

@@ -155,10 +155,11 @@ def test_with_a_number_of_data_nodes_an_extra_replica_must_confirm_too(mode, cou
     assert connection.barrier(count - 1, *attached[extra:])
 
 
-def test_a_majority_counts_again_after_the_extra_replica_has_left():
-    connection = Connection(nodes=DataNodes(3), elections=INCOMPLETE)
+@pytest.mark.parametrize(("silent_s", "wait_s"), [(0.0, SETTLE_S), (DOWN_AFTER_S, ELECTION_S)])
+def test_a_majority_counts_again_after_the_extra_replica_has_left(silent_s, wait_s):
+    connection = Connection(nodes=DataNodes(3), elections=INCOMPLETE, trusted_s=100.0 - silent_s)
     assert connection.barrier(3, B, C, ("new", 1))
-    assert SETTLE_S <= connection.settle(B, C) < SETTLE_S + 1
+    assert wait_s <= connection.settle(B, C) < wait_s + 1
 
 
 def test_all_waits_for_all_however_settled() -> None:

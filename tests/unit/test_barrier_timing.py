@@ -9,8 +9,10 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
+from redis.exceptions import ResponseError
 
 from ddq.config import Settings
+from ddq.errors import DdqError
 from ddq.store.barrier import NO_ELECTIONS, Barrier, DataNodes, ElectionAnswer, Policy, Timing
 from ddq.store.connection import Command, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import GroupCommit
@@ -413,3 +415,25 @@ def test_a_server_that_never_served_a_quorum_topic_does_not_wait_out_an_election
         return took_s
 
     assert in_virtual_time(play()) < 0.3
+
+
+def test_a_heartbeat_has_its_own_key_although_the_first_request_was_rejected():
+    keys = []
+
+    class Rejecting(FakeMaster):
+        async def _answer(self, command):
+            if command[0] == "EVAL":
+                keys.append(command[3])
+            if command[0] == "EVALSHA":
+                return ResponseError("NOREPLICAS Not enough good replicas to write.")
+            return await super()._answer(command)
+
+    async def play():
+        connection = commit(Rejecting(), 1.0)
+        with pytest.raises(DdqError):
+            await answered_after_s(connection)
+        await asyncio.sleep(1.0)
+        await connection.close()
+
+    in_virtual_time(play())
+    assert set(keys) == {"ddq:heartbeat:{key}"}

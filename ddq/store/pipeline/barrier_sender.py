@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -28,6 +27,8 @@ from ddq.store.pipeline.pending import PendingRequest
 from ddq.store.schema.keys import heartbeat_key
 from ddq.store.schema.scripts import Script
 from ddq.store.topology import is_lost_role
+from ddq.store.topology.suspension import SUSPENSION_MIN_S
+from ddq.store.topology.suspension import suspended_s as suspended_s  # noqa: PLC0414 - re-exported
 
 log = logging.getLogger("ddq.store.barrier_sender")
 
@@ -48,15 +49,6 @@ TIMEOUT_SHARE = 0.5
 connection."""
 ELECTIONS_TIMEOUT_S = 2.0
 """For the Sentinels' answer; each of them has a second."""
-SUSPENSION_MIN_S = 0.05
-"""Less is the time between the reading of two clocks."""
-
-
-def suspended_s() -> float:
-    """Return the total time this machine has been suspended, or 0 if unknown."""
-    if not hasattr(time, "CLOCK_BOOTTIME"):
-        return 0.0
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 async def no_elections(_deadline_s: float) -> ElectionAnswer:
@@ -159,7 +151,7 @@ class BarrierSender:
 
     @property
     def heartbeat_key(self) -> str:
-        """Return the key that heartbeats write; empty until a script has run."""
+        """Return the key that heartbeats write; empty until a script was answered."""
         return self._heartbeat_key
 
     async def close(self) -> None:
@@ -233,7 +225,7 @@ class BarrierSender:
         answer = _read_barrier(replies, own, sent_s, loop.time(), fsync=self._policy.fsync)
         self._notice_suspension()
         for request, reply in zip(batch, own, strict=True):
-            if not isinstance(reply, redis.exceptions.RedisError):
+            if not (self._heartbeat_key and isinstance(reply, redis.exceptions.RedisError)):
                 # Slots move: a heartbeat for one that is gone would keep the chain from settling.
                 self._heartbeat_key = heartbeat_key(request.keys[0])
         if self._chain is None:

@@ -32,6 +32,7 @@ from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
 from ddq.store.topology.sentinel_events import RESUBSCRIBE_INTERVAL_S as RESUBSCRIBE_INTERVAL_S  # noqa: PLC0414 - re-exported
 from ddq.store.topology.sentinel_events import SentinelEvents
 from ddq.store.topology.sentinel_report import SentinelReport, ask_ballot, ask_sentinel
+from ddq.store.topology.suspension import SUSPENSION_MIN_S, suspended_s
 from ddq.store.topology.url import StoreUrl
 
 log = logging.getLogger(__name__)
@@ -74,8 +75,9 @@ class SentinelTopology:
         self._listeners: list[Listener] = []
         self._down_after_listeners: list[Callable[[int], None]] = []
         self._elections = Elections()
-        self._named_s: dict[Node, float] = {}
-        """When each node was last named as master by a majority, in the event loop's time."""
+        self._named_s: dict[Node, tuple[float, float]] = {}
+        """When each node was last named as master by a majority, in the event loop's time, and for
+        how long this machine had been suspended by then."""
         self._master: Node | None = None
         self._epoch = -1
         self._doubts = itertools.count(1)
@@ -144,7 +146,7 @@ class SentinelTopology:
         Raises:
             StoreUnreachable: as _choose.
         """
-        asked_s = asyncio.get_running_loop().time()
+        asked_s = asyncio.get_running_loop().time(), suspended_s()
         answers = await self._ask_sentinels()
         master, epoch = self._choose(answers)
         views = _by_run_id(answers)
@@ -320,7 +322,10 @@ class SentinelTopology:
 
     def trusted_s(self, node: Node) -> float:
         """See Topology.trusted_s."""
-        return max((at_s for named, at_s in self._named_s.items() if named != node), default=-inf)
+        others = (times_s for named, times_s in self._named_s.items() if named != node)
+        named_s, suspended_before_s = max(others, default=(-inf, 0.0))
+        lost_s = suspended_s() - suspended_before_s
+        return named_s - lost_s if lost_s > SUSPENSION_MIN_S else named_s
 
     def on_down_after(self, listener: Callable[[int], None]) -> None:
         """See Topology.on_down_after."""
