@@ -168,6 +168,9 @@ class RunView:
             for op in makers
             if op.ok and op.reply.created and op.reply.incarnation == incarnation
         ]
+        if incarnation and not mine and all(op.op == "enqueue" for op in case.makers):
+            # Without next runs, an enqueue that made another incarnation has no say.
+            mine = [op for op in makers if not (op.ok and op.reply.created)]
         return [*map(self.policy_of_enqueue, mine or makers)] or [self._policy_of(case.topic)]
 
     def policy_of_enqueue(self, op: Op) -> RetrySettings:
