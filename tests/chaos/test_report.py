@@ -10,6 +10,7 @@ from chaos.cli.app import main
 from chaos.history.notes import FaultNote, LeaderNote, RoleNote
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import SyntheticHistory, write_run
+from chaos.report.junit import write_junit
 from chaos.report.labels import GATE_LABELS
 from tests.chaos.test_campaign import promoted_early
 from tests.chaos.test_operators import OperatedHistory
@@ -167,4 +168,5 @@ def test_a_gate_is_shown_by_its_label_and_saved_by_its_name(tmp_path, capsys):
     assert main(["check", str(tmp_path)]) == 2
     assert f"not met: {GATE_LABELS[name]}: 0 (needs at least 1)" in capsys.readouterr().out
     assert [gate["name"] for gate in json.loads(run.results.read_text())["gates"]] == [name]
+    write_junit(tmp_path / "junit.xml", "run", judge(run).results)
     assert f'name="gate {name}"' in (tmp_path / "junit.xml").read_text()

@@ -64,7 +64,7 @@ async def _query_role(
             f"store node {node} did not report its role (master or replica): {error}"
         ) from error
     except NotSentError as error:
-        raise NotSentError(f"cannot reach store node {node}: {error}") from error
+        raise NotSentError(f"{node}: {error}") from error
     if isinstance(role, redis.exceptions.ResponseError):
         raise NotSentError(
             f"store node {node} rejected the query for its role: {role}; the ACL of ddq's user "
