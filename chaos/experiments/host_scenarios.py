@@ -24,10 +24,14 @@ HOSTS: tuple[Scenario, ...] = (
         "when all hosts lose their power at once, what ALL with fsync acknowledged is on "
         "every disk",
         lambda rng: [
-            [step("power-loss-everywhere", "all-hosts", hold) for hold in times(rng, 2, 0.2, 1.5)]
+            [
+                *(step("power-loss-everywhere", "all-hosts", t) for t in times(rng, 2, 0.2, 1.5)),
+                # A cold start keeps the master, so that no replica would ever have to serve.
+                step("power-loss", "master-host", rng.uniform(0.5, 3)),
+            ]
         ],
         duration_s=45.0,
-        # Each loss costs an election for which the Sentinels have to find the replicas first, 20 s.
+        # No write is confirmed during a cold start.
         gates={"operations": 400.0},
         failovers=1,
     ),
