@@ -6,6 +6,7 @@ import re
 import pytest
 
 from chaos.checker.gates import GATES
+from chaos.checker.judge import judge
 from chaos.cli.app import main
 from chaos.history.notes import FaultNote, LeaderNote, RoleNote
 from chaos.history.run_folder import Run
