@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from dataclasses import replace
 
 import pytest
 
 from ddq.config import Settings
-from ddq.errors import StoreMalformed
+from ddq.errors import StoreMalformed, Unavailable
+from ddq.store.pipeline.runner import Call
 from ddq.store.schema.keys import ROOTS, ShardId
 from ddq.store.schema.records import pack_document, unpack_topic
-from ddq.task import TaskState, Topic, TopicSettings
+from ddq.task import Durability, TaskState, Topic, TopicSettings
 from tests.support.conservation import assert_all_conserved
 from tests.support.fixtures import OpenStoreHere
 from tests.support.queue import Queue, call, error_of
@@ -312,3 +314,19 @@ def test_a_setting_of_a_newer_version_is_named_with_the_remedy() -> None:
     document["settings"]["colour"] = "red"
     with pytest.raises(StoreMalformed, match=r"'mail' has settings .*colour.* upgrade"):
         unpack_topic("mail", b"u" * 24 + json.dumps(document).encode())
+
+
+async def test_a_default_of_all_hides_no_weaker_topic_while_a_replica_is_down(open_store_here):
+    topics = open_store_here().store.topics
+    for durability in (Durability.FAST, Durability.ALL):
+        await topics.create(durability.name, 1, TopicSettings(durability=durability), call())
+    settings = Settings(durability="all", data_nodes="3")
+    without_replicas = open_store_here(settings=settings).store.topics
+
+    def soon(seconds):
+        return Call(asyncio.get_running_loop().time() + seconds)
+
+    assert (await without_replicas.find("FAST", soon(10.0))).name == "FAST"
+    for name in ("ALL", "missing"):
+        with pytest.raises(Unavailable):
+            await without_replicas.find(name, soon(0.8))

@@ -219,17 +219,20 @@ class ScriptRunner:
         call: Call,
         barrier: Barrier | None = None,
         names: Sequence[str | bytes] = (),
+        *,
+        least: Barrier | None = None,
     ) -> tuple[str, Any]:
         """Run the script of the topics' table; return its status and record or records.
 
         Args:
             names: of the topics that are asked for, for the action that reads many.
             barrier: of a topic whose record changes, if it asks for more than the default.
+            least: waited for instead of the default.
 
         Raises:
             DdqError: as Router.run; StoreMalformed; RequestExpired; RollbackDetected.
         """
-        wanted = max(self._default, barrier or self._default, key=strength)
+        wanted = max(least or self._default, barrier or FAST, key=strength)
         barrier = wanted if call.durable else FAST
         ledger = self._ledger(barrier)
         not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)

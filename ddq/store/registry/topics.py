@@ -5,13 +5,21 @@ Each shard has a copy of its topic's settings (shard_settings.py).
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
 
 from ddq.entropy import Clock, Entropy
-from ddq.errors import RevisionMismatch, StoreMalformed, TopicNotFound, UpgradeRequired
-from ddq.store.barrier import Barrier, strength
+from ddq.errors import (
+    RevisionMismatch,
+    StoreMalformed,
+    StoreUnreachable,
+    TopicNotFound,
+    UpgradeRequired,
+    WriteOutcomeUnknown,
+)
+from ddq.store.barrier import FAST, Barrier, strength
 from ddq.store.hints import GoneHint, Hint
 from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, ScriptRunner
@@ -21,12 +29,14 @@ from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
 from ddq.store.schema.errors import UPGRADE_ADVICE
 from ddq.store.schema.records import FORMAT, OPTIONS_FORMAT, pack_document, printable, unpack_topic
-from ddq.task import Topic, TopicSettings
+from ddq.task import Durability, Topic, TopicSettings
 
 log = logging.getLogger("ddq.store.topics")
 
 _COUNTER_FIELD = b"#"
 TAG_BYTES = 8
+ALL_REPLICAS_WAIT_S = 0.5
+"""With ALL as the default, a read waits this long before it asks what its topic needs."""
 
 
 @old_constructor(
@@ -74,11 +84,36 @@ class TopicRegistry:
     async def load(self, name: str, call: Call) -> Topic | None:
         """Return the topic as the registry has it now."""
         before = self._known.get(name)
-        _, record = await self._runner.run_registry(["get", name, "", 0, ""], call)
+        record = await self._read(name, call)
         if not record:
             self._drop_known(name, before)
             return None
         return self._note(name, record)
+
+    async def _read(self, name: str, call: Call) -> bytes:
+        """Return a topic's record, confirmed at the default durability or at the topic's own.
+
+        ALL confirms nothing while a replica is down, when a weaker topic must still be found.
+        """
+
+        async def read(call: Call, least: Barrier | None = None) -> bytes:
+            _, record = await self._runner.run_registry(["get", name, "", 0, ""], call, least=least)
+            return record or b""
+
+        soon_s = asyncio.get_running_loop().time() + ALL_REPLICAS_WAIT_S
+        if (
+            self._runner.default.mode is Durability.ALL
+            and call.durable
+            and soon_s < call.deadline_s
+        ):
+            try:
+                return await read(replace(call, deadline_s=soon_s))
+            except (StoreUnreachable, WriteOutcomeUnknown):
+                seen = await read(call, FAST)
+            own = Barrier.of(unpack_topic(name, seen).settings) if seen else self._runner.default
+            if own.mode is not Durability.ALL and await read(call, own) == seen:
+                return seen
+        return await read(call)
 
     async def version(self, call: Call) -> RegistryVersion:
         """Return the registry's version, in constant time."""
