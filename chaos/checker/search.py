@@ -422,10 +422,12 @@ class Search:
         is_useful = not node.refunded or task.promotion < self._last_promotion
         is_refundable = self._may_refund and task.token == _GHOST and is_useful
         if is_refundable and task.state in {State.SCHEDULED, State.READY, State.DEAD}:
-            _, refunded = refund(Shard({task.id: task}), task, node.mark_ms)
+            _, refunded = refund(Shard({task.id: task}, sequence=task.revision), task, node.mark_ms)
             yield node._replace(task=refunded, refunded=True)
         if self._may_expire and task.deadline_ms and task.state <= State.READY:
-            expired = expire_task(Shard({task.id: task}), task, node.mark_ms)
+            expired = expire_task(
+                Shard({task.id: task}, sequence=task.revision), task, node.mark_ms
+            )
             yield node._replace(task=expired.tasks[task.id])
         if task.state == State.SCHEDULED:
             now_ms = max(node.mark_ms, task.due_ms)

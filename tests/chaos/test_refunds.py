@@ -5,9 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from chaos.checker.search import Search
 from chaos.history.operations import RetrySettings
 from chaos.history.synthetic import SyntheticHistory
 from models import operations as spec
+from tests.chaos.test_known_orders import view_of
 from tests.chaos.test_promises import broken, entry, explanation, judged
 
 
@@ -89,3 +91,34 @@ def test_a_reply_may_lack_the_lease_of_a_shard_that_failed(tmp_path, shards, fau
     reply["time_ns"] = history.now_ns
     said = explanation(judged(tmp_path, history, drained=False))
     assert ("no request can have asked for it" not in said) == allowed
+
+
+@pytest.mark.parametrize("earlier_count", range(4))
+def test_an_id_is_used_again_after_a_refund(tmp_path, earlier_count):
+    """The search numbers incarnations by revision, so a refund must not restart the count."""
+    history = SyntheticHistory()
+    history.enqueue("a", delay_ms=1_000)
+    for _ in range(earlier_count):
+        history.reschedule("a", delay_ms=0)
+    history.wait(1.01)
+    history.promote()
+    history.nack(history.lease(), dead=True)
+    history.enqueue("a", on_conflict="replace_finished", lost=True)
+    history.promote()
+    history.retrieve(request_id="r", lease_ms=1_000, lost=True)
+    withdraw = spec.Withdraw((history.shard.tasks["a"].token,))
+    history.wait(1.01)
+    history.reap()
+    history.step(withdraw, "r")
+    history.promote()
+    history.lease(lease_ms=1_000)
+    history.wait(1.01)
+    history.reap()
+    history.wait(2)
+    history.promote()
+    history.ack(history.lease())
+    history.wait(2)
+    history.enqueue("a", delay_ms=3_600_000, on_conflict="replace_finished")
+    view = view_of(tmp_path, history)
+    (case,) = view.cases
+    assert Search(view, case, []).explains()
