@@ -305,7 +305,7 @@ class SentinelCluster(ProcessCluster):
         replicas = len(self.data) + len(self.unconfigured) - 1
         for sentinel in self.sentinels:
             if not await self.answers(sentinel):
-                return False
+                raise NotYetError(f"{sentinel.name} does not answer")
             master = as_pairs(await self.command(sentinel, "SENTINEL", "MASTER", MASTER_NAME))
             seen = [
                 as_pairs(entry)
@@ -320,7 +320,11 @@ class SentinelCluster(ProcessCluster):
                 and all(entry.get("master-link-status", "ok") == "ok" for entry in seen)
             )
             if not healthy:
-                return False
+                states = (
+                    f"{each['ip']} {each['flags']} {each.get('master-link-status', '')}".strip()
+                    for each in (master, *seen)
+                )
+                raise NotYetError(f"{sentinel.name} sees {'; '.join(states)}")
         return True
 
     async def named_by(self, sentinel: StoreNode) -> StoreNode:
