@@ -19,6 +19,8 @@ from chaos.eventually import NotYetError
 
 MASTER_NAME = "mymaster"
 _FIRST_COORDINATED = 9
+_HEALTHY_FLAGS = frozenset({"slave", "sentinel", "sentinel,master_down"})
+"""A Sentinel keeps another one's last answer, that the master is down, until it asks again."""
 _INFO_PERIOD_MS = 10_000
 # An old master is demoted after four hellos, and what a node is comes from INFO.
 FAST_PERIODS_MS = {"INFO-PERIOD": 500, "PUBLISH-PERIOD": 250}
@@ -316,7 +318,7 @@ class SentinelCluster(ProcessCluster):
                 master["flags"] == "master"
                 and int(master["num-slaves"]) == replicas
                 and int(master["num-other-sentinels"]) == len(self.sentinels) - 1
-                and all(entry["flags"] in {"slave", "sentinel"} for entry in seen)
+                and all(entry["flags"] in _HEALTHY_FLAGS for entry in seen)
                 and all(entry.get("master-link-status", "ok") == "ok" for entry in seen)
             )
             if not healthy:
