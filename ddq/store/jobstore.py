@@ -268,6 +268,16 @@ class JobStore:
             return True
         return bool(reply.body[0][0] == b"OK")
 
+    async def note_retrieve(self, topic: Topic, index: int, keep_ms: int, call: Call) -> bool:
+        """Note for ``keep_ms`` that a Retrieve has leases on another shard; 0 writes no note.
+
+        Returns:
+            Whether this shard has a note or leases for the call's request_id.
+        """
+        arguments: Args = [call.request_id, keep_ms]
+        reply = await self._scripts.run(topic, index, "note_retrieve", arguments, call)
+        return bool(reply.body[0][0] == b"FOUND")
+
     async def retrieve(
         self,
         topic: Topic,

@@ -156,6 +156,9 @@ EXPLANATIONS: tuple[Explanation, ...] = (
     Explanation("expire_tasks.lua", "if not t or", _BY_HAND),
     Explanation("registry.lua", "", _REGISTRY),
     Explanation(
+        "note_retrieve.lua", "", "the specification has one shard: tests/store/test_retrieve.py"
+    ),
+    Explanation(
         "get.lua",
         "if record ~= '' and not full",
         "the machine asks for whole tasks: tests/service/test_rpcs.py",

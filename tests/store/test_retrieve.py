@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ddq.store.schema.types import Leased
 from ddq.task import TaskState
-from tests.support.queue import Queue, error_of
+from tests.support.queue import Queue, call, error_of
 
 
 def ids(leases: list[Leased]) -> list[str]:
@@ -120,3 +120,25 @@ async def test_a_retrieve_stops_at_the_bytes_that_a_script_may_read(queue: Queue
     queue.clock.advance(9)
     assert await queue.promote() == 9
     assert ids(await queue.retrieve(10)) == ["t0", "t1", "t2"]
+
+
+async def test_a_note_is_kept_for_its_time_and_does_not_stop_a_lease(queue):
+    await queue.add("a")
+    await queue.promote()
+    topic, note = await queue.topic(), queue.store.jobs.note_retrieve
+    await note(topic, 0, 60_000, call("noted"))
+    await note(topic, 0, 60_000, call("r"))
+    assert ids(await queue.retrieve(request_id="r")) == ["a"]
+    for step_ms, is_kept in ((59_000, True), (2_000, False)):
+        queue.clock.advance(step_ms)
+        await queue.collect()
+        assert await note(topic, 0, 0, call("noted")) is is_kept
+
+
+async def test_the_search_for_a_note_finds_the_leases_of_the_request(queue):
+    await queue.add("a")
+    await queue.promote()
+    topic, note = await queue.topic(), queue.store.jobs.note_retrieve
+    assert not await note(topic, 0, 0, call("r"))
+    await queue.retrieve(request_id="r")
+    assert [await note(topic, 0, 0, call(name)) for name in ("r", "other")] == [True, False]

@@ -313,6 +313,18 @@ async def _(queue: Queue) -> None:
     assert not await queue.withdraw(await queue.offer(not_after_ms=queue.clock.store_ms + 1))
 
 
+@reaches("note_retrieve", "NONE")
+async def _(queue: Queue) -> None:
+    await queue.add("a")
+    assert not await queue.store.jobs.note_retrieve(await queue.topic(), 0, 0, call("r"))
+
+
+@reaches("note_retrieve", "FOUND")
+async def _(queue: Queue) -> None:
+    await queue.add("a")
+    assert await queue.store.jobs.note_retrieve(await queue.topic(), 0, 1_000, call("r"))
+
+
 @reaches("snooze", "OK")
 async def _(queue: Queue) -> None:
     await queue.snooze(await queue.add_leased("a"))

@@ -37,6 +37,7 @@ class Mode(StrEnum):
 
     AWAY: nothing is sent until the deadline. HANGING: it was sent, and no answer comes. MOVING: its
     slot is on its way, and a caller may wait for it. LOST: the connection breaks after the send.
+    UNCONFIRMED: the master answers, and its replicas do not.
     """
 
     WELL = auto()
@@ -44,6 +45,7 @@ class Mode(StrEnum):
     HANGING = auto()
     MOVING = auto()
     LOST = auto()
+    UNCONFIRMED = auto()
 
 
 @dataclass
@@ -65,6 +67,7 @@ class FakeShard:
     lost_answers_count: int = 0
     ready: list[str] = field(default_factory=list)
     records: dict[str, list[Leased]] = field(default_factory=dict)
+    notes: dict[str, int] = field(default_factory=dict)
 
     async def wait_as_its_mode_says(self, call: Call) -> None:
         """Returns if the shard answers, else raises as the store's router does."""
@@ -77,6 +80,8 @@ class FakeShard:
             await asyncio.sleep(min(self.slow_until_s, call.deadline_s) - loop.time())
             if call.deadline_s < self.slow_until_s:
                 raise StoreUnreachable("the shard is slow")
+        if self.mode is Mode.UNCONFIRMED and not call.durable:
+            return
         if self.mode is Mode.LOST:
             raise WriteOutcomeUnknown("the connection was reset")
         if self.mode is Mode.MOVING and not getattr(call, "waits_for_slot", True):
@@ -125,7 +130,11 @@ class FakeShards:
         store: Any = SimpleNamespace(
             topics=SimpleNamespace(known=lambda _: None, find=self._find, load=self._load),
             jobs=Mock(
-                retrieve=self._retrieve, new_offer=_offer, withdraw=self._withdraw, get=_gone
+                retrieve=self._retrieve,
+                note_retrieve=self._note_retrieve,
+                new_offer=_offer,
+                withdraw=self._withdraw,
+                get=_gone,
             ),
             clock=None,
             router=SimpleNamespace(topology=SimpleNamespace(known_node=self._known_node)),
@@ -183,6 +192,13 @@ class FakeShards:
             if left_s < self.late_s:
                 raise WriteOutcomeUnknown("the shard has not answered in time")
         return leases, False, ready_count, -1
+
+    async def _note_retrieve(self, topic: Topic, index: int, keep_ms: int, call: Call) -> bool:
+        shard = self.shards[ShardId(topic.name, index)]
+        await shard.wait_as_its_mode_says(call)
+        if keep_ms:
+            shard.notes[call.request_id] = keep_ms
+        return call.request_id in shard.notes or call.request_id in shard.records
 
     async def _withdraw(self, offer: Offer, call: Call) -> bool:
         if not call.durable:

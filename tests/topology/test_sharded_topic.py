@@ -170,3 +170,36 @@ async def test_a_slot_that_stays_between_two_masters_keeps_no_task_of_the_others
         to = await sharded.command(target, "CLUSTER", "MYID")
         for master in (target, source, *(m for m in masters if m not in {target, source})):
             await sharded.command(master, "CLUSTER", "SETSLOT", str(slots[0]), "NODE", str(to))
+
+
+async def test_a_retry_leases_nothing_new_while_the_node_with_its_lease_is_silent(sharded):
+    slots = [sharded.slot_of(ShardId("retried", at).key("control")) for at in range(SHARDS_COUNT)]
+    owners = [await sharded.owner(slot) for slot in slots]
+    other = next(at for at, owner in enumerate(owners) if owner != owners[0])
+    async with serving(SimpleNamespace(url=sharded.store_url), SETTINGS) as server:
+
+        async def retrieve(request_id):
+            request = pb.RetrieveRequest(topics=["retried"], request_id=request_id)
+            reply = await server.queue.Retrieve(request, timeout=DEADLINE_S)
+            return [leased.task.id for leased in reply.tasks]
+
+        async def add_ready(name):
+            await Producer(server.queue, "retried").add(name)
+            request = admin_pb.GetTopicStatsRequest(topic="retried")
+            async with asyncio.timeout(DEADLINE_S):
+                while not (await server.admin.GetTopicStats(request)).counts.ready:  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
+
+        await server.admin.CreateTopic(
+            admin_pb.CreateTopicRequest(name="retried", shards=SHARDS_COUNT), timeout=DEADLINE_S
+        )
+        first, second = ids_of(0, "first")[0], ids_of(other, "second")[0]
+        await add_ready(first)
+        assert await retrieve("r") == [first]
+        await add_ready(second)
+        await sharded.command(owners[0], "CLIENT", "PAUSE", "60000", "WRITE")
+        try:
+            assert await retrieve("r") == []
+            assert await retrieve("next") == [second]
+        finally:
+            await sharded.command(owners[0], "CLIENT", "UNPAUSE")

@@ -15,6 +15,7 @@ from ddq.server.delivery.circuit_breaker import CircuitBreaker, Probe, is_shard_
 from ddq.server.delivery.liveness import Liveness
 from ddq.server.delivery.notifier import ReadyNotifier, Waiter
 from ddq.server.delivery.offers import Offers, Withdrawals
+from ddq.server.delivery.retry_notes import RetryNotes
 from ddq.server.delivery.round_robin import RoundRobin
 from ddq.server.delivery.shard_query import (
     LEASING_MAX_S,
@@ -131,6 +132,7 @@ class Retrieval:
         self._round_robin = RoundRobin()
         self._breaker = CircuitBreaker()
         self._withdrawals = Withdrawals(jobs)
+        self._notes = RetryNotes(jobs, self._node_of)
         self._ending = asyncio.Event()
 
     def end_waits(self) -> None:
@@ -147,6 +149,7 @@ class Retrieval:
         """Stop the background tasks."""
         await self._breaker.close()
         await self._withdrawals.close()
+        await self._notes.close()
 
     def new_offers(self, lease_ms: int | None) -> Offers:
         """Return the tracker of one reply, for a caller that may fail to send it."""
@@ -272,8 +275,15 @@ class Retrieval:
         has_to_recall = first and call.request_id and len(found.shards) > 1
         if asked and (has_to_recall or len(asked) > ONE_BY_ONE_MAX_COUNT):
             asked = await self._recall(self._beside(asked, shards), call, found)
-        if not found.ended:
-            await self._lease(asked, wanted, call, found, is_alone=is_alone)
+            if has_to_recall and not found.ended:
+                await self._end_if_retry(asked, call, found)
+        try:
+            if not found.ended:
+                await self._lease(asked, wanted, call, found, is_alone=is_alone)
+        finally:
+            if found.leased_at and call.request_id and not is_alone:
+                others = (shard for shard in found.shards if not self._breaker.error(shard.name))
+                self._notes.write(found.leased_at, others, call, wanted.lease_ms)
         if found.error and not (found.answered or found.is_final) and (is_alone or not only):
             raise found.error
         return found
@@ -365,9 +375,8 @@ class Retrieval:
             from now on is announced by a hint, for which this call already waits.
 
         All are asked before anything is leased: a retry that began with another shard than the
-        first attempt would else lease a second time. One that does not answer cannot say, and must
-        not keep the tasks of the others from all callers: what it leased to an earlier attempt, if
-        it did, expires there.
+        first attempt would else lease a second time. A shard that does not answer is skipped; see
+        ``_end_if_retry``.
         """
         ask = ShardQuery.of(call)
         asks = {
@@ -406,6 +415,26 @@ class Retrieval:
             await _cancelled(asks)
         found.ended = repeated_count > 0
         return with_tasks
+
+    async def _end_if_retry(
+        self, with_tasks: Sequence[TopicShard], call: Call, found: QueryResults
+    ) -> None:
+        """Keep a retry from leasing again while a shard that may have its leases is silent.
+
+        If other shards have tasks, the reply is empty and the caller's next request gets them.
+
+        Raises:
+            DdqError: of the silent shard, if no task is ready. A later retry can get its leases.
+        """
+        if found.error is None:
+            return
+        answered = [*with_tasks, *(shard for shard in found.shards if shard.id in found.answered)]
+        if len(answered) < len(found.shards) and await self._notes.is_retry(
+            found.shards, answered, call
+        ):
+            if not with_tasks:
+                raise found.error
+            found.ended = True
 
     async def _lease(
         self,
@@ -465,8 +494,9 @@ class Retrieval:
         self, shard: TopicShard, wanted: Wanted, ask: ShardQuery, found: QueryResults
     ) -> tuple[list[Leased], bool, int, int]:
         """Lease what the reply still has room for; return what ``_ask`` does."""
+        found.leased_at.append(shard)
         try:
-            return await self._ask(
+            result = await self._ask(
                 shard,
                 ask.call,
                 found.offers,
@@ -484,6 +514,12 @@ class Retrieval:
                     return await self._ask(shard, ask.call, found.offers)
                 await asyncio.sleep(min(RECALL_PAUSE_S, ask.left_s))
             raise
+        except DdqError:
+            found.leased_at.pop()
+            raise
+        if not result[0]:
+            found.leased_at.pop()
+        return result
 
     def _ask_again(self, shard: TopicShard, again_ms: int) -> None:
         """Wake a Retrieve when the topic's rate limit allows the next task."""

@@ -50,6 +50,7 @@ class QueryResults:
 
     Attributes:
         shards: all shards of the topics.
+        leased_at: those that have granted leases, or may have.
         answered: those that were asked for tasks and have answered.
         hurried: those that did not answer in the little time that the call had left.
         ended: no other shard is to be asked: this was a retry, or an error left the outcome of a
@@ -60,6 +61,7 @@ class QueryResults:
 
     leases: list[Leased] = field(default_factory=list)
     shards: list[TopicShard] = field(default_factory=list)
+    leased_at: list[TopicShard] = field(default_factory=list)
     size_bytes: int = 0
     envelopes_bytes: int = 0
     answered: set[ShardId] = field(default_factory=set)

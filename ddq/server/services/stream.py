@@ -206,7 +206,7 @@ class Streams:
                 raise LeaseLost(
                     f"the request id {call.request_id!r}, derived from this subscription's "
                     "request_id, was already used, and the leases granted for it are no longer "
-                    "valid; subscribe again with a new request_id"
+                    "valid or cannot be reached; subscribe again with a new request_id"
                 )
             return False
         credit.take(leases)
