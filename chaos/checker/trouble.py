@@ -99,6 +99,7 @@ class Trouble:
         for (topic, _), ops in writes.items():
             ops.extend(anywhere.get(topic, ()))
         self._writes = writes
+        self._ops = history.ops
         self._spells = {
             shard: self._of_writes(ops, history.end_ns) for shard, ops in writes.items()
         }
@@ -152,14 +153,18 @@ class Trouble:
         """Yield each time in which the store was usable and writes waited in vain.
 
         Writes are grouped by shard, and also by caller: a caller stays with one server, whose stall
-        the other servers would hide.
+        the other servers would hide. A caller that waits for any other request sends no write
+        meanwhile, so that wait counts too.
 
         Yields:
             Whose writes waited, the time, and the first write that waited.
         """
         groups = {f"shard {n} of {topic}": ops for (topic, n), ops in self._writes.items()}
-        for op in {op.index: op for ops in self._writes.values() for op in ops}.values():
-            groups.setdefault(f"the server of {op.process.partition('.')[0]}", []).append(op)
+        writes = {op.index for ops in self._writes.values() for op in ops}
+        for op in self._ops:
+            # A Retrieve is slow whenever no task is ready.
+            if op.index in writes or (op.op != "retrieve" and _is_hindered(op)):
+                groups.setdefault(f"the server of {op.process.partition('.')[0]}", []).append(op)
         unhealthy = Spans([(0, end_ns)]).without(self._healthy).intervals
         for name, ops in groups.items():
             hindered = sorted(filter(_is_hindered, ops), key=lambda op: op.begin_ns)

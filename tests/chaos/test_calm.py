@@ -8,6 +8,7 @@ from chaos.checker.judge import judge
 from chaos.experiments.plan import RunPlan, save_plan
 from chaos.faults import Mode
 from chaos.history.notes import PhaseNote, RoleNote
+from chaos.history.operations import Topic
 from chaos.history.synthetic import SyntheticHistory, write_run
 from tests.chaos.test_promises import broken, explanation, judged
 
@@ -66,6 +67,22 @@ def test_one_server_may_not_stall_while_another_acknowledges(tmp_path, stall_s, 
     assert broken(results) == expected
     assert ("the server of p1 acknowledged no write" in explanation(results)) == bool(expected)
     assert results.recovery_ms > 1_000 * (stall_s - 1)
+
+
+def test_a_stall_goes_on_while_its_caller_waits_for_reads(tmp_path):
+    history = SyntheticHistory()
+    enter(history, calm.CALM)
+    for n in range(2 * (LIMIT_S + 3)):
+        if n % 10:
+            history.op(f"p1.{n}", "stats", Topic(history.topic), None, None, lost=True)
+        else:
+            history.enqueue(f"stalled{n}", process=f"p1.{n}", lost=True, arrives=False)
+        history.enqueue(f"served{n}", process="p2")
+        history.promote()
+        history.ack(history.lease())
+        history.wait(0.5)
+    enter(history, "drain")
+    assert "the server of p1 acknowledged no write" in explanation(judged(tmp_path, history))
 
 
 @pytest.mark.parametrize(
