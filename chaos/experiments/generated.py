@@ -35,6 +35,9 @@ BESIDE = 5.0
 """How long further faults hit ddq's processes and connections, in multiples of down-after."""
 IDLE = 6.0
 """How long the clients stay away around an idle failover, in multiples of down-after."""
+QUIET = 2.0
+"""No fault follows the cut of a lone scheduler for this long, in multiples of down-after. That is
+longer than the cut excuses lateness, so that the scheduler's own recovery is judged."""
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
 _WITHOUT_DATA = PROCESS_TARGETS | {"sentinel"}
 _SILENT_HOST = ("silent-host", "master-host")
@@ -212,13 +215,18 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         longer = replace(EXPLORATORY, duration_s=plan.duration_s)
         middle.append(longer.schedule(plan.seed, plan.down_after_ms, plan.mode, possible))
     rng.shuffle(middle)
+    cut, quiet_ms = Step("cut", "scheduler-store", hold_ms=plan.down_after_ms), 0
+    if ONE_SCHEDULER in plan.variant and possible(kind_named(cut.kind), cut.target):
+        middle.append(schedule([cut]))
+        quiet_ms = round(QUIET * plan.down_after_ms)
     stays = track(KINDS, lambda kind, at: may_stay(kind, at) and hand.stays == (kind.name, at))
     left = [
-        replace(step, stays=True, wait_ms=plan.down_after_ms, hold_ms=plan.down_after_ms)
+        replace(step, stays=True, wait_ms=quiet_ms + plan.down_after_ms, hold_ms=plan.down_after_ms)
         for step in stays or track(KINDS, may_stay)
     ]
     # The store cannot settle after this cut: a host stays down.
-    away = Step("cut", "client-api", hold_ms=round(IDLE * plan.down_after_ms), settle=False)
+    idle_ms = round(IDLE * plan.down_after_ms)
+    away = Step("cut", "client-api", wait_ms=quiet_ms, hold_ms=idle_ms, settle=False)
     is_idle = hand.idle and possible(kind_named(away.kind), away.target)
     end = [
         schedule([away], left) if is_idle else schedule(left),

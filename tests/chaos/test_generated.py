@@ -65,6 +65,16 @@ def test_every_round_has_every_topology_class_of_faults_and_task_of_the_operator
     assert [plan.workload for plan in dealt(1)] != [plan.workload for plan in dealt(2)]
 
 
+def test_a_lone_scheduler_is_cut_off_and_no_fault_hides_its_recovery():
+    lone = [plan for n in range(8) for plan in dealt(n) if ONE_SCHEDULER in plan.variant]
+    assert len(lone) == 16
+    for plan in lone:
+        at = next(n for n, each in enumerate(plan.schedules) if any(s.stays for s in each.steps))
+        (cut,) = plan.schedules[at - 1].steps
+        assert (cut.kind, cut.target) == ("cut", "scheduler-store")
+        assert min(step.wait_ms for step in plan.schedules[at].steps) >= 2 * plan.down_after_ms
+
+
 @pytest.mark.parametrize("mode", [None, *Mode])
 def test_a_run_has_only_faults_that_its_deployment_bears_and_leaves_one_in_place(mode):
     for plan in (plan for number in ROUNDS for plan in dealt(number, mode)):
