@@ -372,3 +372,17 @@ def test_a_cluster_needs_three_masters_only_to_fail_over():
 
 def test_the_outage_is_compared_with_the_timeout_that_clients_have():
     assert CLIENT_TIMEOUT_MS == DEFAULT_TIMEOUT_S * 1_000
+
+
+async def test_a_default_of_all_starts_and_is_ready_while_a_replica_is_down(start):  # noqa: F811
+    master, replica = await start(), await start()
+    await attach(replica, master)
+    settings = Settings(data_nodes="3", durability="all", store_timeout_ms=2_000, store_wait_ms=1)
+    url, looks = check_options(settings, master.url), asyncio.Queue()
+    async with working_store(url, settings, Metrics(), asyncio.Event()) as store:
+        watch = asyncio.create_task(watch_store(store, Health(), looks.put))
+        try:
+            assert await looks.get() is True
+        finally:
+            watch.cancel()
+            await asyncio.gather(watch, return_exceptions=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from ddq.entropy import Clock, Entropy
@@ -36,7 +37,7 @@ log = logging.getLogger("ddq.store.topics")
 _COUNTER_FIELD = b"#"
 TAG_BYTES = 8
 ALL_REPLICAS_WAIT_S = 0.5
-"""With ALL as the default, a read waits this long before it asks what its topic needs."""
+"""With ALL as the default, a read waits this long for every replica before it settles for less."""
 
 
 @old_constructor(
@@ -119,6 +120,21 @@ class TopicRegistry:
         """Return the registry's version, in constant time."""
         _, (changes, tag, count) = await self._runner.run_registry(["version", "", "", 0, ""], call)
         return RegistryVersion(changes, tag, count)
+
+    async def probe(self, call: Call) -> None:
+        """Raise DdqError unless the store can serve this process.
+
+        With ALL as the default, the master's reply is enough. While a replica is down, the process
+        must still start and serve weaker topics, and no other process could confirm more. QUORUM
+        is no substitute: where it is unsafe, a lost probe would be reported as a rollback.
+        """
+        if self._runner.default.mode is Durability.ALL:
+            soon_s = asyncio.get_running_loop().time() + ALL_REPLICAS_WAIT_S
+            with suppress(StoreUnreachable, WriteOutcomeUnknown):
+                await self.version(replace(call, deadline_s=min(soon_s, call.deadline_s)))
+                return
+            call = replace(call, durable=False)
+        await self.version(call)
 
     async def load_many(
         self, names: Sequence[bytes], call: Call

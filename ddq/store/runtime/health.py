@@ -76,7 +76,7 @@ class _Watcher:
         while True:
             self._settings_changed.clear()
             try:
-                await self._store.topics.version(store_call(self._store))
+                await self._store.topics.probe(store_call(self._store))
                 self._health.report("store", None)
                 self._responds = True
             except DdqError as error:

@@ -155,7 +155,7 @@ async def _check(store: Store, url: StoreUrl) -> None:
         DdqError: it does not answer, or cannot be used.
     """
     await _check_settings(store, url)
-    await store.topics.version(store_call(store))
+    await store.topics.probe(store_call(store))
 
 
 async def _check_settings(store: Store, url: StoreUrl) -> None:
