@@ -23,6 +23,7 @@ from chaos.clusters import Cluster, ClusterError, NodeKind
 from chaos.clusters.process import SentinelCluster, ShardedCluster
 from chaos.eventually import eventually
 from chaos.experiments.application import Application
+from chaos.experiments.background import in_background
 from chaos.experiments.ddq_application import create_topics, ddq_application, meets_gates
 from chaos.experiments.deployment import Deployment, Needs, open_deployment
 from chaos.experiments.fault_recorder import PROBE_TOPIC, FaultRecorder
@@ -239,7 +240,9 @@ class RecordedSession:
             )
             if self._application is not None:
                 await eventually(
-                    lambda: meets_gates(self.plan, self._run, calm_ms), LOAD_EXTRA_MAX_S, poll_s=1.0
+                    lambda: in_background(meets_gates, self.plan, self._run, calm_ms),
+                    LOAD_EXTRA_MAX_S,
+                    poll_s=1.0,
                 )
 
     async def _check_healed(self) -> bool:

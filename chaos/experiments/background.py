@@ -1,0 +1,23 @@
+"""Runs a long computation beside the event loop whose clients are being timed."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+SWITCH_INTERVAL_S = 0.0002
+"""The event loop waits this long for the GIL after each system call; Python's default is 5 ms."""
+
+
+async def in_background(function: Callable[..., T], *args: object) -> T:
+    """Call a function in a thread. On the loop it would delay replies, and ddq would look late."""
+    before_s = sys.getswitchinterval()
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    try:
+        return await asyncio.to_thread(function, *args)
+    finally:
+        sys.setswitchinterval(before_s)
