@@ -226,12 +226,15 @@ class ScriptRunner:
 
         Args:
             names: of the topics that are asked for, for the action that reads many.
-            barrier: of a topic whose record changes, if it asks for more than the default.
+            barrier: of a topic whose record changes. It counts if it is stronger than the default.
+                QUORUM also replaces ALL, so that such a topic can change while a replica is down.
             least: waited for instead of the default.
 
         Raises:
             DdqError: as Router.run; StoreMalformed; RequestExpired; RollbackDetected.
         """
+        if barrier is not None and barrier.mode is Durability.QUORUM:
+            least = Barrier(Durability.QUORUM, self._default.fsync)
         wanted = max(least or self._default, barrier or FAST, key=strength)
         barrier = wanted if call.durable else FAST
         ledger = self._ledger(barrier)
