@@ -4,7 +4,8 @@ What counts is not what the nemesis did but what a write could not do: a spell o
 between two acknowledged writes that are far apart, with a write between them that was unanswered
 or slow. A client repeats what is refused for the time being, so such a write is slow too. While
 acknowledged writes follow each other, the store is well, whatever fault lies on the system, and a
-task that is due then is promoted in time.
+task that is due then is promoted in time. Clients that wait for one shard send nothing to the
+others, so shards on one master also share a spell in which none of them acknowledged a write.
 
 A scheduler that is stopped does not hinder any write. Its shards are taken over when its
 leadership has lapsed, so a fault that can hit one excuses the lateness of so long and no more.
@@ -100,8 +101,13 @@ class Trouble:
             ops.extend(anywhere.get(topic, ()))
         self._writes = writes
         self._ops = history.ops
+        of_master = []
+        if history.run.one_master:
+            everywhere = [op for ops in writes.values() for op in ops]
+            of_master = self._of_writes(everywhere, history.end_ns)
         self._spells = {
-            shard: self._of_writes(ops, history.end_ns) for shard, ops in writes.items()
+            shard: [*of_master, *self._of_writes(ops, history.end_ns)]
+            for shard, ops in writes.items()
         }
         # Where no client writes, Retrieves without a reply show trouble: each would lease tasks.
         # They excuse no delivery, since they may be what a server forgets.
@@ -110,7 +116,7 @@ class Trouble:
             for topic, _ in writes
         }
         self._outages = {
-            shard: self._of_writes([*ops, *unanswered[shard[0]]], history.end_ns)
+            shard: [*of_master, *self._of_writes([*ops, *unanswered[shard[0]]], history.end_ns)]
             for shard, ops in writes.items()
         }
         self._of_pauses = {

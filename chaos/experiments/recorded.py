@@ -194,6 +194,7 @@ class RecordedSession:
                 durability=self.plan.mode.value,
                 command=self.plan.command,
                 replicas=replicas_count(self.deployment.cluster),
+                one_master=not isinstance(self.deployment.cluster, ShardedCluster),
             ),
         )
 

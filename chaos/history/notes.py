@@ -31,6 +31,7 @@ class RunNote(Value):
 
     Attributes:
         replicas: how many replicas each master is configured to have; -1: not known.
+        one_master: all shards are known to share one master, and therefore its outages.
     """
 
     wall_ms: int = 0
@@ -41,6 +42,7 @@ class RunNote(Value):
     durability: str = ""
     command: str = ""
     replicas: int = -1
+    one_master: bool = False
 
 
 class FaultNote(Value):

@@ -360,6 +360,7 @@ def write_run(
     journal: bool = True,
     drained: bool = True,
     final: bool = True,
+    one_master: bool = False,
 ) -> Run:
     """Writes histories as a run's folder; events of several in the order of time."""
     folder.mkdir(parents=True, exist_ok=True)
@@ -369,6 +370,7 @@ def write_run(
         {synthetic.topic: synthetic.settings for synthetic in histories},
         "synthetic",
         durability="ALL",
+        one_master=one_master,
     )
     first = {"time_ns": 0, "process": "harness", "type": "info", "op": "run"}
     events = sorted(

@@ -52,6 +52,28 @@ def test_failing_writes_excuse_lateness_except_in_the_calm(tmp_path, phase, expe
     assert broken(judged(tmp_path, history)) == expected
 
 
+@pytest.mark.parametrize(
+    ("one_master", "served_meanwhile", "expected"),
+    [(True, False, set()), (True, True, {"G6"}), (False, False, {"G6"})],
+)
+def test_a_shard_without_writes_shares_only_an_outage_of_its_whole_master(
+    tmp_path, one_master, served_meanwhile, expected
+):
+    quiet, stalled, other = (SyntheticHistory(name) for name in ("quiet", "stalled", "other"))
+    quiet.enqueue("a", process="p1")
+    stalled.enqueue("before", delay_ms=3_600_000, process="p2")
+    for n in range(8):
+        stalled.enqueue(f"unanswered{n}", lost=True, arrives=False, process=f"p2.{n}")
+        if served_meanwhile:
+            other.enqueue(f"served{n}", delay_ms=3_600_000, process="p3")
+        for history in quiet, stalled, other:
+            history.wait(0.25)
+    quiet.promote()
+    quiet.ack(quiet.lease())
+    run = write_run(tmp_path, quiet, stalled, other, drained=False, one_master=one_master)
+    assert broken(judge(run).results) == expected
+
+
 @pytest.mark.parametrize(("stall_s", "expected"), [(LIMIT_S - 3, set()), (LIMIT_S + 3, {"G6"})])
 def test_one_server_may_not_stall_while_another_acknowledges(tmp_path, stall_s, expected):
     history = SyntheticHistory()
