@@ -42,6 +42,7 @@ MAX_LISTED_ANOMALIES = 100
 """Anomalies of one promise that a result lists; all are counted."""
 
 _NO_GATES: Mapping[str, float] = MappingProxyType({})
+_OF_LATENESS = frozenset({"G6", "G14"})
 
 
 class PromiseResult(msgspec.Struct):
@@ -269,11 +270,13 @@ def _run(view: RunView, checker: Checker) -> Found:
 def _cross_check(view: RunView, found: dict[str, Found]) -> None:
     """What is wrong with tasks of which no promise's own rule has found anything.
 
-    A judgement by some of the checkers is about their promises only.
+    Lateness explains no false reply, so a task that was only late is checked too. A judgement by
+    some of the checkers is about their promises only.
     """
     if len(found) < len(CHECKERS):
         return
-    named = {(a.topic, a.task) for one in found.values() for a in one.anomalies}
+    anomalies = [anomaly for one in found.values() for anomaly in one.anomalies]
+    named = {(a.topic, a.task) for a in anomalies if a.promise not in _OF_LATENESS}
 
     def tell(anomaly: Anomaly) -> None:
         if (anomaly.topic, anomaly.task) not in named:

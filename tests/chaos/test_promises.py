@@ -136,6 +136,12 @@ def g5(history: SyntheticHistory) -> None:
 def g6(history: SyntheticHistory) -> None:
     for name in ("promote", "lease", "ack"):
         entry(history, name)["at_ms"] += 400
+    for event in (*both(history, "retrieve"), *both(history, "ack")):
+        event["time_ns"] += 400_000_000
+    lease = found(history, "retrieve")["reply"]["leases"][0]
+    lease["expire_ms"] += 400
+    for reply in lease, found(history, "ack")["reply"]:
+        reply["store_ms"] += 400
 
 
 def g15(history: SyntheticHistory) -> None:

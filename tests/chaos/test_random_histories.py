@@ -11,7 +11,7 @@ from tests.chaos.random_histories.judging import Outcome, false_alarm, judge_wro
 SEEDS = range(25)
 ACCUSED = (7100, 7283, 14553, 14903, 18952, 100081, 100111, 100233)
 """Right histories that a judge has found INVALID, or that were not right."""
-MISSED = (32, 146, 167, 1252, 1415, 1552, 2413, 2512, 3439, 4044, 13942, 18898, 20290, 38568)
+MISSED = (32, 146, 167, 1252, 1415, 1552, 2413, 2512, 3439, 4044, 5463, 13942, 18898, 20290, 38568)
 """Wrong histories that a judge has found VALID."""
 
 
