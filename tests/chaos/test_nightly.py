@@ -1,5 +1,9 @@
 """The nightly jobs keep their budget, rotate by seed, and tell defects from harness failures."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 import yaml
 
@@ -91,3 +95,20 @@ def test_failures_are_reported_by_kind(*, scripts, minutes, status, outputs, mon
 
 def test_a_step_that_hangs_is_a_harness_failure(tmp_path):
     assert nightly.run_step(nightly.Step(("sleep", "100")), tmp_path / "log", 0.1) == "harness"
+
+
+def test_a_terminated_job_stops_its_step(tmp_path):
+    # A stand-in for `make` tells its pid through the pipe, and then waits.
+    os.mkfifo(pipe := tmp_path / "pid")
+    (tmp_path / "make").write_text(f"#!/bin/sh\nsleep 1\necho $$ > '{pipe}'\nexec sleep 20\n")
+    (tmp_path / "make").chmod(0o755)
+    with subprocess.Popen(
+        [sys.executable, "-m", "tools.nightly", "secrets", f"--logs={tmp_path}"],
+        cwd=ROOT,
+        env=os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"},
+    ) as job:
+        step = int(pipe.read_text())
+        job.terminate()
+    with pytest.raises(ProcessLookupError):
+        os.kill(step, 0)
+    assert job.returncode == 130
