@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import subprocess
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,6 +14,7 @@ from chaos.clusters.process import SentinelCluster
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes, Timing
 from ddq.store.runtime.checks import Examination, _of_sentinels, examine
+from ddq.store.runtime.checks.queries import query_each
 from ddq.store.topology import Node, SentinelSettings, open_topology, parse_store_url
 from tests.cli.conftest import PROGRAM
 
@@ -110,3 +112,12 @@ def test_sentinels_that_are_set_badly(sentinels: tuple[SentinelSettings, ...], w
     (finding,) = _of_sentinels(sentinels)
     assert word in finding.found
     assert _of_sentinels((of_sentinel(), of_sentinel())) == []
+
+
+async def test_queries_that_are_cancelled_before_they_start_are_closed():
+    # An open coroutine would print "was never awaited" when a server stops.
+    query = asyncio.sleep(60)
+    asking = asyncio.create_task(query_each([query]))
+    asyncio.get_running_loop().call_soon(asking.cancel)
+    await asyncio.wait([asking])
+    assert inspect.getcoroutinestate(query) == inspect.CORO_CLOSED

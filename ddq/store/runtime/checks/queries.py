@@ -32,18 +32,16 @@ _ASKED = (
 
 
 async def query_each(asks: Iterable[Awaitable[T]]) -> list[T | StoreUnreachable]:
-    """Return what each returns, or why it cannot be asked.
+    """Return each query's result, or the reason why its node is unreachable.
 
-    They are asked at the same time: one that hangs would use up the time of the others.
+    The queries run concurrently, so that a node that hangs does not use up the others' time.
     """
-
-    async def ask(one: Awaitable[T]) -> T | StoreUnreachable:
-        try:
-            return await one
-        except StoreUnreachable as error:
-            return error
-
-    return await asyncio.gather(*map(ask, asks))
+    results: list[T | StoreUnreachable] = []
+    for result in await asyncio.gather(*asks, return_exceptions=True):
+        if isinstance(result, BaseException) and not isinstance(result, StoreUnreachable):
+            raise result
+        results.append(result)
+    return results
 
 
 @asynccontextmanager
