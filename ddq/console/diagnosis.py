@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable
-from typing import TypeVar
+from collections.abc import Coroutine
+from typing import Any, TypeVar
 
 from ddq.client import Client, TaskState
 from ddq.console.late_causes import Explanation, Reading, explain, may_be_store_failure
@@ -21,12 +21,19 @@ DETAIL_TIMEOUT_S = 4.0
 """For calls that an explanation can do without. A server waits 2 s for the nodes of its store."""
 
 
-async def attempt(call: Awaitable[T]) -> T | DdqError:
-    """Return the result of a call, or its error."""
-    try:
-        return await call
-    except DdqError as error:
-        return error
+def attempt(call: Coroutine[Any, Any, T]) -> asyncio.Task[T | DdqError]:
+    """Start a call, and return a task with its result or its error."""
+
+    async def run() -> T | DdqError:
+        try:
+            return await call
+        except DdqError as error:
+            return error
+
+    task = asyncio.create_task(run())
+    # A task that is cancelled before it starts never awaits the call.
+    task.add_done_callback(lambda _: call.close())
+    return task
 
 
 async def read_topic(client: Client, name: str) -> Reading:

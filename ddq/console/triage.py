@@ -9,17 +9,16 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ddq.client import Client, Task, TaskState, Topic
 from ddq.config import LIMITS
 from ddq.console.causes import Cause, Selection, cause_of
+from ddq.console.diagnosis import attempt
 from ddq.errors import DdqError, RevisionMismatch, TaskNotDead, TaskNotFound, TopicNotFound
-
-T = TypeVar("T")
 
 SCAN_DEFAULT_COUNT = 10_000
 """The default limit of a scan, in dead tasks."""
@@ -180,7 +179,7 @@ def groups(matches: Sequence[Match]) -> list[Group]:
 
 async def unchanged_tasks(client: Client, topic: str, matches: Sequence[Match]) -> list[Task]:
     """Return the tasks of the matches that have not changed, without their payloads."""
-    found = await asyncio.gather(*(_result(_get(client, topic, match)) for match in matches))
+    found = await asyncio.gather(*(attempt(_get(client, topic, match)) for match in matches))
     for each in found:
         if isinstance(each, DdqError) and not isinstance(each, _CHANGED):
             raise each
@@ -202,7 +201,7 @@ async def _delete(
         client.delete_dead(topic, match.id, expected_revision=match.revision, timeout_s=timeout_s)
         for match in batch
     )
-    results = await asyncio.gather(*map(_result, calls))
+    results = await asyncio.gather(*map(attempt, calls))
     return [each if isinstance(each, DdqError) else None for each in results]
 
 
@@ -210,7 +209,7 @@ async def _redrive(
     client: Client, topic: str, batch: Sequence[Match], timeout_s: float | None
 ) -> list[DdqError | None]:
     """Redrive tasks. The RPC takes no revision, so the revisions are checked just before it."""
-    found = await asyncio.gather(*(_result(_get(client, topic, match)) for match in batch))
+    found = await asyncio.gather(*(attempt(_get(client, topic, match)) for match in batch))
     errors: dict[str, DdqError | None] = {}
     if ids := [each.id for each in found if isinstance(each, Task)]:
         try:
@@ -219,10 +218,3 @@ async def _redrive(
         except DdqError as error:
             errors = dict.fromkeys(ids, error)
     return [errors[each.id] if isinstance(each, Task) else each for each in found]
-
-
-async def _result(call: Awaitable[T]) -> T | DdqError:
-    try:
-        return await call
-    except DdqError as error:
-        return error
