@@ -32,8 +32,7 @@ PEERS: dict[str, System] = {
         Saq(),
         Arq(),
         CeleryPeer(),
-        # Its default poll refills the slots four times a second, so a drain of more tasks is slow.
-        DocketPeer(enqueues=False, tasks_max=500),
+        DocketPeer(enqueues=False),
         DocketPeer("docket-poll-10ms", poll_ms=10),
     )
 }
