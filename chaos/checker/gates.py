@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from chaos.checker.end_to_end.calm import LONG_HANDLERS, STARTS_JUDGED
+from chaos.checker.excuses.calm import FREE_SHARE
 from chaos.checker.facts.availability import served, served_share
 from chaos.checker.facts.timeline import MS, Quiet
 from chaos.checker.gate_counts import USES
@@ -189,6 +190,7 @@ GATES: dict[str, Callable[[Material], float]] = {
     "served share when healthy": _healthy_share,
     "seconds of calm": lambda given: (given.view.calm[1] - given.view.calm[0]) // MS / 1_000,
     "waits judged in the calm": lambda given: waits_in_calm(given.view),
+    FREE_SHARE: lambda given: given.view.waits.free_share(*given.view.calm),
     "cancels that beat the promotion": lambda given: _won(given, "cancel"),
     "cancels that the promotion beat": lambda given: _lost(given, "cancel"),
     "reschedules that beat the promotion": lambda given: _won(given, "reschedule"),

@@ -1,4 +1,4 @@
-"""How long processes of a run had waited for a processor, by samples; ``waits.jsonl``."""
+"""Samples of the CPU waits of a run's processes and of late timers; ``waits.jsonl``."""
 
 from __future__ import annotations
 
@@ -10,17 +10,21 @@ import msgspec
 from chaos.history.operations import Value
 from chaos.history.reader import decoded_lines
 
+PERIOD_MS = 50
+"""The pause between two samples of a process."""
+
 
 class WaitSample(Value):
     """One process at one moment.
 
     Attributes:
         at_ms: the machine's wall clock.
-        waited_ms: for how long it had been ready to run and was not run, since its start.
+        waited_ms: how long the process has been runnable but not running, since its start. For the
+            kind ``timer``, the sum of the delays of the probe's own timer.
     """
 
     at_ms: int
-    kind: Literal["scheduler", "server", "store", "driver"]
+    kind: Literal["scheduler", "server", "store", "driver", "timer"]
     process: str
     waited_ms: int
 

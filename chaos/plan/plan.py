@@ -15,8 +15,6 @@ from chaos.faults.nemesis import Schedule
 from chaos.history.reader import BadHistoryError
 from chaos.plan.user_config import Setup
 
-HOPS = 3
-"""How often a promotion waits for a process to get a CPU: scheduler, store, scheduler again."""
 SETTLING_S = 1.8
 """How long QUORUM waits for all replicas of a new master; docs/adr/012."""
 RECOVERY_MARGIN_S = 2.0
@@ -73,21 +71,15 @@ class RunPlan:
             f"{f' {self.setup.flags}' if self.setup else ''}"
         )
 
-    def bounds(self, timers_late_ms: float = 0.0) -> Bounds:
-        """Return the checker's limits. Recovery may take the leader lease + settling time + 2 s.
-
-        Args:
-            timers_late_ms: the machine's timer delay, added to the lateness limit once per hop.
-        """
+    def bounds(self) -> Bounds:
+        """Return the checker's limits. Recovery may take the leader lease + settling time + 2 s."""
         lease_s = self.leader_lease_ms / 1_000
         recovery_s = lease_s + SETTLING_S + RECOVERY_MARGIN_S
         takeover_s = lease_s + TAKEOVER_MARGIN_S
-        healthy_ms = Bounds().lateness_ms + HOPS * timers_late_ms
         own = (self.setup.ddq if self.setup else None) or {}
         return Bounds(
             clock_error_ms=own.get("max_clock_skew_ms", Bounds().clock_error_ms),
             store_timeout_ms=own.get("store_timeout_ms", Bounds().store_timeout_ms),
-            lateness_ms=round(healthy_ms),
             recovery_ms=round(recovery_s * 1_000),
             takeover_ms=round(takeover_s * 1_000),
         )
@@ -108,7 +100,6 @@ def save_plan(
     plan: RunPlan,
     gates: Mapping[str, float],
     played: list[Schedule],
-    timers_late_ms: float = 0.0,
 ) -> None:
     """Write schedule.json. A run calls this again before each schedule."""
     run = {
@@ -132,7 +123,7 @@ def save_plan(
         plan.command,
         {**run, "mode": plan.mode.value},
         dict(gates),
-        plan.bounds(timers_late_ms),
+        plan.bounds(),
         [json.loads(schedule.to_json()) for schedule in played],
     )
     path.write_bytes(msgspec.json.format(msgspec.json.encode(saved)) + b"\n")
@@ -164,4 +155,4 @@ def saved_bounds(path: Path) -> Bounds:
         return Bounds()
 
 
-__all__ = ["HOPS", "RunPlan", "read_plan", "save_plan", "saved_bounds"]
+__all__ = ["RunPlan", "read_plan", "save_plan", "saved_bounds"]

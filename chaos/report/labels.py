@@ -12,6 +12,9 @@ GATE_LABELS = {
     "served share when healthy": "share of requests served while no fault was active",
     "seconds of calm": "seconds in the calm phase after the faults",
     "waits judged in the calm": "due times checked for lateness in the calm phase",
+    "share of the calm without CPU waits": (
+        "share of the calm phase without CPU waits or late timers, which a busy machine lowers"
+    ),
     "cancels that beat the promotion": "cancels accepted just as the task became due",
     "cancels that the promotion beat": "cancels rejected just as the task became due",
     "reschedules that beat the promotion": "reschedules accepted just as the task became due",

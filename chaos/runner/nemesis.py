@@ -45,7 +45,6 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
         gates=required_gates(plan, chosen),
         timing=TIMING,
         needs=chosen.needs(plan),
-        allows_for_timers=True,
         end_to_end=True,
         calm=True,
         rate_share=chosen.rate_share,

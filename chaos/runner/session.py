@@ -29,7 +29,7 @@ from chaos.history.notes import PhaseNote, RunNote, TopicSettings
 from chaos.history.run_folder import Run
 from chaos.history.writer import HistoryWriter
 from chaos.plan.needs import Needs
-from chaos.plan.plan import HOPS, RunPlan, save_plan
+from chaos.plan.plan import RunPlan, save_plan
 from chaos.runner.application import create_topics, ddq_application, meets_gates
 from chaos.runner.background import in_background
 from chaos.runner.deployment import Deployment
@@ -38,7 +38,6 @@ from chaos.runner.lifecycle import Driver, Timing
 from chaos.runner.monitors.faults import PROBE_TOPIC, FaultRecorder
 from chaos.runner.monitors.processor_waits import processor_waits
 from chaos.runner.monitors.store import watching
-from chaos.runner.monitors.timers import timers
 from chaos.runner.monitors.usable import is_usable
 from chaos.runner.progress import Progress, shown
 from chaos.runner.topics import RETRY, create_topic, topic_settings
@@ -68,8 +67,6 @@ class Experiment:
         other_topics: the driver's own single-shard topics. Their traffic is not recorded, but G12
             counts their shards among those that schedulers lead.
         health_timeout_s: how long store and system may take to be healthy.
-        allows_for_timers: whether the measured lateness of this machine's timers is added to G6's
-            bound.
         end_to_end: whether an application runs beside the workload, and is checked too.
         rate_share: the fraction of the plan's rate at which the workload runs.
         calm: whether a calm phase follows the faults; see chaos/checker/excuses/calm.py.
@@ -83,7 +80,6 @@ class Experiment:
     needs: Needs = field(default_factory=Needs)
     other_topics: tuple[str, ...] = ()
     health_timeout_s: float = 60.0
-    allows_for_timers: bool = False
     end_to_end: bool = False
     calm: bool = False
     rate_share: float = 1.0
@@ -391,16 +387,11 @@ async def open_session(
     open_deployment: OpenDeployment,
     verbose: bool,
 ) -> AsyncIterator[RecordedSession]:
-    """Save the plan, and run the machine's monitors, the deployment and the clients for the block.
-
-    Afterwards the plan is saved again, with the measured timer delay added to its bounds.
-    """
+    """Save the plan, and run the CPU probe, the deployment and the clients for the block."""
     run, progress = Run(folder), Progress(experiment.title)
     save_plan(run.schedule, plan, experiment.gates, [])
     detail = console if verbose else Console(quiet=True)
-    measuring = timers(folder) if experiment.allows_for_timers else contextlib.nullcontext()
     async with (
-        measuring as measured,
         processor_waits(folder, run.waits),
         _logging_to(run.clients_log),
         open_deployment(plan, folder, experiment.needs) as deployment,
@@ -420,14 +411,6 @@ async def open_session(
                 console=console,
             )
             yield session
-        if measured is not None:
-            late_ms = measured.late_ms()
-            detail.print(
-                f"this machine's timers are up to {late_ms} ms late; G6 when healthy allows for "
-                f"it {HOPS} times",
-                highlight=False,
-            )
-            save_plan(run.schedule, plan, experiment.gates, session.played, late_ms)
 
 
 __all__ = ["Experiment", "RecordedSession", "open_session"]

@@ -8,11 +8,9 @@ Five causes excuse intervals of time. ``Excuses`` in excuses.py holds them in on
     limits.py   the shard was at a delivery limit
     workers.py  no worker asked for a task
 
-Two causes are measured as amounts of time, so they raise the limit instead:
+One cause is measured as an amount of time, and raises the limit of each task that it affected:
 
-    waits.py    CPU waits of the processes involved, for each late task
-    late timers of the machine, for the whole run: ``RunPlan.bounds`` in chaos/plan/plan.py adds
-                them to ``Bounds.lateness_ms``
+    waits.py    the processes involved waited for a CPU, or the machine's timers were late
 
 recovery.py and calm.py find when failing writes and faults stop being excuses.
 """

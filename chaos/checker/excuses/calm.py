@@ -11,7 +11,9 @@ from chaos.history.reader import History
 CALM = "calm"
 """The name of the phase in the history."""
 CALM_S = 10.0
-GATES = {"seconds of calm": CALM_S, "waits judged in the calm": 50.0}
+FREE_SHARE = "share of the calm without CPU waits"
+"""CPU waits are subtracted from lateness, so a machine with too many of them proves nothing."""
+GATES = {"seconds of calm": CALM_S, "waits judged in the calm": 50.0, FREE_SHARE: 0.5}
 
 
 def calm_span(history: History, timeline: Timeline) -> Interval:

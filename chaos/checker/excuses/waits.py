@@ -1,8 +1,8 @@
-"""Measures how long processes of ddq and of its store were runnable but waited for a CPU.
+"""Measures how much of an interval the machine took from ddq, by CPU waits and late timers.
 
 A promotion needs the shard's leading scheduler and the store's master; a delivery needs a server
 and the master. The samples do not say which process handled a task, so the longest wait among the
-processes of each kind counts.
+processes of each kind counts. A late timer shows a stall of all processes, and counts once.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 
 from chaos.checker.facts.timeline import MS
-from chaos.history.waits import WaitSample
+from chaos.history.waits import PERIOD_MS, WaitSample
 
 
 class ProcessorWaits:
@@ -41,10 +41,15 @@ class ProcessorWaits:
         """Return the CPU waits on a task's whole path, up to a handler in the application."""
         return self._waited_ms(("scheduler", "server", "store", "driver"), begin_ns, end_ns)
 
+    def free_share(self, begin_ns: int, end_ns: int) -> float:
+        """Return the share of an interval that neither a promotion nor a delivery may subtract."""
+        taken_ms = max(self.promotion_ms(begin_ns, end_ns), self.delivery_ms(begin_ns, end_ns))
+        return round(1 - taken_ms * MS / (end_ns - begin_ns), 3) if begin_ns < end_ns else 0.0
+
     def _waited_ms(self, kinds: Iterable[str], begin_ns: int, end_ns: int) -> int:
         length_ms = max(0, end_ns - begin_ns) // MS
         waited_ms = 0
-        for kind in kinds:
+        for kind in (*kinds, "timer"):
             processes = self._processes.get(kind, {}).values()
             waits_ms = [_between(*samples, begin_ns, end_ns) for samples in processes]
             waited_ms += min(length_ms, max(waits_ms, default=0))
@@ -52,10 +57,16 @@ class ProcessorWaits:
 
 
 def _between(times_ns: list[int], waited_ms: list[int], begin_ns: int, end_ns: int) -> int:
-    """Return a process's waits from the last sample before an interval to the first after it."""
+    """Return the most that a process can have waited within an interval."""
     first = max(0, bisect_right(times_ns, begin_ns) - 1)
     last = min(len(times_ns) - 1, bisect_left(times_ns, end_ns))
-    return max(0, waited_ms[last] - waited_ms[first])
+    total_ms = 0
+    for at in range(first + 1, last + 1):
+        added_ms = waited_ms[at] - waited_ms[at - 1]
+        # Linux counts a wait when it ends, so it may have begun before the previous sample.
+        since_ns = min(times_ns[at - 1], times_ns[at] - (added_ms + PERIOD_MS) * MS)
+        total_ms += min(added_ms, (min(end_ns, times_ns[at]) - max(begin_ns, since_ns)) // MS)
+    return max(0, total_ms)
 
 
 __all__ = ["ProcessorWaits"]

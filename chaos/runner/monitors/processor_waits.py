@@ -1,8 +1,8 @@
-"""Measures, from a separate process, how long the processes of a run wait for a CPU.
+"""Measures, from a separate process, how long the machine holds up the processes of a run.
 
 Linux counts how long each process was runnable but not running (/proc/PID/schedstat). On a busy
-machine that is hundreds of milliseconds per second. The timer probe (timers.py) misses these waits,
-because a process that uses little CPU is rarely made to wait.
+machine that is hundreds of milliseconds per second. That count misses a stall of the whole machine,
+so the probe also records how late its own timer fires, as the kind ``timer``.
 
 The probe finds local schedulers, servers and data nodes by their working directory in the run's
 folder, and the application's drivers as children of the same harness.
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from chaos.application.driver import DRIVER_MODULE
 from chaos.clusters.process.launch import launch
+from chaos.history.waits import PERIOD_MS
 
 _PROBE = """
 import json, os, sys, time
@@ -38,8 +39,16 @@ def kind_of(pid):
     is_store = where.startswith(folder + "/store") and "-server" in command[0]
     return "store" if is_store and "[sentinel]" not in " ".join(command) else ""
 
+def write(kind, process, waited_ms):
+    sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": process,
+              "waited_ms": int(waited_ms)}
+    print(json.dumps(sample), file=out)
+
 kinds, seen_s, looked_s = {}, {}, 0.0
+began_s, slept_s = time.monotonic() - time.process_time(), 0.0
 while True:
+    # Whatever time the probe spent neither computing nor in its requested sleeps.
+    write("timer", "probe", (time.monotonic() - began_s - time.process_time() - slept_s) * 1_000)
     if time.monotonic() - looked_s > 0.5:
         looked_s = time.monotonic()
         pids = {pid for pid in os.listdir("/proc") if pid.isdigit()}
@@ -58,10 +67,9 @@ while True:
                     waited_ns = int(file.read().split()[1])
             except OSError:
                 continue
-            sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": pid,
-                      "waited_ms": waited_ns // 1_000_000}
-            print(json.dumps(sample), file=out)
-    time.sleep(0.05)
+            write(kind, pid, waited_ns // 1_000_000)
+    time.sleep(PERIOD_S)
+    slept_s += PERIOD_S
 """
 
 
@@ -83,7 +91,7 @@ async def processor_waits(folder: Path, path: Path) -> AsyncIterator[None]:
 def _command(folder: Path, path: Path) -> list[str]:
     places = [str(folder.absolute()), str(path.absolute())]
     # With the name as an argument of its own, the probe would count itself as a driver.
-    source = f"DRIVER_MODULE = {DRIVER_MODULE!r}{_PROBE}"
+    source = f"DRIVER_MODULE, PERIOD_S = {DRIVER_MODULE!r}, {PERIOD_MS / 1_000}{_PROBE}"
     return [sys.executable, "-I", "-S", "-c", source, *places]
 
 

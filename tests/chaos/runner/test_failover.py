@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from chaos.checker.excuses.calm import FREE_SHARE
 from chaos.checker.judge import Results
 from chaos.faults import Mode
 from chaos.faults.nemesis import Schedule, Step
@@ -54,4 +55,7 @@ async def test_a_killed_master_comes_back_as_a_replica_and_the_promises_of_the_m
         # What the others say is not promised across a failover.
         assert kept >= ALWAYS, explained
     else:
-        assert results.verdict == "VALID", explained
+        assert kept == {promise.id for promise in results.promises}, explained
+        assert not results.problems, explained
+        # Other tests share the CPUs, so the run may rightly be UNKNOWN for that reason alone.
+        assert all(gate.met for gate in results.gates if gate.name != FREE_SHARE), explained

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -12,16 +13,25 @@ from typing import Literal
 import msgspec
 import pytest
 
+from chaos.checker.excuses import calm
+from chaos.checker.judge import judge
 from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
+from chaos.faults import Mode
+from chaos.history.notes import PhaseNote
 from chaos.history.operations import RetrySettings
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from chaos.history.waits import WaitSample, read_waits
+from chaos.plan.plan import RunPlan, save_plan
 from chaos.runner.monitors.processor_waits import processor_waits
 from tests.chaos.checker.test_promises import broken, g14, judged, ready_for_a_second
 
 BUSY = "import os\nos.sched_setaffinity(0, {int(os.environ['CPU'])})\nwhile True: pass"
+
+
+def waited_ms(path, kind):
+    return max((each.waited_ms for each in read_waits(path) if each.kind == kind), default=0)
 
 
 async def test_a_scheduler_that_shares_its_processor_waits_for_it(
@@ -44,14 +54,33 @@ async def test_a_scheduler_that_shares_its_processor_waits_for_it(
     path = Run(Path()).waits
     try:
         async with processor_waits(Path(), path):
-            while not any(sample.waited_ms > 50 for sample in read_waits(path)):  # noqa: ASYNC110 - another process writes it
+            while not waited_ms(path, "scheduler") > 50:  # noqa: ASYNC110 - another process writes it
                 await asyncio.sleep(0.05)
     finally:
         for child in children:
             await child.kill()
     assert {(sample.kind, sample.process) for sample in read_waits(path)} == {
-        ("scheduler", str(children[0].pid))
+        ("scheduler", str(children[0].pid)),
+        ("timer", "probe"),
     }
+
+
+async def test_a_stall_of_the_probe_is_recorded_as_a_late_timer(tmp_path, monkeypatch):
+    path, probes = Run(tmp_path).waits, []
+
+    async def launch_probe(*arguments, **options):
+        probes.append(await launch(*arguments, **options))
+        return probes[0]
+
+    monkeypatch.setattr("chaos.runner.monitors.processor_waits.launch", launch_probe)
+    async with processor_waits(tmp_path, path):
+        await eventually(lambda: read_waits(path), 30.0)
+        probes[0].signal(signal.SIGSTOP)
+        await eventually(lambda: probes[0].stopped, 30.0)
+        before_ms = waited_ms(path, "timer")
+        await asyncio.sleep(0.5)
+        probes[0].signal(signal.SIGCONT)
+        await eventually(lambda: waited_ms(path, "timer") >= before_ms + 400, 5.0)
 
 
 async def test_a_process_is_found_that_starts_as_one_of_a_container(tmp_path: Path) -> None:
@@ -85,12 +114,17 @@ def late_by(late_s: float) -> SyntheticHistory:
 Spent = dict[Literal["scheduler", "server", "store"], int]
 
 
-def write_waits(run: Run, spent: Spent) -> None:
-    """Samples by which processes waited for so many ms from 0.9 to 1.7 s, and much behind that."""
+def write_waits(run: Run, spent: Spent, since_ms: int = 900) -> None:
+    """Write samples by which processes waited this long within 0.8 s, and much longer later."""
     samples = [
         WaitSample(WALL_MS + at_ms, kind, kind, waited_ms)
         for kind, spent_ms in spent.items()
-        for at_ms, waited_ms in ((0, 70), (900, 70), (1_700, 70 + spent_ms), (9_000, 5_000))
+        for at_ms, waited_ms in (
+            (0, 70),
+            (since_ms, 70),
+            (since_ms + 800, 70 + spent_ms),
+            (9_000, 5_000),
+        )
     ]
     run.waits.write_bytes(b"".join(msgspec.json.encode(sample) + b"\n" for sample in samples))
 
@@ -118,5 +152,35 @@ def test_time_waited_for_a_processor_does_not_count_as_a_delivery_that_is_late(
     history = ready_for_a_second()
     g14(history)
     run = write_run(tmp_path, history)
-    write_waits(run, {"scheduler": 800, "server": server_ms, "store": store_ms})
+    write_waits(run, {"scheduler": 800, "server": server_ms, "store": store_ms}, since_ms=50)
     assert ("G14" in broken(judged(tmp_path, history))) == late
+
+
+def write_stall(run, at_ms, length_ms):
+    """Write the timer samples of a machine that stalled once."""
+    times_ms = [*range(0, at_ms + 1, 50), *range(at_ms + length_ms + 50, 20_000, 50)]
+    samples = [WaitSample(WALL_MS + t, "timer", "probe", length_ms * (t > at_ms)) for t in times_ms]
+    run.waits.write_bytes(msgspec.json.Encoder().encode_lines(samples))
+
+
+@pytest.mark.parametrize(("stall_at_ms", "late"), [(950, False), (50, True), (3_000, True)])
+def test_a_stall_excuses_only_the_part_of_a_wait_that_it_covers(tmp_path, stall_at_ms, late):
+    history = late_by(0.9)
+    write_stall(write_run(tmp_path, history), stall_at_ms, 1_000)
+    assert ("G6" in broken(judged(tmp_path, history))) == late
+
+
+@pytest.mark.parametrize(("stall_ms", "verdict"), [(1_000, "VALID"), (6_000, "UNKNOWN")])
+def test_a_machine_that_takes_much_of_the_calm_phase_proves_nothing(tmp_path, stall_ms, verdict):
+    history = SyntheticHistory()
+    history.note("harness", "phase", PhaseNote(calm.CALM))
+    for n in range(55):
+        history.wait(0.2)
+        history.enqueue(f"t{n}")
+        history.promote()
+        history.ack(history.lease())
+    history.note("harness", "phase", PhaseNote("drain"))
+    run = write_run(tmp_path, history)
+    write_stall(run, 2_000, stall_ms)
+    save_plan(run.schedule, RunPlan("failover", 1, Mode.QUORUM), calm.GATES, [])
+    assert judge(run).results.verdict == verdict
