@@ -37,6 +37,8 @@ longer than the cut excuses lateness, so that the scheduler's own recovery is ju
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
 _WITHOUT_DATA = PROCESS_TARGETS | {"sentinel"}
 _SILENT_HOST = ("silent-host", "master-host")
+_LOST_HOST = ("kill", "replica-host")
+_COLD_START = "cold-start"
 _OF_SCHEDULERS = [("pause", "scheduler-leader"), ("kill", "scheduler-leader")]
 _OF_OTHER_PROCESSES = [("kill", "worker"), ("kill", "worker"), ("kill", "api"), ("pause", "api")]
 
@@ -115,6 +117,9 @@ def deal(number: int) -> list[Hand]:
     for task in rng.sample(tasks, len(tasks)):
         free = [hand for hand in hands if not (task.last and any(k.last for k in hand.operator))]
         _least_loaded(free, [task]).operator.append(task)
+    for hand in hands:
+        if hand.mode is Mode.QUORUM and any(kind.name == _COLD_START for kind in hand.operator):
+            hand.stays = hand.stays or _LOST_HOST
     rows = sorted({kind.row for kind in _of_the_store()})
     # The Cluster run already has a class of faults, and supports few faults of other classes.
     others = [hand for hand in hands if hand.topology is not Topology.CLUSTER]
@@ -229,6 +234,8 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         longer = replace(EXPLORATORY, duration_s=plan.duration_s)
         middle.append(longer.schedule(plan.seed, plan.down_after_ms, plan.mode, possible))
     rng.shuffle(middle)
+    # The cold start comes last, so that the store loses a host before any further failover.
+    middle.sort(key=lambda each: any(step.kind == _COLD_START for step in each.steps))
     cut, quiet_ms = Step("cut", "scheduler-store", hold_ms=plan.down_after_ms), 0
     if ONE_SCHEDULER in plan.variant and possible(kind_named(cut.kind), cut.target):
         middle.append(schedule([cut]))

@@ -235,7 +235,9 @@ def _cluster(
     if not needs.sharded:
         if plan.setup:
             options |= {"store_lines": plan.setup.store, "sentinel_settings": plan.setup.sentinel}
-        return backend.cluster(**options, down_after_ms=plan.down_after_ms, mutation=mutation)
+        return backend.cluster(
+            **options, down_after_ms=plan.down_after_ms, mutation=mutation, as_shipped=True
+        )
     if backend.sharded is None:
         raise NotAvailableError("a Cluster runs as local processes only; give --cluster process")
     return backend.sharded(**options, node_timeout_ms=plan.down_after_ms)

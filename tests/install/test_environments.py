@@ -16,7 +16,15 @@ pytestmark = pytest.mark.timeout(900)
 
 UV = Path(sys.executable).with_name("uv")
 TRY = ROOT / "tools/try_installed.py"
-TEST_TOOLS = ["pytest", "pytest-asyncio", "pytest-timeout", "hypothesis", "msgspec", "trustme"]
+TEST_TOOLS = [
+    "pytest",
+    "pytest-asyncio",
+    "pytest-timeout",
+    "hypothesis",
+    "msgspec",
+    "trustme",
+    "pyyaml",
+]
 # The tests of the code that is closest to gRPC, protobuf, redis-py and pydantic.
 TESTS = [
     "tests/app/test_arguments.py",

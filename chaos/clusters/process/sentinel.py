@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from chaos.clusters import ClusterError, NodeKind, NotAvailableError, StoreNode
+from chaos.clusters import ClusterError, NodeKind, NotAvailableError, StoreNode, shipped
 from chaos.clusters.process.nodes import BASE_CONFIG, DATA_PORT, SENTINEL_PORT, ProcessCluster
 from chaos.clusters.process.watching import SYNC_POLL_S
 from chaos.clusters.resp import ReplyError, as_info, as_list, as_pairs, as_text
@@ -43,6 +43,7 @@ class SentinelCluster(ProcessCluster):
         sentinel_settings: further settings for the master, by Sentinel's names, and ``quorum``.
         bootstrap: start a new cluster as an operator does: the Sentinels know only the first node,
             and each data node goes through ``ddq node``. Slower than what is written down for all.
+        as_shipped: ``bootstrap``, with the flags that deploy/ gives to ``ddq node``.
         node_flags: further flags of ``ddq node``.
         mutation: arguments of Python that start ``ddq node`` with a seeded mutation.
         unconfigured: one replica more than configured, attached to the first master.
@@ -62,6 +63,7 @@ class SentinelCluster(ProcessCluster):
         store_lines: Sequence[str] | None = None,
         sentinel_settings: Mapping[str, int] | None = None,
         bootstrap: bool = False,
+        as_shipped: bool = False,
         node_flags: Sequence[str] = (),
         mutation: Sequence[str] = (),
         unconfigured: bool = False,
@@ -81,7 +83,8 @@ class SentinelCluster(ProcessCluster):
             "failover-timeout", failover_timeout_ms
         )
         self._sentinel_periods_ms = sentinel_periods_ms or {}
-        self._bootstrap = bootstrap
+        self._bootstrap = bootstrap or as_shipped
+        self._as_shipped = as_shipped
         self._node_flags = node_flags
         self._mutation = mutation
         self._appendfsync = appendfsync
@@ -144,36 +147,46 @@ class SentinelCluster(ProcessCluster):
 
     async def _start_by_bootstrap(self, first: StoreNode, others: Sequence[StoreNode]) -> None:
         for sentinel in self.sentinels:
-            self.write_config(sentinel, self._sentinel_config(sentinel, first, None))
+            self.renew_sentinel_file(sentinel)
             await self.launch(sentinel)
         await self._set_periods()
         for node in (first, *others):
             self.write_config(node, self._data_config(node))
             await self.restart(node)
-        await self.until(lambda: self.in_sync(first, others), 20.0, "the replicas are not in sync")
+        await self.until(lambda: self.in_sync(first, others), 60.0, "the replicas are not in sync")
+        async with contextlib.AsyncExitStack() as stack:
+            for sentinel in self.sentinels:
+                await stack.enter_async_context(self.quick_discovery(sentinel))
+            await self.until_sentinels_agree()
+
+    def renew_sentinel_file(self, sentinel: StoreNode) -> None:
+        """Give a stopped Sentinel the file of a new deployment, which knows only the first node."""
+        self.write_config(sentinel, self._sentinel_config(sentinel, self.data[0], None))
 
     def entrypoint(self, node: StoreNode) -> Sequence[str] | None:
         """``ddq node`` for a data node."""
         if node.kind is not NodeKind.DATA:
             return None
-        return [
-            *self._program(),
-            "node",
-            *(["--bootstrap"] if self._bootstrap and node == self.data[0] else []),
-            *self._node_flags,
-            "--data",
-            str(self.config(node).parent),
-            "--config",
-            str(self.template(node)),
-            "--server",
-            str(self.server),
-            "--announce",
-            node.address,
-            "--sentinels",
-            ",".join(sentinel.address for sentinel in self.sentinels),
-            "--master-name",
-            MASTER_NAME,
+        is_first = node == self._data_node(1)
+        options = {"bootstrap": "true"} if self._bootstrap and is_first else {}
+        if self._as_shipped:
+            options = shipped.node_options(first=is_first)
+        if "peers" in options:
+            options["peers"] = self.data_nodes
+        options |= {
+            "data": str(self.config(node).parent),
+            "config": str(self.template(node)),
+            "server": str(self.server),
+            "announce": node.address,
+            "sentinels": ",".join(sentinel.address for sentinel in self.sentinels),
+            "master-name": MASTER_NAME,
+        }
+        flags = [
+            f"--{name}" if value == "true" else f"--{name}={value}"
+            for name, value in options.items()
+            if not name.endswith("password")
         ]
+        return [*self._program(), "node", *self._node_flags, *flags]
 
     def _program(self) -> list[str]:
         """Return the command in front of ddq's arguments."""

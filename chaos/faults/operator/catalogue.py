@@ -28,8 +28,9 @@ OPERATOR_KINDS: tuple[Kind, ...] = (
     Kind(
         "cold-start",
         FaultRow.OPERATOR,
-        "one replica misses writes, then the whole store shuts down, one disk may lose data, and "
-        "the hosts boot in turn; the last host boots when healed",
+        "one replica misses writes, then the whole store shuts down, one disk may lose data, the "
+        "Sentinels may lose their files, and the hosts boot in turn; the last host boots when "
+        "healed",
         {"all-hosts": QUORUM},
         ColdStartFault,
         needs=_KILL_AND_DISK,
@@ -38,7 +39,8 @@ OPERATOR_KINDS: tuple[Kind, ...] = (
             "disk": DISKS,
             "gap_ms": (0, 1_500),
             "sentinels_last": (True, True, True, False),
-            "elect": (True, False),
+            "elect": (True, True, False),
+            "sentinel_files": ("kept", "lost"),
         },
         hold=(0.0, 0.0),
     ),

@@ -11,15 +11,20 @@ from functools import partial
 from chaos.clusters import NodeKind, StoreNode
 from chaos.clusters.resp import ReplyError
 from chaos.eventually import eventually
-from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
-from chaos.faults.operator.runbook import STEP_TIMEOUT_S, OperatorTask, boot, prepare
+from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Mode, Operated, Strength
+from chaos.faults.operator.rolling import coordinate_failover
+from chaos.faults.operator.runbook import STEP_TIMEOUT_S, OperatorTask, boot, discover, prepare
 from chaos.faults.targets import on_host, replicas
+from ddq.client import Durability, TopicSettings
+from ddq.errors import DdqError
 
 DISKS = ("stale", "truncated", "empty", "master-empty")
 _TAIL_BYTES = 100_000
 _SHUTDOWN_TIMEOUT_S = 30.0
 """A master that shuts down waits up to 10 s for its replicas."""
 _BOOT_TIMEOUT_S = 60.0
+_RESUME_TIMEOUT_S = 45.0
+"""Servers may wait 17.8 s for an election by the missing Sentinel."""
 _CONNECT_S = 0.5
 """The time that a Sentinel needs to connect to a node that has begun to listen."""
 _ELECTION_OVER = re.compile(rb"-failover-abort-no-good|\+switch-master")
@@ -44,12 +49,16 @@ class ColdStartFault(OperatorTask):
         sentinels_last: the Sentinels of the first two hosts start after their data nodes.
             Otherwise their first election may come too early, and the next one comes 20 s later.
         elect: with intact disks, the operator elects the node that ``ddq cold-start status``
-            names instead of waiting for the last host.
+            names instead of waiting for the last host. QUORUM must then confirm a write.
+        sentinel_files: ``lost``: every Sentinel starts with a new file, which names the first node
+            as master. That node has ``--bootstrap``, so it is made the stale replica if possible.
     """
 
     def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:
         super().__init__(context, target, strength)
         self._disk = str(strength.get("disk", "stale"))
+        self._forgets = strength.get("sentinel_files") == "lost"
+        self._are_files_new = False
         self._late: list[StoreNode] = []
         self._log_sizes: dict[StoreNode, int] = {}
 
@@ -57,6 +66,9 @@ class ColdStartFault(OperatorTask):
         """Stop everything, and boot all hosts but the last."""
         cluster = self._cluster
         master = await prepare(cluster)
+        if self._forgets and master == cluster.data[0] and await cluster.can_coordinate():
+            await coordinate_failover(cluster)
+            master = await cluster.master()
         stale, *current = await replicas(cluster)
         roles = {"master": [master], "stale": [stale], "current": current}
         first, second, self._late = (
@@ -72,6 +84,9 @@ class ColdStartFault(OperatorTask):
             await cluster.truncate_log(stale, _TAIL_BYTES)
         elif self._disk != "stale":
             await cluster.empty_disk(master if self._disk == "master-empty" else stale)
+        for sentinel in cluster.sentinels if self._forgets else ():
+            cluster.renew_sentinel_file(sentinel)
+            self._are_files_new = True
         await self._boot_in_turn(first, second)
         with contextlib.suppress(TimeoutError):
             for node in {stale, *current} - set(self._late):
@@ -85,6 +100,9 @@ class ColdStartFault(OperatorTask):
         cluster = self._cluster
         # A split vote has no result, and is repeated after twice the failover timeout.
         limit_s = (2 * cluster.failover_timeout_ms + 3 * cluster.down_after_ms) / 1_000
+        if self._forgets:
+            # Sentinels with new files know no replica, so they have no node to elect.
+            limit_s = 2 * cluster.down_after_ms / 1_000
         with contextlib.suppress(TimeoutError):
             await eventually(
                 lambda: any(self._has_logged(n, _ELECTION_OVER) for n in cluster.sentinels), limit_s
@@ -93,10 +111,19 @@ class ColdStartFault(OperatorTask):
             raise DidNotHappenError(f"{', '.join(early)} started before its host was due to boot")
         return await self._elect() if self._strength.get("elect") and self._disk == "stale" else {}
 
+    async def heal(self) -> None:
+        """Boot the last host, and wait until Sentinels with new files know every node."""
+        await super().heal()
+        are_new, self._are_files_new = self._are_files_new, False
+        if are_new:
+            await self._cluster.wait_until_in_sync(STEP_TIMEOUT_S)
+            await asyncio.gather(*(discover(self._cluster, s) for s in self._cluster.sentinels))
+
     async def _elect(self) -> Evidence:
         """Follow steps 2 and 3 of "Cold start" in docs/RUNBOOKS.md."""
         cluster, ddq = self._cluster, self._context.ddq
-        if ddq is None:
+        # A missing Sentinel would need a new file from the operator before it returns.
+        if ddq is None or self._forgets:
             return {}
         sentinels = ("--sentinels", ",".join(each.address for each in cluster.sentinels))
         named = _ELECT.search(await ddq.run_command("cold-start", "status", *sentinels))
@@ -104,6 +131,8 @@ class ColdStartFault(OperatorTask):
             return {}
         await ddq.run_command("cold-start", "elect", named[1], "--yes", *sentinels)
         await cluster.wait_for_master(None, STEP_TIMEOUT_S)
+        if self._context.mode is Mode.QUORUM:
+            await _confirm_a_write(ddq)
         return {"elected": named[1]}
 
     async def _boot_in_turn(self, first: list[StoreNode], second: list[StoreNode]) -> None:
@@ -145,3 +174,14 @@ class ColdStartFault(OperatorTask):
             return True
 
         await eventually(stopped, _SHUTDOWN_TIMEOUT_S, problem, error=DidNotHappenError)
+
+
+async def _confirm_a_write(ddq: Operated) -> None:
+    """Check that QUORUM works again while the last host is still down."""
+    settings = TopicSettings(durability=Durability.QUORUM)
+    async with ddq.connect() as (client, *_):
+        try:
+            await client.create_topic("cold-start", settings=settings, timeout_s=_RESUME_TIMEOUT_S)
+            await client.stats("cold-start", timeout_s=_RESUME_TIMEOUT_S)
+        except DdqError as error:
+            raise DidNotHappenError(f"QUORUM did not resume after the election: {error}") from None

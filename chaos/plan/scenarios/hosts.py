@@ -131,6 +131,36 @@ HOSTS: tuple[ScriptedScenario, ...] = (
         gates={"operations": 400.0},
     ),
     ScriptedScenario(
+        "sentinels-forget",
+        "a stale node with --bootstrap does not become master when the Sentinels lose their files",
+        lambda _: [
+            [
+                step(
+                    "cold-start",
+                    "all-hosts",
+                    1.0,
+                    order="stale,master,current",
+                    gap_ms=1_500,
+                    sentinel_files="lost",
+                )
+            ]
+        ],
+        duration_s=45.0,
+        gates={"operations": 400.0},
+    ),
+    ScriptedScenario(
+        "host-lost-after-cold-start",
+        "QUORUM continues without one host, during a cold start and after it",
+        lambda _: [
+            [
+                step("cold-start", "all-hosts", 1.0, sentinels_last=True, elect=True),
+                step("kill", "replica-host", 1.0, wait=3.0, stays=True),
+            ]
+        ],
+        duration_s=45.0,
+        gates={"operations": 400.0},
+    ),
+    ScriptedScenario(
         "hosts-replaced",
         "hosts are replaced by the runbook, and an extra replica comes and goes, without a loss",
         lambda rng: [
