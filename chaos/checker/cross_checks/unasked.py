@@ -20,7 +20,7 @@ from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
 from chaos.history.journal import Entry
 from chaos.history.operations import CUT_OFF
-from chaos.history.reader import FOREVER_NS, Op
+from chaos.history.reader import Op
 
 PROMISES: Mapping[str, str] = MappingProxyType(
     {
@@ -75,21 +75,17 @@ def _latest_ns(op: Op) -> int:
 
 
 def _needs_a_deletion(view: RunView, case: Case, entry: Entry) -> bool:
-    """Return whether an entry is a purge that only the deletion of a dead task can explain.
-
-    On a topic without bulk deletions or retention, G2's own rule finds a purge without a cause.
-    """
+    """Return whether an entry is a purge that only the deletion of a dead task can explain."""
     if entry.op != "purge":
         return False
-    if not (view.settings(case.topic).dead_retention_ms or view.grouped.dead_deletions_of(case)):
-        return False
+    until_ns = view.store_span_ns(entry.at_ms)[1] + SLACK_NS
     replaced = any(
         each.op == "enqueue" and each.lineage == entry.lineage for _, each in case.entries
     )
     return not (
         replaced
         or is_past_retention(view, case, entry)
-        or may_be_purged(view, case, entry.incarnation, FOREVER_NS)
+        or may_be_purged(view, case, entry.incarnation, until_ns)
     )
 
 

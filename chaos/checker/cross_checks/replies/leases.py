@@ -105,7 +105,7 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
     able = [
         (op.begin_ns - SLACK_NS, op.closed_ns + SLACK_NS, op.request.topics, op.request.max_tasks)
         for op in view.grouped.retrieves
-        if op.outcome == "info" or may_have_lapsed(view, op)
+        if op.outcome == "info" or (op.ok and may_have_lapsed(view, op))
     ]
     able += [
         (op.begin_ns - near_ns(view), op.end_ns, op.request.topics, op.request.max_tasks - 1)

@@ -1,0 +1,63 @@
+"""After a definite error of the library nothing has changed, whatever the request was."""
+
+import pytest
+
+from tests.chaos.checker.test_operators import OperatedHistory
+from tests.chaos.checker.test_promises import explanation, judged
+
+WRITES = (
+    "enqueue", "retrieve", "ack", "run_again", "nack", "extend", "release", "snooze", "cancel",
+    "cancel_by_key", "reschedule", "redrive", "delete_dead", "delete_dead_tasks", "purge", "pause",
+    "resume",
+)  # fmt: skip
+
+
+def with_every_write():
+    history = OperatedHistory()
+
+    def leased(name=""):
+        if name:
+            history.enqueue(name)
+        # Far enough apart that no request can explain the effect of another.
+        history.wait(0.1)
+        history.promote()
+        return history.lease(lease_ms=1_000)
+
+    history.extend(lease := leased("a"))
+    history.release(lease)
+    history.snooze(leased(), delay_ms=0)
+    history.nack(leased(), dead=True)
+    history.redrive("a")
+    history.run_again(leased(), delay_ms=0)
+    history.ack(leased())
+    history.nack(leased("b"), dead=True)
+    history.delete_dead("b")
+    history.nack(leased("c"), dead=True)
+    history.delete_dead_tasks()
+    history.enqueue("d", delay_ms=60_000)
+    history.reschedule("d", delay_ms=50_000)
+    history.cancel("d")
+    history.enqueue("e", delay_ms=60_000, key="k")
+    history.cancel_by_key("k")
+    history.enqueue("f", delay_ms=100)
+    history.pause()
+    history.wait(5)
+    history.resume()
+    history.promote()
+    history.ack(history.lease())
+    history.enqueue("g", delay_ms=60_000)
+    history.purge()
+    return history
+
+
+def test_the_history_is_valid_without_errors(tmp_path):
+    results = judged(tmp_path, with_every_write())
+    assert results.verdict == "VALID", explanation(results)
+
+
+@pytest.mark.parametrize("op", WRITES)
+def test_a_request_that_took_effect_may_not_report_a_definite_error(op, tmp_path):
+    history = with_every_write()
+    reply = next(each for each in history.events if (each["op"], each["type"]) == (op, "ok"))
+    reply.update(type="fail", reply={"error": "STORE_UNREACHABLE"})
+    assert judged(tmp_path, history).verdict == "INVALID"
