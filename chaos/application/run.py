@@ -126,6 +126,15 @@ class Application:
         with contextlib.suppress(TimeoutError):
             await eventually(lambda: is_busy() or self._draining.is_set(), BUSY_TIMEOUT_S)
 
+    async def terminate_a_worker(self) -> None:
+        """Send SIGTERM to the worker with the most running handlers, unless one is restarting."""
+        if all(each.ready for each in self.workers):
+            max(self.workers, key=lambda worker: len(worker.running)).terminate()
+
+    async def tell(self, stories: Iterable[Story]) -> None:
+        """Play stories at the same time, beside the usual traffic."""
+        await asyncio.gather(*map(self._tell, stories))
+
     def stop_producing(self) -> None:
         """Enqueue no further tasks."""
         self._draining.set()

@@ -22,6 +22,7 @@ from chaos.checker.cross_checks.refusals import false_refusals
 from chaos.checker.cross_checks.replies import false_replies
 from chaos.checker.cross_checks.unasked import unasked_changes
 from chaos.checker.excuses.faults import has_wrong_clock
+from chaos.checker.excuses.takeovers import takeovers
 from chaos.checker.facts.availability import longest_outages, served
 from chaos.checker.gates import Gate, measure, required_gates
 from chaos.checker.inference.resolve import Resolution, resolve
@@ -35,6 +36,7 @@ from chaos.history.application import Event, read_events
 from chaos.history.journal import Journal, read_journal
 from chaos.history.notes import TopicSettings
 from chaos.history.reader import BadHistoryError, History, read_history
+from chaos.history.replies import Replies, read_replies
 from chaos.history.run_folder import Final, Run
 from chaos.history.waits import WaitSample, read_waits
 from models.promises import BY_ID
@@ -125,6 +127,7 @@ def judge(
             waits=read_waits(run.waits),
             application=read_events(run.application) if run.application.exists() else None,
             limited_journal=read_journal(limited) if limited.exists() else None,
+            replies=read_replies(run.replies),
         )
         judgement.results.seconds = round(time.perf_counter() - started, 3)
     return judgement
@@ -142,6 +145,7 @@ def judge_history(
     waits: Iterable[WaitSample] = (),
     application: Iterable[Event] | None = None,
     limited_journal: Journal | None = None,
+    replies: Replies | None = None,
 ) -> Judgement:
     """Judge a history that is already in memory.
 
@@ -153,9 +157,10 @@ def judge_history(
         waits: samples of how long the run's processes waited for a CPU.
         application: the log of the end-to-end application; None if the run had none.
         limited_journal: the journal of the application's topics with delivery limits, or None.
+        replies: the lost replies and the sent leases, or None.
     """
     view = RunView(history, journal, final, bounds, waits=waits)
-    view.limited_journal = limited_journal
+    view.limited_journal, view.replies = limited_journal, replies
     if application is not None:
         # A shifted clock may be behind at the enqueue and ahead at the delivery.
         shifted = has_wrong_clock(view.timeline)
@@ -176,7 +181,10 @@ def _calm_of_application(view: RunView) -> end_to_end.Calm | None:
         return view.waits.start_ms(round((begin_ms - wall_ms) * MS), round((end_ms - wall_ms) * MS))
 
     begin_ms, end_ms = wall_ms + begin_ns / MS, wall_ms + end_ns / MS
-    return end_to_end.Calm(begin_ms, end_ms, view.bounds.lateness_ms, waited_ms)
+    excused = [
+        (wall_ms + since // MS, wall_ms + till // MS) for since, till in takeovers(view.history)
+    ]
+    return end_to_end.Calm(begin_ms, end_ms, view.bounds.lateness_ms, waited_ms, excused)
 
 
 def judge_journal(path: Path, max_attempts: int | None = None) -> Judgement:

@@ -25,6 +25,7 @@ from chaos.history.operations import (
     RetrySettings,
 )
 from chaos.history.reader import History, Op
+from chaos.history.replies import Replies
 from chaos.history.run_folder import Final
 from chaos.history.waits import WaitSample
 
@@ -45,6 +46,7 @@ class RunView:
             by chaos/checker/inference/resolve.py.
         application: findings of the end-to-end check; None if the run had no application.
         limited_journal: the journal of the application's topics with delivery limits, or None.
+        replies: the lost replies and the sent leases; None if ddq's processes did not log them.
         known_orders: shape of a task → an order that explains it
             (chaos/checker/search/known_orders.py).
     """
@@ -75,6 +77,7 @@ class RunView:
         self.excuses = Excuses(self.facts)
         self.application: Findings | None = None
         self.limited_journal: Journal | None = None
+        self.replies: Replies | None = None
         self.order_breaks: dict[str, list[Anomaly]] | None = None
         self.chain_breaks: dict[str, list[Anomaly]] | None = None
         self.known_orders: dict[tuple[Any, ...], tuple[int, ...]] = {}

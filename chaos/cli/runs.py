@@ -31,14 +31,14 @@ from chaos.cli.options import (
 from chaos.faults import Mode
 from chaos.history.run_folder import Run
 from chaos.plan.features import FEATURES, GENERATED_FEATURES
-from chaos.plan.generator import complete, generate, round_seeds
+from chaos.plan.generator import ROUND, complete, generate, round_seeds
 from chaos.plan.plan import RunPlan, read_plan
 from chaos.plan.preflight import untestable
 from chaos.plan.scenarios.catalogue import CORE, EXPLORATORY, REGRESSION, SMOKE, scenario
 from chaos.plan.scenarios.scenario import DEFAULT_MODE
 from chaos.plan.user_config import Setup, read_setup
 from chaos.plan.variants import with_variant
-from chaos.runner.campaign import exit_code, run_all, show_whole
+from chaos.runner.campaign import exit_code, run_all, show_unreached, show_whole
 from chaos.runner.deployment import choose_backend
 from chaos.runner.folders import RUNS
 
@@ -61,6 +61,8 @@ Variant = Annotated[
 
 DEFAULTS = RunPlan("", 0, DEFAULT_MODE)
 NIGHTLY_ROUNDS = 10
+ROUNDS_FOR_ALL_PAIRS = 2
+"""After this many rounds, a pair of feature and situation that no run reached is a failure."""
 LEGEND = """\
 Each run injects faults under traffic, then checks the recorded history against ddq's promises.
   verdict   valid: every promise held; invalid: one was broken; unknown: too little evidence
@@ -270,6 +272,8 @@ def every(  # noqa: PLR0917 - typer calls it by name
     plans = default_plans(template, durability, out)
     out.print(LEGEND, highlight=False, soft_wrap=True)
     outcomes = run_all(plans, out, verbose=verbose, fail_fast=fail_fast)
+    if len(outcomes) == len(plans):
+        show_unreached(outcomes, out)
     met = len(outcomes) < len(plans) or show_whole(outcomes, out, verbose=verbose)
     raise typer.Exit(exit_code(outcomes) or (0 if met else Verdict.UNKNOWN.exit_code))
 
@@ -296,7 +300,7 @@ def nightly(  # noqa: PLR0917 - typer calls it by name
     """Run the default scenarios, then alternate random fault schedules and other scenarios.
 
     Each scenario runs at every durability level that promises to survive its faults. The seed sets
-    the order.
+    the order. After twelve random schedules, every feature must have met every situation.
     """
     out = Console()
     template = new_template(out, seed=seed, cluster=cluster, rate=rate, down_after_ms=down_after_ms)
@@ -327,7 +331,10 @@ def nightly(  # noqa: PLR0917 - typer calls it by name
         budget_s=60 * minutes,
         required_count=sum(map(_is_default, possible)) + 1,
     )
-    raise typer.Exit(exit_code(outcomes))
+    generated_count = sum(plan.scenario == EXPLORATORY.name for plan in possible[: len(outcomes)])
+    has_gaps = bool(generated_count) and show_unreached(outcomes, out)
+    is_incomplete = has_gaps and generated_count >= ROUNDS_FOR_ALL_PAIRS * ROUND
+    raise typer.Exit(exit_code(outcomes) or (Verdict.UNKNOWN.exit_code if is_incomplete else 0))
 
 
 def _is_default(plan: RunPlan) -> bool:

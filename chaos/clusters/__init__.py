@@ -42,7 +42,8 @@ class Role(StrEnum):
 class Ability(StrEnum):
     """What can be done to a cluster beyond watching it; one protocol below for each.
 
-    FAILPOINT is one of ddq's processes: see ``Failing`` in chaos/faults/model.py.
+    FAILPOINT and REPLIES belong to ddq's processes; see ``Failing`` in chaos/faults/model.py,
+    and chaos/faults/replies.py.
     """
 
     KILL = "kill"
@@ -55,6 +56,7 @@ class Ability(StrEnum):
     UNCONFIGURED = "unconfigured"
     CABLE = "cable"
     FAILPOINT = "failpoint"
+    REPLIES = "replies"
 
 
 @dataclass(frozen=True, slots=True)

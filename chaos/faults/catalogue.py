@@ -31,6 +31,7 @@ from chaos.faults.orders import (
 )
 from chaos.faults.partitions import partition
 from chaos.faults.power import PowerLossFault
+from chaos.faults.replies import LostRepliesFault
 from chaos.faults.settings import PriorityFault, UnconfiguredReplicaFault
 from chaos.faults.signals import (
     FailpointFault,
@@ -273,6 +274,17 @@ KINDS: tuple[Kind, ...] = (
         "connections are closed, and new ones refused",
         _LINK_TARGETS,
         CutLinkFault,
+    ),
+    Kind(
+        "lost-replies",
+        FaultRow.CONNECTIONS,
+        "all servers or all schedulers lose replies of scripts and RPCs that have taken effect",
+        {"api": EVERY, "scheduler": EVERY},
+        LostRepliesFault,
+        needs=frozenset({Ability.REPLIES}),
+        strengths={"share": (0.5, 0.8), "seed": range(1_000)},
+        hold=(6.0, 7.0),
+        topologies=frozenset(Topology),
     ),
     Kind(
         "clock-jump",

@@ -118,6 +118,19 @@ class CreditNote(Value):
     spent_by: str = ""
 
 
+class StopNote(Value):
+    """A signal to the event's process in the calm phase. Unlike a fault, it opens no window.
+
+    Attributes:
+        takeover_ms: how long the other processes may take to replace the stopped one.
+        sending_ms: how long before the event the signal may have arrived.
+    """
+
+    signal: Literal["SIGTERM", "SIGKILL"]
+    takeover_ms: int = 0
+    sending_ms: int = 0
+
+
 class PhaseNote(Value):
     """The part of the run that begins: load, fault, heal, calm, drain, end."""
 
@@ -132,6 +145,7 @@ NOTES: dict[str, type[Value]] = {
     "loss": LossNote,
     "metric": MetricNote,
     "credit": CreditNote,
+    "stop": StopNote,
     "phase": PhaseNote,
 }
 """Events of type ``info`` that are not operations; their content is in their reply."""

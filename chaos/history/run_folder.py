@@ -107,6 +107,11 @@ class Run:
         return self.folder / "waits.jsonl"
 
     @property
+    def replies(self) -> Path:
+        """The lost replies and the sent leases; see chaos/history/replies.py."""
+        return self.folder / "ddq" / "replies.jsonl"
+
+    @property
     def final(self) -> Path:
         """What was left after the drain."""
         return self.folder / "final.json"

@@ -226,9 +226,15 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
     if is_cluster and all(step.kind != "kill" for step in store):
         store += track([_short(kind_named("kill"))], in_the_store)
     beside = track(map(_short, KINDS), lambda kind, target: (kind.name, target) == hand.process)
-    beside += track(map(_short, KINDS), lambda _, target: target in _OF_DDQ, BESIDE)
+    lossy = kind_named("lost-replies")
+    others = (_short(kind) for kind in KINDS if kind is not lossy)
+    beside += track(others, lambda _, target: target in _OF_DDQ, BESIDE)
     tasks = {kind.name: track([kind], lambda *_: True) for kind in hand.operator}
-    middle = [schedule(store, beside)]
+    losses = (
+        [replace(step, wait_ms=0, settle=False) for step in track([lossy], at)]
+        for at in (lambda _, target: target == "api", lambda _, target: target == "scheduler")
+    )
+    middle = [schedule(store, beside, *losses)]
     middle += [schedule(tasks[kind.name]) for kind in hand.operator if not kind.last]
     if plan.duration_s:
         longer = replace(EXPLORATORY, duration_s=plan.duration_s)

@@ -59,6 +59,8 @@ def first_anomaly(judgement: Judgement) -> list[str]:
         f"first anomaly, at {seconds(at_ns)}: {on_run_scale(view, first['summary'])}",
         f"fault before it: {'; '.join(map(_describe, before)) or 'none'}",
     ]
+    stops = [note for note in view.history.notes if note.op == "stop" and note.time_ns <= at_ns]
+    lines += [f"stop before it: {n.value.signal} {n.process}, {seconds(n.time_ns)}" for n in stops]
     if not active and len(begun) < len(windows):
         # The last evidence of a lost write is its receipt, which precedes the fault.
         lines.append(f"fault after it: {_describe(windows[len(begun)])}")

@@ -18,9 +18,11 @@ from rich.table import Table
 from chaos.checker.gates import GATES, Gate, measure
 from chaos.checker.inference.resolve import resolve
 from chaos.checker.judge import Judgement
+from chaos.checker.situations import PAIRS, reached_pairs
 from chaos.checker.verdict import HARNESS_FAILED
 from chaos.clusters import ClusterError
 from chaos.faults import KINDS, FaultRow
+from chaos.history.application import read_events
 from chaos.history.reader import BadHistoryError
 from chaos.history.run_folder import Run
 from chaos.plan.generator import playable
@@ -66,6 +68,7 @@ class RunOutcome(msgspec.Struct):
         rows: the classes of faults of which at least one fault was verified.
         excused_share: the largest fraction of the run for which a shard was excused from G6.
         recovery_ms: the longest time from a usable master to the next acknowledged write.
+        pairs: the pairs of feature and situation that occurred; see chaos/checker/situations.py.
     """
 
     name: str
@@ -80,6 +83,7 @@ class RunOutcome(msgspec.Struct):
     rows: list[str] = []
     excused_share: float = 0.0
     recovery_ms: int = 0
+    pairs: list[str] = []
 
     @property
     def exit_code(self) -> int:
@@ -183,6 +187,7 @@ def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
     results, view = judgement.results, judgement.view
     kinds = {window.kind for window in view.timeline.windows if window.verified}
     gates = measure(view, resolve(view), dict.fromkeys(GATES, 0.0))
+    log = Run(folder).application
     return RunOutcome(
         plan.name,
         results.verdict,
@@ -195,6 +200,7 @@ def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
         recovery_ms=results.recovery_ms,
         measured={gate.name: gate.measured for gate in gates},
         rows=sorted({each.row.value for each in KINDS if each.name in kinds}),
+        pairs=reached_pairs(view, read_events(log)) if log.exists() else [],
     )
 
 
@@ -285,6 +291,17 @@ def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: boo
         if verbose or not gate.met:
             console.print(f"all runs: {describe_gate(gate)}", highlight=False, soft_wrap=True)
     return all(gate.met for gate in gates)
+
+
+def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:
+    """Print the pairs of feature and situation that no run reached; return True if any."""
+    reached = {pair for outcome in outcomes for pair in outcome.pairs}
+    unreached = [pair for pair in PAIRS if pair not in reached]
+    count = f"{len(PAIRS) - len(unreached)} of {len(PAIRS)}"
+    console.print(f"all runs: {count} pairs of feature and situation were reached", highlight=False)
+    for pair in unreached:
+        console.print(f"    not reached: {pair}", highlight=False, soft_wrap=True)
+    return bool(unreached)
 
 
 def exit_code(outcomes: Sequence[RunOutcome]) -> int:

@@ -153,6 +153,7 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
         mutation=mutation,
         mutated_process=mutated_process,
         failpoints=Ability.FAILPOINT in needs.abilities and not mutation,
+        loses_replies=Ability.REPLIES in needs.abilities,
         previous=needs.previous,
         # ddq's store check would reject some operators' settings, and QUORUM behind an endpoint.
         store_check=not (plan.setup or needs.endpoint),
@@ -200,12 +201,17 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
             system.targets,
             client_ips,
             links,
-            {} if options.failpoints else {Ability.FAILPOINT: "ddq was started without failpoints"},
+            _lacking(options),
             system,
             endpoint,
             plan.mode,
         )
         yield Deployment(folder, cluster, system, context, missing)
+
+
+def _lacking(options: SystemOptions) -> dict[Ability, str]:
+    abilities = {Ability.FAILPOINT: options.failpoints, Ability.REPLIES: options.loses_replies}
+    return {each: "ddq was started without it" for each, is_on in abilities.items() if not is_on}
 
 
 def _mutation(plan: RunPlan) -> tuple[tuple[str, ...], str]:

@@ -87,7 +87,7 @@ def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
             except* (ClusterError, ReplyError, OSError) as errors:
                 early = [f"the faults ended early: {error}" for error in leaves(errors)]
             session.problems += early
-            if early:
+            if early or session.has_lost_writes:
                 break
             if plan.schedules:
                 continue

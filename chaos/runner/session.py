@@ -30,13 +30,15 @@ from chaos.history.run_folder import Run
 from chaos.history.writer import HistoryWriter
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan, save_plan
-from chaos.runner.application import create_topics, ddq_application, meets_gates
+from chaos.runner.application import create_topics, ddq_application, generated_design, meets_gates
 from chaos.runner.background import in_background
+from chaos.runner.calm_stops import CalmStops
 from chaos.runner.deployment import Deployment
 from chaos.runner.last_fault import is_last, play_last
 from chaos.runner.lifecycle import Driver, Timing
 from chaos.runner.monitors.faults import PROBE_TOPIC, FaultRecorder
 from chaos.runner.monitors.processor_waits import processor_waits
+from chaos.runner.monitors.rollback import lasting_rollback
 from chaos.runner.monitors.store import watching
 from chaos.runner.monitors.usable import is_usable
 from chaos.runner.progress import Progress, shown
@@ -93,6 +95,7 @@ class RecordedSession:
         client: a client whose requests are not recorded.
         faults: records the driver's faults and steps.
         problems: failures of the run itself. Any of them rules out a VALID verdict.
+        has_lost_writes: ddq has detected a loss, so the run skips further faults and the calm.
         played: every schedule that was begun.
         staying: heals the faults that are left in place during the calm phase.
     """
@@ -114,6 +117,7 @@ class RecordedSession:
         self.console = console
         self.faults = FaultRecorder(writer, progress, clients)
         self.problems: list[str] = []
+        self.has_lost_writes = False
         self.played: list[Schedule] = []
         self.staying = contextlib.AsyncExitStack()
         self._experiment = experiment
@@ -133,11 +137,14 @@ class RecordedSession:
         )
         self.topics = self._pool.topics
         self._application: Application | None = None
+        self._stops: CalmStops | None = None
         if experiment.end_to_end:
             self._application = ddq_application(plan, self.ddq, self._run)
             targets = {**deployment.context.processes, "worker": self._application.busy_worker}
             context = replace(deployment.context, processes=targets)
             self.deployment = replace(deployment, context=context)
+            if (design := generated_design(plan)) is not None:
+                self._stops = CalmStops(plan, design, self.ddq, self._application, writer)
         progress.done = lambda: writer.events // 2
         progress.unknown = lambda: self._pool.unknowns
 
@@ -204,7 +211,28 @@ class RecordedSession:
             self._pool.at_work(),
             self.staying,
         ):
-            yield
+            accepting = asyncio.create_task(self._accept_rollbacks(), name="chaos rollbacks")
+            try:
+                yield
+            finally:
+                accepting.cancel()
+                with contextlib.suppress(asyncio.CancelledError):
+                    await accepting
+
+    async def _accept_rollbacks(self) -> None:
+        """Accept each detected loss at once. Until then, requests wait for their timeouts."""
+        while True:
+            await lasting_rollback(self.deployment.system)
+            # The command fails while a fault keeps the store down, and is then repeated.
+            with contextlib.suppress(ClusterError):
+                await self._accept_rollback("the servers keep reporting ROLLBACK_DETECTED")
+
+    async def _accept_rollback(self, reason: str) -> None:
+        if not self.has_lost_writes:
+            self.problems.append(f"reset by `ddq store accept-rollback`, since {reason}")
+        self.has_lost_writes = True
+        self._writer.note("operator", "phase", PhaseNote("accept-rollback"))
+        await self.deployment.system.accept_rollback()
 
     @contextlib.asynccontextmanager
     async def fault_windows(self) -> AsyncIterator[None]:
@@ -222,13 +250,15 @@ class RecordedSession:
 
     async def settle(self) -> None:
         """Wait for health, run the calm phase, and extend the load until the gates are met."""
-        if not await self._check_healed():
+        if not await self._check_healed() or self.has_lost_writes:
             return
         calm_ms = time.time() * 1_000 + self.plan.bounds().recovery_limit_ms
         if self._experiment.calm:
             await asyncio.sleep(self.plan.bounds().recovery_limit_ms / 1_000)
             self.enter(CALM)
-            await asyncio.sleep(CALM_S)
+            await asyncio.gather(
+                asyncio.sleep(CALM_S), *([self._stops.play()] if self._stops else [])
+            )
         needed = self._experiment.gates.get("operations", 0)
         # After a timeout, the checker reports the missed gate.
         with contextlib.suppress(TimeoutError):
@@ -260,13 +290,13 @@ class RecordedSession:
             async with self.faults.step("repair", "fault left in place"):
                 self.faults.staying.clear()
                 await self.staying.aclose()
+        if self._stops is not None:
+            await self._stops.restart()
         await self._pool.stop_producing()
         try:
             self._drained = await self._pool.drain(DRAIN_TIMEOUT_S)
         except RollbackDetected as error:
-            self.problems.append(f"reset by `ddq store accept-rollback`, since {error}")
-            self._writer.note("operator", "phase", PhaseNote("accept-rollback"))
-            await self.deployment.system.accept_rollback()
+            await self._accept_rollback(str(error))
             self._drained = await self._pool.drain(DRAIN_TIMEOUT_S)
         if not self._drained:
             self.problems.append(f"it was not drained within {DRAIN_TIMEOUT_S:g} s")
@@ -292,7 +322,7 @@ class RecordedSession:
         except (RedisError, OSError) as error:
             self.problems.append(f"the nodes of the store could not be compared: {error}")
         self._run.write_final(final)
-        for schedule in filter(is_last, self.played):
+        for schedule in () if self.has_lost_writes else filter(is_last, self.played):
             self._progress.phase = "data loss"
             final.loss = await play_last(schedule, self.deployment.context, self.problems)
             self._run.write_final(final)

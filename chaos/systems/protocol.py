@@ -71,6 +71,9 @@ class System(Protocol):
     async def observe(self) -> Sequence[Observation]:
         """What each process that can lead reports now; one that does not answer leads nothing."""
 
+    async def rollback_errors(self) -> Mapping[str, float]:
+        """Return how often each server that responds has detected a loss of confirmed writes."""
+
     async def accept_rollback(self) -> None:
         """The operator's command after ROLLBACK_DETECTED: what the store lost is given up.
 

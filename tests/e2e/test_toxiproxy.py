@@ -9,7 +9,7 @@ import pytest
 
 from chaos.clusters import ClusterError
 from chaos.clusters.process import SentinelCluster
-from chaos.faults import KINDS, FaultContext, FaultRow
+from chaos.faults import KINDS, FaultContext
 from chaos.faults.links import STORE_HELLO, Toxiproxy
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
 from tools.repo import ROOT
@@ -28,7 +28,7 @@ async def test_every_kind_of_bad_connection_happens_and_is_undone(tmp_path: Path
         link = await toxiproxy.link("api-store", addresses, STORE_HELLO)
         context = FaultContext(cluster, links={link.name: link})
 
-        kinds = [each for each in KINDS if each.row is FaultRow.CONNECTIONS]
+        kinds = [each for each in KINDS if link.name in each.targets]
         steps = [
             Step(
                 each.name,

@@ -32,7 +32,7 @@ ENDINGS = ("raise", "retry", "snooze", "dead-letter", "exhaust", "run-again")
 OPERATIONS = ("purge", "redrive", "delete-dead", "pause", "update", "read")
 LIMITS = ("max_leased", "max_leases_per_second")
 
-Role = Literal["main", "general", "limited", "operated", "deleted", "functions", "polled"]
+Role = Literal["main", "general", "limited", "operated", "deleted", "functions", "polled", "idle"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,3 +201,5 @@ def _topics(seed: int, features: Collection[str], deployed: Deployed) -> Iterato
     for role, causes in roles.items():
         if any(cause in features for cause in causes):
             yield topic(role, role)
+    # Only the stops of the calm phase use this topic; see chaos/runner/calm_stops.py.
+    yield topic("idle", "idle")

@@ -94,7 +94,18 @@ class Stories:
 
     def any(self) -> Story:
         """Return one of the stories that the design and the topic allow."""
-        features, role = self.design.features, self.topic.role
+        return self.rng.choice([self._plain, self._plain, *self._allowed()])()
+
+    def one_of_each(self) -> list[Story]:
+        """Return each story that is allowed, and a plain story with each ending."""
+        endings = [each for each in ENDINGS if each in self.design.features]
+        # A slow handler is still running when the caller stops a process.
+        slow = [self._ending(ending, sleep_ms=400, delay_ms=0) for ending in endings]
+        return [*slow, *(story() for story in self._allowed())]
+
+    def _allowed(self) -> list[Callable[[], Story]]:
+        features = self.design.features
+        role = "general" if self.topic.role == "idle" else self.topic.role
         allowed: dict[Callable[[], Story], bool] = {
             self._plain: True,
             self._cancelled: True,
@@ -107,8 +118,7 @@ class Stories:
             self._keyed: "keys" in features and role in {"general", "functions"},
             self._dead: bool({"redrive", "delete-dead"} & {*features}) and role == "operated",
         }
-        stories = [story for story, is_allowed in allowed.items() if is_allowed]
-        return self.rng.choice([self._plain, self._plain, *stories])()
+        return [story for story, is_allowed in allowed.items() if is_allowed]
 
     def long(self) -> Story:
         """Return a story whose handler outlasts two leases.
@@ -120,15 +130,19 @@ class Stories:
         return [Step([self.enqueue(0, sleep_ms=sleep_ms, slow_attempts=1)])]
 
     def _plain(self) -> Story:
-        rng, is_polled = self.rng, self.topic.role == "polled"
         endings = [each for each in ENDINGS if each in self.design.features]
-        ending = rng.choice(["", *endings])
-        orders: dict[str, Any] = {"sleep_ms": 0 if is_polled else rng.choice((0, 0, 50, 400))}
+        ending = self.rng.choice(["", *endings])
+        sleep_ms = 0 if self.topic.role == "polled" else self.rng.choice((0, 0, 50, 400))
+        return self._ending(ending, sleep_ms, self.rng.choice((0, self.rng.randrange(1_500))))
+
+    def _ending(self, ending: str, sleep_ms: int, delay_ms: int) -> Story:
+        rng, is_polled = self.rng, self.topic.role == "polled"
+        orders: dict[str, Any] = {"sleep_ms": sleep_ms}
         if ending in {"raise", "exhaust"}:
             orders["failures"] = 1 if ending == "raise" else 100
         elif ending and not (is_polled and ending == "run-again"):
             orders |= {"ending": ending, "delay_ms": rng.randrange(1, 700)}
-        request = self.enqueue(rng.choice((0, rng.randrange(1_500))), **orders)
+        request = self.enqueue(delay_ms, **orders)
         # Only this story uses threads, because calls from threads have no defined order.
         if "function" in request.options and "blocking-calls" in self.design.features:
             request.options["in_thread"] = rng.random() < 0.5

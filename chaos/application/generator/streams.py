@@ -45,7 +45,9 @@ def _of_topic(design: Design, topic: TopicDesign) -> Iterator[Stream]:
         yield _paced(stories, lambda: _burst(stories), (4.0, 6.0), 1)._replace(awaits_handlers=True)
     elif topic.role == "deleted":
         yield _paced(stories, lambda: _short_life(stories), (3.0, 5.0), 1)
-    elif topic.role != "main" and (topic.role != "functions" or "functions" in design.features):
+    elif topic.role not in {"main", "idle"} and (
+        topic.role != "functions" or "functions" in design.features
+    ):
         yield _paced(stories, stories.any, PACES[topic.pace], STORIES_AT_ONCE)
     if topic.role == "operated":
         operator = Stories(design, topic, "operator")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
@@ -16,12 +16,14 @@ class Calm:
     Attributes:
         lateness_ms: the time limit for a promotion, and separately for a delivery.
         waited_ms: returns how much of an interval the processes involved waited for a CPU.
+        takeovers_ms: the intervals in which a killed scheduler may still have led its shards.
     """
 
     begin_ms: float
     end_ms: float
     lateness_ms: float
     waited_ms: Callable[[float, float], float] = lambda _begin_ms, _end_ms: 0.0
+    takeovers_ms: Sequence[tuple[int, int]] = ()
 
     def __contains__(self, at_ms: float) -> bool:
         return self.begin_ms <= at_ms <= self.end_ms

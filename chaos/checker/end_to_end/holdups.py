@@ -1,4 +1,4 @@
-"""Finds holdups: intervals in which a due task may wait for a free slot, a pause or a limit."""
+"""Finds holdups: times when a due task may wait for a slot, a pause, a limit or a leader."""
 
 from __future__ import annotations
 
@@ -54,6 +54,7 @@ class Holdups:
     def _topic(self, topic: str) -> Spans:
         if topic not in self._of_topic:
             spans = [*self._no_slot, *self._paused(topic), *self._limited(topic)]
+            spans += self._calm.takeovers_ms
             self._of_topic[topic] = Spans(spans)
         return self._of_topic[topic]
 
@@ -82,7 +83,7 @@ class Holdups:
     def _paused(self, topic: str) -> Iterator[Interval]:
         calls = self._log.requests.get((topic, ""), [])
         resumes = [call for call in calls if call.op == "resume" and call.ok]
-        for pause in (call for call in calls if call.op == "pause"):
+        for pause in (call for call in calls if call.op == "pause" and not call.failed):
             # During a fault, a delayed attempt of the pause may arrive after its resume.
             after_ms = max(pause.sent_ms, self._calm.begin_ms)
             ends_ms = (resume.answered_ms for resume in resumes if resume.sent_ms > after_ms)

@@ -3,7 +3,7 @@
 Five causes excuse intervals of time. ``Excuses`` in excuses.py holds them in one list:
 
     writes.py   clients could not write to the shard
-    faults.py   a fault can delay tasks although writes succeed
+    faults.py   a fault can delay tasks although writes succeed; takeovers.py in the calm phase
     pauses.py   the topic was paused
     limits.py   the shard was at a delivery limit
     workers.py  no worker asked for a task

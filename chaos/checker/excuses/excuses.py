@@ -11,16 +11,19 @@ from chaos.checker.excuses.intervals import (
     RunFacts,
     Stage,
     extended_deadline_ns,
+    with_cause,
 )
 from chaos.checker.excuses.pauses import paused_topics
 from chaos.checker.excuses.recovery import recovered_spans
+from chaos.checker.excuses.takeovers import takeovers
 from chaos.checker.excuses.workers import full_workers
 from chaos.checker.excuses.writes import failing_writes
 from chaos.checker.facts.spans import Spans
+from chaos.checker.facts.timeline import MS
 
 ALL_CAUSES = frozenset(Cause)
 OUTAGES = frozenset({Cause.FAILING_WRITES, Cause.FAULT})
-"""The causes that end once the store has recovered, and never reach into the calm phase."""
+"""The causes that end once the store has recovered; in the calm phase, only a takeover counts."""
 OUTAGES_AND_PAUSES = OUTAGES | {Cause.PAUSED_TOPIC}
 
 _Key = tuple[Cause, Stage, str | None, int | None]
@@ -39,6 +42,9 @@ class Excuses:
         of_writes = failing_writes(run, recovered)
         self.add(of_writes)
         self.add(delaying_faults(run, recovered))
+        catch_up_ns = run.bounds.lateness_ms * MS
+        late = [(begin_ns, end_ns + catch_up_ns) for begin_ns, end_ns in takeovers(run.history)]
+        self.add(with_cause(Cause.FAULT, Stage.PROMOTION, late))
         self.add(paused_topics(run, of_writes))
         self.add(full_workers(run))
 

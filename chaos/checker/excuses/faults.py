@@ -15,6 +15,7 @@ from chaos.checker.excuses.intervals import Cause, ExcusedInterval, RunFacts, St
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.facts.timeline import MS, Timeline, Window
 
+LOST_REPLIES = "lost-replies"
 SERVER_TARGETS = frozenset({"api", "client-api", "api-store"})
 """Targets at which a fault stops a server or its traffic."""
 _NO_SCHEDULER = frozenset({"api", "client-api", "sentinel", "sentinels", "worker"})
@@ -27,7 +28,7 @@ class Effect(Enum):
     INTERRUPTION = auto()
     """Stops or disturbs the target. What that excuses depends on the target alone."""
     STUTTER = auto()
-    """The target answers every request late, so writes may show no gap and nothing fails over."""
+    """The target is slow or retries often, but writes may show no gap and nothing fails over."""
     SLOW_DISK = auto()
     """Each write may still count as quick, while a delivery needs several in a row."""
     WRONG_CLOCK = auto()
@@ -36,6 +37,7 @@ class Effect(Enum):
 
 EFFECTS: Mapping[str, Effect] = {
     "stutter": Effect.STUTTER,
+    LOST_REPLIES: Effect.STUTTER,
     "slow-disk": Effect.SLOW_DISK,
     "clock-jump": Effect.WRONG_CLOCK,
     "clock-drift": Effect.WRONG_CLOCK,

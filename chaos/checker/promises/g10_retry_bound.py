@@ -2,7 +2,8 @@
 
 A lease does not count if it was, or may have been, released or snoozed; snoozes have a limit of
 their own. Nor does a lease count that no client received and that was refunded
-(chaos/checker/rules/refunds.py). A redrive begins a new run.
+(chaos/checker/rules/refunds.py); a lease that no server sent must be refunded
+(chaos/checker/rules/unsent.py). A redrive begins a new run.
 
 The backoff counts from the nack, or from the lease's expiry. A task also breaks G10 if it waits
 longer than its backoff, or becomes dead with attempts left although no worker asked for that.
@@ -17,6 +18,7 @@ from itertools import pairwise
 from chaos.checker.facts.cases import Case, Delivery
 from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.refunds import false_refunds
+from chaos.checker.rules.unsent import unrefunded_leases
 from chaos.checker.verdict import Found
 from chaos.checker.view import MS, RunView
 from chaos.history.journal import Entry
@@ -45,6 +47,7 @@ def check(view: RunView) -> Found:
         _entries(view, found, case)
         _retries(view, found, case)
         found.anomalies += false_refunds(view, case)
+        found.anomalies += unrefunded_leases(view, case)
     return found
 
 

@@ -153,6 +153,7 @@ class SentinelCluster(ProcessCluster):
         for node in (first, *others):
             self.write_config(node, self._data_config(node))
             await self.restart(node)
+        await self.until(lambda: self.answers(first), 60.0, f"{first.name} does not answer")
         await self.until(lambda: self.in_sync(first, others), 60.0, "the replicas are not in sync")
         async with contextlib.AsyncExitStack() as stack:
             for sentinel in self.sentinels:

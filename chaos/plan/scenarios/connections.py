@@ -34,6 +34,14 @@ CONNECTIONS: tuple[ScriptedScenario, ...] = (
         ],
     ),
     ScriptedScenario(
+        "replies-lost",
+        "a request whose reply is lost after its effect is retried without a second effect",
+        lambda rng: [
+            [step("lost-replies", target, 12.0, settle=False, share=0.8, seed=rng.randrange(1_000))]
+            for target in ("api", "scheduler")
+        ],
+    ),
+    ScriptedScenario(
         "failpoints",
         "a process that dies at any point of its exchange with the store leaves each request done "
         "or not done",

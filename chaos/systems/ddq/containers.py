@@ -40,7 +40,9 @@ class DockerSystem(ProcessSystem):
         return [PYTHON, *arguments] if arguments else [DDQ]
 
     def _launcher(self, name: str, ip: str) -> Launcher:
-        harnessed = bool(self._options.mutation) or self._options.failpoints
+        harnessed = (
+            bool(self._options.mutation) or self._options.failpoints or self._options.loses_replies
+        )
 
         async def launch(
             command: Sequence[str], *, log: Path, cwd: Path, env: Mapping[str, str] | None = None

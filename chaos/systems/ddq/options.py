@@ -9,6 +9,7 @@ from pathlib import Path
 from chaos.faults.model import Mode
 
 _FAILPOINTS = "chaos.systems.ddq.failpoints"
+_REPLIES = "chaos.systems.ddq.replies"
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,7 @@ class SystemOptions:
         mutation: arguments of Python that start ddq with a seeded mutation; empty: ddq as it is.
         mutated_process: name of the one process that has the mutation; "" for all.
         failpoints: start each process so that it can be made to die at a point of its program.
+        loses_replies: start each process so that it can be made to lose replies.
         previous: the release that each process runs until it is upgraded; empty for this version.
         config: a configuration file, which the other options override.
         store_url, data_nodes: used instead of the cluster's own.
@@ -40,6 +42,7 @@ class SystemOptions:
     mutation: Sequence[str] = ()
     mutated_process: str = ""
     failpoints: bool = False
+    loses_replies: bool = False
     previous: str = ""
     config: Path | None = None
     store_url: str = ""
@@ -51,9 +54,11 @@ class SystemOptions:
 
     def python(self, name: str, failpoint: Path | None) -> Sequence[str]:
         """Arguments of Python that start the process of this name; empty: it is ddq as it is."""
+        outer = ("-m", _REPLIES, "api" if name.startswith("api") else "scheduler")
+        inner: Sequence[str] = ("-m", _FAILPOINTS, str(failpoint)) if failpoint else ()
         if self.mutation and self.mutated_process in {"", name}:
-            return self.mutation
-        return ("-m", _FAILPOINTS, str(failpoint)) if failpoint else ()
+            inner = self.mutation
+        return (*outer, *inner) if self.loses_replies and name != "operator" else inner
 
     def flags(self) -> list[str]:
         """What ``ddq serve`` and ``ddq scheduler`` are given beside store and addresses."""

@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
 
 from chaos.clusters import ClusterError
 from chaos.clusters.process.launch import launch
@@ -26,7 +27,7 @@ from chaos.systems.ddq.process import METRICS_PORT, DdqProcess, Launcher
 from chaos.systems.ddq.replicas import differing_keys
 from chaos.systems.protocol import FindTarget, Observation
 from ddq.client import Access, Client
-from ddq.errors import DdqError
+from ddq.errors import DdqError, RollbackDetected
 from ddq.store.schema.keys import ShardId, unpack_id
 
 API_PORT = 50_051
@@ -42,6 +43,7 @@ _READ_TIMEOUT_S = 10.0
 _SHARDS_LED = "ddq_scheduler_shards_led"
 _COUNTERS = {"ddq_scheduler_deposed_total": "deposed_batches_refused"}
 """Counters of the processes that gates are measured on, by their name in a history."""
+_STORE_ERRORS = "name[]=ddq_store_errors_total"
 _OBSERVED = "&".join(f"name[]={name}" for name in (_SHARDS_LED, *_COUNTERS))
 """To parse all metrics every second took an eighth of the harness's time in Python."""
 
@@ -294,18 +296,20 @@ class ProcessSystem:
             for process, metrics in zip(self._schedulers, found, strict=True)
         ]
 
+    async def rollback_errors(self) -> Mapping[str, float]:
+        """Return the count of ROLLBACK_DETECTED of each server that responds."""
+        found = await asyncio.gather(*(_samples(api, _STORE_ERRORS) for api in self._apis))
+        return {
+            api.name: sum(s.value for s in samples if RollbackDetected.reason in s.labels.values())
+            for api, samples in zip(self._apis, found, strict=True)
+            if samples
+        }
+
     async def _metrics(self, process: DdqProcess) -> Mapping[str, float]:
         """The observed metrics of a process, summed over labels; empty if it does not answer."""
-        if not process.alive() or process.paused():
-            return {}
-        try:
-            text = (await ask_http(process.ip, METRICS_PORT, f"/metrics?{_OBSERVED}")).body
-        except OSError:
-            return {}
         sums: dict[str, float] = {}
-        for family in text_string_to_metric_families(text):
-            for sample in family.samples:
-                sums[sample.name] = sums.get(sample.name, 0.0) + sample.value
+        for sample in await _samples(process, _OBSERVED):
+            sums[sample.name] = sums.get(sample.name, 0.0) + sample.value
         return sums
 
     async def leader(self) -> DdqProcess:
@@ -356,6 +360,17 @@ class ProcessSystem:
         """The journals of these topics, from the surviving masters."""
         async with open_store(self._cluster) as store:
             return await write_journal(path, store, shards)
+
+
+async def _samples(process: DdqProcess, query: str) -> list[Sample]:
+    """Return the metrics that the query names; none if the process does not respond."""
+    if not process.alive() or process.paused():
+        return []
+    try:
+        text = (await ask_http(process.ip, METRICS_PORT, f"/metrics?{query}")).body
+    except OSError:
+        return []
+    return [sample for family in text_string_to_metric_families(text) for sample in family.samples]
 
 
 async def _wait_until_ready(process: DdqProcess) -> None:

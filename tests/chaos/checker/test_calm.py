@@ -6,7 +6,7 @@ from chaos.checker.bounds import Bounds
 from chaos.checker.excuses import calm
 from chaos.checker.judge import judge
 from chaos.faults import Mode
-from chaos.history.notes import PhaseNote, RoleNote
+from chaos.history.notes import PhaseNote, RoleNote, StopNote
 from chaos.history.operations import Topic
 from chaos.history.synthetic import SyntheticHistory, write_run
 from chaos.plan.plan import RunPlan, save_plan
@@ -131,3 +131,25 @@ def test_a_run_without_enough_calm_is_unknown(tmp_path, seconds, waits, fails_ov
     run = write_run(tmp_path, history)
     save_plan(run.schedule, RunPlan("failover", 1, Mode.QUORUM), calm.GATES, [])
     assert judge(run).results.verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("stop", "late_s", "expected"),
+    [
+        (StopNote("SIGTERM"), 0.2, set()),
+        (StopNote("SIGTERM"), 0.4, {"G6"}),
+        (StopNote("SIGKILL", 2_000), 2.2, set()),
+        (StopNote("SIGKILL", 2_000), 2.4, {"G6"}),
+    ],
+)
+def test_a_stopped_scheduler_is_replaced_in_the_documented_time(tmp_path, stop, late_s, expected):
+    history = SyntheticHistory()
+    enter(history, calm.CALM)
+    history.enqueue("a", delay_ms=100)
+    history.wait(0.1)
+    history.note("scheduler1", "stop", stop)
+    history.wait(late_s)
+    history.promote()
+    history.ack(history.lease())
+    enter(history, "drain")
+    assert broken(judged(tmp_path, history)) == expected

@@ -374,3 +374,14 @@ def test_a_series_has_no_gap_and_no_end(skips, left_out, is_lost):
     upcoming = [f"s@{each}000" for each in seconds if each >= 40]
     found = kinds([Series("s", "t", 2_000, bool(skips))], *runs, upcoming=upcoming)
     assert found == ({Kind.LOST} if is_lost else set())
+
+
+@pytest.mark.parametrize(("started_ms", "expected"), [(13_400, set()), (13_600, {Kind.LATE})])
+def test_the_takeover_from_a_killed_scheduler_delays_a_start(started_ms, expected):
+    calm = Calm(10_000, 30_000, 250, takeovers_ms=[(11_000, 13_000)])
+    assert kinds(enqueue(), run(at=started_ms), calm=calm) == expected
+
+
+@pytest.mark.parametrize(("outcome", "expected"), [("unknown", set()), ("failed", {Kind.LATE})])
+def test_a_pause_with_a_definite_error_holds_nothing_back(outcome, expected):
+    assert kinds(call("pause", 10_500, outcome=outcome), enqueue(), run(at=15_000)) == expected

@@ -5,9 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from chaos.checker.judge import judge
 from chaos.checker.search.search import Search
 from chaos.history.operations import RetrySettings
-from chaos.history.synthetic import SyntheticHistory
+from chaos.history.replies import Sent
+from chaos.history.synthetic import SyntheticHistory, write_run
 from models import operations as spec
 from tests.chaos.checker.test_known_orders import view_of
 from tests.chaos.checker.test_promises import broken, entry, explanation, judged
@@ -122,3 +124,36 @@ def test_an_id_is_used_again_after_a_refund(tmp_path, earlier_count):
     view = view_of(tmp_path, history)
     (case,) = view.cases
     assert Search(view, case, []).explains()
+
+
+@pytest.mark.parametrize(
+    ("sent", "withdrawn", "fault", "expected"),
+    [
+        (False, False, None, {"G10"}),
+        (False, False, ("kill", "replica"), {"G10"}),
+        (False, False, ("lost-replies", "api"), {"G10"}),
+        (False, True, None, set()),
+        (True, False, None, set()),
+        (False, False, ("kill", "api"), set()),
+        (False, False, ("cut", "api-store"), set()),
+    ],
+)
+def test_a_lease_that_no_server_sent_costs_no_attempt(tmp_path, sent, withdrawn, fault, expected):
+    history = SyntheticHistory(policy=RetrySettings(5, 0, 0, 1.0, 0.0))
+    history.enqueue("a")
+    history.promote()
+    history.retrieve(request_id="r", lease_ms=2_000, lost=True)
+    for phase in ("inject", "heal") if fault else ():
+        history.fault(*fault, phase)
+    if withdrawn:
+        history.step(spec.Withdraw((history.shard.tasks["a"].token,)), "r")
+    history.wait(2.01)
+    history.reap()
+    history.promote()
+    history.ack(last := history.lease())
+    run = write_run(tmp_path, history)
+    revisions = [last.revision, *([entry(history, "lease")["revision"]] if sent else [])]
+    run.replies.parent.mkdir()
+    lines = [Sent(history.topic, "a", revision) for revision in revisions]
+    run.replies.write_bytes(msgspec.json.Encoder().encode_lines(lines))
+    assert broken(judge(run).results) == expected

@@ -7,6 +7,7 @@ import sys
 import pytest
 import yaml
 
+from chaos.checker.situations import PAIRS
 from chaos.cli.app import main
 from chaos.plan.scenarios.catalogue import CORE, REGRESSION
 from chaos.runner.campaign import RunOutcome
@@ -18,14 +19,16 @@ from tools.repo import ROOT
 def campaign(monkeypatch, tmp_path):
     """Run a job's real command without clusters, and return the plans that it started."""
 
-    def run(job, minutes=60, seed=1):
+    def run(job, minutes=60, seed=1, pairs=PAIRS, status=0):
         plans = []
         monkeypatch.setattr(
             "chaos.runner.campaign.run_one",
-            lambda plan, *_, **__: plans.append(plan) or RunOutcome(plan.name, "VALID"),
+            lambda plan, *_, **__: (
+                plans.append(plan) or RunOutcome(plan.name, "VALID", pairs=pairs)
+            ),
         )
         (step,) = nightly.JOBS[job][1](nightly.Budget(minutes, seed, "docker", tmp_path))
-        assert main(step.command[3:]) == 0
+        assert main(step.command[3:]) == status
         return plans
 
     monkeypatch.delenv("STORE", raising=False)
@@ -46,6 +49,12 @@ def test_any_budget_runs_the_default_scenarios_and_then_a_generated_run(campaign
         assert generated.scenario == "exploratory"
     assert len({night[-1].seed for night in nights}) == 4
     assert campaign("chaos", 0, 3) == nights[3]
+
+
+@pytest.mark.parametrize(("minutes", "status"), [(0, 0), (60, 2)])
+def test_a_pair_that_stays_unreached_fails_a_whole_night(campaign, capsys, minutes, status):
+    campaign("chaos", minutes, pairs=PAIRS[1:], status=status)
+    assert capsys.readouterr().out.endswith(f"not reached: {PAIRS[0]}\n")
 
 
 def test_each_store_gets_its_own_generated_runs(campaign, monkeypatch):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, cast
-from unittest.mock import Mock, call
+from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 from rich.console import Console
@@ -27,6 +27,7 @@ from chaos.plan.plan import RunPlan
 from chaos.plan.scenarios.scenario import ScriptedScenario
 from chaos.runner.deployment import Deployment
 from chaos.runner.lifecycle import Timing
+from chaos.runner.monitors.rollback import lasting_rollback
 from chaos.runner.nemesis import nemesis
 from chaos.runner.run import perform
 from chaos.runner.session import Experiment, RecordedSession
@@ -157,6 +158,7 @@ class FakeSystem:
         self.folder = folder
         self.queue = FakeQueue()
         self.serves = True
+        self.rejected_count = 0
         self.access = Access(tls=True)
 
     async def start(self) -> None:
@@ -184,6 +186,10 @@ class FakeSystem:
 
     async def observe(self) -> Sequence[Observation]:
         return [Observation("queue", 1.0, {"deposed_batches_refused": 2.0})]
+
+    async def rollback_errors(self) -> Mapping[str, float]:
+        self.rejected_count += self.queue.rollback
+        return {"queue": self.rejected_count}
 
     async def accept_rollback(self) -> None:
         self.queue.done.append("accept rollback")
@@ -389,6 +395,32 @@ async def test_a_rollback_that_the_system_detects_is_accepted_and_is_a_problem(
     assert "accept-rollback" in problems[0]
     assert "accept rollback" in system.queue.done
     assert Run(tmp_path).read_final() is not None
+
+
+async def test_a_run_that_has_lost_writes_accepts_that_at_once_and_skips_its_other_faults(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("chaos.runner.monitors.rollback.PERIOD_S", 0.01)
+
+    async def restart_with_a_loss(process):
+        queue = process._queue
+        queue.up = queue.rollback = True
+        await eventually(lambda: not queue.rollback, 10)
+
+    monkeypatch.setattr(FakeProcess, "restart", restart_with_a_loss)
+    kill = Step("kill", "api", hold_ms=20, settle=False)
+    plan = replace(PLAN, schedules=(Schedule(((kill,),), 1_000),) * 3)
+    problems, system = await run(tmp_path, nemesis(plan, ScriptedScenario("fake", "", list)))
+    assert len(problems) == 1
+    assert "keep reporting ROLLBACK_DETECTED" in problems[0]
+    assert system.queue.done.count("kill") == 1
+
+
+async def test_a_single_rejection_by_a_deposed_master_is_no_loss(monkeypatch):
+    monkeypatch.setattr("chaos.runner.monitors.rollback.PERIOD_S", 0)
+    counts = [{"a": 0}, {"a": 1}, {"a": 1}, {}, {"a": 1}, {"a": 2}, {"a": 3}, {"a": 4}]
+    await lasting_rollback(system := Mock(rollback_errors=AsyncMock(side_effect=counts)))
+    assert system.rollback_errors.await_count == 7
 
 
 async def test_a_system_that_does_not_serve_afterwards_is_a_problem_and_is_still_collected(

@@ -1,0 +1,165 @@
+"""Runs ddq so that it can lose replies: ``KIND ARGUMENTS`` of ddq, or ``KIND -m MODULE ...``.
+
+While the file ``KIND.lose`` exists, a seeded share of the replies of scripts and RPCs is dropped
+after they took effect. Each type of request loses at most one reply in ``GAP_S``, so that a rare
+request is hit as often as a frequent one.
+
+The process appends each lost reply, and each lease that it sends, to ``replies.jsonl``; see
+chaos/history/replies.py. Both files are in its working directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import runpy
+import sys
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from google.protobuf.message import Message
+
+from ddq.cli import main
+from ddq.errors import WriteOutcomeUnknown
+from ddq.server.status import HandlerFailedError
+from ddq.server.transport.handler import RpcHandler
+from ddq.store.pipeline.pending import Committed, PendingRequest
+
+GAP_S = 3.0
+_READ_PERIOD_S = 0.1
+
+Write = Callable[[Any], Awaitable[None]]
+_answer = PendingRequest.answer
+_run = RpcHandler.run
+
+
+class Losses:
+    """Decides which replies are lost, and writes the log.
+
+    Args:
+        control: a JSON file with ``share`` and ``seed``; no reply is lost while it is missing.
+    """
+
+    def __init__(self, control: Path, log: Path) -> None:
+        self._control = control
+        self._log = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+        self._read_s = float("-inf")
+        self._share = 0.0
+        self._rng = random.Random()
+        self._lost_s: dict[object, float] = {}
+
+    @property
+    def is_on(self) -> bool:
+        """Return whether the fault is active."""
+        if (now_s := time.monotonic()) >= self._read_s + _READ_PERIOD_S:
+            self._read_s = now_s
+            try:
+                settings = json.loads(self._control.read_bytes())
+            except FileNotFoundError:
+                settings = {"share": 0.0}
+            if settings["share"] and not self._share:
+                self._rng.seed(settings["seed"])
+            self._share = settings["share"]
+        return self._share > 0
+
+    def loses(self, name: str, request: Any = None) -> bool:
+        """Return whether to drop the reply of a script or an RPC, and log it if so."""
+        if not self.is_on:
+            return False
+        fields = list(_fields(request)) if request is not None else []
+        # Requests with different options take different paths, so each counts as its own type.
+        key = name, frozenset(field for field, _ in fields)
+        is_recent = time.monotonic() < self._lost_s.get(key, float("-inf")) + GAP_S
+        if is_recent or self._rng.random() >= self._share:
+            return False
+        self._lost_s[key] = time.monotonic()
+        ids = [value for field, value in fields if field == "id"]
+        self._write(type="lost", at_ms=time.time_ns() // 1_000_000, name=name, ids=ids)
+        return True
+
+    def note_leases(self, reply: Any) -> None:
+        """Log the leases of a reply that is about to be sent."""
+        for lease in reply.tasks:
+            task = lease.task
+            self._write(type="sent", topic=task.topic, id=task.id, revision=task.revision)
+
+    def _write(self, **line: object) -> None:
+        # One unbuffered write, which neither SIGKILL nor another process can split.
+        os.write(self._log, json.dumps(line).encode() + b"\n")
+
+
+def _fields(message: Any) -> Iterator[tuple[str, object]]:
+    """Yield the fields that are set, at any depth. The name of an enum field includes its value."""
+    for field, value in message.ListFields():
+        yield (f"{field.name}={value}" if field.enum_type else field.name), value
+        for part in value if field.is_repeated else [value]:
+            if isinstance(part, Message):
+                yield from _fields(part)
+
+
+@contextmanager
+def losing(losses: Losses) -> Iterator[None]:
+    """Pass the replies of all scripts and RPCs of this process through ``losses``."""
+
+    def answer(request: PendingRequest, committed: Committed) -> None:
+        if not request.is_answered and losses.loses(request.script.name):
+            request.fail(WriteOutcomeUnknown("the harness dropped the store's reply"))
+        else:
+            _answer(request, committed)
+
+    async def run(handler: RpcHandler, request: Any, *rest: Any, write: Write | None = None) -> Any:
+        name = handler._name  # noqa: SLF001 - ddq's own class
+        if write is not None:
+            return await _stream(
+                losses, lambda own: _run(handler, request, *rest, write=own), write
+            )
+        reply = await _run(handler, request, *rest)
+        if name == "Retrieve":
+            if not reply.tasks:
+                return reply
+            losses.note_leases(reply)
+        if losses.loses(name, request):
+            # INTERNAL without details, which tells a client as little as a broken connection.
+            raise HandlerFailedError
+        return reply
+
+    with (
+        mock.patch.object(PendingRequest, "answer", answer),
+        mock.patch.object(RpcHandler, "run", run),
+    ):
+        yield
+
+
+async def _stream(losses: Losses, serve: Callable[[Write], Awaitable[Any]], write: Write) -> Any:
+    """Serve a StreamRetrieve. A lost reply ends the stream, as a broken connection would."""
+    is_lost = False
+
+    async def write_or_lose(reply: Any) -> None:
+        nonlocal is_lost
+        losses.note_leases(reply)
+        if reply.tasks and losses.loses("StreamRetrieve"):
+            is_lost = True
+            # After any other exception the server would know that the reply was not sent.
+            raise asyncio.CancelledError
+        await write(reply)
+
+    try:
+        return await serve(write_or_lose)
+    except asyncio.CancelledError:
+        if is_lost:
+            raise HandlerFailedError from None
+        raise
+
+
+if __name__ == "__main__":
+    with losing(Losses(Path(f"{sys.argv[1]}.lose"), Path("replies.jsonl"))):
+        if sys.argv[2:3] != ["-m"]:
+            sys.exit(main(sys.argv[2:]))
+        del sys.argv[:3]
+        runpy.run_module(sys.argv[0], run_name="__main__")

@@ -1,0 +1,54 @@
+"""A server loses replies after their effect only during the fault, and logs the leases it sends."""
+
+import sys
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from chaos.clusters.process.loopback import LoopbackNet
+from chaos.eventually import eventually
+from chaos.faults import DidNotHappenError, FaultContext, kind
+from chaos.history.replies import Sent, read_replies
+from chaos.systems.ddq.process import DdqProcess
+from ddq.client import Client
+
+
+@pytest.fixture
+async def client(store_server, tmp_path):
+    net = LoopbackNet.take(tmp_path)
+    address = f"{net.ip(1)}:50051"
+    command = [sys.executable, "-m", "chaos.systems.ddq.replies", "api", "serve", "--scheduler"]
+    command += ["--store", store_server.url, "--listen", address]
+    process = DdqProcess("api", net.ip(1), command, tmp_path, " on ")
+    try:
+        await process.restart()
+        await eventually(process.ready, 60)
+        async with Client(address) as made:
+            await made.create_topic("jobs")
+            yield made
+    finally:
+        await process.kill()
+        net.release()
+
+
+async def test_lost_replies_follow_their_effect_and_sent_leases_are_logged(client, tmp_path):
+    context = FaultContext(None, ddq=SimpleNamespace(folder=tmp_path))
+    fault = kind("lost-replies").make(context, "api", {"share": 1.0})
+    assert (await client.enqueue("jobs", task_id="before")).created
+    with pytest.raises(DidNotHappenError):
+        await fault.verify()
+    await fault.inject()
+    ids = (f"task{n}" for n in range(100_000))
+
+    async def is_retried():
+        # The retry finds the task that the first attempt created.
+        return not (await client.enqueue("jobs", task_id=next(ids))).created
+
+    await eventually(is_retried, 30)
+    await fault.verify()
+    await fault.heal()
+    (lease,) = await client.retrieve("jobs", wait=timedelta(seconds=10))
+    replies = read_replies(tmp_path / "replies.jsonl")
+    assert {lost.name for lost in replies.lost} >= {"enqueue", "Enqueue"}
+    assert replies.sent == {Sent("jobs", lease.id, lease.task.revision)}
