@@ -21,12 +21,14 @@ class WaitSample(Value):
         at_ms: the machine's wall clock.
         waited_ms: how long the process has been runnable but not running, since its start. For the
             kind ``timer``, the sum of the delays of the probe's own timer.
+        ran_ms: how long the process has been running; None if that was not measured.
     """
 
     at_ms: int
     kind: Literal["scheduler", "server", "store", "driver", "timer"]
     process: str
     waited_ms: int
+    ran_ms: int | None = None
 
 
 _SAMPLE = msgspec.json.Decoder(WaitSample)

@@ -3,6 +3,10 @@
 A promotion needs the shard's leading scheduler and the store's master; a delivery needs a server
 and the master. The samples do not say which process handled a task, so the longest wait among the
 processes of each kind counts. A late timer shows a stall of all processes, and counts once.
+
+On shared cores, a process waits briefly at almost every wake-up. Those waits add up to much of the
+time, yet delay no task for long, because the process clears its backlog and sleeps again. So only
+the waits of a period in which the process was almost always runnable count.
 """
 
 from __future__ import annotations
@@ -12,6 +16,9 @@ from collections.abc import Iterable
 
 from chaos.checker.facts.timeline import MS
 from chaos.history.waits import PERIOD_MS, WaitSample
+
+BUSY_SHARE = 0.75
+"""A process has a backlog if it runs or waits for this share of the time between two samples."""
 
 
 class ProcessorWaits:
@@ -23,11 +30,14 @@ class ProcessorWaits:
 
     def __init__(self, samples: Iterable[WaitSample], wall_ms: int) -> None:
         self._processes: dict[str, dict[str, tuple[list[int], list[int]]]] = {}
+        latest: dict[tuple[str, str], WaitSample] = {}
         for sample in samples:
             of_kind = self._processes.setdefault(sample.kind, {})
             times_ns, waited_ms = of_kind.setdefault(sample.process, ([], []))
             times_ns.append((sample.at_ms - wall_ms) * MS)
-            waited_ms.append(sample.waited_ms)
+            key = sample.kind, sample.process
+            before, latest[key] = latest.get(key), sample
+            waited_ms.append(waited_ms[-1] + _added_ms(before, sample) if before else 0)
 
     def promotion_ms(self, begin_ns: int, end_ns: int) -> int:
         """Return how much of an interval a promotion may have spent waiting for a CPU."""
@@ -54,6 +64,15 @@ class ProcessorWaits:
             waits_ms = [_between(*samples, begin_ns, end_ns) for samples in processes]
             waited_ms += min(length_ms, max(waits_ms, default=0))
         return min(length_ms, waited_ms)
+
+
+def _added_ms(before: WaitSample, after: WaitSample) -> int:
+    """Return a process's waits between two samples; 0 if it had no backlog then."""
+    waited_ms = after.waited_ms - before.waited_ms
+    if before.ran_ms is None or after.ran_ms is None:
+        return waited_ms
+    runnable_ms = waited_ms + after.ran_ms - before.ran_ms
+    return waited_ms if runnable_ms >= BUSY_SHARE * (after.at_ms - before.at_ms) else 0
 
 
 def _between(times_ns: list[int], waited_ms: list[int], begin_ns: int, end_ns: int) -> int:

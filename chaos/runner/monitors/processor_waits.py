@@ -39,9 +39,9 @@ def kind_of(pid):
     is_store = where.startswith(folder + "/store") and "-server" in command[0]
     return "store" if is_store and "[sentinel]" not in " ".join(command) else ""
 
-def write(kind, process, waited_ms):
+def write(kind, process, waited_ms, **more):
     sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": process,
-              "waited_ms": int(waited_ms)}
+              "waited_ms": int(waited_ms), **more}
     print(json.dumps(sample), file=out)
 
 kinds, seen_s, looked_s = {}, {}, 0.0
@@ -64,10 +64,10 @@ while True:
         if kind:
             try:
                 with open(f"/proc/{pid}/schedstat") as file:
-                    waited_ns = int(file.read().split()[1])
+                    ran_ns, waited_ns = map(int, file.read().split()[:2])
             except OSError:
                 continue
-            write(kind, pid, waited_ns // 1_000_000)
+            write(kind, pid, waited_ns // 1_000_000, ran_ms=ran_ns // 1_000_000)
     time.sleep(PERIOD_S)
     slept_s += PERIOD_S
 """

@@ -184,3 +184,13 @@ def test_a_machine_that_takes_much_of_the_calm_phase_proves_nothing(tmp_path, st
     write_stall(run, 2_000, stall_ms)
     save_plan(run.schedule, RunPlan("failover", 1, Mode.QUORUM), calm.GATES, [])
     assert judge(run).results.verdict == verdict
+
+
+@pytest.mark.parametrize(("ran_ms", "late"), [(2, True), (15, False)])
+def test_the_waits_of_a_process_that_still_sleeps_excuse_nothing(tmp_path, ran_ms, late):
+    history = late_by(0.5)
+    samples = [
+        WaitSample(WALL_MS + 50 * n, "scheduler", "1", 30 * n, ran_ms * n) for n in range(99)
+    ]
+    write_run(tmp_path, history).waits.write_bytes(msgspec.json.Encoder().encode_lines(samples))
+    assert ("G6" in broken(judged(tmp_path, history))) == late
