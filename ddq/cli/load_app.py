@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 import importlib.util
+import io
 import os
 import sys
 import traceback
@@ -34,15 +35,22 @@ def load_app(
     module, _, name = target.partition(":")
     if not all(part.isidentifier() for part in (*module.split("."), name)):
         raise UsageError(f"{target!r} is neither a topic nor MODULE:APP, such as shop.tasks:app")
+    # A task's print would otherwise reach a log file late, or never if the worker is killed.
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
     sys.path.insert(0, str(Path.cwd()))
     try:
-        app = getattr(_import_with_django(module), name, None)
+        imported = _import_with_django(module)
+        app = getattr(imported, name, None)
     except Exception as error:  # noqa: BLE001 - the application's code may raise anything
         if not (isinstance(error, ImportError) and f"{module}.".startswith(f"{error.name}.")):
             traceback.print_exc()
-        raise UsageError(f"cannot import {module} from {Path.cwd()}: {error}") from None
+        hint = ""
+        if module.endswith(".py") and Path(module).is_file():
+            hint = f"; leave out the suffix: ddq work {module.removesuffix('.py')}:{name}"
+        raise UsageError(f"cannot import {module} from {Path.cwd()}: {error}{hint}") from None
     if not isinstance(app, App):
-        raise UsageError(f"{module} has no ddq.app.App called {name!r}")
+        raise UsageError(f"{module} has no ddq.app.App called {name!r}{_name_clash(imported)}")
 
     def flagged(parameter: str) -> bool:
         source = context.get_parameter_source(parameter)
@@ -54,6 +62,15 @@ def load_app(
         app.access = access
     app.close()
     return app, app.address, app.access
+
+
+def _name_clash(imported: ModuleType) -> str:
+    """Return advice if the current folder has a file that another module of that name hides."""
+    own = Path(f"{imported.__name__}.py")
+    origin = getattr(imported, "__file__", None)
+    if not own.is_file() or (origin and Path(origin).resolve() == own.resolve()):
+        return ""
+    return f"; that name belongs to {origin or 'a built-in module'}, so rename {own}"
 
 
 def _import_with_django(module: str) -> ModuleType:

@@ -1,6 +1,7 @@
 """ddq work MODULE:APP."""
 
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -55,6 +56,7 @@ def test_tasks_enqueue_on_the_server_of_their_worker(
         ("absent:app", "", "No module named 'absent'"),
         ("my_tasks:", "", "MODULE:APP"),
         ("my_tasks:app", "", "no ddq.app.App called 'app'"),
+        ("my_tasks.py:app", "", "ddq work my_tasks:app"),
         ("my_tasks:app mail", "", "MODULE:APP"),
         ("my_tasks --reload", "app = App('a')", "ddq work my_tasks:app --reload"),
         ("my_tasks:app", "import ddq.app\nddq.app.App('a').recurring(cron='x')", "line 2"),
@@ -64,6 +66,31 @@ def test_a_bad_target_says_why(module, capfd, arguments, text, message):
     module.write_text(text)
     assert main(["work", *arguments.split()]) == 2
     assert message in capfd.readouterr().err
+
+
+def test_a_file_that_a_loaded_module_hides_must_be_renamed(module, ddq_address, capfd):
+    hidden = module.with_name("queue.py")
+    hidden.write_text(MODULE.format(topic="hidden", address=ddq_address))
+    assert main(["work", "queue:app"]) == 2
+    assert "rename queue.py" in capfd.readouterr().err
+    hidden.rename(module)
+    with SyncClient(ddq_address) as client:
+        client.enqueue("hidden", CALL)
+    assert main(["work", "my_tasks:app", "--count", "1"]) == 0
+
+
+def test_what_a_task_prints_reaches_a_pipe_at_once(module, ddq_address, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    module.write_text(MODULE.format(topic="piped", address=ddq_address))
+    with SyncClient(ddq_address) as client:
+        client.enqueue("piped", CALL)
+    command = [sys.executable, "-c", "import sys; from ddq.cli import main; sys.exit(main())"]
+    with subprocess.Popen([*command, "work", "my_tasks:app"], stdout=subprocess.PIPE) as worker:
+        try:
+            assert select.select([worker.stdout], [], [], 30)[0]
+            assert worker.stdout.readline() == b"ran 7\n"
+        finally:
+            worker.kill()
 
 
 CALL = b'{"function": "count", "arguments": {"n": 7}}'
