@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -113,13 +114,18 @@ def losing(losses: Losses) -> Iterator[None]:
         else:
             _answer(request, committed)
 
-    async def run(handler: RpcHandler, request: Any, *rest: Any, write: Write | None = None) -> Any:
+    async def run(
+        handler: RpcHandler,
+        request: Any,
+        remaining_s: float | None,
+        metadata: Callable[[], Any] | None = None,
+        write: Write | None = None,
+    ) -> Any:
         name = handler._name  # noqa: SLF001 - ddq's own class
+        serve = partial(_run, handler, request, remaining_s, metadata)
         if write is not None:
-            return await _stream(
-                losses, lambda own: _run(handler, request, *rest, write=own), write
-            )
-        reply = await _run(handler, request, *rest)
+            return await _stream(losses, serve, write)
+        reply = await serve()
         if name == "Retrieve":
             if not reply.tasks:
                 return reply
