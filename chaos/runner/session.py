@@ -51,6 +51,8 @@ from ddq.client import Client
 from ddq.errors import RollbackDetected
 
 DRAIN_TIMEOUT_S = 90.0
+DRAIN_AFTER_LOSS_S = 35.0
+"""Longer than a default lease. A run that has lost writes cannot become VALID by waiting."""
 APPLICATION_DRAIN_TIMEOUT_S = 45.0
 """Longer than all leases and backoffs of one task together, so any remaining task is stuck."""
 LOAD_EXTRA_MAX_S = 30.0
@@ -293,13 +295,14 @@ class RecordedSession:
         if self._stops is not None:
             await self._stops.restart()
         await self._pool.stop_producing()
+        timeout_s = DRAIN_AFTER_LOSS_S if self.has_lost_writes else DRAIN_TIMEOUT_S
         try:
-            self._drained = await self._pool.drain(DRAIN_TIMEOUT_S)
+            self._drained = await self._pool.drain(timeout_s)
         except RollbackDetected as error:
             await self._accept_rollback(str(error))
-            self._drained = await self._pool.drain(DRAIN_TIMEOUT_S)
+            self._drained = await self._pool.drain(timeout_s)
         if not self._drained:
-            self.problems.append(f"it was not drained within {DRAIN_TIMEOUT_S:g} s")
+            self.problems.append(f"it was not drained within {timeout_s:g} s")
         if self._application is not None:
             await self._application.drain(APPLICATION_DRAIN_TIMEOUT_S)
             self.problems += self._application.problems

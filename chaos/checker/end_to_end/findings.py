@@ -40,6 +40,7 @@ class Kind(StrEnum):
     DROPPED = "dropped after a failed handler"
     STUCK = "stuck"
     UNFINISHED_ACKED = "acked unfinished"
+    NOT_RELEASED = "failed by a stop"
     OUT_OF_ORDER = "calls out of order"
     STALE = "ran after its deadline"
     EXPIRED_EARLY = "expired early"

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections import defaultdict
 from collections.abc import Iterator
 
 from chaos.checker.end_to_end.findings import Kind, Violation
 from chaos.checker.end_to_end.log import REVOKING, Log, Request, Task
+from chaos.history.application import Signalled
 
 REMEMBERED_MS = 15_000
 """The queue remembers a finished id for at least this long, in every run."""
@@ -16,6 +18,7 @@ REMEMBERED_MS = 15_000
 def wrong_runs(log: Log, task: Task, early_ms: float) -> Iterator[Violation]:
     """Yield the runs and acks of a task that should not have happened."""
     yield from _unfinished_acks(task)
+    yield from _failed_by_a_stop(log, task)
     if not task.runs:
         return
     if task.request is None:
@@ -37,6 +40,22 @@ def _unfinished_acks(task: Task) -> Iterator[Violation]:
             how = f"had ended as {ends[-1]!r}" if ends else "had not ended"
             detail = f"was confirmed as finished, but its handler {how}"
             yield Violation(ack.at_ms, Kind.UNFINISHED_ACKED, task.name, detail)
+
+
+def _failed_by_a_stop(log: Log, task: Task) -> Iterator[Violation]:
+    """Yield the runs that a stopping worker counted as failed, instead of releasing their task."""
+    max_run_ms = (topic.max_run_ms if (topic := log.topics.get(task.topic)) else 0) or math.inf
+    for run in task.runs:
+        if run.verdict not in {"nacked", "dead"} or run.end is None or run.end.outcome != "stopped":
+            continue
+        begun_ms = run.start.leased_ms or run.start.at_ms
+        is_stopping = any(
+            isinstance(note, Signalled) and begun_ms <= note.at_ms <= run.ended_ms
+            for note in log.processes[run.start.process]
+        )
+        if is_stopping and run.settled_ms - begun_ms < max_run_ms:
+            detail = "was interrupted by its worker's stop, and lost an attempt"
+            yield Violation(run.settled_ms, Kind.NOT_RELEASED, task.name, detail)
 
 
 def _phantoms(task: Task, request: Request) -> Iterator[Violation]:

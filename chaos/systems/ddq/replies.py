@@ -24,13 +24,14 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import grpc
 from google.protobuf.message import Message
 
 from ddq.cli import main
 from ddq.errors import WriteOutcomeUnknown
 from ddq.server.status import HandlerFailedError
 from ddq.server.transport.handler import RpcHandler
-from ddq.store.pipeline.pending import Committed, PendingRequest
+from ddq.store.pipeline.pending import Committed, PendingRequest, size_bytes
 
 GAP_S = 3.0
 _READ_PERIOD_S = 0.1
@@ -38,6 +39,12 @@ _READ_PERIOD_S = 0.1
 Write = Callable[[Any], Awaitable[None]]
 _answer = PendingRequest.answer
 _run = RpcHandler.run
+
+
+class _FinalError(HandlerFailedError):
+    """An unknown outcome that clients do not retry; see "Errors" in docs/API.md."""
+
+    code = grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
 class Losses:
@@ -69,13 +76,17 @@ class Losses:
             self._share = settings["share"]
         return self._share > 0
 
-    def loses(self, name: str, request: Any = None) -> bool:
-        """Return whether to drop the reply of a script or an RPC, and log it if so."""
+    def loses(self, name: str, request: Any = None, shape: int = 0) -> bool:
+        """Return whether to drop the reply of a script or an RPC, and log it if so.
+
+        Args:
+            shape: distinguishes replies of one script, such as those with and without tasks.
+        """
         if not self.is_on:
             return False
         fields = list(_fields(request)) if request is not None else []
         # Requests with different options take different paths, so each counts as its own type.
-        key = name, frozenset(field for field, _ in fields)
+        key = name, shape, frozenset(field for field, _ in fields)
         is_recent = time.monotonic() < self._lost_s.get(key, float("-inf")) + GAP_S
         if is_recent or self._rng.random() >= self._share:
             return False
@@ -109,7 +120,8 @@ def losing(losses: Losses) -> Iterator[None]:
     """Pass the replies of all scripts and RPCs of this process through ``losses``."""
 
     def answer(request: PendingRequest, committed: Committed) -> None:
-        if not request.is_answered and losses.loses(request.script.name):
+        shape = size_bytes(committed.reply).bit_length() if losses.is_on else 0
+        if not request.is_answered and losses.loses(request.script.name, shape=shape):
             request.fail(WriteOutcomeUnknown("the harness dropped the store's reply"))
         else:
             _answer(request, committed)
@@ -125,7 +137,13 @@ def losing(losses: Losses) -> Iterator[None]:
         serve = partial(_run, handler, request, remaining_s, metadata)
         if write is not None:
             return await _stream(losses, serve, write)
-        reply = await serve()
+        try:
+            reply = await serve()
+        except WriteOutcomeUnknown:
+            # A retry would fetch the leases. Without one, the server has to withdraw them.
+            if name == "Retrieve" and "/" not in request.request_id and losses.loses("retry"):
+                raise _FinalError from None
+            raise
         if name == "Retrieve":
             if not reply.tasks:
                 return reply

@@ -385,3 +385,13 @@ def test_the_takeover_from_a_killed_scheduler_delays_a_start(started_ms, expecte
 @pytest.mark.parametrize(("outcome", "expected"), [("unknown", set()), ("failed", {Kind.LATE})])
 def test_a_pause_with_a_definite_error_holds_nothing_back(outcome, expected):
     assert kinds(call("pause", 10_500, outcome=outcome), enqueue(), run(at=15_000)) == expected
+
+
+@pytest.mark.parametrize(
+    ("verdict", "max_run_ms", "expected"),
+    [("released", 0, set()), ("nacked", 0, {Kind.NOT_RELEASED}), ("nacked", 300, set())],
+)
+def test_a_stopping_worker_releases_the_task_that_it_interrupts(verdict, max_run_ms, expected):
+    others = [Topic("t", max_run_ms=max_run_ms), Signalled("SIGTERM", at_ms=11_100, process="w")]
+    parts = enqueue(), run(verdict=verdict, **STOPPED), run(at=11_400), others
+    assert kinds(*parts, calm=None) == expected
