@@ -47,6 +47,7 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
         needs=chosen.needs(plan),
         end_to_end=True,
         calm=True,
+        all_retry=chosen.application(plan) is None,
         rate_share=chosen.rate_share,
     )
 

@@ -73,6 +73,7 @@ class Experiment:
         health_timeout_s: how long store and system may take to be healthy.
         end_to_end: whether an application runs beside the workload, and is checked too.
         rate_share: the fraction of the plan's rate at which the workload runs.
+        all_retry: whether every recorded producer retries its requests.
         calm: whether a calm phase follows the faults; see chaos/checker/excuses/calm.py.
     """
 
@@ -86,6 +87,7 @@ class Experiment:
     health_timeout_s: float = 60.0
     end_to_end: bool = False
     calm: bool = False
+    all_retry: bool = True
     rate_share: float = 1.0
 
 
@@ -136,6 +138,7 @@ class RecordedSession:
             seed=f"{plan.scenario}/{plan.seed}",
             rate=plan.rate * experiment.rate_share,
             access=deployment.system.access,
+            all_retry=experiment.all_retry,
         )
         self.topics = self._pool.topics
         self._application: Application | None = None

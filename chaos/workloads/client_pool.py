@@ -18,10 +18,14 @@ from chaos.history.writer import HistoryWriter
 from chaos.workloads import Actor, Load, Workload
 from chaos.workloads.actor import Part
 from chaos.workloads.write_probe import keep_writing
-from ddq.client import Access, Client
+from ddq.client import Access, Backoff, Client
 from ddq.errors import DdqError, RollbackDetected
 
 DRAIN_PERIOD_S = 0.5
+NO_RETRY = Backoff(initial_s=3_600.0, max_s=3_600.0)
+"""A client gives up at once if its next retry would come after the deadline."""
+NO_RETRY_EVERY = 3
+"""One of this many producers does not retry, since a retry hides a false error of a server."""
 WORKERS_MAX_TASKS = 64
 """More than a Worker of any workload asks for at the same time."""
 
@@ -32,7 +36,8 @@ class ClientPool:
     Args:
         clients: one for each order of the APIs, so that their first choices differ.
         seed: with an actor's name, the source of its random numbers.
-        access: of ``clients``, for the blocking ones that the pool creates.
+        access: of ``clients``, for the further ones that the pool creates.
+        all_retry: if False, some producers send each request only once.
     """
 
     def __init__(
@@ -44,6 +49,7 @@ class ClientPool:
         seed: str,
         rate: float,
         access: Access | None = None,
+        all_retry: bool = True,
     ) -> None:
         self.topics = [f"{workload.name}{n + 1}" for n in range(workload.topics)]
         self.load = Load(self.topics, rate)
@@ -51,8 +57,13 @@ class ClientPool:
         self._numbers = itertools.count(1)
         self._blocking = [BlockingClient(each, access) for each in clients if workload.blocking]
         asking = cast("Sequence[Client]", self._blocking or clients)
+        self._impatient = (
+            [] if all_retry else [Client(clients[-1].address, access=access, backoff=NO_RETRY)]
+        )
+        by_turn = [*[asking] * (NO_RETRY_EVERY - 1), self._impatient or asking]
         self._producers = [
-            self._actor(f"p{n}", n, writer, asking, seed) for n in range(workload.producers)
+            self._actor(f"p{n}", n, writer, by_turn[n % NO_RETRY_EVERY], seed)
+            for n in range(workload.producers)
         ]
         self._workers = [
             self._actor(f"w{n}", n, writer, clients, seed) for n in range(workload.workers)
@@ -120,6 +131,8 @@ class ClientPool:
         async with contextlib.AsyncExitStack() as stack, asyncio.TaskGroup() as group:
             for client in self._blocking:
                 stack.push_async_callback(client.close)
+            for impatient in self._impatient:
+                stack.push_async_callback(impatient.close)
             workers = [
                 group.create_task(self._work(actor), name=f"chaos {actor.name}")
                 for actor in self._workers

@@ -10,8 +10,12 @@ from chaos.clusters.process.loopback import LoopbackNet
 from chaos.eventually import eventually
 from chaos.faults import DidNotHappenError, FaultContext, kind
 from chaos.history.replies import Sent, read_replies
+from chaos.history.writer import HistoryWriter
 from chaos.systems.ddq.process import DdqProcess
+from chaos.workloads import find_workload
+from chaos.workloads.client_pool import NO_RETRY_EVERY, ClientPool
 from ddq.client import Client
+from ddq.errors import OutcomeUnknown
 
 
 @pytest.fixture
@@ -52,3 +56,17 @@ async def test_lost_replies_follow_their_effect_and_sent_leases_are_logged(clien
     replies = read_replies(tmp_path / "replies.jsonl")
     assert {lost.name for lost in replies.lost} >= {"enqueue", "Enqueue"}
     assert replies.sent == {Sent("jobs", lease.id, lease.task.revision)}
+
+
+async def test_some_producers_show_a_lost_reply_instead_of_retrying(client, tmp_path):
+    context = FaultContext(None, ddq=SimpleNamespace(folder=tmp_path))
+    await kind("lost-replies").make(context, "api", {"share": 1.0}).inject()
+    with HistoryWriter(tmp_path / "history.jsonl") as writer:
+        pool = ClientPool(
+            find_workload("mixed"), writer, [client], seed="", rate=1, all_retry=False
+        )
+        recorder = pool._producers[NO_RETRY_EVERY - 1].recorder
+        with pytest.raises(OutcomeUnknown):  # noqa: PT012 - the server reads its control file late
+            for n in range(3_000):
+                await recorder.enqueue("jobs", task_id=f"task{n}")
+        await pool._impatient[0].close()
