@@ -192,8 +192,9 @@ def test_each_change_in_contributing_names_its_files() -> None:
     changes = dict(zip(parts[::2], parts[1::2], strict=True))
     assert list(changes) == [
         "An RPC", "A task option", "A transition (Lua script)", "A fault",
-        "A promise and its checker", "A CLI command", "A page of the console", "A setting",
-        "A metric", "A line of the log",
+
+        "A feature of the generated application", "A promise and its checker", "A CLI command",
+        "A page of the console", "A setting", "A metric", "A line of the log",
     ]  # fmt: skip
     for change, text in changes.items():
         assert len({*named_paths(text)}) >= 3, change

@@ -32,6 +32,7 @@ def with_every_write():
     history.ack(leased())
     history.nack(leased("b"), dead=True)
     history.delete_dead("b")
+    history.wait(3)
     history.nack(leased("c"), dead=True)
     history.delete_dead_tasks()
     history.enqueue("d", delay_ms=60_000)

@@ -115,14 +115,14 @@ Spent = dict[Literal["scheduler", "server", "store"], int]
 
 
 def write_waits(run: Run, spent: Spent, since_ms: int = 900) -> None:
-    """Write samples by which processes waited this long within 0.8 s, and much longer later."""
+    """Write samples by which processes waited this long within 1 s, and much longer later."""
     samples = [
         WaitSample(WALL_MS + at_ms, kind, kind, waited_ms)
         for kind, spent_ms in spent.items()
         for at_ms, waited_ms in (
             (0, 70),
             (since_ms, 70),
-            (since_ms + 800, 70 + spent_ms),
+            (since_ms + 1_000, 70 + spent_ms),
             (9_000, 5_000),
         )
     ]

@@ -1,5 +1,6 @@
 """A server loses replies after their effect only during the fault, and logs the leases it sends."""
 
+import asyncio
 import sys
 from datetime import timedelta
 from types import SimpleNamespace
@@ -52,6 +53,7 @@ async def test_lost_replies_follow_their_effect_and_sent_leases_are_logged(clien
     await eventually(is_retried, 30)
     await fault.verify()
     await fault.heal()
+    await asyncio.sleep(0.2)  # A server rereads the control file if its copy is 0.1 s old.
     (lease,) = await client.retrieve("jobs", wait=timedelta(seconds=10))
     replies = read_replies(tmp_path / "replies.jsonl")
     assert {lost.name for lost in replies.lost} >= {"enqueue", "Enqueue"}
