@@ -122,6 +122,8 @@ async def launch_container(
     """
     # The user of the harness reads, and removes, what the program writes.
     options.setdefault("user", f"{os.getuid()}:{os.getgid()}")
+    # Callers read the log at once, perhaps before the container's shell has opened it.
+    await asyncio.to_thread(log.touch)
     container = await engine.call(
         engine.client.containers.create,
         image,

@@ -17,6 +17,7 @@ from chaos.systems.ddq.http import ask_http, offset_ms
 
 METRICS_PORT = 9_100
 _RESTART_PAUSE_S = 0.5
+_STOP_TIMEOUT_S = 60.0
 
 
 class Launcher(Protocol):
@@ -118,11 +119,20 @@ class DdqProcess:
             await self._child.kill()
 
     async def terminate(self) -> None:
-        """SIGTERM; returns when it has ended."""
+        """Send SIGTERM, and wait until the process has exited.
+
+        Raises:
+            ClusterError: it did not exit in time, and was killed.
+        """
         await self._stop_keeping()
         if self._child is not None:
             await self._child.send(signal.SIGTERM)
-            await self._child.wait()
+            try:
+                await asyncio.wait_for(self._child.wait(), _STOP_TIMEOUT_S)
+            except TimeoutError:
+                await self._child.kill()
+                problem = f"{self.name} still ran {_STOP_TIMEOUT_S:g} s after SIGTERM"
+                raise ClusterError(f"{problem} (see {self.log})") from None
 
     async def pause(self) -> None:
         """SIGSTOP; returns when the kernel has stopped it."""
