@@ -13,8 +13,9 @@ STRONGER_DEFAULT = "stronger-default"
 GENERATED_FEATURES = ("cluster", "endpoint", ONE_SCHEDULER, WEAKER_DEFAULT, STRONGER_DEFAULT)
 """These features rule out some faults, so only runs with generated faults can have them."""
 REQUEST_AGE_MS = 16_000
-"""``max_request_age_ms`` with short-retention, just above the client's default timeout. Finished
-ids must be kept for at least this long, plus twice ``max_clock_skew_ms``."""
+"""The servers' ``max_request_age_ms`` under the short-retention feature: just above the client's
+default timeout. The ids of finished tasks must be kept for at least this long plus twice
+``max_clock_skew_ms``, which gives ``RETENTION_MS``."""
 RETENTION_MS = REQUEST_AGE_MS + 2_000
 
 

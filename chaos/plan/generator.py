@@ -1,9 +1,12 @@
 """Generates a run from its seed: topology, durability, workload, faults and operator's tasks.
 
+An *operator's task* is maintenance such as replacing a host or a cold start, not a task in a queue.
+Most times are multiples of *down-after*, the time after which Sentinel considers a node down.
+
 Six consecutive seeds form a *round*. Together its runs cover every topology, every class of faults
-and every operator's task. The round's number decides how these are assigned (``deal``), and the
-assignment of one run is a ``Hand``. Faults come from the catalogue, so a new kind of fault is drawn
-without a change here.
+and every operator's task. ``deal`` distributes these among the six runs like cards, and the share
+of one run is a ``Hand``. Faults come from the catalogue in chaos/faults, so a new kind of fault is
+drawn without a change here.
 """
 
 from __future__ import annotations
@@ -26,14 +29,16 @@ from chaos.workloads import OPERATORS, REMINDERS, WORKLOADS
 
 ROUND = 6
 HOLD_MAX = 3.0
-"""The longest hold of a fault, in multiples of down-after, so that a round fits `make chaos`."""
+"""Limits how long a fault lasts, in multiples of down-after, to keep `make chaos` short."""
 BESIDE = 5.0
-"""How long further faults hit ddq's processes and connections, in multiples of down-after."""
+"""How long random faults hit ddq's processes and connections after the fault in ``Hand.process``,
+in multiples of down-after. They run in parallel with the faults of the store."""
 IDLE = 6.0
-"""How long the clients stay away around an idle failover, in multiples of down-after."""
+"""How long clients are disconnected in a run with ``Hand.idle``, in multiples of down-after."""
 QUIET = 2.0
-"""No fault follows the cut of a lone scheduler for this long, in multiples of down-after. That is
-longer than the cut excuses lateness, so that the scheduler's own recovery is judged."""
+"""The time without faults after a run's only scheduler was cut off from the store, in multiples of
+down-after. It outlasts the period in which the checker excuses lateness for that cut, so a
+scheduler that recovers too slowly is caught before the next fault can excuse it."""
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
 _WITHOUT_DATA = PROCESS_TARGETS | {"sentinel"}
 _SILENT_HOST = ("silent-host", "master-host")
@@ -49,10 +54,12 @@ class Hand:
 
     Attributes:
         rows: classes of faults; the store gets one fault of each.
-        operator: tasks of the operator.
-        stays: the kind and target of the fault that is left in place; None for any.
-        process: the kind and target of the first fault of ddq's processes.
-        idle: no client reaches a server from before the fault that stays until after the failover.
+        operator: the operator's tasks to perform.
+        stays: the kind and target of the fault that is left in place for the calm phase; None
+            lets the seed choose.
+        process: the kind and target of the first fault that hits a process of ddq.
+        idle: whether clients are disconnected from before the ``stays`` fault until after the
+            failover that it causes, so that the servers go through that failover without traffic.
     """
 
     topology: Topology
@@ -91,12 +98,13 @@ def deal(number: int) -> list[Hand]:
         Hand(Topology.SENTINEL, Mode.QUORUM),
         Hand(Topology.SENTINEL, rng.choice((Mode.QUORUM, Mode.ALL))),
         Hand(Topology.CLUSTER, rng.choice((Mode.QUORUM, Mode.ALL)), rows=[FaultRow.SIGNALS]),
-        # Behind an endpoint ddq sees no elections, so only ALL is safe.
+        # Behind a managed service's primary endpoint, ddq sees no elections, so only ALL is safe.
         Hand(Topology.ENDPOINT, Mode.ALL),
     ]
     defaults = [*[WEAKER_DEFAULT] * 3, STRONGER_DEFAULT, "", ""]
     workloads = rng.sample(sorted(WORKLOADS.keys() - {REMINDERS.name}), ROUND - 1)
-    # Only this workload has expiry and keys. The first two hands are sure to see a failover.
+    # Only the reminders workload uses expiry and keys. To test those across a failover, give it to
+    # one of the first two hands, which always have a failover. The other of the two is idle.
     workloads.insert(busy := rng.randrange(2), REMINDERS.name)
     hands[1 - busy].idle = True
     for hand, default, workload in zip(hands, rng.sample(defaults, ROUND), workloads, strict=True):
@@ -105,7 +113,8 @@ def deal(number: int) -> list[Hand]:
         # at the run's mode, so the two must be equal.
         if default and workload != OPERATORS.name:
             hand.features.append(WEAKER_DEFAULT if hand.mode is Mode.ALL else default)
-    # A standby would take over from a scheduler that recovers slowly, and hide that defect.
+    # Two runs have a single scheduler. If a scheduler recovered too slowly, a standby would take
+    # over and hide that defect.
     for hand in rng.sample(hands[:4], 2):
         hand.features.append(ONE_SCHEDULER)
     rng.shuffle(hands)
@@ -133,7 +142,10 @@ def _least_loaded(hands: Iterable[Hand], kinds: list[Kind]) -> Hand:
 
 
 def _of_the_store(row: FaultRow | None = None) -> list[Kind]:
-    """Return the short faults of the store, of one class or of all."""
+    """Return the store's faults in class ``row``, or in all classes, shortened to ``HOLD_MAX``.
+
+    Operator's tasks and faults with a fixed minimum duration are left out.
+    """
     return [
         _short(kind)
         for kind in KINDS
@@ -150,16 +162,20 @@ def _short(kind: Kind) -> Kind:
 
 
 def complete(plan: RunPlan, mode: Mode | None = None, variant: str | None = None) -> RunPlan:
-    """Return the plan of any scenario with the choices of its seed; see ``generate``."""
+    """Return the plan with its seed's choices filled in.
+
+    A scripted scenario gets only its variant. For the generated scenario, see ``generate``.
+    """
     if plan.scenario == EXPLORATORY.name:
         return generate(plan, mode, variant)
     return with_variant(plan, variant)
 
 
 def playable(plan: RunPlan) -> RunPlan:
-    """Return the plan, generated again if it is a generated run without schedules.
+    """Return the plan, regenerating its schedules if it belongs to a generated run and has none.
 
-    A run that failed before its first fault has saved such a plan.
+    A run saves only the schedules that it has started, so the saved plan of a run that failed
+    before its first fault has none.
     """
     if plan.scenario == EXPLORATORY.name and not plan.schedules:
         return generate(plan, plan.mode, ",".join(plan.variant) or PLAIN)
@@ -177,7 +193,8 @@ def generate(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
     """
     hand = deal(plan.seed // ROUND)[plan.seed % ROUND]
     if plan.setup or plan.workload:
-        # An operator's files describe a Sentinel deployment, and name the server's durability.
+        # Keep the servers' default durability: an operator's files set their own, and a workload
+        # that the user chose may depend on it (see ``deal``).
         hand.features = [name for name in hand.features if name == ONE_SCHEDULER]
     mode = mode or (plan.mode if plan.setup else hand.mode)
     keeps_topology = not plan.setup and (mode is hand.mode or mode is Mode.ALL)
@@ -193,12 +210,19 @@ def generate(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
 
 
 def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
-    """Yield faults and operator's tasks, then the fault that stays, then a task that ends a run."""
+    """Yield the run's schedules in the order in which they are played.
+
+    The faults and the operator's tasks come first, then the fault that is left in place for the
+    calm phase, and finally any operator's task that destroys data.
+    """
     rng = random.Random(f"faults/{plan.seed}")
     possible, is_cluster = _possible(plan), topology(plan) is Topology.CLUSTER
 
     def track(kinds: Iterable[Kind], at: Possible, length: float = 0.0) -> tuple[Step, ...]:
-        """Draw faults for ``length`` times down-after: at least one, if any is possible."""
+        """Draw a sequence of faults that lasts about ``length`` times down-after.
+
+        The sequence has at least one fault, unless none of ``kinds`` is possible.
+        """
         try:
             return draw(
                 rng.getrandbits(32),
@@ -240,7 +264,8 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         longer = replace(EXPLORATORY, duration_s=plan.duration_s)
         middle.append(longer.schedule(plan.seed, plan.down_after_ms, plan.mode, possible))
     rng.shuffle(middle)
-    # The cold start comes last, so that the store loses a host before any further failover.
+    # Move the cold start to the end. It can leave the votes of aborted elections behind, which the
+    # next failover would clear (docs/adr/018). The store must lose a host while they still exist.
     middle.sort(key=lambda each: any(step.kind == _COLD_START for step in each.steps))
     cut, quiet_ms = Step("cut", "scheduler-store", hold_ms=plan.down_after_ms), 0
     if ONE_SCHEDULER in plan.variant and possible(kind_named(cut.kind), cut.target):
@@ -263,7 +288,7 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
 
 
 def _possible(plan: RunPlan) -> Possible:
-    """Return a test for faults that this machine can inject and the deployment must survive."""
+    """Return a predicate: can this machine inject a fault, and must the deployment survive it?"""
     deployed = topology(plan)
 
     def possible(kind: Kind, target: str) -> bool:

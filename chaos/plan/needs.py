@@ -12,10 +12,12 @@ class Needs:
     """An experiment's requirements on its deployment.
 
     Attributes:
-        links: connections that have to go through Toxiproxy.
+        links: the connections that faults target, such as "api-store". If there is any, all of
+            ddq's links go through Toxiproxy.
         sharded: use a Cluster instead of Sentinel.
-        previous: the release that processes of ddq start as; empty for this version.
-        endpoint: ddq reaches the store through a primary endpoint, and knows no Sentinel.
+        previous: the earlier release of ddq to start, for an upgrade; empty for this version.
+        endpoint: ddq reaches the store through one address that follows the master, like the
+            primary endpoint of a managed service, instead of asking the Sentinels.
     """
 
     abilities: frozenset[Ability] = frozenset()

@@ -16,7 +16,8 @@ from chaos.history.reader import BadHistoryError
 from chaos.plan.user_config import Setup
 
 SETTLING_S = 1.8
-"""How long QUORUM waits for all replicas of a new master; docs/adr/012."""
+"""The settling time: for this long after a failover, a QUORUM write waits for all replicas instead
+of a majority; see docs/adr/012."""
 RECOVERY_MARGIN_S = 2.0
 TAKEOVER_MARGIN_S = 1.0
 """How long a standby scheduler may take to become leader after the old leader's lease expires."""
@@ -31,9 +32,9 @@ class RunPlan:
         duration_s: the scenario repeats with other seeds for this long; 0 sets no minimum.
         cluster: process or docker.
         down_after_ms: Sentinel's down-after-milliseconds.
-        mutation: name of a seeded mutation; empty for none.
+        mutation: the name of a deliberate bug that the run must detect; empty for none.
         schedules: the faults of a replay or a generated run. If empty, the scenario draws them.
-        setup: an operator's own settings.
+        setup: the settings from an operator's own configuration files, if any were given.
         variant: features that are turned on; see chaos/plan/features.py.
     """
 

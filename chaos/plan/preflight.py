@@ -27,14 +27,14 @@ def untestable(plan: RunPlan) -> list[str]:
 
 
 def can_inject(cluster: str, kind: Kind, target: str) -> bool:
-    """Return whether this kind of cluster has what the fault needs, on this machine."""
+    """Return whether the backend ("process" or "docker") can inject the fault on this machine."""
     if target in LINK_TARGETS and not has_toxiproxy(cluster):
         return False
     return not any(_why_unavailable(cluster, need) for need in kind.needs)
 
 
 def has_toxiproxy(cluster: str) -> bool:
-    """Return whether this kind of cluster can put proxies between its processes."""
+    """Return whether the backend ("process" or "docker") can proxy connections on this machine."""
     return cluster == "docker" or TOXIPROXY.exists()
 
 

@@ -17,10 +17,15 @@ def faults(schedules: Schedules) -> list[Step]:
 
 
 def shrink(schedules: Schedules, fails: Callable[[Schedules], bool], attempts: int) -> Schedules:
-    """Remove halves, quarters and finally single faults; keep at least one.
+    """Return the schedules with as many faults removed as possible while they still fail.
+
+    Try to remove half of the faults, then a quarter, and so on down to single faults. At least one
+    fault remains.
 
     Args:
-        attempts: how often to try every removal before giving up, as failures depend on timing.
+        fails: runs the given schedules, and returns whether the failure still occurs.
+        attempts: how many times to try every removal before giving up. Failures depend on timing,
+            so a single passing run does not prove that the removed faults are needed.
     """
     misses = 0
     while misses < attempts:
@@ -33,13 +38,13 @@ def _candidates(schedules: Schedules) -> Iterator[Schedules]:
     total = size = len(faults(schedules))
     while size > 1:
         size = (size + 1) // 2
-        # From the end: a fault after the anomaly cannot be its cause.
+        # Try the latest faults first: a fault that came after the anomaly cannot have caused it.
         for end in range(total, 0, -size):
             yield _without(schedules, range(end - size, end))
 
 
 def _without(schedules: Schedules, removed: range) -> Schedules:
-    """Replace steps with waits of the same length, so that the remaining ones still overlap."""
+    """Replace the removed steps with equally long waits, so that parallel tracks stay aligned."""
     positions = count()
 
     def kept(track: tuple[Step, ...]) -> Iterator[Step]:

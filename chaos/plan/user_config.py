@@ -39,7 +39,7 @@ class Setup:
     """The settings that a run takes from an operator's files; None where no file was given.
 
     Attributes:
-        store: lines for each data node.
+        store: the configuration lines that every data node gets.
         flags: the command-line flags that name the files.
         dropped: names of the settings that the run does not use.
     """
@@ -81,14 +81,15 @@ def _read_ddq(path: Path, dropped: list[str]) -> dict[str, Any]:
     from ddq.config_loader import load, load_file  # noqa: PLC0415 - pydantic is slow to load
 
     given, defaults = load_file(path), Settings()
-    # Every text setting but the durability is an address, a path or a secret.
+    # Keep only numbers, booleans and the durability. Every other setting is an address, a path or
+    # a secret.
     usable = {n for n in setting_names(Settings) if isinstance(getattr(defaults, n), int | float)}
     usable = (usable - _DDQ_DROPPED) | {"durability"}
     dropped += [name for name in given if name not in usable]
     kept = {name: value for name, value in given.items() if name in usable}
     for name in ("durability", "fsync", "leader_lease_ms", "max_clock_skew_ms"):
         kept.setdefault(name, getattr(defaults, name))
-    # Converts the values as ddq does, which accepts fsync = "no".
+    # Parse the values with ddq's own loader, so that fsync = "no", for example, becomes False.
     parsed = load(kept)
     return {n: getattr(parsed.settings, n) for n in kept}
 

@@ -1,4 +1,4 @@
-"""Varies the configuration of ddq by seed. A variant is the features that a run turns on."""
+"""Varies the configuration of ddq by seed. A variant is a run's set of optional features."""
 
 from __future__ import annotations
 

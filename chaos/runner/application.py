@@ -1,6 +1,11 @@
 """Sets up the end-to-end application on ddq: its topics, its drivers and its gates.
 
-A scripted scenario runs one simple application. A generated run draws its own from the seed.
+The application runs beside the recorded workload. Its *drivers* are its processes, a producer and
+two workers, and are unrelated to the driver of lifecycle.py. Its *gates* are the minimum counts of
+events that a VALID run needs.
+
+Every scripted scenario runs the same simple application. A generated run draws a ``Design``, the
+application's topics and features, from the seed.
 """
 
 from __future__ import annotations
@@ -39,7 +44,7 @@ from chaos.workloads.actor import ms
 from ddq.client import Client, TopicSettings
 
 RATE = 25.0
-"""Tasks per second, beside the recorded workload."""
+"""Tasks per second of a scripted scenario's application, in addition to the recorded workload."""
 GENERATED_RATE = 10.0
 """Tasks per second on a generated application's main topic. Its other topics add more."""
 _GATES = {
@@ -81,7 +86,7 @@ def meets_gates(plan: RunPlan, run: Run, calm_since_ms: float) -> bool:
 
 
 def application_topics(plan: RunPlan) -> dict[str, TopicSettings | None]:
-    """Return the settings of the application's topics; None: the defaults."""
+    """Return the settings of the application's topics by name. None means the defaults."""
     return {topic.name: topic.settings for topic in _topics(plan)}
 
 
@@ -98,9 +103,10 @@ def _topics(plan: RunPlan) -> list[TopicDesign]:
 
 
 async def create_topics(plan: RunPlan, client: Client) -> dict[str, notes.TopicSettings]:
-    """Create the application's topics, and return them as the history notes them.
+    """Create the application's topics, and return their settings as the history records them.
 
-    A topic's delivery limits are noted only if it has a journal, which G5 needs to check them.
+    A topic's delivery limits are recorded only if it has a journal, because the checker of G5 needs
+    the journal to verify them.
     """
     noted = {}
     for topic in _topics(plan):
@@ -109,14 +115,15 @@ async def create_topics(plan: RunPlan, client: Client) -> dict[str, notes.TopicS
         if own is not None and own.journal:
             noted[topic.name].max_leased = own.max_leased or 0
             noted[topic.name].max_leases_per_second = own.max_leases_per_second or 0
-        # The first enqueue creates a default topic, unless an operator forbids it.
+        # A topic with default settings is left for the first enqueue to create, except in a run
+        # with an operator's own configuration.
         if own is not None or plan.setup:
             await client.create_topic(topic.name, shards=topic.shards, settings=own)
     return noted
 
 
 def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Application:
-    """Return a producer, a worker with a sync handler and one with an async handler."""
+    """Return the run's application: a producer, a sync worker and an async worker."""
     program = [sys.executable, "-m", DRIVER_MODULE]
     if plan.mutation:
         program[1:1] = ["-m", LAUNCH_MODULE, plan.mutation]
@@ -128,7 +135,8 @@ def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Applicati
         address = f"ipv4:{','.join(apis[first_api:] + apis[:first_api])}"
         return DriverCommand(role, [*program, role, address, *arguments], system.client_env)
 
-    # Faults hit the first API, so the seed decides which kind of worker loses its server.
+    # Faults hit the first API server. The two workers prefer different servers, and the seed
+    # decides whether the sync or the async worker loses its server.
     workers = [command("sync-worker", plan.seed % 2), command("async-worker", 1 - plan.seed % 2)]
     producer, large = command("producer", 0), "large-payloads" in plan.variant
     if design is not None:

@@ -10,11 +10,12 @@ from typing import TypeVar
 T = TypeVar("T")
 
 SWITCH_INTERVAL_S = 0.0002
-"""The event loop waits this long for the GIL after each system call; Python's default is 5 ms."""
+"""While the thread computes, the event loop waits up to this long for the GIL after each system
+call. With Python's default of 5 ms, those waits would add to the measured latencies."""
 
 
 async def in_background(function: Callable[..., T], *args: object) -> T:
-    """Call a function in a thread. On the loop it would delay replies, and ddq would look late."""
+    """Call a function in a thread. Blocking the loop would delay replies and make ddq look late."""
     before_s = sys.getswitchinterval()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     try:

@@ -1,8 +1,9 @@
 """Stops a scheduler, a server and a worker in the calm phase, while the store is healthy.
 
-No outage can hide a slow takeover there. SIGTERM excuses no lateness, and SIGKILL of a scheduler
-excuses only ``leader_lease_ms``. Around the stops, the application uses each of its features once,
-and tasks become due on shards that are otherwise idle.
+During the faults, the checker excuses late tasks because the store is down, which could hide a slow
+takeover by another process. In the calm phase it allows no extra lateness after a SIGTERM, and only
+``leader_lease_ms`` after the SIGKILL of a scheduler. Around the stops, the application uses each of
+its features once, and tasks become due on shards that are otherwise idle.
 """
 
 from __future__ import annotations
@@ -25,14 +26,16 @@ from chaos.systems.ddq.processes import ProcessSystem
 SCHEDULER_AT_S, SERVER_AT_S, WORKER_AT_S = 2.5, 5.0, 8.0
 """The times of the stops, from the beginning of the calm phase."""
 LEAD_S = 0.15
-"""Stories begin this long before a stop, and tasks of idle shards are due this long after it."""
+"""The application's stories (short sequences of requests) begin this long before a stop, and tasks
+on idle shards become due this long after a stop."""
 IDLE_TASKS_COUNT = 4
 KILLED_LEASE_MAX_MS = 3_000
-"""With a longer leader lease, SIGKILL would excuse too much of the calm phase."""
+"""With a longer leader lease, the scheduler always gets SIGTERM. A SIGKILL excuses lateness for a
+whole lease, which would leave too little of the calm phase to check."""
 
 
 class CalmStops:
-    """The stops of one run."""
+    """Stops the processes during one run's calm phase, and restarts them afterwards."""
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class CalmStops:
         )
 
     async def restart(self) -> None:
-        """Start the stopped processes again. In the calm phase that would use too much CPU."""
+        """Restart the stopped processes. Call this after the calm phase: startup is CPU-heavy."""
         while self._stopped:
             await self._stopped.pop().restart()
 
@@ -88,7 +91,7 @@ class CalmStops:
         self._writer.note(leader.name, "stop", StopNote("SIGKILL", lease_ms, sending_ms))
 
     async def _stop_server(self) -> None:
-        # Clients prefer the first servers.
+        # Stop the first running server, because clients prefer it, but never the only one.
         running = [each for each in self._system.apis if each.alive() and not each.paused()]
         if len(running) > 1:
             await self._terminate(running[0])

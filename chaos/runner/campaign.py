@@ -62,13 +62,15 @@ class RunOutcome(msgspec.Struct):
     """How one run ended.
 
     Attributes:
-        verdict: VALID, UNKNOWN, INVALID, or FAILED: the harness failed.
+        verdict: VALID, UNKNOWN, INVALID, or FAILED if the harness could not carry out the run.
         broken: the ids of the broken promises.
-        measured: the value of every gate, required or not.
-        rows: the classes of faults of which at least one fault was verified.
-        excused_share: the largest fraction of the run for which a shard was excused from G6.
-        recovery_ms: the longest time from a usable master to the next acknowledged write.
-        pairs: the pairs of feature and situation that occurred; see chaos/checker/situations.py.
+        measured: the measured value of every gate, even of gates that this run did not require.
+        rows: the classes of faults (``FaultRow``) in which at least one fault took effect.
+        excused_share: the fraction of the run during which an outage suspended the limit on
+            lateness (G6), for the shard where that fraction is largest.
+        recovery_ms: the longest time from the store becoming usable to the next confirmed write.
+        pairs: which application features met which rare situations, such as a snooze whose reply
+            was lost; see chaos/checker/situations.py.
     """
 
     name: str
@@ -94,7 +96,7 @@ class RunOutcome(msgspec.Struct):
 def run_one(
     plan: RunPlan, console: Console, runs: Path = RUNS, *, verbose: bool = False, label: str = ""
 ) -> RunOutcome:
-    """Run a plan and print one line, plus the cause unless it is VALID.
+    """Run a plan and print a one-line result, followed by the cause if the run is not VALID.
 
     Ctrl-C stops the run, and the history recorded so far is judged.
 
@@ -220,7 +222,7 @@ def run_all(
     Args:
         resume: a file that records outcomes. Plans that are already in it are skipped.
         budget_s: no further run starts once this time has passed.
-        required_count: how many of the first plans run whatever the budget is.
+        required_count: this many plans run even if ``budget_s`` has passed.
         fail_fast: no further run starts after an INVALID one.
     """
     outcomes: list[RunOutcome] = []
@@ -294,7 +296,7 @@ def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: boo
 
 
 def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:
-    """Print the pairs of feature and situation that no run reached; return True if any."""
+    """Print the ``RunOutcome.pairs`` that no run reached; return whether there are any."""
     reached = {pair for outcome in outcomes for pair in outcome.pairs}
     unreached = [pair for pair in PAIRS if pair not in reached]
     count = f"{len(PAIRS) - len(unreached)} of {len(PAIRS)}"
@@ -305,6 +307,6 @@ def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:
 
 
 def exit_code(outcomes: Sequence[RunOutcome]) -> int:
-    """Return the worst status: INVALID, even if another run failed; then FAILED; then UNKNOWN."""
+    """Return the exit status of the worst verdict: INVALID, then FAILED, UNKNOWN and VALID."""
     codes = {outcome.exit_code for outcome in outcomes}
     return next((code for code in (1, HARNESS_FAILED, 2) if code in codes), 0)

@@ -68,8 +68,10 @@ class _Backend:
     """Factories for the parts of a deployment, either as processes or as containers.
 
     Attributes:
-        sharded: creates a Cluster; None if the backend does not support one.
-        relay: starts the primary endpoint's Python process, given its IP address and arguments.
+        cluster: creates a store with Sentinels.
+        sharded: creates a store in Cluster mode; None if the backend does not support that.
+        relay: starts the proxy that simulates a managed service's primary endpoint, given the
+            proxy's IP address and Python arguments.
         always_proxied: whether connections go through Toxiproxy even if no fault needs it.
         client_ips: the source addresses of ddq's connections, as the store sees them.
     """
@@ -96,7 +98,7 @@ _PROCESSES = _Backend(
     toxiproxy=lambda cluster, folder: Toxiproxy(TOXIPROXY, cluster.net.ip(_TOXIPROXY_LAST), folder),
     why_no_toxiproxy=_why_no_toxiproxy,
     system=ProcessSystem,
-    # The source address of connections that do not bind one.
+    # Local processes do not bind a source address, so they all connect from this one.
     client_ips=lambda system, toxiproxy: ["127.0.0.1"],  # noqa: ARG005
     relay=lambda cluster, _, arguments: launch(
         [sys.executable, *arguments], log=cluster.folder / "endpoint.log", cwd=cluster.folder
@@ -155,7 +157,8 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
         failpoints=Ability.FAILPOINT in needs.abilities and not mutation,
         loses_replies=Ability.REPLIES in needs.abilities,
         previous=needs.previous,
-        # ddq's store check would reject some operators' settings, and QUORUM behind an endpoint.
+        # Skip `ddq store check` where it may fail by design: it rejects some settings that an
+        # operator's files can contain, and it rejects QUORUM behind a primary endpoint.
         store_check=not (plan.setup or needs.endpoint),
     )
     options = varied(options, plan, folder / "ddq")
@@ -184,7 +187,7 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
             endpoint = await stack.enter_async_context(
                 primary_endpoint(cluster, ip, partial(backend.relay, cluster, ip))
             )
-            # A provider changes the nodes' addresses, so ddq is told only their number.
+            # A managed service changes its nodes' addresses, so ddq is told only the node count.
             count = len(cluster.group(cluster.nodes[0]))
             options = replace(options, store_url=endpoint.url, data_nodes=str(count))
         system = backend.system(
@@ -217,7 +220,8 @@ def _lacking(options: SystemOptions) -> dict[Ability, str]:
 def _mutation(plan: RunPlan) -> tuple[tuple[str, ...], str]:
     """Return the Python arguments that seed the mutation, and the process it is limited to.
 
-    Both are empty without a mutation, or if the mutation is in the client library.
+    A mutation is a deliberate bug that the run must detect. Both values are empty if the plan has
+    no mutation, or if the mutation is in the client library.
     """
     if not plan.mutation:
         return (), ""

@@ -1,4 +1,8 @@
-"""Injects a fault that destroys data, after the run has saved the evidence for its history."""
+"""Injects a fault that destroys data.
+
+Such a fault comes last in a run, after the store's journal and final state have been saved, because
+the checker needs both to judge the history.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from chaos.runner.errors import leaves
 
 
 def is_last(schedule: Schedule) -> bool:
-    """Return whether the schedule destroys data."""
+    """Return whether the schedule destroys data, and must therefore be played last."""
     return any(kind(step.kind).last for step in schedule.steps)
 
 

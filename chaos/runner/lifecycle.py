@@ -25,10 +25,10 @@ class Session(Protocol):
         """Run the clients for the duration of the block."""
 
     def fault_windows(self) -> AbstractAsyncContextManager[None]:
-        """Record the block's faults. On exit, wait until the window of each has closed."""
+        """Record the block's faults. On exit, wait until ddq confirms a write after each fault."""
 
     async def heal(self) -> None:
-        """After the faults, wait until a write is acknowledged again."""
+        """After the faults, wait until a write is confirmed again."""
 
     async def settle(self) -> None:
         """Wait until the store and the system are healthy, then run the calm phase, if any."""
@@ -42,7 +42,8 @@ class Session(Protocol):
 
 AnySession = TypeVar("AnySession", bound=Session)
 Driver = Callable[[AnySession], Awaitable[None]]
-"""Injects faults or runs a procedure. Returns when its faults, except any that stay, are healed."""
+"""Injects faults or runs a procedure. Returns once its faults are healed, except those that are
+deliberately left in place for the calm phase."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,10 @@ from chaos.runner.campaign import RunOutcome, run_all, run_one
 
 
 def found_by(mutation: SeededMutation, outcome: RunOutcome) -> list[str]:
-    """Return the expected promises that the run broke. Crashes and other promises do not count."""
+    """Return the promises that the mutation is expected to break and that the run did break.
+
+    A crash, or a different broken promise, does not count as detecting the mutation.
+    """
     return sorted(mutation.breaks & set(outcome.broken)) if outcome.verdict == "INVALID" else []
 
 
@@ -46,7 +49,10 @@ def run_mutations(
 
 
 def _search(mutation: SeededMutation, seed: int, cluster: str, out: Console) -> RunOutcome:
-    """Run the mutation's scenario, or the generated runs of two seeds until one is INVALID."""
+    """Run the mutation's scenario, and return the outcome of the last run.
+
+    For the generated scenario, try up to two rounds of six runs, and stop at the first INVALID run.
+    """
     plan = _plan(mutation, seed, cluster)
     if mutation.scenario != EXPLORATORY.name:
         return run_one(plan, out)

@@ -26,8 +26,8 @@ from chaos.workloads import find_workload
 TIMING = Timing(before_s=1.0, after_s=1.0)
 SERVED_SHARE = 0.95
 OPERATIONS_SHARE = 0.3
-"""The fraction of the nominal number of operations that a run must reach. Faults and a slow
-machine may prevent the rest."""
+"""The fraction of the planned operations (rate times duration) that a run must complete. It is
+low because faults and a slow machine reduce the rate."""
 _FAILOVER_SEEN_S = 5.0
 
 
@@ -68,9 +68,11 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
 
 
 def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
-    """Return a driver that plays schedules until the duration and the failovers are reached.
+    """Return a driver that plays the scenario's schedules of faults.
 
-    The driver plays at least one schedule. If the plan has its own schedules, it plays all of them.
+    The driver plays at least one schedule, and continues until the plan's duration has passed and
+    the required failovers have happened. If the plan has its own schedules, as in a replay or a
+    generated run, the driver plays all of them instead.
     """
 
     async def drive(session: RecordedSession) -> None:

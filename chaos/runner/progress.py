@@ -22,8 +22,8 @@ class Progress:
     """The current state of a run, updated by the session and the monitors.
 
     Attributes:
-        failovers: counted as by the gate: failovers with no acknowledged write between them count
-            as one.
+        failovers: the number of failovers so far. As in the checker's ``failovers`` gate, two
+            failovers with no confirmed write between them count as one.
         done: returns the number of operations so far.
         unknown: returns how many of them have an unknown outcome.
     """
@@ -73,7 +73,10 @@ class Progress:
 async def shown(
     progress: Progress, console: Console, *, verbose: bool = True
 ) -> AsyncIterator[None]:
-    """Show progress until the block ends; unless verbose, a log gets only one line a minute."""
+    """Show progress until the block ends.
+
+    A terminal gets a live table. Other output gets a line every minute, or every 5 s if verbose.
+    """
     if console.is_terminal:
         with Live(
             get_renderable=progress.table,

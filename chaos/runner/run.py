@@ -30,7 +30,10 @@ async def perform(
     open_deployment: OpenDeployment = open_deployment,
     verbose: bool = True,
 ) -> list[str]:
-    """Deploy the store and ddq, record a run in ``folder``, and return the run's own problems.
+    """Deploy the store and ddq, record a run in ``folder``, and return its problems.
+
+    A *problem* is a failure of the run itself, such as a fault that could not be injected. Broken
+    promises are found later, by ``conclude``.
 
     Raises:
         ClusterError: the deployment did not start, or failed to carry out a command.
@@ -52,8 +55,8 @@ async def run_lifecycle(session: AnySession, driver: Driver[AnySession], timing:
             session.enter("fault")
             await driver(session)  # Faults: a scenario's schedules, or an operator's procedure.
             session.enter("heal")
-            await session.heal()  # Heal: wait until a write is acknowledged again.
-        await session.settle()  # Calm: after recovery, no fault excuses lateness.
+            await session.heal()  # Heal: wait until a write is confirmed again.
+        await session.settle()  # Calm: ddq has recovered, so every task must be on time.
         await asyncio.sleep(timing.after_s)
         session.enter("drain")
         await session.drain()  # Drain: producers stop, and workers finish the remaining tasks.
@@ -62,7 +65,7 @@ async def run_lifecycle(session: AnySession, driver: Driver[AnySession], timing:
 
 
 def conclude(plan: RunPlan, folder: Path, problems: list[str]) -> Judgement:
-    """Judge the files in ``folder``, and write the reports. With problems, no run is VALID.
+    """Judge the files in ``folder``, and write the reports. A run with problems is never VALID.
 
     Raises:
         BadHistoryError: a file of the run cannot be read, so there is no verdict.

@@ -1,8 +1,9 @@
-"""Ends TILT and open elections of the Sentinels between the schedules of a generated run.
+"""Returns the Sentinels to their normal state between the schedules of a generated run.
 
-A pause or a clock jump leaves a Sentinel in TILT for 30 s, possibly in the middle of its election.
-QUORUM then does not promise to continue without another host (docs/adr/018). A restart ends both
-states sooner than waiting does.
+After a pause or a clock jump, a Sentinel is in TILT mode for 30 s: it monitors but takes no action,
+even if it was in the middle of an election. If the next schedule took another host down in that
+state, QUORUM would not promise to keep confirming writes (docs/adr/018). Restarting the Sentinel
+clears both TILT and its election sooner than waiting does.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from chaos.runner.session import RecordedSession
 
 
 async def rest_sentinels(session: RecordedSession) -> None:
-    """Restart each Sentinel that is in TILT; wait for the others' elections, and for a write.
+    """Restart each Sentinel in TILT, then wait until no election runs and a write is confirmed.
 
     Raises:
         ClusterError: the store did not become healthy.
@@ -37,7 +38,7 @@ async def _is_in_tilt(cluster: SentinelCluster, sentinel: StoreNode) -> bool:
     try:
         info = as_info(await cluster.command(sentinel, "INFO", "sentinel"))
     except (OSError, ReplyError):
-        return False  # It has just been restarted.
+        return False  # The Sentinel has just been restarted.
     return info["sentinel_tilt"] != "0"
 
 

@@ -1,5 +1,6 @@
-"""The session of scenarios and maintenance procedures, whose clients record a history.
+"""Implements the phases of a run (see run.py) for scenarios and maintenance procedures.
 
+The clients record every request and reply in a *history*, which the checker judges afterwards.
 The history is written to disk before anything is checked. An interrupted run keeps its partial
 history, and is UNKNOWN or INVALID.
 """
@@ -52,12 +53,13 @@ from ddq.errors import RollbackDetected
 
 DRAIN_TIMEOUT_S = 90.0
 DRAIN_AFTER_LOSS_S = 35.0
-"""Longer than a default lease. A run that has lost writes cannot become VALID by waiting."""
+"""The drain timeout once ddq has detected lost writes. It outlasts a default lease, but is shorter
+than the usual timeout, because such a run cannot become VALID however long it waits."""
 APPLICATION_DRAIN_TIMEOUT_S = 45.0
 """Longer than all leases and backoffs of one task together, so any remaining task is stuck."""
 LOAD_EXTRA_MAX_S = 30.0
-"""How long the load may be extended to reach the required operations. On a busy machine elections
-take longer, and clients send fewer requests meanwhile."""
+"""How long the load may be extended to reach the required number of operations, and again to meet
+the application's gates. On a busy machine elections take longer, so fewer requests complete."""
 
 OpenDeployment = Callable[[RunPlan, Path, Needs], AbstractAsyncContextManager[Deployment]]
 
@@ -68,9 +70,9 @@ class Experiment:
 
     Attributes:
         gates: the minimum counts for a VALID verdict; see chaos/checker/gates.py.
-        other_topics: the driver's own single-shard topics. Their traffic is not recorded, but G12
-            counts their shards among those that schedulers lead.
-        health_timeout_s: how long store and system may take to be healthy.
+        other_topics: the driver's own single-shard topics. Their traffic is not recorded, but the
+            checker of G12 (one leader) must know how many shards the schedulers can lead.
+        health_timeout_s: how long the store, and then ddq, may take to become healthy.
         end_to_end: whether an application runs beside the workload, and is checked too.
         rate_share: the fraction of the plan's rate at which the workload runs.
         all_retry: whether every recorded producer retries its requests.
@@ -92,16 +94,19 @@ class Experiment:
 
 
 class RecordedSession:
-    """The session of a run that records a history; see ``Session``.
+    """The session of a run that records a history. Implements ``Session`` of lifecycle.py.
 
     Attributes:
         topics: the topics of the recorded workload.
         client: a client whose requests are not recorded.
         faults: records the driver's faults and steps.
-        problems: failures of the run itself. Any of them rules out a VALID verdict.
-        has_lost_writes: ddq has detected a loss, so the run skips further faults and the calm.
-        played: every schedule that was begun.
-        staying: heals the faults that are left in place during the calm phase.
+        problems: failures of the run itself, such as a fault that could not be injected. Any of
+            them rules out a VALID verdict.
+        has_lost_writes: whether ddq has detected that the store lost confirmed writes. The run then
+            skips the remaining schedules and the calm phase.
+        played: the schedules of faults that have been started so far.
+        staying: holds the faults that are left in place during the calm phase. Closing this stack
+            heals them.
     """
 
     def __init__(
@@ -161,7 +166,7 @@ class RecordedSession:
         self._writer.note("harness", "phase", PhaseNote(phase))
 
     async def start(self) -> None:
-        """Wait for health, create the topics, and write the first note of the history."""
+        """Wait until the deployment is healthy, create the topics, and record their settings."""
         await self.check_health()
         topics: dict[str, TopicSettings] = {}
         for topic in self.topics:
@@ -225,10 +230,13 @@ class RecordedSession:
                     await accepting
 
     async def _accept_rollbacks(self) -> None:
-        """Accept each detected loss at once. Until then, requests wait for their timeouts."""
+        """Run `ddq store accept-rollback` whenever ddq detects that confirmed writes were lost.
+
+        ddq serves no request until an operator accepts the loss, so clients would only time out.
+        """
         while True:
             await lasting_rollback(self.deployment.system)
-            # The command fails while a fault keeps the store down, and is then repeated.
+            # The command fails while a fault keeps the store down, so the loop retries it.
             with contextlib.suppress(ClusterError):
                 await self._accept_rollback("the servers keep reporting ROLLBACK_DETECTED")
 
@@ -241,20 +249,21 @@ class RecordedSession:
 
     @contextlib.asynccontextmanager
     async def fault_windows(self) -> AsyncIterator[None]:
-        """Record the windows of faults, and add the recorder's problems to the run's."""
+        """Record when each fault begins and ends, then add the recorder's problems to the run's."""
         async with self.faults.windows():
             yield
         self.problems += self.faults.problems
 
     async def heal(self) -> None:
-        """Tell workloads to stop scheduling far ahead, and wait for an acknowledged write."""
+        """Tell workloads to stop scheduling far ahead, and wait for a confirmed write."""
         self._pool.load.healed = True
-        # Faults of a schedule that ended early are healed without a report.
+        # If a schedule ends early, its faults are healed without a HEALED event. They would still
+        # count as active, and the probe never times out while a fault is active.
         self.faults.active.clear()
         await self.faults.probe()
 
     async def settle(self) -> None:
-        """Wait for health, run the calm phase, and extend the load until the gates are met."""
+        """Wait for recovery, run the calm phase, and extend the load until the gates are met."""
         if not await self._check_healed() or self.has_lost_writes:
             return
         calm_ms = time.time() * 1_000 + self.plan.bounds().recovery_limit_ms
@@ -287,7 +296,10 @@ class RecordedSession:
         return True
 
     async def drain(self) -> None:
-        """Stop producers, heal the remaining faults and drain. Accept a rollback if detected."""
+        """Stop the producers, heal the remaining faults, and wait until all tasks are finished.
+
+        If ddq reports lost writes meanwhile, accept the loss and wait once more.
+        """
         if self._application is not None:
             self._application.stop_producing()
         self._pool.load.producing = False
@@ -336,9 +348,13 @@ class RecordedSession:
     # For drivers -----------------------------------------------------------------------------
 
     async def check_health(self) -> None:
-        """Wait until the store is in sync and every API serves; ClusterError if not in time.
+        """Wait until the store is in sync and every API server is serving.
 
-        While a fault stays in place, the store only has to be usable.
+        While a fault is left in place, a host may be down, so only wait until the store is
+        *usable*: it has an elected master with enough replicas to confirm writes.
+
+        Raises:
+            ClusterError: the deployment did not become healthy in time.
         """
         if self.faults.staying:
             await eventually(
@@ -359,7 +375,10 @@ class RecordedSession:
             return False
 
     def begin_schedule(self, schedule: Schedule) -> None:
-        """Save a schedule before it is played. One that destroys data is played by ``collect``."""
+        """Add a schedule to the saved plan, so that a replay includes it.
+
+        The caller then plays the schedule, unless it destroys data: ``collect`` plays those.
+        """
         if is_last(schedule) and any(map(is_last, self.played)):
             return  # Play a schedule that destroys data only once, even if the scenario repeats.
         self.played.append(schedule)
@@ -367,7 +386,7 @@ class RecordedSession:
 
     @contextlib.asynccontextmanager
     async def step(self, kind: str, target: str) -> AsyncIterator[None]:
-        """Record and time one step of a procedure, until a write is acknowledged again."""
+        """Record and time one step of a procedure, until a write is confirmed again."""
         began_s = time.monotonic()
         async with self.faults.step(kind, target):
             yield
@@ -423,7 +442,7 @@ async def open_session(
     open_deployment: OpenDeployment,
     verbose: bool,
 ) -> AsyncIterator[RecordedSession]:
-    """Save the plan, and run the CPU probe, the deployment and the clients for the block."""
+    """Save the plan, start the CPU monitor, the deployment and the clients, and yield a session."""
     run, progress = Run(folder), Progress(experiment.title)
     save_plan(run.schedule, plan, experiment.gates, [])
     detail = console if verbose else Console(quiet=True)

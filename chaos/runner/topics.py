@@ -1,4 +1,4 @@
-"""Creates the topics of a run with the settings that its history names."""
+"""Creates the topics of a run, and describes their settings for the history."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def create_topic(
     """Create a topic. Omitted settings take the server's defaults.
 
     Raises:
-        DdqError: it could not be created.
+        DdqError: the topic could not be created.
     """
     policy = (
         None

@@ -38,7 +38,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ScriptedScenario(
         "reminders-master-killed",
         "deadlines and cancels by key hold when the master is killed",
-        # Long enough for a sweep of the schedulers, which applies the retention of dead tasks.
+        # The waits make the run long enough for the schedulers' periodic sweep, which purges dead
+        # tasks whose retention has passed.
         lambda rng: [[step("kill", "master", hold, wait=3.0) for hold in times(rng, 2, 2.0, 3.0)]],
         workload="reminders",
         failovers=1,
@@ -97,7 +98,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
         "a replica that is paused between its selection and its promotion takes nothing with it "
         "that was confirmed meanwhile",
         lambda _: [
-            # The last pause outlasts the 17.8 s for which a timer blocks writes anyway.
+            # After the master was silent, QUORUM delays writes for 17.8 s in any case. The last
+            # pause is longer, so that this delay alone cannot prevent a loss.
             [
                 step("pause-then-pause", "master-host", hold, second="pause")
                 for hold in (2.0, 3.5, 15.0)
@@ -365,7 +367,9 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
                 step("partition-clients", "master", 3.0, direction="both"),
             ]
         ],
-        # Servers lose their subscription to wake-ups too.
+        # Killing the connections also drops the servers' subscriptions to wake-ups, the store's
+        # notifications that a task is ready. This workload depends on them, because its single
+        # worker waits for nearly every task.
         workload="one-worker",
     ),
     ScriptedScenario(

@@ -29,12 +29,13 @@ class GeneratedScenario(Scenario):
     """A scenario without fixed faults: chaos/plan/generator.py puts the schedules into the plan."""
 
     features = FEATURES + GENERATED_FEATURES
-    # The larger application and the restarts need the rest of the CPU.
+    # Slow the recorded workload down, to leave CPU for the larger application and the restarts.
     rate_share = 0.3
-    # Most faults would reach only the parent process.
+    # If a server had child processes, most faults would reach only the parent.
     allows_child_processes = False
     rests_sentinels = True
-    # The plan is generated before the store starts, when the store's version is still unknown.
+    # The plan is generated before the store starts, so it may contain a fault that the store's
+    # version does not support, such as a coordinated failover.
     skips_unavailable_faults = True
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
@@ -70,7 +71,8 @@ class GeneratedScenario(Scenario):
     def application(self, plan: RunPlan) -> Design:
         """Draw the application from the plan's seed."""
         steps = (step for schedule in plan.schedules for step in schedule.steps if step.stays)
-        # ALL accepts no write while a data node is down.
+        # ALL accepts no write while a data node is down, so topics may use ALL only if the fault
+        # that is left in place hits no data node.
         serves_all = all(step.target in PROCESS_TARGETS | {"sentinel"} for step in steps)
         modes = dict.fromkeys([plan.mode, Mode.ALL] if serves_all else [plan.mode])
         deployed = Deployed(

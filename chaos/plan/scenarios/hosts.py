@@ -25,12 +25,13 @@ HOSTS: tuple[ScriptedScenario, ...] = (
         lambda rng: [
             [
                 *(step("power-loss-everywhere", "all-hosts", t) for t in times(rng, 2, 0.2, 1.5)),
-                # A cold start keeps the master. This step makes a replica serve its data too.
+                # The same node is master again after a cold start. Force a failover, so that the
+                # data on a replica's disk is checked too.
                 step("power-loss", "master-host", rng.uniform(0.5, 3)),
             ]
         ],
         duration_s=45.0,
-        # No write is confirmed during a cold start.
+        # Require fewer operations than usual: no write is confirmed during a cold start.
         gates={"operations": 400.0},
         failovers=1,
     ),
@@ -127,7 +128,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
             ]
         ],
         duration_s=45.0,
-        # No write is confirmed for most of the run.
+        # Require fewer operations than usual: no write is confirmed for most of the run.
         gates={"operations": 400.0},
     ),
     ScriptedScenario(
@@ -194,7 +195,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
         "and accepted the loss",
         lambda rng: [[step("data-loss", "all-hosts", 2.0, disks=rng.choice(("older", "empty")))]],
         duration_s=10.0,
-        # The only fault is injected after the history has been recorded.
+        # The history contains no fault: the only one is injected after recording has stopped.
         gates={"faults verified": 0, "operations during faults": 0},
     ),
     ScriptedScenario(

@@ -22,11 +22,12 @@ SCHEDULES_FOR_FAILOVERS_MAX_COUNT = 3
 """How many schedules a run may play to reach its required failovers.
 
 A fault does not always cause a failover, because the Sentinels' votes can split. Also, two
-failovers count as one unless a write is acknowledged between them, and ALL acknowledges no write
-while a replica is missing."""
+failovers count as one unless a write is confirmed between them, and ALL confirms no write while a
+replica is missing."""
 _SCHEDULES_MAX_COUNT = 1_000
 
 Track = list[Step]
+"""Faults that are injected one after another. The tracks of a schedule run in parallel."""
 Script = Callable[[random.Random], list[Track]]
 """Draws the tracks of a schedule, with times relative to down-after (see ``step``)."""
 Possible = Callable[[Kind, str], bool]
@@ -41,12 +42,15 @@ class Scenario(ABC):
         guards: the claim that the scenario tests. A failed run disproves it.
         duration_s: roughly how long load and faults last.
         failovers: how many failovers the run needs, each with writes before and after it.
-        gates: required in addition to the gates of every run; see chaos/checker/gates.py.
+        gates: minimum counts for a VALID verdict, which add to or override those of every run;
+            see chaos/checker/gates.py.
         core: whether the scenario is part of `make chaos`.
         features: the names that ``--variant`` accepts.
         rate_share: the fraction of the plan's rate at which the recorded workload runs.
-        allows_child_processes: whether the feature ``processes`` may be used.
-        rests_sentinels: whether TILT and open elections are ended between two schedules.
+        allows_child_processes: whether the feature ``processes`` may be used, which gives the
+            first API server and the first scheduler child processes.
+        rests_sentinels: whether the Sentinels are returned to their normal state between two
+            schedules; see chaos/runner/sentinel_rest.py.
         skips_unavailable_faults: whether planned faults that the deployment cannot inject are
             dropped. Otherwise such a fault makes the run UNKNOWN.
     """
@@ -167,16 +171,18 @@ def step(
     stays: bool = False,
     **strength: Value,
 ) -> Step:
-    """Return a step. ``hold`` and ``wait`` are multiples of down-after.
+    """Return a step that waits for ``wait``, injects a fault, and keeps it in place for ``hold``.
 
-    The step stores them in thousandths of down-after, until ``scaled`` converts them.
+    Both times are multiples of Sentinel's down-after, which a script does not know. The step's
+    ``wait_ms`` and ``hold_ms`` therefore hold thousandths of down-after until ``scaled`` converts
+    them to milliseconds.
     """
     wait_ms, hold_ms = round(wait * 1_000), round(hold * 1_000)
     return Step(kind_name, target, strength, wait_ms, hold_ms, settle, stays)
 
 
 def scaled(step: Step, down_after_ms: int) -> Step:
-    """Convert the times of a ``step`` to milliseconds, and apply the fault's minimum hold."""
+    """Convert the times of a ``step`` to milliseconds, and apply the fault's minimum duration."""
     hold_min_ms = 0 if step.stays else kind(step.kind).hold_min_ms
     return replace(
         step,

@@ -25,21 +25,23 @@ SERVED_TIMEOUT_S = 60.0
 
 
 class FaultRecorder:
-    """Receives the events of the nemesis and the steps of a procedure.
+    """Records the faults of a schedule, and the steps of a procedure, as windows in the history.
 
-    A window opens before the fault is injected. It closes when, after healing, a write is
-    acknowledged at the run's durability. G6 applies again from then on.
+    A window opens before the fault is injected. After healing, the recorder sends *probes*, which
+    are enqueues at the run's durability, and closes the window when one is confirmed. The limit on
+    lateness (G6) applies again from then on.
 
     Args:
         clients: send the probes, which are not recorded. A failed probe is retried through the next
             client's API server.
 
     Attributes:
-        active: faults and steps that have begun and are not undone yet, except those that stay.
-        staying: faults that are left in place; ddq must work with them.
-        not_available: by fault, why this deployment cannot inject it.
-        did_not_happen: by fault, why it could not be verified.
-        unserved: a line for each probe that was never acknowledged.
+        active: faults and steps that have begun and are not healed yet, except those in
+            ``staying``.
+        staying: faults that are deliberately left in place; ddq must work despite them.
+        not_available: maps each fault that this deployment cannot inject to the reason.
+        did_not_happen: maps each fault whose effect could not be verified to the reason.
+        unserved: an error message for each call of ``probe`` that timed out.
     """
 
     def __init__(
@@ -112,7 +114,11 @@ class FaultRecorder:
                 pass
 
     def _unique(self, event: FaultEvent) -> str:
-        """Return a unique step number. Schedules reuse numbers, even those of open windows."""
+        """Return a number for the event's step that is unique in the whole run.
+
+        Every schedule numbers its steps from "0.0", possibly while the window of an earlier "0.0"
+        is still open. The second "0.0" therefore becomes "0.0.1".
+        """
         if event.phase is FaultPhase.BEGUN and (earlier := self._begun[event.number]):
             self._renamed[event.number] = f"{event.number}.{earlier}"
         self._begun[event.number] += event.phase is FaultPhase.BEGUN
@@ -131,7 +137,7 @@ class FaultRecorder:
 
     @asynccontextmanager
     async def step(self, kind: str, target: str) -> AsyncIterator[None]:
-        """Record one step of a procedure. Its window closes when a write is acknowledged again."""
+        """Record one step of a procedure. Its window closes when a write is confirmed again."""
         name = f"{target} {next(self._steps)}"
         self._progress.faults[name] = f"{kind} {target}"
         self._writer.note("operator", "fault", FaultNote(kind, name, "inject"))
@@ -143,7 +149,7 @@ class FaultRecorder:
         self._writer.note("operator", "fault", FaultNote(kind, name, "heal"))
 
     async def probe(self) -> None:
-        """Wait until a write is acknowledged; the timeout runs only while no fault is active."""
+        """Wait until a write is confirmed; the timeout runs only while no fault is active."""
         left_s, last_s = SERVED_TIMEOUT_S, time.monotonic()
         while not await self._served():
             now_s = time.monotonic()

@@ -1,8 +1,9 @@
-"""Measures, from a separate process, how long the machine holds up the processes of a run.
+"""Measures, from a separate process, how long the processes of a run wait for a CPU.
 
 Linux counts how long each process was runnable but not running (/proc/PID/schedstat). On a busy
 machine that is hundreds of milliseconds per second. That count misses a stall of the whole machine,
-so the probe also records how late its own timer fires, as the kind ``timer``.
+so the measuring process (the *probe*) also records how late its own timer fires, in samples of the
+kind ``timer``. The checker subtracts these delays, so that it does not blame ddq for them.
 
 The probe finds local schedulers, servers and data nodes by their working directory in the run's
 folder, and the application's drivers as children of the same harness.
@@ -90,7 +91,8 @@ async def processor_waits(folder: Path, path: Path) -> AsyncIterator[None]:
 
 def _command(folder: Path, path: Path) -> list[str]:
     places = [str(folder.absolute()), str(path.absolute())]
-    # With the name as an argument of its own, the probe would count itself as a driver.
+    # The probe recognizes a driver by DRIVER_MODULE among its arguments. If that name were passed
+    # as an argument instead of in the source, the probe would count itself as a driver.
     source = f"DRIVER_MODULE, PERIOD_S = {DRIVER_MODULE!r}, {PERIOD_MS / 1_000}{_PROBE}"
     return [sys.executable, "-I", "-S", "-c", source, *places]
 

@@ -8,7 +8,8 @@ from chaos.systems.protocol import System
 
 PERIOD_S = 2.0
 LASTING_COUNT = 2
-"""A deposed master causes a single rejection. A loss causes new ones in this many periods."""
+"""The count of ROLLBACK_DETECTED errors must rise in this many consecutive periods. A deposed
+master causes a single such error, whereas a real loss keeps causing new ones."""
 
 
 async def lasting_rollback(system: System) -> None:

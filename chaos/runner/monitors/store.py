@@ -106,7 +106,8 @@ class Watch:
             self._leaders[seen.process] = seen.shards_led
             note = LeaderNote(f"{seen.shards_led:g} shards", leads=bool(seen.shards_led))
             self._writer.note(seen.process, "leader", note)
-        # Recorded at every poll, because G12 checks how long a value lasts.
+        # Recorded even if unchanged, because the checker of G12 (one leader) needs to know for how
+        # long a process reported this number of shards.
         self._writer.note(seen.process, "metric", MetricNote(SHARDS_LED, seen.shards_led))
         for name, value in seen.counters.items():
             if self._counters.get((seen.process, name)) != value:
@@ -115,7 +116,7 @@ class Watch:
 
 
 def _role_name(role: Role, *, chosen: bool) -> RoleName:
-    """Return the role to record. A node that claims to be master but is not elected is unknown."""
+    """Return the role to record: "unknown" for a master that is not the elected (chosen) one."""
     match role:
         case Role.MASTER:
             return "master" if chosen else "unknown"

@@ -44,9 +44,10 @@ class Procedure:
     Attributes:
         sharded: run on a Cluster instead of Sentinel.
         other_topics: the procedure's own single-shard topics, whose traffic is not recorded.
-        previous: the release that ddq starts as, and that the procedure upgrades; empty for none.
-        fails_none: no request may fail. False if a master is killed: a cancel whose reply is lost
-            with the master, and whose retry comes too late, has an unknown outcome.
+        previous: the earlier release of ddq to start and then upgrade; empty for this version.
+        fails_none: whether every request must be served. False if the procedure kills a master:
+            the reply to a cancel can be lost with the master, and if the retry comes too late, the
+            cancel's outcome is unknown.
     """
 
     title: str

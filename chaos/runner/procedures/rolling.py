@@ -14,7 +14,7 @@ async def restart_everything(session: RecordedSession) -> None:
 
 
 async def restart_ddq(session: RecordedSession) -> None:
-    """Restart each ddq process with SIGTERM, and wait until it serves before the next."""
+    """Restart each ddq process with SIGTERM, and wait until ddq serves after each restart."""
     system = session.ddq
     for process in (*system.apis, *system.schedulers):
         async with session.step("restart", process.name):

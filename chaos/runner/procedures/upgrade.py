@@ -19,7 +19,7 @@ _START_TIMEOUT_S = 60.0
 
 
 async def upgrade(session: RecordedSession, *, store_format: int) -> None:
-    """Replace each server and each scheduler, then raise the store's format."""
+    """Upgrade each server and each scheduler in turn, then upgrade the store's data format."""
     system = session.ddq
     for process in (*system.apis, *system.schedulers):
         async with session.step("upgrade", process.name):
