@@ -1,7 +1,7 @@
 """Finds journal entries that do not follow from the previous entry of their task or shard.
 
-The promises' own rules find illegal transitions (chaos/checker/rules/chain.py). This module finds
-other signs that the store's record of a task was not the record that it had written:
+The checkers of the promises find illegal transitions (chaos/checker/rules/chain.py). This module
+finds other signs that a task's record changed, or was rolled back, between two transitions:
 
 - a state, run or shard that no transition gave the task;
 - a revision that was used twice, as after a loss of the latest writes;
@@ -43,7 +43,7 @@ LEADS_TO: Mapping[str, frozenset[str]] = MappingProxyType(
 SPENDS: Mapping[str, int] = MappingProxyType(
     {"lease": 1, "release": -1, "snooze": -1, "refund": -1}
 )
-"""How each transition changes the attempt count, except those that begin a new run."""
+"""The change of the attempt count per transition. Others keep it; enqueue and redrive reset it."""
 
 DEFERS = frozenset({"reschedule", "nack", "expire", "snooze", "redrive", "refund"})
 """Transitions that may change the due time of a task."""

@@ -41,7 +41,7 @@ def _not_asked_for(view: RunView, op: Op) -> Iterator[Anomaly]:
 
 
 def _miscounted_by_key(view: RunView, op: Op) -> Iterator[Anomaly]:
-    """Yield tasks that matched the key and states throughout, but are not listed exactly once."""
+    """Yield tasks that matched the filter throughout the call, but are not listed exactly once."""
     request = op.request
     states = (request.state,) if request.state else HELD
     counts = Counter(task.id for task in op.reply.tasks)
@@ -60,7 +60,7 @@ def _miscounted_by_key(view: RunView, op: Op) -> Iterator[Anomaly]:
 
 
 def _miscounted(view: RunView, op: Op) -> Iterator[Anomaly]:
-    """Yield tasks that were in the requested state throughout, but are not listed exactly once."""
+    """Yield tasks that had the state throughout the call, but are not listed exactly once."""
     topic, state = op.request.topic, op.request.state
     counts = Counter(task.id for task in op.reply.tasks)
     for case in view.cases:

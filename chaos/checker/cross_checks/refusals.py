@@ -5,8 +5,8 @@ which the task did not have. Such errors do harm: a worker that gets LEASE_LOST 
 runs a second time; a producer that gets TASK_ID_CONFLICT mistakes its own task for another task.
 
 The search (chaos/checker/search/search.py) compares rejected cancels and reschedules with the other
-replies. This module compares all rejections with the journal, whose timing is only as exact as the
-agreement between the clocks of the run.
+replies. This module compares rejections of all kinds with the journal. Requests and journal entries
+are timed by different clocks, so the comparison allows for the error between those clocks.
 """
 
 from __future__ import annotations
@@ -143,7 +143,8 @@ def _of_a_retried_ack(view: RunView, case: Case, op: Op) -> Finding:
     end = next((entry for entry in behind if entry.op not in _ACK_KEEPS), None)
     if end is None or end.op != "ack" or case.with_token(op.request.token, "run_again"):
         return None
-    # The tombstone keeps the token until the id is reused, forgotten or purged.
+    # The tombstone keeps the token, so a retried ack must succeed until the id is reused, the task
+    # is purged, or the tombstone's retention ends.
     is_latest = entries_during(view, case, op)[-1] is end
     if not is_latest or may_be_purged(view, case, end.incarnation, op.end_ns):
         return None
@@ -154,7 +155,7 @@ def _of_a_retried_ack(view: RunView, case: Case, op: Op) -> Finding:
 
 
 def _of_a_revision(view: RunView, case: Case, op: Op) -> Finding:
-    """Find a REVISION_MISMATCH although no revision, or the task's actual one, was expected."""
+    """Find a REVISION_MISMATCH for a request that expected the right revision, or none at all."""
     if op.error != "REVISION_MISMATCH":
         return None
     expected = op.request.expected_revision

@@ -39,7 +39,7 @@ PROMISES: Mapping[str, str] = MappingProxyType(
 """Transitions that need a client's request, and the promise that is broken if there was none."""
 
 _OF_ONE_ATTEMPT = frozenset({"LEASE_LOST", "TASK_NOT_FOUND"})
-"""Errors with which an extend may fail although an earlier attempt of that extend took effect."""
+"""Errors that the retry of an extend may get although the first attempt took effect."""
 
 
 def unasked_changes(view: RunView) -> Iterator[Anomaly]:
@@ -69,7 +69,8 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
 
 def _latest_ns(op: Op) -> int:
     """Return the latest time at which a request may take effect."""
-    # A request that was cut off has a deadline later than the time at which its caller gave up.
+    # Normally a request's deadline has passed when its caller stops waiting. That does not hold if
+    # the request never completed or the caller gave up early (CUT_OFF): it may take effect later.
     open_end = op.end < 0 or op.error == CUT_OFF
     return op.end_ns if open_end else op.closed_ns + SLACK_NS
 

@@ -1,4 +1,13 @@
-"""One checker per promise. Each takes the view of a run and returns its findings."""
+"""One checker per promise of docs/GUARANTEES.md. Each takes a RunView and returns its findings.
+
+The checkers share these terms:
+
+    history   the requests that clients sent, and the replies that they received
+    journal   the store's own log of transitions; "surviving" means the final master's copy
+    case      all operations and journal entries of one task id
+    drain     the end of a run, in which the remaining tasks are worked off
+    outcome   "ok" (confirmed), "fail" (rejected, no effect) or "info" (unknown)
+"""
 
 from __future__ import annotations
 
@@ -40,9 +49,9 @@ class Checker:
     """The check of one promise.
 
     Attributes:
-        promise: its id in models/promises.py.
-        needs: the required inputs. The check uses the others if they are present.
-        reads_journal: whether it can find violations in a journal without a history.
+        promise: the id of the promise in models/promises.py.
+        needs: the required inputs. The check uses other inputs too if they are present.
+        reads_journal: whether the check can find violations in a journal without a history.
     """
 
     promise: str

@@ -14,11 +14,11 @@ from chaos.history.reader import Op
 
 
 def check(view: RunView) -> Found:
-    """Compare every delivered or read payload and key with what had been sent by then."""
+    """Compare every delivered or read payload and key with those that clients had enqueued."""
     found = Found()
     for case in view.cases:
-        # Keep enqueues that the journal lacks: an old master may have delivered them before it was
-        # replaced.
+        # Enqueues count even if the journal lacks them: an old master may have delivered their
+        # tasks before a failover lost the writes.
         makers = [op for op in case.makers if op.outcome != "fail"]
         for delivery in case.deliveries:
             found.looked_at += 1
@@ -37,7 +37,11 @@ def check(view: RunView) -> Found:
 
 
 def _keys(case: Case, incarnation: int) -> set[str]:
-    """Return the keys that an incarnation may have; a next run keeps that of its enqueue."""
+    """Return the keys that an incarnation may have.
+
+    If no reply says which enqueue created the incarnation, the key of any enqueue is accepted. That
+    includes an incarnation created by run_again, which inherits the key of the original enqueue.
+    """
     sent = [op for op in case.enqueues if op.outcome != "fail"]
     named = [
         op for op in sent if op.ok and op.reply.created and op.reply.incarnation == incarnation

@@ -1,8 +1,8 @@
-"""G2 no loss: every acknowledged task is either still in the store or was ended for a reason.
+"""G2 no loss: the task of a confirmed enqueue is still in the store, or ended for a valid reason.
 
-Valid reasons are the retention of dead tasks, and a request that happened or may have happened: an
-ack, run_again, cancel, purge, deletion or replacement. The store's own claim that a task ended is
-not enough.
+A task may end because it was dead for longer than its topic keeps dead tasks, or because of a
+request that took effect or may have: an ack, run_again, cancel, purge, deletion or replacement. The
+store's own claim that a task ended is not enough.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from chaos.history.run_folder import FinalTopic
 
 
 def check(view: RunView) -> Found:
-    """Look for each acknowledged incarnation in the store's contents after the drain."""
+    """Look for each confirmed incarnation in the store's contents after the drain."""
     found = Found(
         anomalies=[
             *broken_order(view, "G2"),
@@ -78,7 +78,10 @@ def check(view: RunView) -> Found:
 
 
 def _ended(view: RunView, case: Case, incarnation: int, enqueue: Op, *, certain: bool) -> bool:
-    """Return whether a request may have ended this incarnation; if ``certain``, surely did."""
+    """Return whether a request may have ended this incarnation.
+
+    With ``certain``, only confirmed requests count, not those with an unknown outcome.
+    """
 
     def counts(op: Op) -> bool:
         return op.ok if certain else op.may_have_happened
@@ -106,8 +109,9 @@ def _ended(view: RunView, case: Case, incarnation: int, enqueue: Op, *, certain:
 def _ended_with_others(view: RunView, case: Case, incarnation: int) -> bool:
     """Return whether a cancel by key, a bulk deletion or retention may have ended an incarnation.
 
-    No reply names the task in these cases, so a complete journal must contain its end.
-    chaos/checker/cross_checks/unasked.py checks that the entry was justified.
+    No reply names the task in these cases. So if the journal is complete, it must have a cancel or
+    purge entry for the task. chaos/checker/cross_checks/unasked.py checks that a request or the
+    retention justifies that entry.
     """
     ends = {"cancel"} if case.key_cancels else set()
     if view.settings(case.topic).dead_retention_ms or view.grouped.dead_deletions_of(case):
@@ -118,7 +122,7 @@ def _ended_with_others(view: RunView, case: Case, incarnation: int) -> bool:
 
 
 def _vanished(view: RunView, found: Found, case: Case, acknowledged: dict[int, Op]) -> None:
-    """Report a Get that did not find an acknowledged task although the task had to exist.
+    """Report a Get that did not find the task of a confirmed enqueue, although it had to exist.
 
     A task must be found if no client tried to end it, or while its tombstone is retained.
     """
@@ -148,14 +152,15 @@ DENIALS = frozenset(
         "TOPIC_NOT_FOUND",
     }
 )
-"""Errors that state something about a task or topic."""
+"""Errors that reveal the state of a task or topic, and so count as normal answers after a loss."""
 
 
 def served_after_loss(view: RunView) -> list[Anomaly]:
-    """Report topics that kept answering normally after they lost acknowledged writes.
+    """Report topics that kept answering normally after they lost confirmed writes.
 
-    A loss note means that every server had acknowledged a write that was then lost. Each server
-    must reject requests with ROLLBACK_DETECTED until an operator accepts the loss.
+    The harness adds a "loss" note to the history only if every server had confirmed a write that
+    was then lost. Each server can therefore detect the loss, and must reject requests with
+    ROLLBACK_DETECTED until an operator accepts the loss.
     """
     return [
         anomaly

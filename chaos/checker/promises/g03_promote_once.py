@@ -12,7 +12,7 @@ from chaos.history.journal import Entry
 
 
 def check(view: RunView) -> Found:
-    """Check that each incarnation's promotions are numbered 1, 2, 3, ... and leave SCHEDULED."""
+    """Check that each incarnation's promotions are numbered 1, 2, 3, ... and start in SCHEDULED."""
     found = Found()
     if not view.journal_complete and not view.journal_alone:
         found.unknown.append("the journal does not begin with the first task: it was trimmed")
@@ -52,7 +52,8 @@ def _promotions(view: RunView, found: Found, case: Case) -> None:
     seen: dict[tuple[int, int], tuple[int, Entry]] = {}
     reached: dict[int, int] = {}
     before: Entry | None = None
-    # The first promotions of an incarnation that is older than the journal are missing.
+    # Numbering must start at 1 only for incarnations whose enqueue is in the journal. For an older
+    # incarnation, the first promotions may have been trimmed from the journal.
     begun = {entry.incarnation for _, entry in case.entries if entry.op == "enqueue"}
     for witness in case.entries:
         entry = witness[1]

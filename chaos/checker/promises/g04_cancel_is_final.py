@@ -17,7 +17,7 @@ from chaos.history.reader import Op
 
 
 def check(view: RunView) -> Found:
-    """Check what followed each acknowledged cancel, and the reason of each rejected cancel."""
+    """Check what followed each confirmed cancel, and the reason of each rejected cancel."""
     found = Found(
         anomalies=[
             *broken_order(view, "G4"),
@@ -45,7 +45,7 @@ def check(view: RunView) -> Found:
 
 
 def _final(view: RunView, found: Found, case: Case, cancel: Op) -> None:
-    """Report the first evidence, if any, that an acknowledged cancel was not final."""
+    """Report the first evidence, if any, that a confirmed cancel was not final."""
     for shows in (_delivered, _seen, _acked, _held):
         broken = shows(view, case, cancel)
         if broken is not None:
@@ -93,7 +93,11 @@ def _seen(view: RunView, case: Case, cancel: Op) -> tuple[Any, ...] | None:
 
 
 def _acked(view: RunView, case: Case, cancel: Op) -> tuple[Any, ...] | None:
-    """Find an ack that contradicts the cancel. Without revoke, a leased task gives TASK_LEASED."""
+    """Find a confirmed ack that shows that the cancel should have been rejected.
+
+    Either the task had been acked before the cancel, or it was leased throughout the cancel. A
+    cancel without ``revoke`` must fail with TASK_LEASED on a leased task.
+    """
     revoked = any(op.request.revoke for op in case.cancels if op.may_have_happened)
     cancelled = f"was cancelled at {view.at(cancel)}"
     for ack in (*case.acks, *case.run_agains):
@@ -138,12 +142,13 @@ def _obvious(case: Case, cancel: Op) -> bool:
 
 
 def _true_when_said(view: RunView, found: Found, case: Case, refused: list[Op]) -> None:
+    """Report a rejection whose error is false in every possible order of the task's operations."""
     try:
         if explains(view, case, refused):
             return
         if not Search(view, case, []).explains():
-            # The task has no valid order even without the rejections, which
-            # chaos/checker/search/explained.py reports.
+            # The operations have no valid order even without the rejections, so the rejections are
+            # not to blame. chaos/checker/search/explained.py reports this task.
             return
         for cancel in refused:
             others = [other for other in refused if other is not cancel]

@@ -1,9 +1,10 @@
 """G5 never early: no delivery before the due time, beyond the stated clock error.
 
-Two clocks are used. On the store's clock, a lease must not begin before the last acknowledged due
-time; this finds a store that ignores the due time that it reported. On the controller's clock, a
-delivery must not arrive before the requested delay has passed; this finds a wrong due time or a
-wrong store clock. A delivery also counts as early while its topic is paused or at a delivery limit.
+Two clocks are used. On the store's clock, a lease must not begin before the last confirmed due
+time; this finds a store that ignores the due time that it reported. On the controller's clock,
+which timestamps the history, a delivery must not arrive before the requested delay has passed; this
+finds a wrong due time or a wrong store clock. A delivery also counts as early while its topic is
+paused or at a delivery limit.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def check(view: RunView) -> Found:
 
 
 def _by_store(view: RunView, found: Found, case: Case, delivery: Delivery) -> None:
-    """Compare the lease's start with its own due time and with the one acknowledged earlier."""
+    """Report a lease that began before the due time in the lease or in an earlier reply."""
     lease = delivery.lease
     source = _due_by(case, delivery)
     due_ms = lease.due_ms
@@ -74,9 +75,10 @@ def _by_store(view: RunView, found: Found, case: Case, delivery: Delivery) -> No
 
 
 def _due_by(case: Case, delivery: Delivery) -> Op | None:
-    """Return the acknowledged request that set this delivery's due time; None if uncertain.
+    """Return the confirmed request that set this delivery's due time; None if uncertain.
 
-    For a retry, that is the nack or snooze that asked for a delay. G10 checks backoffs.
+    For a redelivery, that is the nack or snooze that asked for a delay. A nack without a delay
+    waits for the backoff of the retry policy, which G10 checks.
     """
     lease = delivery.lease
     if lease.run > 1:
@@ -120,8 +122,8 @@ def _due_by(case: Case, delivery: Delivery) -> Op | None:
 def _early_ms(view: RunView, case: Case, source: Op, delivery: Delivery) -> float | None:
     """Return how early a delivery was on the controller's clock; None if that is unknown.
 
-    A retried nack or snooze may have taken effect at its first attempt, so the delay counts from
-    there.
+    If a nack or snooze was retried, the first request may be the one that took effect, so the delay
+    counts from when that request was sent.
     """
     request = source.request
     token = getattr(request, "token", "")

@@ -1,18 +1,19 @@
 """G6 bounded lateness: a due task becomes ready soon, according to the journal.
 
 The limit applies to every task, not to a percentile: one task that is five minutes late was
-forgotten. chaos/checker/excuses/ lists what may extend the limit. A task that was cancelled or
-replaced while overdue counts as promoted at that moment. A wait ends at the task's deadline, if it
-has one.
+forgotten. An "excuse" is a cause that extends the limit, such as an outage or a paused topic; see
+chaos/checker/excuses/. A task that was cancelled or replaced while overdue counts as promoted at
+that moment. A wait ends at the task's deadline, if it has one.
 
-Without a journal, the delivery is the latest time at which the task can have become ready. That can
-prove the limit kept, but not broken.
+Without a journal, the time of delivery stands in for the time at which the task became ready. A
+prompt delivery proves that the limit was kept. A late delivery proves nothing, because the task may
+have been ready and waiting for a worker.
 
 An expired lease must be requeued within the same limit, because until then no other worker gets the
 task of a worker that died.
 
-A debounced task must be due within its debounce limit, counted from the first of the enqueues that
-replaced each other without the task having run.
+A debounced task must be due within its debounce limit. Each debounce replaces the waiting task, so
+the limit counts from the first enqueue of a series of replacements in which the task never ran.
 """
 
 from __future__ import annotations
@@ -32,15 +33,16 @@ from chaos.checker.view import MS, RunView, seconds
 from chaos.history.journal import Entry
 
 WORST = 10
-"""How many of the late tasks are listed."""
+"""The maximum number of late tasks to report."""
 WAITED = frozenset({"promote", "cancel", "replace", "reschedule", "purge", "refund", "expire_task"})
 """The transitions that end the wait of a scheduled task."""
 
 
 class Sample(NamedTuple):
-    """One measured wait for a scheduler.
+    """One measured wait for a scheduler to act on a due task or an expired lease.
 
     Attributes:
+        witness: the journal entry to show as evidence, with its position; None without a journal.
         excused_ms: the lateness that excused intervals allow; 0 if none applies.
         waited_ms: how long the scheduler and the store waited for a CPU meanwhile.
     """
@@ -53,7 +55,7 @@ class Sample(NamedTuple):
     waited_ms: int = 0
 
     def exceeds(self, bound_ms: int) -> bool:
-        """Return whether the wait was longer than the bound and its excuses allow."""
+        """Return whether the wait was longer than the limit and its excuses allow."""
         return self.late_ms > max(bound_ms + self.waited_ms, self.excused_ms)
 
 
@@ -92,7 +94,7 @@ def check(view: RunView) -> Found:
 
 
 def judged_waits(view: RunView) -> list[Sample]:
-    """Return every wait that is compared with the bound."""
+    """Return every wait that is compared with the limit."""
     return list(_by_journal(view) if view.journal is not None else _by_delivery(view))
 
 
@@ -109,18 +111,22 @@ def waits_in_calm(view: RunView) -> int:
 
 
 def longest_recovery_ms(view: RunView) -> int:
-    """Return the longest time from a usable master to the next acknowledged write."""
+    """Return the longest time from a usable master to the next confirmed write."""
     intervals = (interval for _, interval, _ in recoveries(view.facts))
     return max(((end_ns - begin_ns) // MS for begin_ns, end_ns in intervals), default=0)
 
 
 def _slow_recoveries(view: RunView, found: Found) -> None:
-    """Report shards that stay unwritable on a healthy store; they may have no task to be late."""
+    """Report shards and servers that confirm no writes for too long although the store is usable.
+
+    The check of lateness alone would miss such a stall if no task became due during it.
+    """
     limit_ms, longest_ms = view.bounds.recovery_limit_ms, 0
     for name, (begin_ns, end_ns), op in recoveries(view.facts):
         took_ms = (end_ns - begin_ns) // MS
         longest_ms = max(longest_ms, took_ms)
-        # Recovery is mostly waiting, so waits for a processor can explain only a part of it.
+        # Recovery is mostly idle waiting, which a busy CPU does not slow down. CPU waits therefore
+        # extend the limit by at most half.
         if took_ms > limit_ms + min(limit_ms // 2, view.waits.delivery_ms(begin_ns, end_ns)):
             summary = (
                 f"{name} confirmed no write from {seconds(begin_ns)} to "
@@ -131,7 +137,7 @@ def _slow_recoveries(view: RunView, found: Found) -> None:
 
 
 def judged_shards(view: RunView) -> list[tuple[str, int]]:
-    """Return the topic and number of each shard that the journal has a task of."""
+    """Return the topic and number of each shard that has a task in the journal."""
     return sorted({(c.topic, entry.shard) for c in view.cases for _, entry in c.entries[:1]})
 
 
@@ -159,8 +165,9 @@ def _acknowledged_beyond(view: RunView, found: Found, case: Case) -> None:
 def _pushed_back(view: RunView, found: Found, case: Case) -> None:
     """Report a debounced task that the journal shows as due later than its limit allows.
 
-    The limit is counted anew after a lease, a redrive or a debounce whose reply was lost. Starting
-    the count too late can miss a violation, but never reports a false one.
+    The debounce limit restarts after a lease, a redrive or a debounce whose reply was lost. This
+    check may restart it more often than the store does, which can miss a violation but never
+    reports a false one.
     """
     asked = {op.reply.incarnation: op.request for op in case.enqueues if op.ok and op.reply.created}
     since_ms, before, ran = 0, None, True
@@ -207,7 +214,7 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
 
 
 def _wait(entry: Entry) -> tuple[str, str]:
-    """Return the words for a wait's begin and end, given its last journal entry."""
+    """Return the phrases that describe a wait's start and end, given its last journal entry."""
     if entry.reaps:
         return "had a lease until", "was requeued"
     if entry.after == "leased":
@@ -220,7 +227,11 @@ def _wait(entry: Entry) -> tuple[str, str]:
 
 
 def _by_journal(view: RunView) -> Iterator[Sample]:
-    """Yield every wait that ended, and every overdue task or lease that was never moved."""
+    """Yield a sample for each wait for a scheduler that the journal shows.
+
+    A wait ends when the task is promoted, changed while overdue, or requeued after its lease
+    expired. Tasks and leases that are still overdue at the end of the run are included.
+    """
     assert view.journal is not None
     last_ms = max((entry.at_ms for entry in view.journal.entries), default=0)
     for case in view.cases:
@@ -255,9 +266,10 @@ def _by_journal(view: RunView) -> Iterator[Sample]:
 
 
 def end_of_run_ms(view: RunView, since_ms: int) -> int:
-    """Return the store's time at the end of the history, counted from an earlier store time.
+    """Return the store's time at the end of the history, extrapolated from ``since_ms``.
 
-    The last journal entry cannot be used, because a stuck scheduler writes no entries.
+    The time of the last journal entry is no substitute, because a stuck scheduler writes no
+    entries.
     """
     return int(since_ms + (view.history.end_ns - view.store_span_ns(since_ms)[1]) / MS)
 
@@ -278,7 +290,12 @@ def timed(
     wait_ms: tuple[int, int],
     causes: frozenset[Cause] = ALL_CAUSES,
 ) -> Sample:
-    """Measure a wait for a scheduler, given as its begin and end, and what excuses it."""
+    """Return the sample for one wait: its lateness, and how much of that is excused.
+
+    Args:
+        wait_ms: the store times at which the wait began and ended.
+        causes: the kinds of excuse that apply.
+    """
     due_ms, over_ms = wait_ms
     late_ms = max(0, over_ms - due_ms)
     due_ns = view.store_ns(due_ms)

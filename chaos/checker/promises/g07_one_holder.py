@@ -1,8 +1,9 @@
 """G7 one holder: two unexpired, unsuperseded leases on one task never exist at once.
 
-Before a task's next lease begins, the previous one must have expired, or may have been ended by its
-holder or revoked. Expiry is checked on the store's clock, and on the controller's with the clock
-error as tolerance. In the journal, no lease may be ended as expired before its time.
+A task's next lease may begin only after the previous lease has expired, unless a request may have
+ended that lease: its holder settled it, or a cancel or purge revoked it. Expiry is checked on the
+store's clock, and on the controller's (which timestamps the history) with the clock error as
+tolerance. In the journal, no lease may be ended as expired before its expiry time.
 """
 
 from __future__ import annotations
@@ -61,11 +62,12 @@ def _judge(view: RunView, found: Found, case: Case, first: Delivery, second: Del
     expire_ms = first.lease.expire_ms
     lease_ms = first.lease_ms
     held_ns = None if lease_ms is None else first.begin_ns + lease_ms * MS
-    # An extend whose reply was lost proves nothing.
+    # Only confirmed extends count: an extend whose reply was lost may not have taken effect.
     for op in case.with_token(first.lease.token, "extend"):
         before = op.ok and op.end_ns < second.begin_ns
-        # A stream's delivery begins when credit is given, long before the lease, so revisions
-        # decide the order too.
+        # A delivery over a stream is recorded as starting when the worker gave credit, which can be
+        # long before the lease. Times may then fail to show that the extend came first, so a lower
+        # revision counts too.
         if before or (op.ok and 0 < op.reply.revision < second.lease.revision):
             expire_ms = max(expire_ms, op.reply.expire_ms)
             if before and held_ns is not None and op.request.lease_ms is not None:

@@ -1,8 +1,9 @@
 """G8 fenced: ack, nack, extend, release and snooze with a superseded token change nothing.
 
-A token is superseded by the next lease, by its own verdict (an ack, run_again, nack, release or
-snooze), by a cancel, and by a reschedule after its lease expired. Expiry alone does not supersede
-it. A retried verdict gets its original answer until the next lease.
+A "verdict" is a request that ends a lease: an ack, run_again, nack, release or snooze. A token is
+superseded by the next lease, by a verdict with that token, by a cancel, and by a reschedule after
+its lease expired. Expiry alone does not supersede a token. Until the next lease, a retried verdict
+gets the same reply as the original.
 """
 
 from __future__ import annotations
@@ -60,12 +61,13 @@ def check(view: RunView) -> Found:
 def _without_its_token(view: RunView, found: Found, case: Case) -> None:
     """Report a journal entry that changed a lease although no request had that lease's token.
 
-    Requests count whatever their outcome, because a reply may be lost or may belong to a retry. A
-    transition that no request asked for at all is left to the cross-checks.
+    Even a failed request counts: its error may be the reply to a retry whose first attempt took
+    effect. chaos/checker/cross_checks/unasked.py reports transitions that no client requested.
     """
     asked = {op.op for ops in case.settles.values() for op in ops}
     tokens = {delivery.lease.revision: delivery.lease.token for delivery in case.deliveries}
-    # The reply to run_again has the revision of the next run, which directly follows the ack.
+    # A run_again writes an ack entry, then an enqueue entry for the next run. Its reply has the
+    # revision of the enqueue, so subtract 1 to find the ack.
     accepted = {
         op.reply.revision - (op.op == "run_again"): op
         for ops in case.settles.values()
@@ -162,7 +164,8 @@ def _cancelled(
         if delivery.begin_ns > cancel.end_ns:
             continue  # the lease came after the cancel, which G4 reports
         for op in accepted:
-            # If an ack succeeds after a cancel without revoke, the cancel was wrong: G4.
+            # If an ack succeeds after a cancel without revoke, the task was leased, and the cancel
+            # should have been rejected. G4 reports that.
             if op.begin_ns > cancel.end_ns and (revoked or op.op != "ack"):
                 summary = f"was cancelled at {view.at(cancel)}, and {PAST[op.op]} at {view.at(op)}"
                 yield (

@@ -1,4 +1,4 @@
-"""G9 ack is final: after an acknowledged ack that incarnation is never delivered again."""
+"""G9 ack is final: after a confirmed ack that incarnation is never delivered again."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos.history.reader import Op
 
 
 def check(view: RunView) -> Found:
-    """Check what followed each acknowledged ack; report one anomaly per incarnation."""
+    """Check what followed each confirmed ack; report one anomaly per incarnation."""
     found = Found(anomalies=[*broken_order(view, "G9"), *illegal_transitions(view, "G9")])
     for case in view.cases:
         acks: dict[int, Op] = {}

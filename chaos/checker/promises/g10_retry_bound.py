@@ -1,9 +1,9 @@
 """G10 retry bound: at most ``max_attempts`` leases per run, each after its policy's backoff.
 
 A lease does not count if it was, or may have been, released or snoozed; snoozes have a limit of
-their own. Nor does a lease count that no client received and that was refunded
-(chaos/checker/rules/refunds.py); a lease that no server sent must be refunded
-(chaos/checker/rules/unsent.py). A redrive begins a new run.
+their own. A refunded lease does not count either: the store gives the attempt back because no
+client received the lease. chaos/checker/rules/refunds.py finds wrong refunds, and
+chaos/checker/rules/unsent.py finds missing ones. A redrive begins a new run.
 
 The backoff counts from the nack, or from the lease's expiry. A task also breaks G10 if it waits
 longer than its backoff, or becomes dead with attempts left although no worker asked for that.
@@ -154,7 +154,8 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
     known = bool(case.enqueues) or case.topic in view.run.topics
     policy = view.policy(case) if known else RetrySettings(sys.maxsize, 0)
     most = policy.max_attempts or 1
-    # A nack that names a delay need not wait for the backoff.
+    # A nack with an explicit delay skips the backoff. Entries do not name their request, so if any
+    # nack of this task had a delay, only expiries are checked against the backoff.
     waits = (
         {"expire"}
         if any(op.request.delay_ms is not None for op in case.nacks)
@@ -230,7 +231,8 @@ def _retries(view: RunView, found: Found, case: Case) -> None:
     """Report a failed attempt whose retry is scheduled too late, or not at all."""
     if case.topic not in view.run.topics or view.journal_alone:
         return
-    # With lost replies, it is unknown which nack ended which attempt.
+    # With lost replies, it is unknown which nack ended which attempt. So if any nack asked for a
+    # delay or for a dead letter, every nack entry of the task may have that result.
     asked = [op.request for op in case.nacks if op.may_have_happened]
     named_delay = any(request.delay_ms is not None for request in asked)
     named_dead = any(request.dead for request in asked)

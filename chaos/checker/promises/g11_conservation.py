@@ -4,8 +4,8 @@ Every count that a client received must add up, and must match the journal at th
 drain, the counts must match the store's actual contents and the whole journal. No task may be in
 quarantine, because only ddq writes to the store of a run.
 
-Acknowledgements to clients play no part here: a failover in FAST may lose acknowledged tasks, and
-the counts must still add up.
+The counts are not compared with the enqueues that were confirmed to clients: a failover in FAST may
+lose confirmed tasks, and the counts must still add up.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ def check(view: RunView) -> Found:
 
 
 def _wrong(topic: str, shard: int, counts: Counts) -> Iterator[str]:
-    """Yield what is wrong with a shard's counts, without comparing them to anything else."""
+    """Yield a message if a shard's counts do not add up, or include quarantined tasks."""
     if counts.accounted != counts.enqueued:
         enqueued = f"topic {topic} shard {shard} counts {counts.enqueued} enqueued tasks"
         yield f"{enqueued}, but its counts by state add up to {counts.accounted}"
     if counts.set_aside:
-        # Nothing damages records in a run.
+        # Only malformed records are quarantined, and no injected fault corrupts a record.
         yield f"topic {topic} shard {shard} has {counts.set_aside} tasks in quarantine"
 
 

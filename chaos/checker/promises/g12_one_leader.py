@@ -1,7 +1,8 @@
 """G12 one leader: a shard's epochs only grow in the surviving lineage, and each has one owner.
 
-The owner is the scheduler that made a promotion or an expiry; the journal has a digest of its
-nonce. Leadership that a replaced master granted is void, and is not in the surviving journal.
+The owner is the scheduler that made a promotion or an expiry. The journal identifies it by a digest
+of its nonce, a random value that is new for each term of leadership. Leadership that a replaced
+master granted is void, and is not in the surviving journal.
 """
 
 from __future__ import annotations
@@ -42,7 +43,11 @@ def check(view: RunView) -> Found:
 
 
 def _two_owners(view: RunView) -> Iterator[Anomaly]:
-    """Yield each shard's first entry with no owner, an earlier epoch's owner, or a second one."""
+    """Yield an anomaly for the first entry of each shard that has a wrong owner.
+
+    The owner is wrong if it is missing, if it appeared in another epoch before, or if the entry's
+    epoch already has a different owner.
+    """
     assert view.journal is not None
     owners: dict[tuple[str, int, int], tuple[int, Entry]] = {}
     terms: dict[tuple[str, int, str], tuple[int, Entry]] = {}
@@ -53,7 +58,8 @@ def _two_owners(view: RunView) -> Iterator[Anomaly]:
         if shard in named:
             continue
         if not entry.owner:
-            # The journal of an old release names no owners.
+            # The journal of an old release names no owners, so a missing owner is a violation only
+            # after an entry of this shard had one.
             if shard in owned and (entry.op == "promote" or entry.reaps):
                 named.add(shard)
                 summary = (
@@ -62,7 +68,7 @@ def _two_owners(view: RunView) -> Iterator[Anomaly]:
                 yield view.of_entries("G12", summary, (position, entry))
             continue
         owned.add(shard)
-        # Each term of leadership has a new nonce.
+        # Each term of leadership has a new nonce, so an owner must appear in only one epoch.
         term = terms.setdefault((*shard, entry.owner), (position, entry))
         if term[1].epoch != entry.epoch:
             named.add(shard)
@@ -85,7 +91,7 @@ def _two_owners(view: RunView) -> Iterator[Anomaly]:
 
 
 def _too_many(view: RunView) -> list[Anomaly]:
-    """Report schedulers that together claim more shards than exist, beyond the recovery time.
+    """Report schedulers that together claim more shards than exist for longer than ``recovery_ms``.
 
     Two schedulers may briefly both claim a shard, which fencing makes safe. A scheduler that the
     store rejects stops leading, so a lasting overlap means that neither was rejected.

@@ -1,4 +1,4 @@
-"""G13 idempotent: repeating a request with the same id or token never has a second effect.
+"""G13 idempotent: retrying a request with the same id or token never has a second effect.
 
 - A Retrieve that is retried with its request_id returns the same leases. That is not a second
   delivery, but different leases are a second effect.
@@ -144,7 +144,11 @@ def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
 
 
 def _granted_again(view: RunView, found: Found, first: tuple[Op, list[Entry]], op: Op) -> bool:
-    """Report a retry of an unanswered Retrieve that leased other tasks than the first attempt."""
+    """Report a retry that got new leases although the first, unanswered Retrieve had made leases.
+
+    Args:
+        first: the unanswered Retrieve, and the journal entries of the leases that it made.
+    """
     unanswered, entries = first
     other = next((each for each in op.reply.leases if _is_another(view, each, entries, op)), None)
     begun = all(view.store_span_ns(entry.at_ms)[1] + NEAR_NS < op.begin_ns for entry in entries)
@@ -161,10 +165,14 @@ def _granted_again(view: RunView, found: Found, first: tuple[Op, list[Entry]], o
 
 
 def _is_another(view: RunView, lease: Lease, entries: list[Entry], repeat: Op) -> bool:
-    """Return whether a lease in a retry's reply cannot stem from the attempt behind ``entries``.
+    """Return whether a lease in a retry's reply is new, and not one of the first attempt's leases.
 
-    An attempt makes all its leases in one shard with one script call, and uses separate calls for
-    other shards.
+    An attempt makes one script call per shard, and all leases of a call share a lineage tag. So in
+    a shard where the first attempt is known to have leased, a lease with another tag is new. In any
+    other shard, a lease counts as new if it may have begun after the retry was sent.
+
+    Args:
+        entries: the journal entries of the leases that the first attempt is known to have made.
     """
     case = view.grouped.case(lease.topic, lease.id)
     made = next((entry for _, entry in case.entries if entry.revision == lease.revision), None)
@@ -208,7 +216,7 @@ def _effects(view: RunView, found: Found, case: Case, cancels: list[Op]) -> None
 
 
 def _same_revision(view: RunView, found: Found, case: Case, acks: list[Op], token: str) -> None:
-    """Report a retried ack or run_again that returns another revision than the first."""
+    """Report a retried ack or run_again whose revision differs from that of the first reply."""
     first = acks[0]
     for op in acks[1:]:
         if op.reply.revision != first.reply.revision:
@@ -233,7 +241,7 @@ def _lives(view: RunView, found: Found, case: Case) -> None:
         return
     asked = sum(op.outcome != "fail" for op in case.enqueues)
     asked += len({op.request.token for op in case.run_agains if op.outcome != "fail"})
-    # G1 reports a task without any such request.
+    # If no request can have created the task, it is a phantom, which G1 reports.
     if 0 < asked < len(firsts):
         ops = [delivery.op for delivery in firsts.values()]
         summary = (
@@ -262,7 +270,8 @@ def _more_than_asked(view: RunView, found: Found, case: Case) -> None:
     }
     for kind, ops in asked.items():
         able = [op for op in ops if op.may_have_happened]
-        # Without any request nothing was repeated; the cross-checks report that case.
+        # Entries without any request are not the effect of a retry.
+        # chaos/checker/cross_checks/unasked.py reports those.
         if able and made[kind] > len(able):
             entries = [witness for witness in case.entries if witness[1].op == kind]
             anomaly = view.of_entries(
@@ -329,7 +338,8 @@ def _may_replace(case: Case, entry: Entry) -> bool:
         for op in case.enqueues
         if op.ok and op.reply.created and op.reply.incarnation == entry.incarnation
     ]
-    # If a reply proves that its request made the entry, unanswered requests are ruled out.
+    # A reply with the entry's lineage tag proves that its request made the entry. Without such a
+    # reply, enqueues that got no reply or were told that the task exists are candidates too.
     makers = [op for op in named if op.reply.lineage == entry.lineage] or [
         *named,
         *(op for op in case.enqueues if op.may_have_happened and not (op.ok and op.reply.created)),

@@ -1,17 +1,17 @@
 """G14 prompt delivery: a ready task is delivered soon if a worker is waiting for one.
 
-According to the journal, a task is ready until a lease, a cancel, another transition or its
-deadline ends that. The check adds up the part of this time that nothing excuses
-(chaos/checker/excuses/): a worker was waiting, and there was no outage, pause or delivery limit.
-One empty reply proves little, but a task that several calls in a row missed has been forgotten. CPU
-waits of the server and the store are subtracted.
+The journal shows how long a task was ready: until its next transition, such as a lease or a cancel,
+or until its deadline. The check counts the part of this time in which a worker was waiting and
+there was no outage, pause or delivery limit (chaos/checker/excuses/). The time is summed over all
+Retrieves: one empty reply proves little, but a task that several calls in a row missed has been
+forgotten. CPU waits of the server and the store are subtracted.
 
-Retrieves with little or no wait time add up to almost nothing, so they have a rule of their own: an
-empty reply is wrong if a task had been ready for longer than the limit before the request, and was
-still ready after the reply.
+Retrieves with little or no wait time add almost nothing to that sum, so they have a rule of their
+own: an empty reply is wrong if a task had been ready for longer than the limit before the request,
+and was still ready after the reply.
 
-A reply that arrives after its lease has expired delivers nothing. If writes were answered
-meanwhile, neither the store nor the client caused the delay, so this breaks G14 too.
+A reply that arrives after its lease has expired is useless to the worker. Such a reply breaks G14
+too, unless an outage, a pause, a recent fault or CPU waits explain the delay.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from chaos.history.journal import Entry
 from chaos.history.reader import Op
 
 WORST = 10
-"""How many of the tasks that waited too long are listed."""
+"""The maximum number of late tasks to report for each rule."""
 
 
 class Wait(NamedTuple):
     """An interval in which a task was ready.
 
     Attributes:
-        asked_ms: how long a worker was waiting during it.
+        asked_ms: how long a worker was waiting for a task during the interval.
         counted_ms: the part of ``asked_ms`` without an excuse. If that exceeds the limit, CPU waits
             are subtracted too.
         denied: a Retrieve in this interval that returned nothing and has no excuse.
@@ -178,7 +178,8 @@ def _waits(view: RunView) -> Iterator[Wait]:
 def _empty(view: RunView, topic: str) -> list[Op]:
     """Return the Retrieves that got nothing, sorted by start time. Streams send no empty reply.
 
-    Retries are left out: they rightly get nothing once the first attempt's leases have ended.
+    Retrieves that were or may have been retried are left out: a retry returns the first attempt's
+    leases, so it is rightly empty once those leases have ended.
     """
     return [
         op
@@ -191,7 +192,11 @@ def _empty(view: RunView, topic: str) -> list[Op]:
 
 
 def _denied(view: RunView, empty: list[Op], hindered: Spans, ready: Interval) -> Op | None:
-    """Return the first unexcused empty Retrieve after the task was ready beyond the limit."""
+    """Return the first empty Retrieve that should have returned the task, or None.
+
+    Such a Retrieve began after the task had been ready for longer than the limit, finished while
+    the task was still ready, and overlaps none of the excused intervals in ``hindered``.
+    """
     begin_ns = ready[0] + view.bounds.lateness_ms * MS + near_ns(view)
     end_ns = ready[1] - near_ns(view)
     if begin_ns >= end_ns:

@@ -1,8 +1,9 @@
 """G15 never stale: no lease begins after a task's deadline, and no task expires before it.
 
 Deadlines, leases and expiries are all on the store's clock, so there is no tolerance. Each
-deadline must be the one that its requests ask for. A task that waits beyond its deadline expires
-within G6's limit and with G6's excuses, except for a pause, which does not stop expiry.
+task's deadline must match the ``expire_after`` of its enqueue. A task that is still waiting at its
+deadline must expire within the lateness limit of G6. Outages extend that limit as they do for G6;
+a pause does not, because tasks expire in a paused topic too.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from chaos.history.journal import Entry
 from chaos.history.operations import HELD
 
 NEW_DEADLINE = frozenset({"reschedule", "redrive"})
-"""The transitions that count the deadline from a new due time. All others keep it."""
+"""Transitions that recompute the deadline from a new due time. All others keep the deadline."""
 
 
 def check(view: RunView) -> Found:
@@ -80,7 +81,8 @@ def _changed(last: Entry, entry: Entry) -> str:
 
 def _in_replies(view: RunView, case: Case) -> Iterator[Anomaly]:
     for delivery in case.deliveries:
-        # Not the time of the reply: a retry of a Retrieve returns a lease that began earlier.
+        # Use the earliest time at which the lease can have begun, not the time of the reply: a
+        # retried Retrieve returns a lease that began earlier.
         late_ms = delivery.early_ms - delivery.lease.deadline_ms
         if delivery.lease.deadline_ms and late_ms > 0:
             summary = f"was delivered at {view.at(delivery.op)}, {late_ms} ms after its deadline"
@@ -98,7 +100,8 @@ def _not_as_asked(view: RunView, case: Case) -> Iterator[Anomaly]:
                 requests = case.reschedules if entry.op == "reschedule" else ()
             else:
                 continue
-            # A due time in the past becomes now, and the deadline counts from the one asked for.
+            # The store moves a due time in the past up to the current time, but still counts the
+            # deadline from the requested due time.
             starts_ms = {min(op.request.due_ms or entry.due_ms, entry.due_ms) for op in requests}
             asked_ms = {
                 start_ms + op.request.expire_after_ms if op.request.expire_after_ms else 0
@@ -150,7 +153,12 @@ def _expired_late(view: RunView) -> Iterator[Anomaly]:
 
 
 def _overdue(view: RunView, case: Case) -> Iterator[tuple[tuple[int, Entry], tuple[int, int]]]:
-    """Yield each wait of a task with a deadline: its last entry, and its due and actual end."""
+    """Yield each period in which a task with a deadline was scheduled or ready.
+
+    Yields:
+        The last journal entry of the period, and two store times: when the task was due to expire,
+        and when the period ended. The second is the earlier one if the task left in time.
+    """
     since_ms = 0
     for witness in case.entries:
         entry = witness[1]

@@ -1,9 +1,10 @@
 """Checks that the specification explains the replies about a task in some order.
 
-If no order explains the replies, there is a fault, whichever promise it breaks. The anomaly names
-the first operation that no order explains together with all operations that finished before it. As
-with the comparison of replies with the journal, the anomaly is reported only for a task in which
-the promises' own rules found nothing.
+An order "explains" the replies if the specification, given the requests in that order, returns the
+same replies. If no order does, ddq has a bug, whichever promise it breaks. To name a culprit, the
+check adds the operations one by one as they finished, and reports the first that leaves no valid
+order. The anomaly is reported only for a task in which the checkers of chaos/checker/promises/
+found nothing.
 """
 
 from __future__ import annotations
@@ -56,7 +57,8 @@ def _first_of_no_order(view: RunView, case: Case, denied: list[Op]) -> tuple[Op,
 def _promise(view: RunView, case: Case, denied: list[Op], op: Op, later: list[Op]) -> str:
     """Return the promise that an unexplained operation breaks.
 
-    For a delivery, the promise depends on which field of the lease is wrong.
+    For a delivery, the promise depends on which field of the lease is wrong. The search runs again
+    with one field ignored at a time; if it then finds an order, that field was the wrong one.
     """
     if op.error:
         return "G4"

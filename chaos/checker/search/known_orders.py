@@ -1,10 +1,11 @@
 """Caches the orders that explained a task, and tries them on later tasks of the same shape.
 
-Most tasks of a run look alike: enqueued, delivered, acknowledged. The specification's responses
-depend on the requests and on their order, but not on their times, as long as each promotion follows
-the due time. So the search (chaos/checker/search/search.py) runs once for each shape, and the order
-that it finds is cached. For another task of that shape only the times are checked: each operation
-must fit between its request and its reply, and the store's clock must never run backwards.
+A task's "shape" is its requests and replies without their times, ids and tokens. Most tasks of a
+run have the same shape: enqueued, delivered, acked. The specification's responses depend on the
+requests and on their order, but not on their times, as long as each promotion follows the due time.
+So the search (chaos/checker/search/search.py) runs once for each shape, and the order that it finds
+is cached. For another task of that shape only the times are checked: each operation must fit
+between its request and its reply, and the store's clock must never run backwards.
 
 If the times do not fit the cached order, another order may still fit, so the search runs again. An
 order is not cached if it needs an unreported lease, the expiry of the task, a redrive or deletion
@@ -98,7 +99,12 @@ def _shape(view: RunView, case: Case, ops: list[Asked]) -> tuple[Any, ...]:
 
 
 def _is_possible(view: RunView, case: Case, ops: list[Asked], order: tuple[int, ...]) -> bool:
-    """Return whether the times of these operations allow the order."""
+    """Return whether the times of these operations allow the order.
+
+    The loop replays the order, and keeps in ``mark_ms`` the earliest time that the store's clock
+    can have reached. Negative positions are the store's own steps: PROMOTED, or EXPIRED minus the
+    backoff in ms.
+    """
     mark_ms = due_ms = expire_ms = revision = begun_ns = 0
     # Tokens whose run_again has created the next run. A retry only reports that run again.
     next_runs: set[str] = set()

@@ -3,14 +3,15 @@
 This is a small linearizability search per task, after Wing and Gong. Each operation takes effect at
 one moment between its request and its reply. An operation with an unknown outcome takes effect at
 any time after its request, or never. Between operations the store may take steps that no reply
-reports: promote, reap, expire, forget, lease to a Retrieve whose reply was lost, and refund such a
-lease. ``models.queue.step`` computes the effect of each step. The search lets a cancel by key skip
-a task, and lets a task with a deadline expire at any time: chaos/checker/rules/keys.py and G15
-check those cases.
+reports: promote the task, reap its expired lease, expire it at its deadline, remove its tombstone,
+lease it to a Retrieve whose reply was lost (a "ghost" lease), and refund a ghost lease. The
+specification, ``models.queue.step``, computes the effect of each step. The search lets a cancel by
+key skip a task, and lets a task with a deadline expire at any time: chaos/checker/rules/keys.py and
+G15 check those cases.
 
-The search can miss a fault, but cannot invent one. It assumes the earliest possible times and no
-jitter, and it compares revisions without computing them. So an order that it rejects is impossible,
-but an order that it accepts may be impossible too.
+The search can miss a bug, but never reports a false one. It assumes the earliest possible times and
+no jitter, and it checks only that revisions do not decrease, not their exact values. So an order
+that it rejects is impossible, but an order that it accepts may be impossible too.
 """
 
 from __future__ import annotations
@@ -57,6 +58,8 @@ class _Node(NamedTuple):
 
     Attributes:
         done: bit mask of the operations that have taken effect.
+        task: the task in the specification; None if it does not exist.
+        mark_ms: the earliest time that the store's clock can have reached.
         incarnation: the task's incarnation in the real store; 0 until a reply reports it.
         revision: the greatest revision that a reply has reported so far.
         ghosts: the number of leases so far that no reply reports.
@@ -73,11 +76,11 @@ class _Node(NamedTuple):
 
 
 Asked = tuple[int, int, Op]
-"""The begin and end, in ns, of an operation that may have changed a task, and the operation."""
+"""(begin_ns, end_ns, operation) for an operation that may have changed a task."""
 
 
 def asked(view: RunView, case: Case, doubted: list[Op]) -> list[Asked]:
-    """Return the operations that an order must explain, sorted by their begin.
+    """Return the operations that an order must explain, sorted by start time.
 
     Args:
         doubted: rejected operations to include; the others had no effect and are left out.
@@ -102,8 +105,9 @@ def asked(view: RunView, case: Case, doubted: list[Op]) -> list[Asked]:
         for op in ops
         if (id(op) in doubt if op.outcome == "fail" else op.may_have_happened)
     ]
-    # Each delivery counts once: a Retrieve that repeats an earlier reply changes nothing. If that
-    # reply was lost, the lease may date from the earlier request, so the delivery begins there.
+    # Each delivery counts once: a retried Retrieve that returns the same lease changes nothing. If
+    # the first reply was lost, the first request may have made the lease, so the delivery's
+    # interval starts when that request was sent.
     found += [(d.begin_ns, d.end_ns, d.op) for d in case.deliveries]
     found.sort(key=_TIMES)
     return found
@@ -145,15 +149,16 @@ _GHOST = b"ghost"
 PROMOTED = -1
 """Marks the promotion of the task in an order."""
 EXPIRED = -2
-"""Marks the expiry of a lease in an order. The following backoff, in ms, is subtracted from it."""
+"""Marks the expiry of a lease in an order. With a backoff of N ms, the marker is EXPIRED - N."""
 
 
 class Search:
     """The search for an order of one task's operations.
 
     Attributes:
-        order: the order that was found, as positions in ``asked``, PROMOTED and EXPIRED. None if no
-            order was found, or if the order needs another step that no reply reports.
+        order: the order that was found, as indexes into the result of ``asked`` and the markers
+            PROMOTED and EXPIRED. None if no order was found, or if the order needs a step of the
+            store that has no marker, such as a ghost lease.
 
     Args:
         doubted: rejected operations to explain; the others had no effect and are left out.
@@ -191,7 +196,8 @@ class Search:
         self._ghosts_max_count = len(view.grouped.retrieves)
         is_known = view.journaled(case.topic) and view.journal_complete
         if is_known and (self._may_expire or self._may_refund):
-            # Expiries and refunds multiply the orders, so only the journal's leases are tried.
+            # Expiries and refunds multiply the orders to try. To keep the search small, allow only
+            # as many ghost leases as the journal has leases that no reply reports.
             reported = {delivery.lease.revision for delivery in case.deliveries}
             self._ghosts_max_count = sum(
                 entry.op == "lease" and entry.revision not in reported for _, entry in case.entries
@@ -222,7 +228,8 @@ class Search:
         """Return the successful Retrieves that may have leased the task without reporting it.
 
         The client library retries a Retrieve whose reply was lost, and the retry omits leases that
-        have expired by then. A journal shows such a lease.
+        have expired by then. So a Retrieve qualifies if it took at least one lease duration, unless
+        the journal shows that the task had no unreported lease.
         """
         if not self._has_unreported_lease():
             return ()
@@ -309,7 +316,8 @@ class Search:
             if after is not None and task is not None and (after.incarnation == task.incarnation)
             else 0
         )
-        # The reply to a retry may have the due time of a later attempt, or a later incarnation.
+        # A retried enqueue finds the task that its first request created, and reports it as it is
+        # by then: perhaps with a later due time or incarnation. Those values are then ignored.
         repeated = op.op == "enqueue" and op.ok and not op.reply.created
         if repeated and status == "CREATED" and len(self._case.makers) > 1:
             incarnation = 0
@@ -407,8 +415,8 @@ class Search:
         )
         shard, response = step(shard, spec.Request((call,), now_ms), now_ms)
         result = response.results[0]
-        # Revisions belong to the shard and mean nothing here. Reuse an unchanged task, so that
-        # equivalent nodes compare equal.
+        # The real revisions depend on the shard's other tasks, so those of this one-task shard only
+        # show whether the task changed. Reuse an unchanged task, so equivalent nodes compare equal.
         after = shard.tasks.get(self._case.id)
         if after is not None and task is not None and after.revision == task.revision:
             return task, str(result[0])
@@ -417,11 +425,16 @@ class Search:
     # Steps that no reply reports ------------------------------------------------------------------
 
     def _hidden(self, node: _Node, limit_ns: int) -> Iterator[_Node]:
+        """Yield the possible nodes after one step that no reply reports.
+
+        A step that needs a request, such as a redrive, needs one that was sent by ``limit_ns``.
+        """
         task = node.task
         if task is None:
             return
-        # Refunds could repeat once for each lost Retrieve. Between two operations a second refund
-        # only adds promotions, which helps only while a delivery names a later promotion.
+        # Each lost Retrieve could add a ghost lease and a refund, which would inflate the search.
+        # Between two operations, a second refund only raises the task's promotion number, so try it
+        # only while some delivery reports a higher number.
         is_useful = not node.refunded or task.promotion < self._last_promotion
         is_refundable = self._may_refund and task.token == _GHOST and is_useful
         if is_refundable and task.state in {State.SCHEDULED, State.READY, State.DEAD}:
@@ -461,8 +474,8 @@ class Search:
             yield node._replace(task=None, mark_ms=forgotten_ms, incarnation=0)
 
     def _after_death(self, node: _Node, task: Task, limit_ns: int) -> Iterator[_Node]:
-        # Expiries and redrives could alternate without end. One run beyond the last delivered one
-        # reaches every state that further runs would.
+        # A task with a deadline could expire and be redriven forever. Stop one run after the last
+        # run that a delivery reports: further runs would reach no new state.
         is_useful = not task.deadline_ms or task.run <= self._last_run
         if is_useful and self._may_act(self._redrives, node, limit_ns):
             after, _ = self._step(task, spec.Redrive((task.id,)), node.mark_ms)
@@ -533,7 +546,10 @@ def _purges(view: RunView, case: Case) -> list[Op]:
 
 
 def _is_exact(op: Op) -> bool:
-    """Return whether a reply has the revision of its own change; a retry may have a later one."""
+    """Return whether a reply's revision is that of the request's own change.
+
+    Otherwise the reply may belong to a retry, and report a later revision of the task.
+    """
     if op.op == "enqueue":
         return bool(op.ok and op.reply.created)
     if op.op == "cancel":

@@ -1,10 +1,10 @@
 """Compares replies with the journal and with their requests.
 
-The promises' own rules each look for a violation of one promise. These checks look for any
-statement of the server that the surviving journal contradicts: a change that the journal lacks, a
-due time or lease duration other than the requested one, a read that differs from the journal, or a
-total that decreases. A finding here is therefore reported only for a task in which the promises'
-own rules found nothing, where it is the only sign of a fault.
+Each checker in chaos/checker/promises/ looks for a violation of one promise. The checks here look
+for any false statement in a reply: a change that the surviving journal lacks, a due time or lease
+duration other than the requested one, a read that differs from the journal, or a total that
+decreases. One bug often shows in both kinds of check, so a finding here is reported only for a task
+in which the checkers of the promises found nothing.
 """
 
 from __future__ import annotations

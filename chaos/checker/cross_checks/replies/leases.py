@@ -96,9 +96,11 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
     """Yield the leases in the journal that no reply reports and no lost reply can explain.
 
     A lost reply may have held any leases, up to the number that its request asked for. Two kinds of
-    successful Retrieve may also hide a lost reply. One took longer than the lease duration: the
-    client's retry does not report leases of the first attempt that have expired. The other gave up
-    on one shard during a fault.
+    successful Retrieve may also hide a lost reply:
+
+    - A Retrieve that took longer than the lease duration. The client library may have retried it,
+      and a retry omits the first attempt's leases once they have expired.
+    - A Retrieve over several shards that gave up waiting for one shard during a fault.
     """
     if not view.clock.known or not view.journal_complete:
         return
@@ -157,9 +159,10 @@ def _answers(view: RunView) -> dict[str, Op]:
 
 
 def _expired(case: Case, lease: Entry) -> bool:
-    """Return whether a lease expired or is the task's last entry.
+    """Return whether a lease ran until it expired, or is the task's last entry.
 
-    A retry rightly omits a lease that another request has already ended.
+    Only such a lease must appear in the reply: a retried Retrieve rightly omits a lease that
+    another request, such as a cancel, has already ended.
     """
     after = next((each for _, each in case.entries if each.revision > lease.revision), None)
     return after is None or after.reaps
@@ -182,5 +185,5 @@ def _revoked_in_flight(view: RunView, case: Case, lease: Entry) -> bool:
 
 
 def _repeats(one: Op, other: Op) -> bool:
-    """Return whether two Retrieves have the same request id, so that one retries the other."""
+    """Return whether two Retrieves have the same request id: one is a retry of the other."""
     return bool(one.request.request_id) and one.request.request_id == other.request.request_id

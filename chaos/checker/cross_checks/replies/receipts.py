@@ -12,9 +12,9 @@ from chaos.history.reader import Op
 
 
 def weak_receipts(view: RunView) -> Iterator[Anomaly]:
-    """Yield the first reply of each topic that was sent before the required replication.
+    """Yield each topic's first reply whose receipt shows less replication than the topic requires.
 
-    A write that is acknowledged too early may be lost with the master.
+    A write that is confirmed too early may be lost with the master.
     """
     named: set[str] = set()
     for case in view.cases:
@@ -44,7 +44,7 @@ def _first_weak(view: RunView, case: Case, asked: str) -> tuple[Op, Stamp] | Non
 
 
 def _stamps(case: Case, op: Op) -> list[Stamp]:
-    """Return the store's stamps in a reply that concern this task."""
+    """Return the parts of a reply that concern this task and carry a durability receipt."""
     if op.op == "retrieve":
         return [each for each in op.reply.leases if (each.topic, each.id) == (case.topic, case.id)]
     if op.op == "cancel_by_key":
@@ -59,7 +59,7 @@ STRENGTHS = ("", "fast", "quorum", "all")
 def _is_weak(stamp: Stamp, asked: str, replicas: int) -> bool:
     """Return whether a reply's durability is below the requested level, or lacks replicas.
 
-    A higher level is accepted: a topic of an older server may wait for more than was requested.
+    A higher level is accepted: an older server may wait for more than the topic requested.
     """
     if STRENGTHS.index(stamp.durability) < STRENGTHS.index(asked):
         return True

@@ -36,7 +36,7 @@ class FalseReply:
     """A false statement in a reply.
 
     Attributes:
-        said: the description, worded to follow the task's name.
+        said: the message, which is printed after the task's name: "was acked at ...".
     """
 
     promise: str
@@ -222,7 +222,7 @@ def _spared(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[Fal
 
 
 def _another_end(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[FalseReply]:
-    """Yield a finding if a read of a leased task reports another expiry than the worker got."""
+    """Yield a finding if a read of a leased task reports a different expiry than its lease."""
     said_ms = op.reply.expire_ms
     first_ms, last_ms = lease_ends_ms(view, case).get(witness[1].revision, (said_ms, said_ms))
     if said_ms and not first_ms <= said_ms <= last_ms:
@@ -280,7 +280,9 @@ _NOT_TRIED = frozenset(
 def _waits_since_ms(case: Case, witness: Witness) -> int:
     """Return the earliest time from which a debounce may count its limit.
 
-    That is the first enqueue in a series of tasks that replaced each other without having run.
+    That is the first enqueue in a series of tasks that replaced each other without having run. The
+    loop walks back through the journal, and passes an expired lease only if it was later refunded,
+    because then no worker received the task.
     """
     since_ms = witness[1].at_ms
     is_refunded = False

@@ -40,7 +40,7 @@ RISING = ("enqueued", "succeeded", "cancelled", "purged")
 
 
 def false_counts(view: RunView) -> Iterator[Anomaly]:
-    """Yield the first total of a shard that is lower than in an earlier reply.
+    """Yield the first running total, such as ``enqueued``, that is lower than in an earlier reply.
 
     FAST topics are skipped, because their store may lose its latest writes.
     """
