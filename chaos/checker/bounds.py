@@ -14,7 +14,8 @@ class Bounds(msgspec.Struct):
         lateness_ms: how late any task may be without an excuse (G6, G14, G15).
         recovery_ms: time to catch up after an outage: leadership timeout + settling time + 2 s.
         takeover_ms: time to catch up after a fault of a scheduler: leadership timeout + 1 s.
-        search_nodes: how many partial orders the search may try for one task.
+        search_nodes: how many partial orderings of one task's operations the search for a valid
+            order (chaos/checker/search) may try before it gives up.
         store_timeout_ms: how long ddq waits on a connection that a fault left hanging.
     """
 

@@ -1,7 +1,7 @@
 """Counts how often a run exercised each feature, for the coverage gates.
 
-Only effects count: a request that had nothing to do proves nothing, and a rejected one counts only
-for a gate about that rejection.
+Only requests with an effect count: a purge of an empty topic, for example, proves nothing. A
+rejected request counts only for a gate about that rejection.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from chaos.checker.view import RunView
 from chaos.history.reader import Op
 
 PAUSED_NS = 500 * MS
-"""A shorter pause holds back too little to count."""
+"""The minimum length of a pause that counts; a shorter pause delays its tasks too little."""
 AT_ONE_MOMENT = 20
 """How many tasks of a topic must be due in the same millisecond to count as due together."""
 STEP_COUNT = 256
@@ -25,7 +25,7 @@ STEP_COUNT = 256
 
 
 def _pauses_that_held_back(view: RunView) -> int:
-    """Count acknowledged pauses of at least ``PAUSED_NS`` during which a task became due."""
+    """Count confirmed pauses of at least ``PAUSED_NS`` during which a task became due."""
     due_ns: defaultdict[str, list[int]] = defaultdict(list)
     for case in view.cases:
         for _, entry in case.entries:
@@ -53,7 +53,7 @@ def _redriven_and_delivered(view: RunView) -> int:
 
 
 def _purged(view: RunView) -> int:
-    """Count the tasks that acknowledged purges reported."""
+    """Sum the task counts in the replies to confirmed purges."""
     return sum(op.reply.count for ops in view.grouped.purges.values() for op in ops if op.ok)
 
 
@@ -145,13 +145,13 @@ def _expired(view: RunView) -> int:
 
 
 def _key_cancels(view: RunView) -> list[Op]:
-    """Return the acknowledged cancels by key, without retries."""
+    """Return the confirmed cancels by key, without retries."""
     grouped = view.grouped
     return [op for op in grouped.key_cancels if op.ok and grouped.first_attempt(op) is op]
 
 
 def _retried_key_cancels(view: RunView) -> int:
-    """Count retries that had to repeat an earlier reply with a nonzero total."""
+    """Count retries of a cancel by key that had to replay a reply with ``cancelled`` above 0."""
     return sum(
         op.ok and op.reply.cancelled > 0 and view.grouped.answered_before(op) is not None
         for op in view.grouped.key_cancels

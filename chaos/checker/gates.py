@@ -62,7 +62,7 @@ class Material:
 
 
 def _failovers(given: Material) -> float:
-    """Count the failovers with an acknowledged write before and after them.
+    """Count the failovers with a confirmed write before and after them.
 
     Consecutive failovers without such a write between them count as one.
     """
@@ -72,7 +72,7 @@ def _failovers(given: Material) -> float:
 
 
 def _races(given: Material, kind: str) -> Iterator[bool]:
-    """Yield, for each request that overlapped its task's promotion, whether the request won."""
+    """Yield, for each cancel or reschedule that raced with a promotion, whether it succeeded."""
     view = given.view
     for case in view.cases:
         ops = case.cancels if kind == "cancel" else case.reschedules
@@ -211,7 +211,7 @@ GATES: dict[str, Callable[[Material], float]] = {
 
 
 def required_gates(schedule: Path) -> dict[str, float]:
-    """Return the gates that a run's scenario declared; none if there is no schedule.
+    """Return the gates that a run's scenario declared; empty if the run has no schedule file.
 
     Raises:
         BadHistoryError: the file cannot be read, or names an unknown gate.

@@ -52,9 +52,11 @@ class PromiseResult(msgspec.Struct):
     """The outcome of one promise.
 
     Attributes:
-        anomaly_count, lost_lineage_count: reports, of which one task can cause several.
-        broken_count, broken_in_lost_lineage_count: tasks with a report. A report about a whole
-            shard or topic counts as one.
+        anomaly_count: the number of anomalies; one task can cause several.
+        broken_count: the number of tasks with an anomaly. An anomaly of a whole shard or topic
+            counts as one task.
+        lost_lineage_count, broken_in_lost_lineage_count: the same two counts, but only for the
+            anomalies that involve a write which a failover lost (``Anomaly.lost_lineage``).
     """
 
     id: str
@@ -157,7 +159,7 @@ def judge_history(
         waits: samples of how long the run's processes waited for a CPU.
         application: the log of the end-to-end application; None if the run had none.
         limited_journal: the journal of the application's topics with delivery limits, or None.
-        replies: the lost replies and the sent leases, or None.
+        replies: the log of the replies that were lost and the leases that servers sent, or None.
     """
     view = RunView(history, journal, final, bounds, waits=waits)
     view.limited_journal, view.replies = limited_journal, replies
@@ -172,7 +174,7 @@ def judge_history(
 
 
 def _calm_of_application(view: RunView) -> end_to_end.Calm | None:
-    """Return the calm phase by the wall clock, which the application's log uses."""
+    """Return the calm phase in wall-clock time, as in the application's log; None if absent."""
     (begin_ns, end_ns), wall_ms = view.calm, view.run.wall_ms
     if begin_ns == end_ns:
         return None
@@ -279,8 +281,9 @@ def _run(view: RunView, checker: Checker) -> Found:
 def _cross_check(view: RunView, found: dict[str, Found]) -> None:
     """Run the cross-checks and the search on tasks that no promise's own rules reported.
 
-    Lateness does not explain a false reply, so a task that was only late is checked too. Nothing
-    runs if the caller selected only some promises, since the findings may belong to any promise.
+    A task that already has an anomaly is skipped, unless it was only late: lateness does not
+    explain a false reply. These checks can report under any promise, so they do not run if the
+    caller selected only some promises.
     """
     if len(found) < len(CHECKERS):
         return
@@ -336,7 +339,7 @@ def _broken_count(anomalies: Iterable[Anomaly]) -> int:
 
 
 def _end_to_end(view: RunView, found: end_to_end.Findings) -> PromiseResult:
-    """Present the end-to-end check like a promise, with times on the history's scale."""
+    """Convert the end-to-end findings to a ``PromiseResult``, with times from the run's start."""
     anomalies = []
     for at_ms, kind, task, detail in found.violations[:MAX_LISTED_ANOMALIES]:
         at_ns = round((at_ms - view.run.wall_ms) * MS)

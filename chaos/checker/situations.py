@@ -1,7 +1,7 @@
-"""Finds which features of the application met which rare situations in a run.
+"""Finds which rare situations occurred in a run while the application used each feature.
 
-Most bugs need such a pair, for example a snooze whose reply is lost. A pair that no run reaches is
-untested, however many runs are VALID.
+Most bugs need a pair of a feature and a situation, for example a snooze whose reply is lost. A pair
+that no run reaches is untested, however many runs are VALID.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from chaos.checker.view import MS, RunView
 from chaos.history.application import Event, Signalled
 
 IDLE_MS = 2_000
-"""A topic is idle if it had no request and no delivery for this long, as long as a leader lease."""
+"""A topic is idle after this long (one leader lease) without an enqueue or a delivery."""
 TOGETHER_MS = 300
-"""Requests that were sent this close together all meet the same idle topic."""
+"""Activity this shortly before a request is ignored, so a whole burst finds the topic idle."""
 
 
 class Situation(StrEnum):
@@ -44,7 +44,7 @@ Uses = Callable[[Log], Iterable[Use]]
 
 
 class Feature(NamedTuple):
-    """How to find the uses of a feature in the log, and which situations they can meet.
+    """A feature: how to find its uses in the log, and which situations can occur during a use.
 
     Attributes:
         rpcs: the RPCs whose lost reply makes the feature retry; each includes its batch form.
@@ -56,7 +56,7 @@ class Feature(NamedTuple):
 
 
 def _tasks(fits: Callable[[Log, Task], object]) -> Uses:
-    """Select the tasks that fit, each from its enqueue to the end of its last run."""
+    """Select the tasks that ``fits`` accepts. A use lasts from enqueue to the last run's end."""
 
     def uses(log: Log) -> Iterator[Use]:
         for task in log.tasks.values():

@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Verdict(IntEnum):
-    """Ordered by severity: a run's verdict is the worst verdict of its parts."""
+    """The outcome of a check, ordered by severity. A run gets the worst verdict of its parts."""
 
     VALID = 0
     UNKNOWN = 1
@@ -34,9 +34,9 @@ class Anomaly:
         topic, task: the affected task; ``task`` is "" if a whole shard or topic is affected.
         events: sorted indexes of the history events that prove the violation.
         entries: positions of the journal entries that prove it.
-        lost_lineage: whether one of these events was acknowledged in a lineage that the surviving
-            store does not have.
-        at_ns: when it happened, if no event or entry shows that; else 0.
+        lost_lineage: whether one of these events was confirmed in a lineage (history of writes)
+            that the surviving store does not have, for example by a master that was then replaced.
+        at_ns: the time of the violation if no event or entry gives that time; otherwise 0.
     """
 
     promise: str

@@ -37,18 +37,20 @@ class RunView:
     """One run, prepared for the checks.
 
     Attributes:
-        journal, final: None if missing or unusable.
+        journal: the store's own log of task transitions; None if missing or unusable.
+        final: the store's contents after the drain; None if missing or unusable.
         journal_alone: there is no history, only a journal (from production, for example), which may
             begin in the middle of a task's life.
         calm: begin and end of the calm phase; equal if the run had none.
         lineages: the lineage tags in the surviving journal.
-        unreported: index of an unanswered Retrieve → the leases that only it can have made; filled
-            by chaos/checker/inference/resolve.py.
+        unreported: index of an unanswered Retrieve → the journal's leases that no other Retrieve
+            can have made; filled by chaos/checker/inference/resolve.py.
         application: findings of the end-to-end check; None if the run had no application.
         limited_journal: the journal of the application's topics with delivery limits, or None.
-        replies: the lost replies and the sent leases; None if ddq's processes did not log them.
-        known_orders: shape of a task → an order that explains it
-            (chaos/checker/search/known_orders.py).
+        replies: the replies that were lost and the leases that servers sent; None if ddq's
+            processes did not log them.
+        known_orders: the search's cache of valid orders of operations, which tasks with the same
+            requests and replies share (chaos/checker/search/known_orders.py).
     """
 
     def __init__(
@@ -94,7 +96,8 @@ class RunView:
     def partial_retrieves(self) -> list[Op]:
         """Return Retrieves that got one shard's tasks and may have lost another shard's reply.
 
-        Such a call overlaps a fault, has room for more tasks, and has waited for that reply.
+        Such a call overlapped a fault, returned fewer tasks than it asked for, and was slow enough
+        to have waited for the missing reply.
         """
         faults = self.timeline.quiet(0)
         return [
@@ -111,8 +114,9 @@ class RunView:
     def journal_complete(self) -> bool:
         """Return whether the journal begins with the first task, that is, was not trimmed.
 
-        The stream reports how many entries it has dropped. If that number is missing, a journal
-        counts as trimmed when it has fewer enqueues than the shard's counter.
+        The store's stream that holds a shard's journal reports how many entries it has dropped. If
+        that number is missing, the journal counts as trimmed when it has fewer enqueues than the
+        shard's ``enqueued`` counter.
         """
         if self.journal is None or self.journal_alone:
             return False
@@ -135,7 +139,7 @@ class RunView:
 
     @property
     def cases(self) -> Iterable[Case]:
-        """Return the case of every task."""
+        """Return one ``Case``, the operations and journal entries of a task id, for each id."""
         return self.grouped.cases.values()
 
     def settings(self, topic: str) -> TopicSettings:
@@ -179,7 +183,10 @@ class RunView:
         return _fill(op.request.policy, self.settings(op.request.topic).policy)
 
     def policy(self, case: Case, delivery: Delivery | None = None) -> RetrySettings:
-        """Return the most lenient possible policy, or the lease's own for an unknown topic."""
+        """Return the most lenient combination of the retry policies that a task may have.
+
+        If the run did not record the topic's settings, return the policy in the delivery's lease.
+        """
         if case.topic not in self.run.topics and delivery and delivery.lease.policy:
             return delivery.lease.policy
         policies = self.policies(case, delivery.lease.incarnation if delivery else 0)
@@ -194,7 +201,7 @@ class RunView:
         )
 
     def _policy_of(self, topic: str) -> RetrySettings:
-        """Return the policy of a topic's tasks that set none themselves."""
+        """Return the retry policy of a topic's tasks that have no policy of their own."""
         policy = self._policies.get(topic)
         if policy is None:
             policy = self._policies[topic] = _fill(None, self.settings(topic).policy)
@@ -207,7 +214,7 @@ class RunView:
         return (at_ms - self.run.wall_ms) * MS
 
     def store_span_ns(self, at_ms: int) -> tuple[int, int]:
-        """Convert a store time to a range of controller times: the clock may have stood still."""
+        """Convert a store time to a range of controller times: the store's clock can stall."""
         return self.clock.span_ns(at_ms) if self.clock.known else (self.store_ns(at_ms),) * 2
 
     # Building anomalies
@@ -221,7 +228,7 @@ class RunView:
     def anomaly(
         self, promise: str, summary: str, case: Case, *ops: Op, entries: Iterable[int] = ()
     ) -> Anomaly:
-        """Build an anomaly that operations prove, and name the last failover before it."""
+        """Build an anomaly with ``ops`` as evidence; its summary names the preceding failover."""
         times = [op.closed_ns for op in ops if op.end >= 0]
         number = self.timeline.failover_number(max(times)) if times else 0
         behind = f", after failover #{number}" if number else ""
@@ -236,7 +243,7 @@ class RunView:
         )
 
     def of_entries(self, promise: str, summary: str, *witnesses: tuple[int, Entry]) -> Anomaly:
-        """Build an anomaly that journal entries prove."""
+        """Build an anomaly whose evidence is journal entries, given as (position, entry)."""
         entry = witnesses[-1][1]
         return Anomaly(
             promise,

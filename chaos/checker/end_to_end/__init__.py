@@ -1,12 +1,13 @@
 """Checks a queue by what its application saw: results of requests, and runs of handlers.
 
-It needs no journal or type of ddq, so it applies to any at-least-once delay queue. A rule that
-needs an optional line or field judges only the logs that have it.
+The check uses neither ddq's journal nor its types, so it applies to any at-least-once delay queue.
+Its input is the application's log (chaos/history/application.py). A rule that needs an optional
+line or field is skipped for logs that lack it.
 
     log.py      groups the lines by task
     safety.py   rules that hold at all times
-    drain.py    rules for what the drain found
-    calm.py     rules that hold when no fault excuses anything
+    drain.py    rules for the queue's contents at the end of the run
+    calm.py     rules for the calm phase, in which no fault excuses a delay or a duplicate
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ SENTENCE = (
     "time, keeps its lease and runs once."
 )
 ROUNDING_MS = 5.0
-"""Allows for clocks that are read in whole milliseconds."""
+"""How early a task may appear to start because clocks are read in whole milliseconds."""
 
 
 def check(
@@ -37,7 +38,7 @@ def check(
 
     Args:
         early_ms: how long before its due time a task may start.
-        calm: None: the run had no calm phase.
+        calm: the run's calm phase, or None if it had none.
     """
     log = Log(events, calm)
     found = Findings(counts=log.counts, complete=log.inventory is not None)

@@ -24,7 +24,8 @@ BURST_MS = 100
 HEARTBEAT_SHARE = 0.4
 """A worker loses a lease if its heartbeat is late by more than about this share of the lease."""
 SLOW_SHARE = 0.4
-"""CPU waits excuse a late heartbeat only if some delivery or ack took this share of that delay."""
+"""CPU waits excuse a lost lease only if a request at about that time was visibly slow: a delivery
+or a result was in flight for at least ``SLOW_SHARE * HEARTBEAT_SHARE`` of the lease duration."""
 
 Judged = tuple[Task, Run]
 
@@ -45,7 +46,8 @@ def violations(log: Log, calm: Calm) -> Iterator[Violation]:
             if run.start.at_ms in calm:
                 by_topic[run.start.topic].append((task, run))
     for runs in by_id.values():
-        # A prefetched task that was revoked may start after the next task of its id.
+        # Sort by arrival at the worker, not by start: a task that was revoked while it waited for
+        # a slot may start after the next task with the same id.
         runs.sort(key=lambda judged: judged[1].start.at_ms - judged[1].prefetched_ms)
         for index, (task, run) in enumerate(runs):
             if run.start.at_ms in calm and run.killed_ms > calm.end_ms:
@@ -65,8 +67,8 @@ def _late(log: Log, calm: Calm, task: Task, holdups: Spans) -> Iterator[Violatio
             log.counts[STARTS_JUDGED] += bool(task.runs)
         if end_ms - begin_ms <= limit_ms:
             continue
-        # Check each interval separately: in a backlog, the delivery times of all earlier tasks add
-        # up.
+        # Apply the limit to each gap between holdups, not to their sum. In a backlog, a slot is
+        # briefly free during the delivery of each earlier task, and those gaps add up.
         for since_ms, till_ms in Spans([(begin_ms, end_ms)]).without(holdups).intervals:
             waited_ms = calm.waited_ms(since_ms, till_ms)
             if till_ms - since_ms > limit_ms + waited_ms:
@@ -79,9 +81,10 @@ def _late(log: Log, calm: Calm, task: Task, holdups: Spans) -> Iterator[Violatio
 
 
 def _waits(log: Log, calm: Calm, task: Task) -> Iterator[tuple[float, float]]:
-    """Yield when each delivery was due at the latest, and when its wait ended."""
+    """Yield (latest possible due time, end of the wait) for each expected start of a task."""
     own, is_moved = task.request, bool(task.reached_by({"reschedule"}))
-    # Unlike the due time in a delivery, the requested due time also reveals a lost delivery.
+    # Measure from the requested due time where it is known. If a delivery is lost, the next one
+    # carries a new due time, which would hide the delay.
     asked_ms = math.inf
     if own is not None and task.acknowledged and log.is_in_calm(task) and not is_moved:
         asked_ms = own.answered_ms + own.delay_ms
@@ -92,7 +95,8 @@ def _waits(log: Log, calm: Calm, task: Task) -> Iterator[tuple[float, float]]:
             yield min(asked_ms, calm.end_ms), until_ms
     free_ms = 0.0
     for run in task.runs:
-        # A released task keeps its due time.
+        # A released task keeps its old due time, so its wait begins no earlier than the end of its
+        # previous run (free_ms).
         due_ms = max(min(asked_ms, run.start.due_ms or math.inf), free_ms)
         if due_ms < math.inf and not run.start.isolated:
             yield due_ms, run.start.at_ms
@@ -136,7 +140,8 @@ def _was_starved(log: Log, calm: Calm, run: Run, until_ms: float) -> bool:
     if not span_ms:
         return False
     first_ms = int(max(run.start.leased_ms or run.start.at_ms, until_ms - 2 * run.start.lease_ms))
-    # The waits of several processes add up on any busy machine, without delaying a request much.
+    # On any busy machine, the CPU waits of several processes add up to a large total without
+    # delaying a request much. So also require a delivery or a result that really was slow.
     is_slow = any(
         end_ms - begin_ms >= SLOW_SHARE * span_ms and begin_ms <= until_ms and first_ms <= end_ms
         for task in log.tasks.values()

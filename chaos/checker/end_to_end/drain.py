@@ -33,7 +33,7 @@ def unfinished(log: Log, inventory: Inventory, early_ms: float) -> Iterator[Viol
         elif log.removers(task) or _past_retention(log, task, inventory.at_ms + early_ms):
             continue
         elif task.runs:
-            # A task that ran was in the queue, even if its enqueue was never acknowledged.
+            # The run proves that the task was in the queue, even if its enqueue was not confirmed.
             detail = "started, did not succeed, and was not retried"
             yield Violation(task.runs[-1].start.at_ms, Kind.DROPPED, task.name, detail)
         elif task.request is not None and task.acknowledged:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 @dataclass(frozen=True, slots=True)
 class Calm:
-    """The phase of a run in which no fault excuses anything, in milliseconds since 1970.
+    """The phase of a run in which no fault excuses anything. Times are milliseconds since 1970.
 
     Attributes:
         lateness_ms: the time limit for a promotion, and separately for a delivery.
@@ -67,7 +67,7 @@ class Findings:
     Attributes:
         violations: sorted by time.
         counts: the numbers of permitted events, such as duplicate runs.
-        complete: whether the run was drained; if not, missing tasks cannot be judged.
+        complete: whether the queue was inspected after the drain. If not, lost tasks go undetected.
     """
 
     violations: list[Violation] = field(default_factory=list)

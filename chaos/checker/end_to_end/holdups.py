@@ -1,4 +1,8 @@
-"""Finds holdups: times when a due task may wait for a slot, a pause, a limit or a leader."""
+"""Finds holdups: intervals in which a due task may wait without counting as late.
+
+The causes are: no worker has a free slot, the topic is paused or at a delivery limit, or a killed
+scheduler has not been replaced yet.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +94,10 @@ class Holdups:
             yield self._span(pause.sent_ms, min(ends_ms, default=self._calm.end_ms))
 
     def _limited(self, name: str) -> Iterator[Interval]:
-        """Yield when some shard may have been at its share of a limit; the log names no shards."""
+        """Yield the intervals in which a shard of the topic may have been at a delivery limit.
+
+        The log does not say which shard a task is in, so assume that all leases were in one shard.
+        """
         if (topic := self._log.topics.get(name)) is None:
             return
         runs = [run for run in self._runs if run.start.topic == name]

@@ -19,11 +19,11 @@ UNKNOWN_EFFECT_MS = 20_000
 SERIES_AHEAD_MS = 55_000
 """The first request for a series enqueues its occurrences at least this far ahead."""
 REVOKING = frozenset({"revoke", "revoke_key", "purge", "delete_topic"})
-"""Calls that also end a leased task."""
+"""Calls that remove a task even while it is leased."""
 _REMOVING = REVOKING | {"cancel", "cancel_key", "DEBOUNCE", "REPLACE_IF_SCHEDULED"}
 _REMOVING_DEAD = frozenset({"delete_dead", "delete_all_dead", "REPLACE_IF_FINISHED"})
 _FINAL = (_REMOVING | _REMOVING_DEAD) - {"cancel_key", "delete_all_dead"}
-"""Calls whose success means that no earlier task which they concern can run any more."""
+"""Once one of these calls is confirmed, no matching task that was enqueued before it may run."""
 
 
 @dataclass(eq=False, slots=True)
@@ -64,7 +64,7 @@ class Request:
         return self.result.at_ms if self.result is not None else math.inf
 
     def is_queued_before(self, other: Request) -> bool:
-        """Return whether one client got this request and then ``other``, for the same id or key."""
+        """Return whether one client was given this request before ``other``, for one id or key."""
         if self.queue_id and other.queue_id:
             same = self.queue_id == other.queue_id
         else:
@@ -233,16 +233,20 @@ class Log:
         return died or expires or not self.is_in_calm(task)
 
     def removers(self, task: Task) -> list[Request]:
-        """Return the calls that may have ended a task."""
+        """Return the calls that may have cancelled, replaced or deleted a task."""
         ops = _REMOVING | _REMOVING_DEAD if self.may_have_died(task) else _REMOVING
         return task.reached_by(ops)
 
     def final_calls(self, task: Task) -> list[Request]:
-        """Return the confirmed calls after which a task must not run, whichever call ended it."""
+        """Return the confirmed calls after which a task must not run.
+
+        Each of these calls either removed the task or found it already gone.
+        """
         own = task.request
         if own is None or self.may_return(task):
             return []
-        # A successful cancel found a task. If only one task ever had the id, it found this task.
+        # A cancel succeeds only if it finds a task. If no other enqueue (an upper-case op) used
+        # this id, the cancel found this task, even if the order of the two requests is unknown.
         is_alone = not any(call.op.isupper() for call in task.calls)
         return [
             call
@@ -342,7 +346,11 @@ class Log:
             following.request.result = _confirmed(following.request, task.acks[0].at_ms)
 
     def _add_occurrences(self, series: lines.Series) -> None:
-        """Add the occurrences of a series that ran, and those enqueued with the first of them."""
+        """Add a task for each occurrence of a series that ran or was certainly enqueued.
+
+        The occurrences within ``SERIES_AHEAD_MS`` of the first one that ran were enqueued together
+        with it, so they count as confirmed.
+        """
         named = (name.partition("@") for name in self.tasks)
         seen_ms = {int(due) for name, _, due in named if name == series.name}
         seen_ms = {due_ms for due_ms in seen_ms if due_ms % series.every_ms == 0}

@@ -79,7 +79,7 @@ def _early_starts(task: Task, own: Request, early_ms: float) -> Iterator[Violati
         setters = [own, *(move for move in moves if move.sent_ms < at_ms)]
         confirmed = [move for move in moves if move.ok and move.answered_ms < at_ms]
         due_ms = min(
-            # The limit of a debounce may cut its delay short.
+            # A debounce has a maximum wait, which may make the task due before its delay is over.
             setter.sent_ms + (0 if setter.op == "DEBOUNCE" else setter.delay_ms)
             for setter in setters
             if not any(setter.precedes(move) for move in confirmed)
@@ -112,7 +112,8 @@ def _after_the_end(log: Log, task: Task, early_ms: float) -> Iterator[Violation]
 
 def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Violation]:
     last, (_, deadline_ms) = task.runs[-1].start, own.deadline_ms
-    # If a reply was lost, the retry reports a time later than the actual time of the lease.
+    # Outside the calm phase, a Retrieve's reply may be lost. Its retry then reports a lease time
+    # that is too late by up to one lease duration.
     leased_ms = min(last.at_ms, last.leased_ms) - (0 if log.is_in_calm(task) else last.lease_ms)
     if leased_ms - early_ms > deadline_ms:
         detail = f"ran {last.at_ms - deadline_ms:.0f} ms after its deadline"
@@ -120,7 +121,10 @@ def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Viol
 
 
 def missed_by_key(log: Log) -> Iterator[Violation]:
-    """Yield the tasks that ran after a cancel of their key, beyond those reported as running."""
+    """Yield the tasks that ran after a cancel of their key.
+
+    The cancel leaves running tasks alone and reports their number, so that many tasks are exempt.
+    """
     survivors: defaultdict[Request, list[Task]] = defaultdict(list)
     for task in log.tasks.values():
         own = task.request

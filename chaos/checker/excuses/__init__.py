@@ -1,14 +1,15 @@
 """Decides when a task may be late without breaking G6, G14 or G15 (ADR 038).
 
-Five causes excuse intervals of time. ``Excuses`` in excuses.py holds them in one list:
+An *excused interval* is a time in which a delay does not count as lateness. ``Excuses`` in
+excuses.py collects these intervals, which have five causes:
 
     writes.py   clients could not write to the shard
-    faults.py   a fault can delay tasks although writes succeed; takeovers.py in the calm phase
+    faults.py   a fault delayed tasks although writes succeeded (in the calm phase: takeovers.py)
     pauses.py   the topic was paused
     limits.py   the shard was at a delivery limit
     workers.py  no worker asked for a task
 
-One cause is measured as an amount of time, and raises the limit of each task that it affected:
+A sixth cause yields a duration, which is added to the lateness limit of each affected task:
 
     waits.py    the processes involved waited for a CPU, or the machine's timers were late
 

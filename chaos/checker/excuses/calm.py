@@ -12,15 +12,16 @@ CALM = "calm"
 """The name of the phase in the history."""
 CALM_S = 10.0
 FREE_SHARE = "share of the calm without CPU waits"
-"""CPU waits are subtracted from lateness, so a machine with too many of them proves nothing."""
+"""The name of a gate. CPU waits are subtracted from lateness, so a run that mostly waited for a CPU
+would pass however late its tasks were."""
 GATES = {"seconds of calm": CALM_S, "waits judged in the calm": 50.0, FREE_SHARE: 0.5}
 
 
 def calm_span(history: History, timeline: Timeline) -> Interval:
     """Return the run's fault-free calm phase, or an empty interval if it had none.
 
-    The phase does not count if it contains a failover that the harness did not cause, as on an
-    overloaded machine. The run then lacks the required CALM_S, and its verdict is UNKNOWN.
+    The harness causes no failover in this phase, but an overloaded machine can. A phase with a
+    failover does not count, so the run misses the gate "seconds of calm" and is UNKNOWN.
     """
     phases = [note for note in history.notes if note.op == "phase"]
     for note, following in pairwise(phases):

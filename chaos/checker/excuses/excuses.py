@@ -1,4 +1,4 @@
-"""The list of all excused intervals of a run, and the questions that checks and reports ask it."""
+"""Collects all excused intervals of a run, and answers the queries of checks and reports."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ from chaos.checker.facts.timeline import MS
 
 ALL_CAUSES = frozenset(Cause)
 OUTAGES = frozenset({Cause.FAILING_WRITES, Cause.FAULT})
-"""The causes that end once the store has recovered; in the calm phase, only a takeover counts."""
+"""The causes that stop excusing lateness once the store has recovered. In the calm phase, the only
+such excuse is the takeover from a killed scheduler."""
 OUTAGES_AND_PAUSES = OUTAGES | {Cause.PAUSED_TOPIC}
 
 _Key = tuple[Cause, Stage, str | None, int | None]
@@ -32,7 +33,9 @@ _Key = tuple[Cause, Stage, str | None, int | None]
 class Excuses:
     """All excused intervals of a run, indexed by cause, stage, topic and shard.
 
-    G14 adds those of delivery limits, because chaos/checker/rules/limits.py needs the whole view.
+    The G14 checker adds the intervals of delivery limits later. Finding them
+    (chaos/checker/rules/limits.py) needs the ``RunView``, which is incomplete until this object
+    exists.
     """
 
     def __init__(self, run: RunFacts) -> None:
@@ -65,7 +68,7 @@ class Excuses:
     def deadline_ns(
         self, topic: str, shard: int, unexcused_ns: int, causes: Iterable[Cause] = ALL_CAUSES
     ) -> int:
-        """Return the deadline of a promotion that, without excuses, is due by ``unexcused_ns``."""
+        """Return a promotion's deadline: ``unexcused_ns``, extended by the excused intervals."""
         intervals = self.select(Stage.PROMOTION, topic, shard, causes)
         return extended_deadline_ns(intervals, unexcused_ns)
 

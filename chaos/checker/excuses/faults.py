@@ -1,8 +1,9 @@
 """Excuses lateness during faults that delay tasks although the writes of clients succeed.
 
-A stopped scheduler hinders no write. A standby takes over its shards when its leadership expires,
-so a fault that can hit a scheduler excuses only the takeover time. A task that is already ready
-needs no scheduler, so such a fault does not excuse a late delivery.
+For example, a stopped scheduler delays promotions but no client's write. A standby takes over its
+shards when its leadership expires, so a fault that can hit a scheduler excuses only the takeover
+time. A task that is already ready needs no scheduler, so such a fault does not excuse a late
+delivery.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ class Effect(Enum):
     """What a kind of fault does to its target, as far as lateness is concerned."""
 
     INTERRUPTION = auto()
-    """Stops or disturbs the target. What that excuses depends on the target alone."""
+    """Stops or disturbs the target. The target alone decides which delays are excused."""
     STUTTER = auto()
     """The target is slow or retries often, but writes may show no gap and nothing fails over."""
     SLOW_DISK = auto()
-    """Each write may still count as quick, while a delivery needs several in a row."""
+    """Each write may be too quick to show an outage, but a delivery needs several in a row."""
     WRONG_CLOCK = auto()
     """May change the store's clock, by which lateness is measured."""
 
@@ -103,7 +104,7 @@ def has_wrong_clock(timeline: Timeline) -> bool:
 
 
 def delaying_faults(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
-    """Return what the run's faults excuse in all shards, except for the time in ``recovered``."""
+    """Return the intervals that faults excuse in all shards, minus the time in ``recovered``."""
     found = []
     for stage, delays in ((Stage.PROMOTION, _of_promotions), (Stage.DELIVERY, _of_deliveries)):
         spans = Spans(each for fault in run.timeline.windows for each in delays(fault, run.bounds))
@@ -118,8 +119,8 @@ def _of_promotions(fault: Window, bounds: Bounds) -> Iterator[Interval]:
     elif fault.target in _NO_SCHEDULER:
         return
     elif effect is Effect.STUTTER or fault.target == "scheduler-store":
-        # A takeover does not help: all schedulers share the link and the store, and a stuttering
-        # leader keeps its leadership.
+        # Excuse the whole fault, because a takeover does not help: all schedulers share the store
+        # and the link to it, and a stuttering leader keeps its leadership.
         yield fault.begin_ns, fault.end_ns + takeover_ns
     else:
         yield fault.begin_ns, fault.begin_ns + takeover_ns

@@ -1,4 +1,4 @@
-"""The types that the modules for the causes of lateness share: their input and their output."""
+"""The input (``RunFacts``) and output (``ExcusedInterval``) of the modules that find excuses."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Cause(Enum):
 
 
 class Stage(Enum):
-    """The step that may be late: a scheduler's (G6, G15) or a server's (G14)."""
+    """The step that may be late: promotion by a scheduler (G6, G15), delivery by a server (G14)."""
 
     PROMOTION = auto()
     DELIVERY = auto()
@@ -70,7 +70,7 @@ def with_cause(
     topic: str | None = None,
     shard: int | None = None,
 ) -> list[ExcusedInterval]:
-    """Label plain intervals with their cause and with what they excuse."""
+    """Label plain intervals with their cause, and with the stage, topic and shard they excuse."""
     return [ExcusedInterval(cause, stage, begin, end, topic, shard) for begin, end in intervals]
 
 

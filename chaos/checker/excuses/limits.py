@@ -12,8 +12,8 @@ def delivery_limits(at_limit: Mapping[Shard, Spans]) -> Iterator[ExcusedInterval
     """Yield when each shard was not allowed to lease another task.
 
     Args:
-        at_limit: from chaos/checker/rules/limits.py, which uses the same arithmetic to find leases
-            that exceed a limit (ADR 061).
+        at_limit: the intervals in which each shard was at a limit. chaos/checker/rules/limits.py
+            computes them with the same arithmetic that finds leases beyond a limit (ADR 061).
     """
     for (topic, shard), spans in at_limit.items():
         yield from with_cause(Cause.DELIVERY_LIMIT, Stage.DELIVERY, spans.intervals, topic, shard)

@@ -1,7 +1,7 @@
 """Excuses lateness while a topic is paused.
 
-A pause lasts until a resume is acknowledged. The outcome of either request may be unknown, so the
-excuse also ends at the shard's next promotion or lease, which proves that it is not paused.
+A pause lasts until a resume is confirmed. The outcome of either request may be unknown, so the
+excuse also ends at the shard's next promotion or lease, which proves that the shard is not paused.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ def paused_topics(run: RunFacts, of_writes: list[ExcusedInterval]) -> Iterator[E
         for pause, resumed_ns in run.grouped.paused(topic, run.history.end_ns):
             effective_ns = pause.end_ns
             if not pause.ok:
-                # A shard that could not be reached learns of the pause from a later request.
+                # An unreachable shard learns of the pause only from a later request, so an
+                # unconfirmed pause may take effect as late as the end of the outage.
                 recovered_ns = pause.closed_ns + run.bounds.recovery_ms * MS
                 effective_ns = extended_deadline_ns(outages, recovered_ns)
             later_ns = moves_ns[bisect_right(moves_ns, effective_ns + NEAR_NS) :]

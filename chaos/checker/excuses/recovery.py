@@ -22,7 +22,7 @@ from chaos.history.reader import History, Op
 STORE_HEALTHY = "store_healthy"
 """A metric of the harness, 1 or 0, sampled twice a second."""
 SAMPLES_APART_MAX_NS = 1_500 * MS
-"""Nothing is known of a longer gap: the harness itself was stalled."""
+"""A longer gap between two samples does not count as healthy: the harness itself was stalled."""
 
 
 def recovered_spans(run: RunFacts) -> Spans:
@@ -34,9 +34,9 @@ def recovered_spans(run: RunFacts) -> Spans:
 def recoveries(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
     """Yield each interval in which the store was usable, yet pending writes got no answer.
 
-    Writes are grouped by shard, and also by caller: a caller stays with one server, whose stall
-    the other servers would hide. A caller that waits for any other request sends no write
-    meanwhile, so that wait counts too.
+    Writes are grouped by shard, and also by caller. Each caller uses one server, and in a shard's
+    group the replies of the other servers would hide a stall of that server. A caller's other slow
+    requests, such as reads, count too, because the caller sends no write while it waits for them.
 
     Yields:
         The name of the group, the interval, and the first request that waited.
@@ -45,7 +45,7 @@ def recoveries(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
     groups = {f"shard {n} of {topic}": ops for (topic, n), ops in by_shard.items()}
     writes = {op.index for ops in by_shard.values() for op in ops}
     for op in run.history.ops:
-        # A Retrieve is slow whenever no task is ready.
+        # Skip Retrieves: they are slow whenever no task is ready, which is not a stall.
         if op.index in writes or (op.op != "retrieve" and is_hindered(op)):
             groups.setdefault(f"the server of {op.process.partition('.')[0]}", []).append(op)
     unhealthy = Spans([(0, end_ns)]).without(_healthy(run)).intervals
@@ -71,7 +71,7 @@ def _healthy(run: RunFacts) -> Spans:
 
 
 def _sampled_healthy(history: History) -> Spans:
-    """Return when the store was healthy; never, for a history without such samples."""
+    """Return the intervals in which the samples show a healthy store; empty without samples."""
     samples = [n for n in history.notes if n.op == "metric" and n.value.name == STORE_HEALTHY]
     healthy = Spans(
         (first.time_ns, second.time_ns)
@@ -83,7 +83,8 @@ def _sampled_healthy(history: History) -> Spans:
     # A short fault can begin and end between two samples.
     faults = [n.time_ns for n in history.notes if n.op == "fault" and n.value.phase == "inject"]
     healthy = healthy.without(Spans((at_ns, at_ns + 1) for at_ns in faults))
-    # A store that lost acknowledged writes is rightly rejected until an operator accepts the loss.
+    # After the store has lost confirmed writes, ddq correctly rejects requests until an operator
+    # accepts the loss. That time must not count as a slow recovery.
     rejected = [op for op in history.ops if op.error == "ROLLBACK_DETECTED"]
     if not rejected:
         return healthy

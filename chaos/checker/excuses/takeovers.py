@@ -1,4 +1,4 @@
-"""Excuses promotions for the documented takeover time of a scheduler that the calm phase kills."""
+"""Excuses late promotions for the takeover time after a scheduler is killed in the calm phase."""
 
 from __future__ import annotations
 

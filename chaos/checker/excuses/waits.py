@@ -1,4 +1,4 @@
-"""Measures how much of an interval the machine took from ddq, by CPU waits and late timers.
+"""Measures how much of an interval ddq lost to an overloaded machine: CPU waits and late timers.
 
 A promotion needs the shard's leading scheduler and the store's master; a delivery needs a server
 and the master. The samples do not say which process handled a task, so the longest wait among the
@@ -52,7 +52,7 @@ class ProcessorWaits:
         return self._waited_ms(("scheduler", "server", "store", "driver"), begin_ns, end_ns)
 
     def free_share(self, begin_ns: int, end_ns: int) -> float:
-        """Return the share of an interval that neither a promotion nor a delivery may subtract."""
+        """Return the share of an interval without CPU waits, for the stage that waited longer."""
         taken_ms = max(self.promotion_ms(begin_ns, end_ns), self.delivery_ms(begin_ns, end_ns))
         return round(1 - taken_ms * MS / (end_ns - begin_ns), 3) if begin_ns < end_ns else 0.0
 
@@ -67,7 +67,7 @@ class ProcessorWaits:
 
 
 def _added_ms(before: WaitSample, after: WaitSample) -> int:
-    """Return a process's waits between two samples; 0 if it had no backlog then."""
+    """Return a process's CPU waits between two samples; 0 if it was below ``BUSY_SHARE``."""
     waited_ms = after.waited_ms - before.waited_ms
     if before.ran_ms is None or after.ran_ms is None:
         return waited_ms
@@ -82,7 +82,7 @@ def _between(times_ns: list[int], waited_ms: list[int], begin_ns: int, end_ns: i
     total_ms = 0
     for at in range(first + 1, last + 1):
         added_ms = waited_ms[at] - waited_ms[at - 1]
-        # Linux counts a wait when it ends, so it may have begun before the previous sample.
+        # Linux reports a wait only when it ends, so it may have begun before the previous sample.
         since_ns = min(times_ns[at - 1], times_ns[at] - (added_ms + PERIOD_MS) * MS)
         total_ms += min(added_ms, (min(end_ns, times_ns[at]) - max(begin_ns, since_ns)) // MS)
     return max(0, total_ms)

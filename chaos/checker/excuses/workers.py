@@ -3,10 +3,10 @@
 A worker waits while its Retrieve is open or its stream has credit:
 
 - A Retrieve that returns nothing has waited for its whole wait time.
-- A Retrieve that returns tasks, or a stream between two replies, may have been busy with earlier
-  tasks. Only its time beyond the lateness limit counts as waiting.
+- For a Retrieve that returns tasks, or a stream between two replies, the server may have been busy
+  delivering earlier tasks. Only the time beyond the lateness limit counts as waiting.
 - A Retrieve that was answered late or never may have been stuck at a stopped server. It counts only
-  if no fault was near.
+  if it overlaps neither a fault nor the recovery time after one.
 - An idle stream sends nothing, so it looks the same as a stream of a stopped server. Streams
   therefore do not count during and shortly after faults of servers.
 """
@@ -32,7 +32,7 @@ STREAM = "/"
 def full_workers(run: RunFacts) -> Iterator[ExcusedInterval]:
     """Yield when no worker waited, for each topic that is in the journal."""
     if not run.clock.known:
-        return  # G14 cannot measure waits then
+        return  # G14 cannot measure waits without the store's clock
     always = Spans([(-FOREVER_NS, FOREVER_NS)])
     for topic in sorted({case.topic for case in run.grouped.cases.values() if case.entries}):
         waiting = Spans([*_waiting_retrieves(run, topic), *_waiting_streams(run, topic)])

@@ -1,13 +1,14 @@
 """Excuses lateness while clients could not write to a shard.
 
 The evidence is what clients saw, not which fault was injected. An outage is a long gap between two
-quickly acknowledged writes, during which another write was unanswered or slow. Clients retry
-temporary errors, so a rejected write shows up as a slow one. While writes keep being acknowledged,
-the store works, whatever fault is active. Idle time, with no fault and no hindered write, is never
-an outage.
+quickly confirmed writes, during which another write was *hindered*: unanswered or slow. Clients
+retry temporary errors, so a rejected write shows up as a slow one. While writes keep being
+confirmed, the store works, whatever fault is active. Idle time, with no fault and no hindered
+write, is never an outage.
 
-Clients that wait for one shard send nothing to the others. So if all shards are on one master, they
-also share each outage in which none of them acknowledged a write.
+Clients that wait for one shard send nothing to the others, so those shards show no hindered write
+of their own. If all shards are on one master, an outage in which no shard confirmed a write
+therefore counts for all of them.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ from chaos.history.reader import Op
 SLOW_NS = 250 * MS
 """A write that takes longer than this counts as hindered."""
 APART_NS = 500 * MS
-"""A gap between acknowledged writes must be longer than this to count as an outage."""
+"""A gap between confirmed writes must be longer than this to count as an outage."""
 LONG_NS = 1_000 * MS
-"""A shorter outage costs no scheduler its leadership and does not interrupt the durability
-barriers, unless the master was replaced."""
+"""An outage longer than this is given the full recovery time. A shorter one costs no scheduler its
+leadership and does not interrupt the durability barriers, unless the master was replaced."""
 
 
 def failing_writes(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
@@ -48,7 +49,8 @@ def failing_writes(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
     found = []
     for (topic, shard), ops in writes.items():
         # If no client writes, unanswered Retrieves reveal an outage, since leasing is a write.
-        # They do not excuse a late delivery: a server that forgets a Retrieve would excuse itself.
+        # They excuse only late promotions. If they excused late deliveries too, a server that
+        # forgets a Retrieve would excuse its own bug.
         unanswered = [op for op in run.grouped.retrieves_of(topic) if op.outcome == "info"]
         for stage, evidence in ((Stage.PROMOTION, [*ops, *unanswered]), (Stage.DELIVERY, ops)):
             spans = Spans([*of_master, *_outages(run, idle, evidence)]).without(recovered)
@@ -73,14 +75,14 @@ def writes_by_shard(grouped: Grouped) -> dict[Shard, list[Op]]:
 
 
 def is_hindered(op: Op) -> bool:
-    """Return whether a request was unanswered or slow. One that its caller cut off is neither."""
+    """Return whether a request was unanswered or slow, unless its own caller cancelled it."""
     if op.error == CUT_OFF:
         return False
     return op.outcome == "info" or op.closed_ns - op.begin_ns > SLOW_NS
 
 
 def _outages(run: RunFacts, idle: Spans, ops: list[Op]) -> list[Interval]:
-    """Return the outages that these requests show, each with its time to catch up."""
+    """Return the outages that these requests show, each extended by the time to catch up."""
     end_ns = run.history.end_ns
     acknowledged = sorted(op.end_ns for op in ops if op.ok and op.end_ns - op.begin_ns <= SLOW_NS)
     hindered = sorted((op.begin_ns, min(op.closed_ns, end_ns)) for op in ops if is_hindered(op))
@@ -107,7 +109,8 @@ def _with_catch_up(run: RunFacts, begin_ns: int, end_ns: int) -> Interval:
 def _idle(run: RunFacts) -> Spans:
     """Return when no fault was active and no write was hindered, in any shard.
 
-    Producers that all wait for one shard send nothing to the others, so every shard counts.
+    Producers that all wait for one shard send nothing to the others. Those shards only look idle,
+    so a hindered write in any shard makes the time busy for all of them.
     """
     hindered = Spans(
         # The padding bridges a caller's short pause between two requests.

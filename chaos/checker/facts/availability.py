@@ -27,11 +27,11 @@ UNSERVED = frozenset(
         "UNKNOWN",
     }
 )
-"""Errors that mean "not available now". Any other error, such as LEASE_LOST, is a real answer."""
+"""Errors that mean "not available now". Any other error, such as LEASE_LOST, counts as served."""
 
 
 def served(op: Op) -> bool | None:
-    """Return whether a request got a real answer; None if it was cut off or never ended."""
+    """Return whether ddq served a request; None if its caller cancelled it or it never returned."""
     if op.outcome == "ok":
         return True
     if op.error == CUT_OFF or op.end < 0:
@@ -40,7 +40,7 @@ def served(op: Op) -> bool | None:
 
 
 def served_share(ops: Iterable[Op]) -> float:
-    """Return the share of served requests among those that count; 1 if none counts."""
+    """Return the share of served requests, ignoring those where ``served`` is None; 1 if empty."""
     outcomes = [outcome for op in ops if (outcome := served(op)) is not None]
     return sum(outcomes) / len(outcomes) if outcomes else 1.0
 

@@ -35,7 +35,8 @@ class Delivery:
         end_ns: when it was first returned.
         at_ms: the latest store time at which the lease can have begun. It is derived from the
             expiry, because the reply to a retry has a later store time but the original expiry.
-        early_ms: the earliest such time; it differs if retries asked for other lease lengths.
+        early_ms: the earliest store time at which the lease can have begun, or 0 if unknown. It
+            differs from ``at_ms`` if retries asked for different lease lengths.
         lease_ms: the shortest lease that a Retrieve with this request_id asked for, or None.
         sightings: every Retrieve that returned it.
     """
@@ -79,6 +80,7 @@ class Case:
     """Everything known about one task id: one list per kind of operation, sorted by start time.
 
     Attributes:
+        deliveries: the task's leases, sorted by revision.
         settles: acks, run_agains, nacks, extends, releases and snoozes by token.
         key_cancels: cancels by key that may have reached the task. Their replies name no task, so
             they are not among ``all_ops``.
@@ -143,7 +145,7 @@ class Case:
         return f"{self.topic}/{self.id}"
 
     def all_ops(self) -> Iterator[Op]:
-        """Return every operation on this task, including each Retrieve that returned it."""
+        """Return the task's operations and each Retrieve that returned it, but no redrives."""
         return chain(
             self.enqueues,
             self.reschedules,
@@ -172,7 +174,11 @@ class Case:
         return delivery.lease.payload if delivery else None
 
     def next_runs(self) -> set[int]:
-        """Return the incarnations that run_again created: enqueued by the script that acked."""
+        """Return the incarnations that run_again created.
+
+        In the journal, a run_again is an ack followed by an enqueue with the same lineage tag,
+        because one script call writes both.
+        """
         return {
             after.incarnation
             for (_, before), (_, after) in pairwise(self.entries)
@@ -245,11 +251,15 @@ class Grouped:
                     case.add("key_cancels", op)
 
     def first_attempt(self, op: Op) -> Op:
-        """Return the first cancel by key with the request id of this one."""
+        """Return the first cancel by key with the same request id as ``op``."""
         return self._attempts[op.request.request_id][0] if op.request.request_id else op
 
     def answered_before(self, op: Op) -> Op | None:
-        """Return the cancel by key whose reply this retry must repeat, without any effect."""
+        """Return the earlier attempt of a cancel by key whose reply ``op`` must replay, or None.
+
+        If the first attempt was confirmed and the store still remembers it, a retry must get the
+        same reply and have no effect.
+        """
         first = self.first_attempt(op)
         is_remembered = op.end_ns < first.begin_ns + REMEMBERED_MS * 1_000_000
         return first if first.ok and first.end_ns < op.begin_ns and is_remembered else None
@@ -306,7 +316,7 @@ class Grouped:
         ]
 
     def surely_paused(self, topic: str, end_ns: int, slack_ns: int) -> list[tuple[Op, int]]:
-        """Return each acknowledged pause, with the time until which it surely lasted.
+        """Return each confirmed pause, with the time until which it surely lasted.
 
         Args:
             slack_ns: how long after its caller has given up a request may still take effect.

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import accumulate
 
 Interval = tuple[int, int]
-"""Begin and end, in ns of the controller's clock."""
+"""Begin and end, in ns of the controller's clock; the end-to-end check uses wall-clock ms."""
 
 
 class Spans:

@@ -1,8 +1,9 @@
 """Converts times of the store's clock to the controller's time, using the times in replies.
 
 A reply carries ``store_ms``, which was read between sending the request and receiving the reply.
-That pairs the two clocks, accurate to half of the request's duration. A conversion uses the nearest
-pair, because after a failover the store's clock is that of another node.
+That gives a *pair* of a store time and a controller time, accurate to half of the request's
+duration. A conversion uses the nearest pair, because after a failover the store's clock is that of
+another node. The controller is the harness's process that records the history.
 """
 
 from __future__ import annotations
@@ -20,15 +21,17 @@ LONG_NS = 100 * MS
 NEAR_NS = 100 * MS
 """The tolerance for a store time that was converted to the controller's time."""
 ERROR_MARGIN_MS = 10
-"""The store's clock is read in whole ms, and the controller's wall clock once, at the start."""
+"""A margin for two inaccuracies: the store's clock is read in whole ms, and the controller reads
+its wall clock only once, at the start of the run."""
 
 
 def clock_error_ms(history: History, most_ms: int) -> int:
     """Return the range of the store's clock error in this run, as far as replies show it.
 
-    A reply is made between its request and its arrival, so a store time outside that interval is a
-    clock error. A duration is off by the difference of two errors, at worst by the furthest that
-    the clock was behind plus the furthest that it was ahead. The checks tolerate no more than that.
+    The store reads its clock after a request is sent and before the reply arrives, so a store time
+    outside that interval shows a clock error. A duration has an error at each end. If the clock was
+    at most 30 ms behind and 20 ms ahead, a duration is off by at most 50 ms. The checks tolerate
+    only that sum, plus ``ERROR_MARGIN_MS``.
 
     Args:
         most_ms: the upper limit of the result.
@@ -82,7 +85,8 @@ class StoreClock:
         by_pair = [offsets_ns[store_ms // APART_MS] for store_ms in self._store_ms]
         self._offsets_ns: list[tuple[int, int]] = []
         for at, (_, store_ms, at_ns) in enumerate(pairs):
-            # Include the neighbours: the clock may have been set while no request was quick.
+            # Include the offsets of the neighbouring pairs: the store's clock may have jumped
+            # between two pairs, when no request was quick enough to show it.
             around = [*chain(*by_pair[max(0, at - 1) : at + 2])]
             least_ns, most_ns = min(around), max(around)
             if most_ns - least_ns <= LONG_NS:

@@ -18,9 +18,10 @@ K = TypeVar("K")
 
 @dataclass(slots=True)
 class Window:
-    """One fault, from before its injection until a write is acknowledged after its healing.
+    """The duration of one fault: from before its injection to the first write confirmed after it.
 
-    The window of a fault that ``stays`` ends when a write is acknowledged with the fault in place.
+    Normally that write follows the healing. A fault that ``stays`` is not healed, and its window
+    ends when a write is confirmed with the fault in place.
     """
 
     kind: str
@@ -56,7 +57,8 @@ class Timeline:
     Attributes:
         failovers_ns: each time at which a different node was first seen as master.
         roles: the roles of store nodes.
-        leaders: what schedulers led; the state is a count of shards, or a topic, shard and epoch.
+        leaders: the leaderships of schedulers. A span's state is a count ("3 shards") or names one
+            shard ("mail:0 epoch 7").
     """
 
     windows: list[Window] = field(default_factory=list)
@@ -66,7 +68,7 @@ class Timeline:
 
     @property
     def faults(self) -> list[Window]:
-        """Return the windows of verified faults, without the harness's upkeep."""
+        """Return the faults that verifiably had their effect, without the harness's maintenance."""
         return [window for window in self.windows if window.verified and not window.is_upkeep]
 
     def failover_number(self, time_ns: int) -> int:
@@ -80,7 +82,7 @@ class Timeline:
 
 
 class Quiet:
-    """Answers whether an interval is near a fault. Overlapping fault windows are merged."""
+    """A lookup for whether an interval is near a fault. Overlapping fault windows are merged."""
 
     def __init__(self, spells: list[tuple[int, int]], grace_ns: int) -> None:
         self._grace_ns = grace_ns

@@ -1,6 +1,7 @@
 """Infers from requests and replies when the leases of a task expire.
 
-If the reply was lost, the lease may have any of the requested durations.
+A reply states the expiry. If the reply was lost, the lease may have any duration that a Retrieve of
+the topic, or an extend of the task, asked for, so the result is a range.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from chaos.checker.view import RunView
 
 
 def lease_ends_ms(view: RunView, case: Case) -> dict[int, tuple[int, int]]:
-    """Return the earliest and latest expiry, by the revision that granted or extended a lease."""
+    """Map each revision that granted or extended a lease to its earliest and latest expiry."""
     known = {each.lease.revision: each.lease.expire_ms for each in case.deliveries}
     known |= {op.reply.revision: op.reply.expire_ms for op in case.extends if op.ok}
     default_ms = view.settings(case.topic).lease_ms

@@ -1,4 +1,7 @@
-"""Finds the enqueue whose options a task has. The journal names neither requests nor keys."""
+"""Finds which enqueue request created a task, and so which options, such as the key, the task has.
+
+This has to be inferred, because the journal records neither requests nor keys.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from chaos.history.reader import Op
 
 
 class Life(NamedTuple):
-    """A task from its enqueue through all its next runs, which keep its options.
+    """A task from its enqueue through all incarnations that run_again adds, which keep its options.
 
     Attributes:
         enqueues: the requests that may have created the task; only one if a reply identifies it.
@@ -33,7 +36,7 @@ class Life(NamedTuple):
         )
 
     def was_confirmed(self, before_ns: int) -> bool:
-        """Return whether the task's enqueue was acknowledged before the given time."""
+        """Return whether the task's enqueue was confirmed before the given time."""
         incarnation = self.entries[0].incarnation
         return any(
             op.ok and op.reply.incarnation == incarnation and op.end_ns < before_ns
@@ -42,7 +45,7 @@ class Life(NamedTuple):
 
 
 def lives(case: Case) -> list[Life]:
-    """Return the lives of an id whose enqueue is in the journal, in order."""
+    """Return, in order, one ``Life`` for each enqueue of this id that is in the journal."""
     found: list[Life] = []
     next_runs = case.next_runs()
     for _, entry in case.entries:

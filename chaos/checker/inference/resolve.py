@@ -2,9 +2,9 @@
 
 The surviving journal is the best evidence. An operation that the journal holds took effect. Any
 other operation took no effect, or did so only in a lineage that was lost. A trimmed journal lacks
-its oldest entries, so it proves absence only after an entry that it still holds. Without a journal,
-only a later observation can prove an effect, and nothing proves that an operation will never take
-effect.
+its oldest entries, so it proves an operation absent only if that operation would follow an entry
+that the journal still holds. Without a journal, only a later observation can prove an effect, and
+nothing proves that an operation will never take effect.
 
 Only certain results are written to ``Op.fate``. If an entry may belong to any of several
 operations, they all stay unresolved.
@@ -72,7 +72,7 @@ def _by_journal(case: Case, *, complete: bool) -> None:
         if not (entry.op == "enqueue" and entry.incarnation in next_runs):
             by_op.setdefault(entry.op, []).append(entry)
     _match(case.enqueues, by_op.get("enqueue", []), complete=complete)
-    # A cancel entry may also come from a cancel by key.
+    # A cancel entry may also come from a cancel by key, and then proves nothing about a cancel.
     if not (case.key_cancels and "cancel" in by_op):
         _match(case.cancels, by_op.get("cancel", []), complete=complete)
     _match(case.reschedules, by_op.get("reschedule", []), complete=complete)
@@ -83,7 +83,7 @@ def _by_journal(case: Case, *, complete: bool) -> None:
 
 
 def _match(ops: Sequence[Op], entries: list[Entry], *, complete: bool) -> None:
-    """Resolve unknown operations from the entries that no acknowledged operation explains."""
+    """Resolve unknown operations from the entries that no confirmed operation explains."""
     open_ops = _unknown(ops)
     if not open_ops:
         return
@@ -147,7 +147,7 @@ def _settles(case: Case, token: str, ops: list[Op], open_ops: list[Op]) -> None:
 
 
 def _run_agains(case: Case, ops: list[Op], open_ops: list[Op], at: int) -> None:
-    """Resolve unknown run_agains. An applied one leaves an ack and an enqueue of the same call."""
+    """Resolve unknown run_agains. If applied, they leave an ack and an enqueue with one lineage."""
     mine = [op for op in open_ops if op.op == "run_again"]
     if not mine:
         return
@@ -226,7 +226,7 @@ def _retrieves(view: RunView) -> None:
             if topic in op.request.topics:
                 claims[tag].append(op)
                 candidates += 1
-        # Leases that a retry reported may have been made by this call.
+        # If a retry of this call reported leases, this call may have made them: it is not absent.
         if view.journal_complete and not candidates and op.request.request_id not in reported:
             op.fate = "absent"
     lapsed = [op for op in view.grouped.retrieves if op.ok and may_have_lapsed(view, op)]
@@ -244,8 +244,10 @@ def may_have_lapsed(view: RunView, op: Op) -> bool:
     """Return whether a Retrieve took long enough for a lease to be granted and to expire.
 
     The client retries a Retrieve within one operation, and the retry omits leases that have expired
-    by then. A Retrieve whose wait is longer than its lease duration stands for a reply of a stream.
-    It is not retried within its operation, so its wait does not count.
+    by then. A slow Retrieve may therefore have made leases that its reply does not show.
+
+    The history records each reply of a stream as a Retrieve whose wait is longer than its lease
+    duration. Such an operation is never retried, so its wait is not counted as part of its time.
     """
     lease_ms = min(
         op.request.lease_ms or view.settings(topic).lease_ms for topic in op.request.topics

@@ -21,7 +21,7 @@ def near_ns(view: RunView) -> int:
 
 
 def are_known(view: RunView, topic: str) -> bool:
-    """Return whether the journal shows a topic's tasks as the master that replied saw them.
+    """Return whether the journal reliably shows the states that a topic's replies were based on.
 
     In FAST, a replaced master may have had a change that the surviving master lacks.
     """

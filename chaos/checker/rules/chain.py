@@ -1,6 +1,7 @@
 """Checks that each transition in a task's journal is legal in the state that preceded it.
 
-The promise that an illegal transition breaks depends on the transition and on that state.
+Which promise an illegal transition breaks depends on the transition and on that state. For example,
+a lease after a cancel breaks G4, and a lease after an ack breaks G9.
 """
 
 from __future__ import annotations

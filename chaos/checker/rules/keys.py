@@ -1,8 +1,9 @@
-"""Compares each acknowledged cancel by key with the deliveries after it and with the journal (G4).
+"""Compares each confirmed cancel by key with the deliveries after it and with the journal (G4).
 
 The call looks at each task of its key once, at some moment between request and reply. A task whose
 enqueue was confirmed before the call is then cancelled, counted as running, or has finished.
-Cancels of other keys and of later enqueues are found by chaos/checker/cross_checks/unasked.py.
+The opposite error, cancelling a task that has another key or was enqueued after the call, is found
+by chaos/checker/cross_checks/unasked.py.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class _Revisions:
             self._shards[name] = [at_ns for at_ns, _ in pairs], list(greatest)
 
     def precedes(self, entry: Entry, at_ns: int) -> bool:
-        """Return whether a reply before this moment proves that the entry had been written."""
+        """Return whether a reply received before ``at_ns`` proves that the entry existed then."""
         times_ns, greatest = self._shards[entry.topic, entry.shard]
         return entry.revision <= greatest[bisect_left(times_ns, at_ns)]
 
@@ -82,7 +83,7 @@ class _Range:
 
 
 class _Call:
-    """One acknowledged cancel by key. For a retry, times and totals start at the first attempt."""
+    """One confirmed cancel by key. For a retry, the call begins with its first attempt."""
 
     def __init__(self, view: RunView, op: Op, revisions: _Revisions) -> None:
         self._view = view
@@ -121,7 +122,7 @@ class _Call:
                     yield view.anomaly("G4", summary, case, op, delivery.op)
 
     def against_journal(self) -> Iterator[Anomaly]:
-        """Yield the tasks that outlived the call, and then its totals if they are wrong."""
+        """Yield the tasks that the call missed, then any wrong totals in its reply."""
         view, op = self._view, self._op
         cancelled, running = _Range(), _Range()
         for case in self._cases:
@@ -129,7 +130,8 @@ class _Call:
                 if not life.may_be_reached_by(op):
                     continue
                 before, during = self._split(life)
-                # The ack of a run and the enqueue of the next run are one atomic change.
+                # Skip the ack of a run_again: it is atomic with the enqueue of the next run, so the
+                # call cannot have seen the task as succeeded.
                 states = {
                     entry.after
                     for entry in (*before[-1:], *during)

@@ -64,7 +64,8 @@ def check_application_limits(view: RunView, found: Found) -> None:
         counts["times at max_leases_per_second"] += len([*_ahead(settings, entries)])
         for witness, summary in _excesses(settings, shard, witnesses):
             anomaly = view.of_entries("G5", summary, witness)
-            # Drop the entries: the report would look them up in the other topics' journal.
+            # Give a time instead of journal positions: the report would look the positions up in
+            # the main journal, but they belong to limited_journal.
             at_ns = view.store_ns(witness[1].at_ms)
             found.anomalies.append(replace(anomaly, entries=(), at_ns=at_ns))
     found.looked_at += counts["leases"]

@@ -11,7 +11,7 @@ _NOT_FOUND = frozenset({"TASK_NOT_FOUND", "TOPIC_NOT_FOUND"})
 
 
 def check_loss(loss: Loss, found: Found) -> None:
-    """Add the anomalies of G2, and the reasons why the loss cannot be judged in full."""
+    """Add to ``found`` the G2 anomalies of a data loss, and any reasons the check is incomplete."""
 
     def report(topic: str, summary: str) -> None:
         found.anomalies.append(Anomaly("G2", f"in the data loss after the run, {summary}", topic))

@@ -2,8 +2,8 @@
 
 Each finding belongs to the same promise as the equivalent request on a single task:
 
-- G4: a task stays ended after an acknowledged purge, topic deletion or deletion of a dead task, as
-  it does after a cancel.
+- G4: a task never comes back after a confirmed purge, topic deletion or deletion of a dead task,
+  just as after a cancel.
 - G5: no task is promoted or delivered while its topic is paused, as if the task were not yet due.
 - G2: a redrive, purge or deletion of dead tasks reports the right count; a redrive or deletion
   leaves none of its tasks dead; a topic exists until it is deleted.
@@ -36,7 +36,7 @@ from chaos.history.reader import FOREVER_NS, Op
 
 
 def done_while_paused(view: RunView) -> Iterator[Anomaly]:
-    """Yield promotions and leases between an acknowledged pause and the request that ends it."""
+    """Yield promotions and leases between a confirmed pause and the following resume request."""
     paused = {
         topic: view.grouped.surely_paused(topic, view.history.end_ns, SLACK_NS)
         for topic in view.grouped.pauses
@@ -74,7 +74,7 @@ def _moved(view: RunView, case: Case, since_ns: int, until_ns: int) -> Iterator[
 
 
 def alive_after_its_end(view: RunView) -> Iterator[Anomaly]:
-    """Yield tasks that were delivered, changed or held after an acknowledged purge or deletion."""
+    """Yield tasks delivered, changed or still stored after a confirmed purge or deletion."""
     for case in view.cases:
         ends = [op for op in (*view.grouped.purges.get(case.topic, ()), *case.deletes) if op.ok]
         made = {
@@ -119,7 +119,7 @@ def _alive(view: RunView, case: Case, incarnation: int, end: Op) -> Anomaly | No
 
 
 Change = tuple[Entry, bool]
-"""A redrive or purge entry, and whether an enqueue or the retention may have caused it."""
+"""A redrive or purge entry, and whether an enqueue or ``dead_retention`` may have caused it."""
 
 
 def miscounted(view: RunView) -> Iterator[Anomaly]:
@@ -161,7 +161,7 @@ def miscounted(view: RunView) -> Iterator[Anomaly]:
 COUNTED: Mapping[str, str] = MappingProxyType(
     {"redrive": "redrive", "purge": "purge", "delete_dead_tasks": "purge"}
 )
-"""Requests whose replies count the tasks that they changed, and the transition of each."""
+"""Maps each request whose reply counts the changed tasks to the journal transition it causes."""
 
 
 def _is_near(op: Op, begin_ns: int, end_ns: int, apart_ns: int = NEAR_NS) -> bool:
@@ -190,10 +190,11 @@ def _has_rival(view: RunView, op: Op) -> bool:
 
 
 def _is_counted(change: Change) -> bool:
-    """Return whether only an operator's request can have made a change, and so must count it.
+    """Return whether only an operator's request can have made a change, so its reply must count it.
 
-    A purged task is removed by the first operation that touches it, such as the promotion of a task
-    that is due.
+    A purged task is removed by the first operation that touches it. For a task that is due, that
+    may be its promotion instead of the purge request. So a purge must count only the tasks that are
+    dead or not yet due.
     """
     entry, replaced = change
     waits = entry.before == "dead" or entry.due_ms > entry.at_ms
@@ -201,7 +202,7 @@ def _is_counted(change: Change) -> bool:
 
 
 def left_dead(view: RunView) -> Iterator[Anomaly]:
-    """Yield tasks that were dead before an acknowledged redrive or deletion, and stayed dead."""
+    """Yield tasks that were dead before a confirmed redrive or deletion, and stayed dead."""
     requests = [
         op for op in view.history.ops if op.op in {"redrive", "delete_dead_tasks"} and op.ok
     ]
@@ -209,7 +210,7 @@ def left_dead(view: RunView) -> Iterator[Anomaly]:
         return
     dead = [case for case in view.cases if any(entry.after == "dead" for _, entry in case.entries)]
     for op in requests:
-        # If the count is below the number of ids, the request may have failed for single tasks.
+        # A count below the number of ids means that the request may have failed for some of them.
         if not are_known(view, op.request.topic) or op.reply.count < len(op.request.ids):
             continue
         for case in dead:

@@ -84,7 +84,7 @@ def _replies(case: Case) -> Iterator[tuple[Op, int]]:
 
 
 def _breaks(case: Case) -> Iterator[tuple[Op, Op, tuple[int, int]]]:
-    """Yield (undone operation, later operation, their revisions), once per undone kind."""
+    """Yield (undone operation, later operation, their revisions), once per kind of the first."""
     replies = list(_replies(case))
     if len(replies) < 2:
         return

@@ -31,7 +31,7 @@ _BESIDE_THE_PATH = frozenset(
 )
 """Faults at these targets leave a server able to write to the master."""
 _RESTARTING = frozenset({"rolling-restart", "replace-host"})
-"""Tasks of the operator that stop servers."""
+"""Operator procedures that stop servers."""
 
 
 def unrefunded_leases(view: RunView, case: Case) -> Iterator[Anomaly]:
@@ -56,7 +56,11 @@ def unrefunded_leases(view: RunView, case: Case) -> Iterator[Anomaly]:
 
 
 def _could_withdraw(view: RunView, leased_ns: int, until_ns: int) -> bool:
-    """Return whether all servers ran throughout, and could reach the store near the end."""
+    """Return whether a server had the chance to withdraw an unsent lease before ``until_ns``.
+
+    That requires that no server was stopped since ``leased_ns``, and that the store was reachable
+    for the last ``WITHDRAWAL_MS``, plus any CPU waits.
+    """
     since_ns = until_ns - WITHDRAWAL_MS * MS
     since_ns -= view.waits.delivery_ms(since_ns, until_ns) * MS
     recovery_ns = view.bounds.recovery_limit_ms * MS
