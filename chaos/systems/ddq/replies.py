@@ -2,7 +2,8 @@
 
 While the file ``KIND.lose`` exists, a seeded share of the replies of scripts and RPCs is dropped
 after they took effect. Each type of request loses at most one reply in ``GAP_S``, so that a rare
-request is hit as often as a frequent one.
+request is hit as often as a frequent one. A server's connection to the store also breaks now and
+then, while replies on it wait for their confirmation by the replicas.
 
 The process appends each lost reply, and each lease that it sends, to ``replies.jsonl``; see
 chaos/history/replies.py. Both files are in its working directory.
@@ -17,7 +18,7 @@ import random
 import runpy
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -31,14 +32,19 @@ from ddq.cli import main
 from ddq.errors import WriteOutcomeUnknown
 from ddq.server.status import HandlerFailedError
 from ddq.server.transport.handler import RpcHandler
+from ddq.store.connection import Command, RedisConnection, Reply, ReplyLostError
 from ddq.store.pipeline.pending import Committed, PendingRequest, size_bytes
 
 GAP_S = 3.0
+UNCONFIRMED_S = 0.2
+"""How long WAIT reports no replica before a connection breaks, so that several replies pile up."""
 _READ_PERIOD_S = 0.1
+_ALL_REPLICAS_COUNT = 2
 
 Write = Callable[[Any], Awaitable[None]]
 _answer = PendingRequest.answer
 _run = RpcHandler.run
+_send = RedisConnection.send
 
 
 class _FinalError(HandlerFailedError):
@@ -116,6 +122,37 @@ def _fields(message: Any) -> Iterator[tuple[str, object]]:
 
 
 @contextmanager
+def breaking(losses: Losses) -> Iterator[None]:
+    """Hide the confirmation of some replicated writes, and then break their connection.
+
+    A real break rarely finds a reply that waits for its confirmation and whose write survives.
+    """
+    breaks_s: dict[RedisConnection, float] = {}
+
+    async def send(
+        connection: RedisConnection, commands: Sequence[Command], timeout_s: float
+    ) -> list[Reply]:
+        replies = await _send(connection, commands, timeout_s)
+        # A pipeline with a barrier ends with WAIT and ROLE.
+        if [command[0] for command in commands[-2:]] != ["WAIT", "ROLE"]:
+            return replies
+        if connection not in breaks_s:
+            # Break only while the store is healthy: with a host down, a break stops QUORUM for
+            # longer than this fault excuses.
+            if replies[-2] != _ALL_REPLICAS_COUNT or not losses.loses("WAIT"):
+                return replies
+            breaks_s[connection] = time.monotonic() + UNCONFIRMED_S
+        if time.monotonic() < breaks_s[connection]:
+            return [*replies[:-2], 0, replies[-1]]
+        del breaks_s[connection]
+        await connection.close()
+        raise ReplyLostError("the harness broke the connection")
+
+    with mock.patch.object(RedisConnection, "send", send):
+        yield
+
+
+@contextmanager
 def losing(losses: Losses) -> Iterator[None]:
     """Pass the replies of all scripts and RPCs of this process through ``losses``."""
 
@@ -156,6 +193,7 @@ def losing(losses: Losses) -> Iterator[None]:
     with (
         mock.patch.object(PendingRequest, "answer", answer),
         mock.patch.object(RpcHandler, "run", run),
+        breaking(losses),
     ):
         yield
 

@@ -6,17 +6,22 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
+from redis.asyncio.connection import Connection
 
+from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.loopback import LoopbackNet
 from chaos.eventually import eventually
 from chaos.faults import DidNotHappenError, FaultContext, kind
 from chaos.history.replies import Sent, read_replies
 from chaos.history.writer import HistoryWriter
 from chaos.systems.ddq.process import DdqProcess
+from chaos.systems.ddq.replies import UNCONFIRMED_S, Losses, breaking
 from chaos.workloads import find_workload
 from chaos.workloads.client_pool import NO_RETRY_EVERY, ClientPool
 from ddq.client import Client
 from ddq.errors import OutcomeUnknown
+from ddq.store.connection import RedisConnection, ReplyLostError
+from tests.store.test_failover_checks import running
 
 
 @pytest.fixture
@@ -72,3 +77,23 @@ async def test_some_producers_show_a_lost_reply_instead_of_retrying(client, tmp_
             for n in range(3_000):
                 await recorder.enqueue("jobs", task_id=f"task{n}")
         await pool._impatient[0].close()
+
+
+async def test_a_connection_breaks_while_replicated_writes_look_unconfirmed(tmp_path):
+    control = tmp_path / "api.lose"
+    control.write_text('{"share": 1.0, "seed": 0}')
+    async with running(SentinelCluster(folder=tmp_path)) as store:
+        master, replica, _ = store.data
+        host, port = master.address.rsplit(":", 1)
+        connection = RedisConnection(lambda: Connection(host=host, port=int(port)))
+
+        async def write():
+            return await connection.send([("INCR", "n"), ("WAIT", 2, 30_000), ("ROLE",)], 60)
+
+        with breaking(Losses(control, tmp_path / "replies.jsonl")):
+            assert (await write())[:2] == [1, 0]
+            await asyncio.sleep(UNCONFIRMED_S)
+            with pytest.raises(ReplyLostError):
+                await write()
+        assert await store.command(replica, "GET", "n") in {"2", b"2"}
+        await connection.close()
