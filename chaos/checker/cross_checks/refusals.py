@@ -47,7 +47,7 @@ TRUE_IN: Mapping[str, frozenset[str]] = MappingProxyType(
 _ACK_KEEPS = frozenset({"extend", "expire", "promote"})
 """Transitions after a lease that leave its token valid for an ack or a run_again."""
 _KEEPS = frozenset({"extend"})
-"""Transitions after a lease that leave its token valid for requests that need a live lease."""
+"""Transitions after a lease that leave its token valid for an extend, nack, release or snooze."""
 
 _OF_TOKENS = frozenset({"LEASE_LOST", "TASK_NOT_FOUND"})
 """Errors that tell a worker that it has lost its task."""
@@ -123,8 +123,9 @@ def _of_a_token(view: RunView, case: Case, op: Op) -> Finding:
     held = "G8", "although its lease token was valid", delivery.op
     if end is None or view.store_span_ns(end.at_ms)[0] > op.end_ns + near_ns(view):
         return held
-    # This proof needs no store clock: the lease was ended by a request with the same token, and no
-    # such request had been sent when the rejection arrived.
+    # The times above are too close to tell, but the order of requests may still prove that the
+    # token was valid: the journal shows that a request with this token ended the lease, and no such
+    # request had been sent yet when the rejection arrived.
     ending = case.with_token(op.request.token, *ENDS, "run_again")
     if end.op in ENDS and all(
         each.begin_ns > op.end_ns for each in ending if each.may_have_happened

@@ -76,7 +76,11 @@ def _latest_ns(op: Op) -> int:
 
 
 def _needs_a_deletion(view: RunView, case: Case, entry: Entry) -> bool:
-    """Return whether an entry is a purge that only the deletion of a dead task can explain."""
+    """Return whether an entry is a purge that needs a request to delete a dead task.
+
+    It needs none if an enqueue replaced the task in the same store call, if the task's retention
+    had passed, or if a purge of the topic may have removed it.
+    """
     if entry.op != "purge":
         return False
     until_ns = view.store_span_ns(entry.at_ms)[1] + SLACK_NS

@@ -124,7 +124,9 @@ def _ended_with_others(view: RunView, case: Case, incarnation: int) -> bool:
 def _vanished(view: RunView, found: Found, case: Case, acknowledged: dict[int, Op]) -> None:
     """Report a Get that did not find the task of a confirmed enqueue, although it had to exist.
 
-    A task must be found if no client tried to end it, or while its tombstone is retained.
+    The Get must find the task if no client tried to end it. It must also find it within
+    ``retention_ms`` of the enqueue, because an ended task leaves a record (a tombstone) for that
+    long.
     """
     keep_ns = (view.settings(case.topic).retention_ms - view.bounds.clock_error_ms) * MS
     for look in case.gets:
@@ -152,7 +154,11 @@ DENIALS = frozenset(
         "TOPIC_NOT_FOUND",
     }
 )
-"""Errors that reveal the state of a task or topic, and so count as normal answers after a loss."""
+"""Errors that reveal the state of a task or topic.
+
+A server that has detected a loss of confirmed writes must answer ROLLBACK_DETECTED. Returning one
+of these errors instead means that it kept serving, just as a successful reply does.
+"""
 
 
 def served_after_loss(view: RunView) -> list[Anomaly]:

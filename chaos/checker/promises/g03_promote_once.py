@@ -28,8 +28,8 @@ def check(view: RunView) -> Found:
 def _delivered(view: RunView, found: Found, case: Case) -> None:
     """Report two leases from one promotion, unless the first may have been released.
 
-    Only a release leads from one lease to the next without a promotion. Since this rule uses
-    replies, it also covers lineages that are not in the surviving journal.
+    Only a release leads from one lease to the next without a promotion. This rule reads replies,
+    not the journal, so it also sees leases from an old master whose writes a failover lost.
     """
     last: dict[tuple[int, int], Delivery] = {}
     for delivery in case.deliveries:
@@ -85,7 +85,7 @@ def _promotions(view: RunView, found: Found, case: Case) -> None:
 
 
 def _unheard(view: RunView, found: Found, case: Case, promoted: set[tuple[int, int]]) -> None:
-    """Report deliveries in a surviving lineage whose promotion is not in the journal."""
+    """Report deliveries whose lease is in the surviving journal, but whose promotion is not."""
     for delivery in case.deliveries:
         lease = delivery.lease
         if (lease.incarnation, lease.promotion) in promoted or lease.lineage not in view.lineages:

@@ -1,10 +1,10 @@
 """G5 never early: no delivery before the due time, beyond the stated clock error.
 
 Two clocks are used. On the store's clock, a lease must not begin before the last confirmed due
-time; this finds a store that ignores the due time that it reported. On the controller's clock,
-which timestamps the history, a delivery must not arrive before the requested delay has passed; this
-finds a wrong due time or a wrong store clock. A delivery also counts as early while its topic is
-paused or at a delivery limit.
+time; this finds a store that ignores the due time that it reported. On the clock of the controller
+(the harness process that timestamps the history), a delivery must not arrive before the requested
+delay has passed; this finds a wrong due time or a wrong store clock. A delivery also counts as
+early while its topic is paused or at a delivery limit.
 """
 
 from __future__ import annotations
@@ -120,10 +120,10 @@ def _due_by(case: Case, delivery: Delivery) -> Op | None:
 
 
 def _early_ms(view: RunView, case: Case, source: Op, delivery: Delivery) -> float | None:
-    """Return how early a delivery was on the controller's clock; None if that is unknown.
+    """Return how early a delivery was by the history's timestamps; None if that is unknown.
 
-    If a nack or snooze was retried, the first request may be the one that took effect, so the delay
-    counts from when that request was sent.
+    ``source`` is the request that set the due time. If it is a nack or snooze that was retried, the
+    first attempt may be the one that took effect, so the delay counts from when that was sent.
     """
     request = source.request
     token = getattr(request, "token", "")

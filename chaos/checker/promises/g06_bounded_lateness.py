@@ -12,8 +12,9 @@ have been ready and waiting for a worker.
 An expired lease must be requeued within the same limit, because until then no other worker gets the
 task of a worker that died.
 
-A debounced task must be due within its debounce limit. Each debounce replaces the waiting task, so
-the limit counts from the first enqueue of a series of replacements in which the task never ran.
+A debounce (an enqueue with ``on_conflict="debounce"``) replaces the waiting task and so postpones
+it, but not beyond the request's ``debounce_limit_ms``. That time counts from the first enqueue of a
+series of replacements in which the task never ran.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ class Sample(NamedTuple):
 
     Attributes:
         witness: the journal entry to show as evidence, with its position; None without a journal.
-        excused_ms: the lateness that excused intervals allow; 0 if none applies.
+        excused_ms: how late the task may be because of an excuse, such as an outage or a paused
+            topic; 0 if none applies.
         waited_ms: how long the scheduler and the store waited for a CPU meanwhile.
     """
 
@@ -94,7 +96,7 @@ def check(view: RunView) -> Found:
 
 
 def judged_waits(view: RunView) -> list[Sample]:
-    """Return every wait that is compared with the limit."""
+    """Return each wait for a scheduler that G6 compares with ``bounds.lateness_ms``."""
     return list(_by_journal(view) if view.journal is not None else _by_delivery(view))
 
 
@@ -148,7 +150,7 @@ def excused_share(view: RunView) -> float:
 
 
 def _acknowledged_beyond(view: RunView, found: Found, case: Case) -> None:
-    """Report a debounce whose own reply has a due time beyond its limit."""
+    """Report a debounce whose reply has a due time more than ``debounce_limit_ms`` ahead."""
     for op in case.enqueues:
         limit_ms = op.request.debounce_limit_ms
         if op.request.on_conflict != "debounce" or limit_ms is None:
@@ -163,11 +165,12 @@ def _acknowledged_beyond(view: RunView, found: Found, case: Case) -> None:
 
 
 def _pushed_back(view: RunView, found: Found, case: Case) -> None:
-    """Report a debounced task that the journal shows as due later than its limit allows.
+    """Report a debounced task whose due time in the journal exceeds ``debounce_limit_ms``.
 
-    The debounce limit restarts after a lease, a redrive or a debounce whose reply was lost. This
-    check may restart it more often than the store does, which can miss a violation but never
-    reports a false one.
+    That limit counts from the first enqueue (``since_ms``) of a series of debounces that replaced
+    each other. This check begins a new series after a lease or a redrive, and at an enqueue whose
+    reply was lost, since its request is then unknown. The store may count from an earlier enqueue,
+    so the check can miss a violation but never reports a false one.
     """
     asked = {op.reply.incarnation: op.request for op in case.enqueues if op.ok and op.reply.created}
     since_ms, before, ran = 0, None, True
@@ -244,7 +247,8 @@ def _by_journal(view: RunView) -> Iterator[Sample]:
                     yield timed(view, case, witness, (expire_ms, entry.at_ms))
             before = entry.revision
             if entry.op in WAITED and entry.before == "scheduled":
-                # These entries carry the new due time, but the wait was for the previous one.
+                # A reschedule or refund entry has the task's new due time. The wait that it ends
+                # began at the old due time, which is in the previous entry.
                 waited_ms = due_ms if entry.op in {"reschedule", "refund"} else entry.due_ms
                 over_ms = min(entry.at_ms, deadline_ms or entry.at_ms)
                 if entry.op == "promote" or over_ms > waited_ms:
@@ -290,7 +294,7 @@ def timed(
     wait_ms: tuple[int, int],
     causes: frozenset[Cause] = ALL_CAUSES,
 ) -> Sample:
-    """Return the sample for one wait: its lateness, and how much of that is excused.
+    """Measure one wait: how late it ended, and how much an outage or other excuse allows.
 
     Args:
         wait_ms: the store times at which the wait began and ended.

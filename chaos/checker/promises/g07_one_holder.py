@@ -2,8 +2,9 @@
 
 A task's next lease may begin only after the previous lease has expired, unless a request may have
 ended that lease: its holder settled it, or a cancel or purge revoked it. Expiry is checked on the
-store's clock, and on the controller's (which timestamps the history) with the clock error as
-tolerance. In the journal, no lease may be ended as expired before its expiry time.
+store's clock, and on that of the controller (the harness process that timestamps the history) with
+the clock error as tolerance. In the journal, no lease may be ended as expired before its expiry
+time.
 """
 
 from __future__ import annotations
@@ -65,9 +66,9 @@ def _judge(view: RunView, found: Found, case: Case, first: Delivery, second: Del
     # Only confirmed extends count: an extend whose reply was lost may not have taken effect.
     for op in case.with_token(first.lease.token, "extend"):
         before = op.ok and op.end_ns < second.begin_ns
-        # A delivery over a stream is recorded as starting when the worker gave credit, which can be
-        # long before the lease. Times may then fail to show that the extend came first, so a lower
-        # revision counts too.
+        # On a stream, a delivery's ``begin_ns`` is when the worker asked for more tasks, which can
+        # be long before the lease began. ``before`` may then be false although the extend came
+        # first, so a revision below that of the second lease is accepted as proof too.
         if before or (op.ok and 0 < op.reply.revision < second.lease.revision):
             expire_ms = max(expire_ms, op.reply.expire_ms)
             if before and held_ns is not None and op.request.lease_ms is not None:

@@ -61,8 +61,9 @@ def check(view: RunView) -> Found:
 def _without_its_token(view: RunView, found: Found, case: Case) -> None:
     """Report a journal entry that changed a lease although no request had that lease's token.
 
-    Even a failed request counts: its error may be the reply to a retry whose first attempt took
-    effect. chaos/checker/cross_checks/unasked.py reports transitions that no client requested.
+    A request that got an error still counts as having carried the token: the error may be the reply
+    to a retry whose first attempt took effect. If the task had no request of the entry's kind at
+    all, chaos/checker/cross_checks/unasked.py reports the entry instead.
     """
     asked = {op.op for ops in case.settles.values() for op in ops}
     tokens = {delivery.lease.revision: delivery.lease.token for delivery in case.deliveries}
@@ -147,7 +148,9 @@ def _next_lease(
             continue
         for op in accepted:
             if op.op == "run_again" and other.lease.incarnation != delivery.lease.incarnation:
-                continue  # a retry reports the next run, even if that is leased by now
+                # A run_again creates a new incarnation. A retry with the old token rightly succeeds
+                # and reports that incarnation, even after it has been leased.
+                continue
             if other.end_ns < op.begin_ns or op.reply.revision > other.lease.revision:
                 summary = f"was delivered again at {view.at(other.op)}, and {PAST[op.op]} at "
                 late = f"{view.at(op)} with the token of the earlier lease"

@@ -52,7 +52,10 @@ def check(view: RunView) -> Found:
 
 
 def _reported(view: RunView, found: Found, case: Case) -> None:
-    """Report a lease with the wrong retry policy, which could make a worker give up early."""
+    """Report a lease that tells its worker a retry policy other than the task's own.
+
+    A worker that is told too low a ``max_attempts``, for example, could give up early.
+    """
     if case.topic not in view.run.topics:
         return
     for delivery in case.deliveries:
@@ -116,7 +119,8 @@ def _backoff(
         began_ns = min(op.begin_ns for op in ended)
         early_ms = backoff_ms - (second.end_ns - began_ns) / MS
         early_by_store = first.at_ms + backoff_ms - second.at_ms
-        # A nack with an unknown outcome may have arrived after the lease expired.
+        # An unconfirmed nack may have had no effect. If so, the lease expired and the backoff
+        # counts from that expiry instead.
         expired = first.lease.expire_ms + backoff_ms <= second.at_ms
         if expired and not any(op.ok for op in ended):
             return

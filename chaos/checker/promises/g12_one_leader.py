@@ -18,7 +18,10 @@ from chaos.history.reader import Note
 SHARDS_LED = "shards_led"
 """The metric in which each scheduler reports how many shards it leads; sampled throughout a run."""
 PROBE_SHARDS = 1
-"""The shard count of the harness's own topic, which is not part of the history."""
+"""The shard count of "chaos-probe", the topic on which the harness tests whether writes succeed.
+
+The history omits that topic, but a scheduler leads its shard and counts it in SHARDS_LED.
+"""
 
 
 def check(view: RunView) -> Found:
@@ -58,8 +61,8 @@ def _two_owners(view: RunView) -> Iterator[Anomaly]:
         if shard in named:
             continue
         if not entry.owner:
-            # The journal of an old release names no owners, so a missing owner is a violation only
-            # after an entry of this shard had one.
+            # Older versions of ddq write no owner to the journal, so a missing owner is a violation
+            # only after an entry of this shard had one.
             if shard in owned and (entry.op == "promote" or entry.reaps):
                 named.add(shard)
                 summary = (

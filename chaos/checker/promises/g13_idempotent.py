@@ -97,7 +97,8 @@ def _granted_others(view: RunView, found: Found, first: Op, op: Op) -> bool:
     """Report a retry that returns leases which the first reply did not have."""
     granted = {lease.token for lease in first.reply.leases}
     others = [lease for lease in op.reply.leases if lease.token not in granted]
-    # The store remembers a request while one of its leases lasts, and for at least REMEMBERED_MS.
+    # The store recognizes a retry by its request id while one of the first reply's leases lasts,
+    # and for at least REMEMBERED_MS. After both have passed, a retry may get new leases.
     kept_ms = max(lease.expire_ms for lease in first.reply.leases)
     asked_ns = min(
         view.grouped.case(lease.topic, lease.id).tokens[lease.token].begin_ns
@@ -117,8 +118,8 @@ def _granted_others(view: RunView, found: Found, first: Op, op: Op) -> bool:
 def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
     """Report a retry that omits a lease which, according to the journal, was still active.
 
-    A reply leaves out shards that cannot be reached, so retries during an excused interval are
-    skipped.
+    A reply rightly leaves out the leases of a shard that cannot be reached. So a retry is not
+    checked if it overlaps an outage of that shard, or a pause (chaos/checker/excuses/).
     """
     if not view.clock.known or op.request.topics != first.request.topics:
         return False
@@ -167,9 +168,10 @@ def _granted_again(view: RunView, found: Found, first: tuple[Op, list[Entry]], o
 def _is_another(view: RunView, lease: Lease, entries: list[Entry], repeat: Op) -> bool:
     """Return whether a lease in a retry's reply is new, and not one of the first attempt's leases.
 
-    An attempt makes one script call per shard, and all leases of a call share a lineage tag. So in
-    a shard where the first attempt is known to have leased, a lease with another tag is new. In any
-    other shard, a lease counts as new if it may have begun after the retry was sent.
+    An attempt calls the store once per shard, and the journal entries of one call share a random
+    tag, ``lineage``. So in a shard where the first attempt is known to have leased, a lease with
+    another tag is new. In any other shard, a lease counts as new if it may have begun after the
+    retry was sent.
 
     Args:
         entries: the journal entries of the leases that the first attempt is known to have made.
@@ -231,8 +233,9 @@ def _same_revision(view: RunView, found: Found, case: Case, acks: list[Op], toke
 def _lives(view: RunView, found: Found, case: Case) -> None:
     """Report a task with more delivered incarnations than requests that can have created one.
 
-    A token creates one next run, however often run_again is retried. Since this rule uses replies,
-    it also covers lineages that are not in the surviving journal.
+    Each enqueue can create one incarnation. So can run_again, but only once per lease token,
+    however often it is retried. This rule reads replies, not the journal, so it also sees
+    incarnations on an old master whose writes a failover lost.
     """
     firsts: dict[int, Delivery] = {}
     for delivery in case.deliveries:
@@ -338,8 +341,9 @@ def _may_replace(case: Case, entry: Entry) -> bool:
         for op in case.enqueues
         if op.ok and op.reply.created and op.reply.incarnation == entry.incarnation
     ]
-    # A reply with the entry's lineage tag proves that its request made the entry. Without such a
-    # reply, enqueues that got no reply or were told that the task exists are candidates too.
+    # ``lineage`` is a random tag of one store call, so a reply with the entry's tag proves that its
+    # request made the entry. Without such a reply, enqueues that got no reply or were told that the
+    # task exists (as a retry would be) are candidates too.
     makers = [op for op in named if op.reply.lineage == entry.lineage] or [
         *named,
         *(op for op in case.enqueues if op.may_have_happened and not (op.ok and op.reply.created)),

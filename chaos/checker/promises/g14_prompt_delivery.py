@@ -45,8 +45,8 @@ class Wait(NamedTuple):
 
     Attributes:
         asked_ms: how long a worker was waiting for a task during the interval.
-        counted_ms: the part of ``asked_ms`` without an excuse. If that exceeds the limit, CPU waits
-            are subtracted too.
+        counted_ms: the part of ``asked_ms`` outside any outage, pause or delivery limit. If that
+            exceeds ``bounds.lateness_ms``, the server's and store's CPU waits are subtracted too.
         denied: a Retrieve in this interval that returned nothing and has no excuse.
     """
 
@@ -58,7 +58,7 @@ class Wait(NamedTuple):
 
 
 def check(view: RunView) -> Found:
-    """Compare every interval in which a task was ready with the limit."""
+    """Check that no task stayed ready for over ``bounds.lateness_ms`` while a worker waited."""
     found = Found()
     bound_ms = view.bounds.lateness_ms
     if not view.clock.known:
@@ -194,8 +194,9 @@ def _empty(view: RunView, topic: str) -> list[Op]:
 def _denied(view: RunView, empty: list[Op], hindered: Spans, ready: Interval) -> Op | None:
     """Return the first empty Retrieve that should have returned the task, or None.
 
-    Such a Retrieve began after the task had been ready for longer than the limit, finished while
-    the task was still ready, and overlaps none of the excused intervals in ``hindered``.
+    Such a Retrieve began after the task had been ready for longer than ``bounds.lateness_ms``,
+    finished while the task was still ready, and overlaps none of the intervals in ``hindered``,
+    which are the outages and other excuses for not delivering.
     """
     begin_ns = ready[0] + view.bounds.lateness_ms * MS + near_ns(view)
     end_ns = ready[1] - near_ns(view)

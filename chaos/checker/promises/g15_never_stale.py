@@ -156,8 +156,9 @@ def _overdue(view: RunView, case: Case) -> Iterator[tuple[tuple[int, Entry], tup
     """Yield each period in which a task with a deadline was scheduled or ready.
 
     Yields:
-        The last journal entry of the period, and two store times: when the task was due to expire,
-        and when the period ended. The second is the earlier one if the task left in time.
+        The last journal entry of the period, and a pair of store times: when the task was due to
+        expire, and when the period ended. If the task was leased or ended before its deadline, the
+        second time is before the first, so the task was not overdue.
     """
     since_ms = 0
     for witness in case.entries:

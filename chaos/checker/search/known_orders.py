@@ -102,8 +102,9 @@ def _is_possible(view: RunView, case: Case, ops: list[Asked], order: tuple[int, 
     """Return whether the times of these operations allow the order.
 
     The loop replays the order, and keeps in ``mark_ms`` the earliest time that the store's clock
-    can have reached. Negative positions are the store's own steps: PROMOTED, or EXPIRED minus the
-    backoff in ms.
+    can have reached. An item of ``order`` is an index into ``ops`` or, if negative, a step that the
+    store took by itself: PROMOTED for a promotion, or ``EXPIRED - N`` for the expiry of a lease
+    that is followed by a backoff of N ms.
     """
     mark_ms = due_ms = expire_ms = revision = begun_ns = 0
     # Tokens whose run_again has created the next run. A retry only reports that run again.
@@ -145,9 +146,11 @@ def _is_possible(view: RunView, case: Case, ops: list[Asked], order: tuple[int, 
 
 
 def _due_ms(op: Op, before_ms: int, mark_ms: int) -> int | None:
-    """Return the due time after an operation, never earlier than the specification's due time.
+    """Return the task's due time after ``op``; None if only the full search can compute it.
 
-    Return None if only the specification can compute it.
+    The result may be later than the specification's due time, but never earlier: too late a time
+    only makes a cached order fail, while too early a time could accept an early delivery.
+    ``before_ms`` is the previous due time, and ``mark_ms`` the earliest store time of ``op``.
     """
     delay_ms = op.request.delay_ms
     if op.reply is None:

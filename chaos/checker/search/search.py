@@ -196,8 +196,8 @@ class Search:
         self._ghosts_max_count = len(view.grouped.retrieves)
         is_known = view.journaled(case.topic) and view.journal_complete
         if is_known and (self._may_expire or self._may_refund):
-            # Expiries and refunds multiply the orders to try. To keep the search small, allow only
-            # as many ghost leases as the journal has leases that no reply reports.
+            # Expiries and refunds multiply the orders to try. To keep the search small, let it
+            # assume only as many ghost leases (leases that no reply reports) as the journal has.
             reported = {delivery.lease.revision for delivery in case.deliveries}
             self._ghosts_max_count = sum(
                 entry.op == "lease" and entry.revision not in reported for _, entry in case.entries
@@ -218,7 +218,7 @@ class Search:
         self._ghost_ms = min((op.request.lease_ms or self._lease_ms for op in ghosts), default=0)
 
     def _has_unreported_lease(self) -> bool:
-        """Return whether the task may have had a ghost lease. Only a journal can rule that out."""
+        """Return whether the task may have had an unreported lease; True without a journal."""
         known = {delivery.lease.revision for delivery in self._case.deliveries}
         leases = (entry for _, entry in self._case.entries if entry.op == "lease")
         is_known = self._view.journaled(self._case.topic)
@@ -242,7 +242,11 @@ class Search:
         )
 
     def _ghost_until_ms(self, op: Op) -> float:
-        """Return the latest store time at which a Retrieve can have made a ghost lease."""
+        """Return the latest store time at which a Retrieve can have made an unreported lease.
+
+        A successful Retrieve omits a lease that had expired by the time of the reply, so that lease
+        began at least one lease duration earlier.
+        """
         if not op.ok or not self._view.run.wall_ms:
             return float("inf")
         lease_ms = op.request.lease_ms or self._lease_ms
@@ -349,7 +353,8 @@ class Search:
         request, task_id = op.request, self._case.id
         if op.op == "enqueue":
             policy = self._view.policy_of_enqueue(op)
-            # A replacing enqueue also ends the existing task, whichever state its reply reports.
+            # The specification gets ``on_conflict``, so an enqueue that replaces a task also ends
+            # the existing one in this step, whichever state the enqueue's reply reports.
             call: spec.Operation = spec.Enqueue(
                 task_id,
                 request.payload.encode(),
@@ -415,8 +420,9 @@ class Search:
         )
         shard, response = step(shard, spec.Request((call,), now_ms), now_ms)
         result = response.results[0]
-        # The real revisions depend on the shard's other tasks, so those of this one-task shard only
-        # show whether the task changed. Reuse an unchanged task, so equivalent nodes compare equal.
+        # The specification ran on a shard with only this task, so its revisions differ from the
+        # real store's and show only whether the task changed. If it did not, return the original
+        # task, so that the search recognizes a state that it has already visited.
         after = shard.tasks.get(self._case.id)
         if after is not None and task is not None and after.revision == task.revision:
             return task, str(result[0])
@@ -432,9 +438,10 @@ class Search:
         task = node.task
         if task is None:
             return
-        # Each lost Retrieve could add a ghost lease and a refund, which would inflate the search.
-        # Between two operations, a second refund only raises the task's promotion number, so try it
-        # only while some delivery reports a higher number.
+        # Each Retrieve whose reply was lost may have made a "ghost" lease, which the store may then
+        # refund (give its attempt back). Trying every such pair would inflate the search. Between
+        # two client operations, a second pair changes only the task's promotion number, so try it
+        # only while some delivery reports a higher promotion number than the task has.
         is_useful = not node.refunded or task.promotion < self._last_promotion
         is_refundable = self._may_refund and task.token == _GHOST and is_useful
         if is_refundable and task.state in {State.SCHEDULED, State.READY, State.DEAD}:
@@ -453,7 +460,8 @@ class Search:
             now_ms = max(node.mark_ms, task.at_ms)
             after, _ = self._step(task, spec.Reap(b"n", 1, 1, (0.0,)), now_ms)
             if is_refundable and after is not None:
-                # Keep the ghost token even on a dead task: it marks the task as refundable.
+                # The expiry may have made the task dead, but the store can still refund a lease
+                # that no client received. Keep the _GHOST token, which ``is_refundable`` tests.
                 after = after._replace(token=_GHOST)
             yield node._replace(task=after, mark_ms=now_ms)
         elif task.state == State.READY:
@@ -511,7 +519,11 @@ def _without_a_lease(op: Op, task_id: str) -> spec.Operation:
 
 
 def _step_to(node: _Node, after: _Node) -> int | None:
-    """Return the marker for the store's own step between two nodes; None if it has no marker."""
+    """Return the marker for a step that the store took by itself between two search states.
+
+    That is PROMOTED for a promotion, ``EXPIRED - N`` for a lease's expiry with a backoff of N ms,
+    and None for any other step. An order that needs such another step is not cached.
+    """
     assert node.task is not None
     if after.task is not None and after.task.attempt < node.task.attempt:
         return None
@@ -524,7 +536,11 @@ def _step_to(node: _Node, after: _Node) -> int | None:
 
 
 def _reusable(steps: _Steps) -> tuple[int, ...] | None:
-    """Return the steps from first to last; None if any step has no marker."""
+    """Return the steps from first to last, as an order that known_orders.py can cache.
+
+    Return None if a step is None, which stands for a step of the store that the cache cannot
+    replay: any but a promotion or the expiry of a lease.
+    """
     order: list[int] = []
     while steps is not None:
         steps, step = steps

@@ -119,7 +119,8 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
         if view.journaled(case.topic)
         for witness in _unreported(case)
     ]
-    # All leases of one store call have the same lineage tag.
+    # ``lineage`` is a random tag shared by the journal entries of one store call. Counting by it
+    # gives each call's unreported leases, which must not exceed what a Retrieve asked for.
     counts = Counter(witness[1].lineage for _, witness in unreported if witness[1].lineage)
     answers = _answers(view) if unreported else {}
     for case, witness in unreported:
@@ -161,8 +162,9 @@ def _answers(view: RunView) -> dict[str, Op]:
 def _expired(case: Case, lease: Entry) -> bool:
     """Return whether a lease ran until it expired, or is the task's last entry.
 
-    Only such a lease must appear in the reply: a retried Retrieve rightly omits a lease that
-    another request, such as a cancel, has already ended.
+    ``lease`` is missing from a Retrieve's reply that has other leases of the same store call. That
+    is wrong only if this returns True: a retried Retrieve rightly omits a lease that another
+    request, such as a cancel, has already ended.
     """
     after = next((each for _, each in case.entries if each.revision > lease.revision), None)
     return after is None or after.reaps

@@ -65,7 +65,8 @@ def false_statements(view: RunView, case: Case) -> Iterator[FalseReply]:
             continue
         made = _made(op)
         if made and witness[1].op != made:
-            # The reply to a retry may have the task's current revision, which is a later one.
+            # The reply to a retry may have the task's current revision, not that of its own change.
+            # It is then enough that the expected transition has an earlier revision.
             if not any(each.op == made and each.revision < revision for _, each in case.entries):
                 yield FalseReply(
                     UNDONE[op.op],
@@ -274,15 +275,19 @@ _NOT_TRIED = frozenset(
     {"enqueue", "replace", "promote", "reschedule", "lease", "extend", "release", "snooze"}
     | {"refund"}
 )
-"""Transitions after which a debounce may count its limit from an earlier enqueue."""
+"""Transitions that need not restart the countdown of a debounced task's ``debounce_limit_ms``.
+
+A lease is among them because a release, snooze or refund may give its attempt back.
+"""
 
 
 def _waits_since_ms(case: Case, witness: Witness) -> int:
-    """Return the earliest time from which a debounce may count its limit.
+    """Return the earliest time from which the store may count ``debounce_limit_ms``.
 
-    That is the first enqueue in a series of tasks that replaced each other without having run. The
-    loop walks back through the journal, and passes an expired lease only if it was later refunded,
-    because then no worker received the task.
+    A debounce replaces a waiting task and so postpones it, but by at most ``debounce_limit_ms``
+    from the first enqueue in a series of tasks that replaced each other without having run. The
+    loop walks back from the debounce's entry, ``witness``, to that enqueue. It passes an expired
+    lease only if it was later refunded, because then no worker received the task.
     """
     since_ms = witness[1].at_ms
     is_refunded = False
