@@ -10,7 +10,8 @@ class Bounds(msgspec.Struct):
 
     Attributes:
         clock_error_ms: the largest allowed difference between the store's clock and the
-            controller's. If the run shows a smaller error, the checks use that.
+            clock of the controller (the harness's process that records the history). If the run
+            shows a smaller error, the checks use that.
         lateness_ms: how late any task may be without an excuse (G6, G14, G15).
         recovery_ms: time to catch up after an outage: leadership timeout + settling time + 2 s.
         takeover_ms: time to catch up after a fault of a scheduler: leadership timeout + 1 s.

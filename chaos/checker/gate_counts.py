@@ -21,7 +21,7 @@ PAUSED_NS = 500 * MS
 AT_ONE_MOMENT = 20
 """How many tasks of a topic must be due in the same millisecond to count as due together."""
 STEP_COUNT = 256
-"""How many tasks of a shard one step of a cancel by key handles, with the default settings."""
+"""A cancel by key works in steps; by default, each step handles this many tasks of a shard."""
 
 
 def _pauses_that_held_back(view: RunView) -> int:
@@ -151,7 +151,10 @@ def _key_cancels(view: RunView) -> list[Op]:
 
 
 def _retried_key_cancels(view: RunView) -> int:
-    """Count retries of a cancel by key that had to replay a reply with ``cancelled`` above 0."""
+    """Count retried cancels by key whose first attempt was confirmed and had cancelled tasks.
+
+    Such a retry must repeat the first reply, although the tasks that it counts are already gone.
+    """
     return sum(
         op.ok and op.reply.cancelled > 0 and view.grouped.answered_before(op) is not None
         for op in view.grouped.key_cancels

@@ -164,7 +164,8 @@ def judge_history(
     view = RunView(history, journal, final, bounds, waits=waits)
     view.limited_journal, view.replies = limited_journal, replies
     if application is not None:
-        # A shifted clock may be behind at the enqueue and ahead at the delivery.
+        # If a fault shifted a clock, it may be behind at the enqueue and ahead at the delivery, so
+        # a task may appear early by twice the allowed clock error.
         shifted = has_wrong_clock(view.timeline)
         early_ms = 2 * bounds.clock_error_ms if shifted else end_to_end.ROUNDING_MS
         view.application = end_to_end.check(application, early_ms, _calm_of_application(view))
@@ -279,7 +280,10 @@ def _run(view: RunView, checker: Checker) -> Found:
 
 
 def _cross_check(view: RunView, found: dict[str, Found]) -> None:
-    """Run the cross-checks and the search on tasks that no promise's own rules reported.
+    """Check the tasks for which the promises' own rules found nothing, and add to ``found``.
+
+    The cross-checks (chaos/checker/cross_checks) compare replies with the journal. The search
+    (chaos/checker/search) looks for an order of a task's operations that explains its replies.
 
     A task that already has an anomaly is skipped, unless it was only late: lateness does not
     explain a false reply. These checks can report under any promise, so they do not run if the

@@ -17,9 +17,11 @@ from chaos.checker.view import MS, RunView
 from chaos.history.application import Event, Signalled
 
 IDLE_MS = 2_000
-"""A topic is idle after this long (one leader lease) without an enqueue or a delivery."""
+"""A topic is idle after this long without an enqueue or a delivery. The value is the harness's
+default ``leader_lease_ms``."""
 TOGETHER_MS = 300
-"""Activity this shortly before a request is ignored, so a whole burst finds the topic idle."""
+"""When deciding whether a request found its topic idle, activity this shortly before the request is
+ignored. Otherwise only the first request of a burst would count."""
 
 
 class Situation(StrEnum):
@@ -141,7 +143,7 @@ FEATURES: Mapping[str, Feature] = {
 PAIRS = tuple(
     f"{name} and {situation}" for name, each in FEATURES.items() for situation in each.situations
 )
-"""Every pair that can occur."""
+"""The name of every combination of a feature and a situation that can occur."""
 
 
 def reached_pairs(view: RunView, events: Iterable[Event]) -> list[str]:

@@ -42,7 +42,8 @@ class RunView:
         journal_alone: there is no history, only a journal (from production, for example), which may
             begin in the middle of a task's life.
         calm: begin and end of the calm phase; equal if the run had none.
-        lineages: the lineage tags in the surviving journal.
+        lineages: the lineage tags in the surviving journal. Each change of a shard gets a random
+            tag, so a reply with a tag that is missing here came from a change that was lost.
         unreported: index of an unanswered Retrieve → the journal's leases that no other Retrieve
             can have made; filled by chaos/checker/inference/resolve.py.
         application: findings of the end-to-end check; None if the run had no application.
@@ -172,7 +173,8 @@ class RunView:
             if op.ok and op.reply.created and op.reply.incarnation == incarnation
         ]
         if incarnation and not mine and all(op.op == "enqueue" for op in case.makers):
-            # Without run_again, an enqueue that created another incarnation cannot be the source.
+            # No reply names the enqueue that created this incarnation. Rule out those known to have
+            # created another one; only a run_again could have passed their policy on.
             mine = [op for op in makers if not (op.ok and op.reply.created)]
         return [*map(self.policy_of_enqueue, mine or makers)] or [self._policy_of(case.topic)]
 

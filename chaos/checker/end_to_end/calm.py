@@ -20,7 +20,8 @@ STARTS_JUDGED = "starts judged in the calm"
 PREFETCHED = "starts that waited for a slot in their worker"
 LONG_HANDLERS = "handlers that outlasted two leases in the calm"
 BURST_MS = 100
-"""The burst allowance: a topic may lease this far ahead of an even rate."""
+"""The burst that ``max_leases_per_second`` allows: a topic may grant a lease this much earlier than
+it would if its leases were evenly spaced."""
 HEARTBEAT_SHARE = 0.4
 """A worker loses a lease if its heartbeat is late by more than about this share of the lease."""
 SLOW_SHARE = 0.4
@@ -67,8 +68,9 @@ def _late(log: Log, calm: Calm, task: Task, holdups: Spans) -> Iterator[Violatio
             log.counts[STARTS_JUDGED] += bool(task.runs)
         if end_ms - begin_ms <= limit_ms:
             continue
-        # Apply the limit to each gap between holdups, not to their sum. In a backlog, a slot is
-        # briefly free during the delivery of each earlier task, and those gaps add up.
+        # Apply the limit to each gap between holdups (excused waits, such as when all workers are
+        # full), not to the sum of the gaps. In a backlog, a worker's slot is briefly free during
+        # the delivery of each earlier task, and those harmless gaps add up.
         for since_ms, till_ms in Spans([(begin_ms, end_ms)]).without(holdups).intervals:
             waited_ms = calm.waited_ms(since_ms, till_ms)
             if till_ms - since_ms > limit_ms + waited_ms:
@@ -83,8 +85,9 @@ def _late(log: Log, calm: Calm, task: Task, holdups: Spans) -> Iterator[Violatio
 def _waits(log: Log, calm: Calm, task: Task) -> Iterator[tuple[float, float]]:
     """Yield (latest possible due time, end of the wait) for each expected start of a task."""
     own, is_moved = task.request, bool(task.reached_by({"reschedule"}))
-    # Measure from the requested due time where it is known. If a delivery is lost, the next one
-    # carries a new due time, which would hide the delay.
+    # Measure from the due time that the application asked for (asked_ms), where it is known. If a
+    # lease never reaches a worker, it expires and the task gets a new due time. The next delivery
+    # reports that later time, which would hide the delay.
     asked_ms = math.inf
     if own is not None and task.acknowledged and log.is_in_calm(task) and not is_moved:
         asked_ms = own.answered_ms + own.delay_ms

@@ -10,7 +10,8 @@ from chaos.checker.end_to_end.log import Log, Task
 from chaos.history.application import Inventory
 
 UPCOMING_MS = 20_000
-"""A series must have an occurrence enqueued about this far ahead at the end of the run.
+"""At the end of the run, a series (a recurring task) must have an occurrence enqueued that is due
+about this far in the future.
 
 Workers keep a minute of occurrences enqueued, and have had the calm phase to catch up.
 """

@@ -16,7 +16,8 @@ from chaos.checker.facts.spans import Interval, Spans
 from chaos.history.application import Ready, Settled, Start
 
 ISOLATION_MS = 1_000
-"""A worker takes no task for up to this long before it starts a task in isolation."""
+"""A worker runs a task in isolation if that task may have crashed a worker before. It stops taking
+other tasks up to this long before such a run starts."""
 
 
 class Holdups:

@@ -15,9 +15,11 @@ from chaos.checker.end_to_end.findings import Calm
 from chaos.history import application as lines
 
 UNKNOWN_EFFECT_MS = 20_000
-"""How long after its result a call with an unknown outcome may take effect: timeout plus skew."""
+"""A call that ended with an unknown outcome may still take effect this long afterwards. The value
+covers the request's timeout plus clock skew."""
 SERIES_AHEAD_MS = 55_000
-"""The first request for a series enqueues its occurrences at least this far ahead."""
+"""When a series (a recurring task) is first set up, its occurrences are enqueued at least this far
+ahead."""
 REVOKING = frozenset({"revoke", "revoke_key", "purge", "delete_topic"})
 """Calls that remove a task even while it is leased."""
 _REMOVING = REVOKING | {"cancel", "cancel_key", "DEBOUNCE", "REPLACE_IF_SCHEDULED"}
@@ -153,8 +155,8 @@ class Task:
         request = self.request
         if request is None or request.result is None or not request.ok:
             return False
-        # Except with RETURN_EXISTING, a task that already existed can only be this task, created by
-        # an earlier attempt of the request.
+        # With on_conflict RETURN_EXISTING, "not created" may mean that another task has the id. In
+        # the other modes, it means that an earlier attempt of this request created the task.
         return request.result.created or request.op != "RETURN_EXISTING"
 
     @property
@@ -164,7 +166,7 @@ class Task:
 
     @property
     def topic(self) -> str:
-        """Return the task's topic; "" if the driver did not log it."""
+        """Return the task's topic; "" if neither its producer nor a worker logged it."""
         if self.runs:
             return self.runs[0].start.topic
         result = self.request.result if self.request is not None else None
@@ -245,8 +247,9 @@ class Log:
         own = task.request
         if own is None or self.may_return(task):
             return []
-        # A cancel succeeds only if it finds a task. If no other enqueue (an upper-case op) used
-        # this id, the cancel found this task, even if the order of the two requests is unknown.
+        # A cancel succeeds only if it finds a task. If no other enqueue used this id, the cancel
+        # found this task, even if the order of the two requests is unknown. Enqueues are told apart
+        # by their op, which is their on_conflict mode in upper case.
         is_alone = not any(call.op.isupper() for call in task.calls)
         return [
             call
@@ -334,7 +337,10 @@ class Log:
                     run.killed_ms = min(run.killed_ms, event.at_ms)
 
     def _add_next_run(self, task: Task) -> None:
-        """Add the next run that a handler requested as a task; the ack confirms its enqueue."""
+        """If the task's handler returned ``RunAgain``, add the follow-up run as a task of its own.
+
+        The queue enqueues the follow-up together with the ack, so a confirmed ack confirms both.
+        """
         end = next((end for end in task.ends if end.next_id), None)
         if end is None or task.request is None:
             return

@@ -12,7 +12,8 @@ from chaos.checker.end_to_end.log import REVOKING, Log, Request, Task
 from chaos.history.application import Signalled
 
 REMEMBERED_MS = 15_000
-"""The queue remembers a finished id for at least this long, in every run."""
+"""The queue still knows a finished task's id for at least this long (``tombstone_retention``),
+under any of the harness's settings. Until then, a call on that id must not get "not found"."""
 
 
 def wrong_runs(log: Log, task: Task, early_ms: float) -> Iterator[Violation]:
@@ -112,8 +113,9 @@ def _after_the_end(log: Log, task: Task, early_ms: float) -> Iterator[Violation]
 
 def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Violation]:
     last, (_, deadline_ms) = task.runs[-1].start, own.deadline_ms
-    # Outside the calm phase, a Retrieve's reply may be lost. Its retry then reports a lease time
-    # that is too late by up to one lease duration.
+    # Outside the calm phase, a Retrieve's reply may be lost. The retry returns the same lease, but
+    # leased_ms is then the store's time at the retry, not at the grant. The lease was still valid
+    # at the retry, so it began at most one lease duration earlier.
     leased_ms = min(last.at_ms, last.leased_ms) - (0 if log.is_in_calm(task) else last.lease_ms)
     if leased_ms - early_ms > deadline_ms:
         detail = f"ran {last.at_ms - deadline_ms:.0f} ms after its deadline"
@@ -123,7 +125,8 @@ def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Viol
 def missed_by_key(log: Log) -> Iterator[Violation]:
     """Yield the tasks that ran after a cancel of their key.
 
-    The cancel leaves running tasks alone and reports their number, so that many tasks are exempt.
+    The cancel leaves running tasks alone, and reports how many there were but not which. If it
+    reported 2 as running, any 2 tasks may run afterwards, and a third is a violation.
     """
     survivors: defaultdict[Request, list[Task]] = defaultdict(list)
     for task in log.tasks.values():

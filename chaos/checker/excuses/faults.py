@@ -31,7 +31,8 @@ class Effect(Enum):
     STUTTER = auto()
     """The target is slow or retries often, but writes may show no gap and nothing fails over."""
     SLOW_DISK = auto()
-    """Each write may be too quick to show an outage, but a delivery needs several in a row."""
+    """Each write is slower, but maybe not enough to count as an outage (writes.py). A task needs
+    several writes in a row to be delivered, so it can still be late."""
     WRONG_CLOCK = auto()
     """May change the store's clock, by which lateness is measured."""
 

@@ -34,9 +34,10 @@ def recovered_spans(run: RunFacts) -> Spans:
 def recoveries(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
     """Yield each interval in which the store was usable, yet pending writes got no answer.
 
-    Writes are grouped by shard, and also by caller. Each caller uses one server, and in a shard's
-    group the replies of the other servers would hide a stall of that server. A caller's other slow
-    requests, such as reads, count too, because the caller sends no write while it waits for them.
+    Writes are examined in two groupings: by shard and by caller. Each caller uses one server, so
+    the caller's group reveals a stalled server; in a shard's group, the replies of the other
+    servers would hide it. A caller's other slow requests, such as reads, count too, because the
+    caller sends no write while it waits for them.
 
     Yields:
         The name of the group, the interval, and the first request that waited.
@@ -61,17 +62,18 @@ def recoveries(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
 
 
 def _healthy(run: RunFacts) -> Spans:
-    """Return when the store was healthy according to the samples or the calm phase."""
+    """Return when the store was healthy according to ``STORE_HEALTHY`` or the calm phase."""
     healthy = _sampled_healthy(run.history).intervals
     calm_ns, calm_end_ns = calm_span(run.history, run.timeline)
     if calm_ns < calm_end_ns:
-        # The harness begins the calm phase this long after it has seen a usable store.
+        # The harness begins the calm phase recovery_limit_ms after it has seen a usable store, so
+        # the store counts as healthy from that earlier moment.
         healthy.append((calm_ns - run.bounds.recovery_limit_ms * MS, calm_end_ns))
     return Spans(healthy)
 
 
 def _sampled_healthy(history: History) -> Spans:
-    """Return the intervals in which the samples show a healthy store; empty without samples."""
+    """Return when the harness's ``STORE_HEALTHY`` samples were 1; empty if it took none."""
     samples = [n for n in history.notes if n.op == "metric" and n.value.name == STORE_HEALTHY]
     healthy = Spans(
         (first.time_ns, second.time_ns)

@@ -1,8 +1,13 @@
-"""Measures how much of an interval ddq lost to an overloaded machine: CPU waits and late timers.
+"""Measures how much of an interval ddq lost to an overloaded machine.
+
+During a run, a probe process (chaos/runner/monitors/processor_waits.py) takes a *sample* of each
+process every ``PERIOD_MS``: how long it has run, and how long it has waited for a CPU. The probe
+also records how late it wakes from its own sleeps, as samples of the kind "timer". That delay shows
+a stall of the whole machine, so it is added once, not once for each kind of process.
 
 A promotion needs the shard's leading scheduler and the store's master; a delivery needs a server
 and the master. The samples do not say which process handled a task, so the longest wait among the
-processes of each kind counts. A late timer shows a stall of all processes, and counts once.
+processes of each kind counts.
 
 On shared cores, a process waits briefly at almost every wake-up. Those waits add up to much of the
 time, yet delay no task for long, because the process clears its backlog and sleeps again. So only
@@ -18,7 +23,8 @@ from chaos.checker.facts.timeline import MS
 from chaos.history.waits import PERIOD_MS, WaitSample
 
 BUSY_SHARE = 0.75
-"""A process has a backlog if it runs or waits for this share of the time between two samples."""
+"""A process's CPU waits between two samples count only if it was running or waiting for a CPU for
+at least this share of that time. A process that slept more had no backlog of work."""
 
 
 class ProcessorWaits:
@@ -48,7 +54,10 @@ class ProcessorWaits:
         return self._waited_ms(("server", "store"), begin_ns, end_ns)
 
     def start_ms(self, begin_ns: int, end_ns: int) -> int:
-        """Return the CPU waits on a task's whole path, up to a handler in the application."""
+        """Return how much of an interval the start of a handler may have spent waiting for a CPU.
+
+        This covers the task's whole path. A "driver" is a producer or worker of the application.
+        """
         return self._waited_ms(("scheduler", "server", "store", "driver"), begin_ns, end_ns)
 
     def free_share(self, begin_ns: int, end_ns: int) -> float:

@@ -1,6 +1,7 @@
 """Excuses late deliveries while no worker is known to wait, for example because all are full.
 
-A worker waits while its Retrieve is open or its stream has credit:
+A worker waits while its Retrieve is open, or while its stream of leases has credit, which means
+that the worker has asked the server for more tasks:
 
 - A Retrieve that returns nothing has waited for its whole wait time.
 - For a Retrieve that returns tasks, or a stream between two replies, the server may have been busy
@@ -96,7 +97,7 @@ def _gaps(run: RunFacts, credit_notes: list[Note], replies: list[Op]) -> Iterato
     """Yield the times between a stream's events in which it had credit and received nothing."""
     events: list[tuple[int, int, bool | None]] = [
         *((note.time_ns, note.time_ns, note.value.tasks > 0) for note in credit_notes),
-        # The client may read a reply late, so the wait ends when the leases began.
+        # The client may read a reply late, so the wait ends when the store granted its leases.
         *((op.end_ns, min(op.end_ns, granted_ns(run, op)), None) for op in replies),
         (run.history.end_ns, run.history.end_ns, None),
     ]

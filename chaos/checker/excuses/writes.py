@@ -36,8 +36,9 @@ SLOW_NS = 250 * MS
 APART_NS = 500 * MS
 """A gap between confirmed writes must be longer than this to count as an outage."""
 LONG_NS = 1_000 * MS
-"""An outage longer than this is given the full recovery time. A shorter one costs no scheduler its
-leadership and does not interrupt the durability barriers, unless the master was replaced."""
+"""After an outage longer than this, lateness stays excused for ``Bounds.recovery_ms``. A shorter
+outage needs less, unless the master was replaced: no scheduler loses its leadership, and ddq's
+waits for replicas to confirm writes (the durability barriers) are not interrupted."""
 
 
 def failing_writes(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:

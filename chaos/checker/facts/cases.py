@@ -63,7 +63,11 @@ class Delivery:
         self.lease_ms: int | None = None
 
     def granted(self, spans_ms: list[int | None]) -> None:
-        """Derive when the lease began from its expiry and the requested lease lengths."""
+        """Derive when the lease began: its expiry minus the lease length that was requested.
+
+        Args:
+            spans_ms: the length that each attempt of the Retrieve asked for; None if unknown.
+        """
         known = [span_ms for span_ms in spans_ms if span_ms is not None]
         if len(known) == len(spans_ms):
             self.lease_ms = min(known)

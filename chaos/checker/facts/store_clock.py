@@ -17,7 +17,8 @@ from chaos.history.reader import History
 MS = 1_000_000
 APART_MS = 10
 LONG_NS = 100 * MS
-"""A slower request gives a pair that is too inaccurate to use."""
+"""A request that takes longer is not used to compare the clocks: it is too uncertain when, during
+the request, the store read its clock."""
 NEAR_NS = 100 * MS
 """The tolerance for a store time that was converted to the controller's time."""
 ERROR_MARGIN_MS = 10
@@ -85,12 +86,13 @@ class StoreClock:
         by_pair = [offsets_ns[store_ms // APART_MS] for store_ms in self._store_ms]
         self._offsets_ns: list[tuple[int, int]] = []
         for at, (_, store_ms, at_ns) in enumerate(pairs):
-            # Include the offsets of the neighbouring pairs: the store's clock may have jumped
-            # between two pairs, when no request was quick enough to show it.
+            # An offset is controller time minus store time. Include those of the previous and the
+            # next reading: the store's clock may have jumped between two readings, when no request
+            # was quick enough to show it.
             around = [*chain(*by_pair[max(0, at - 1) : at + 2])]
             least_ns, most_ns = min(around), max(around)
             if most_ns - least_ns <= LONG_NS:
-                # This spread is only the inaccuracy of the pairs, not a change of the clock.
+                # So small a spread comes from the requests' latency, not from a jump of the clock.
                 least_ns = most_ns = at_ns - store_ms * MS
             self._offsets_ns.append((least_ns, most_ns))
 

@@ -149,7 +149,11 @@ def timeline(history: History) -> Timeline:
 
 
 def _leadership(note: LeaderNote) -> tuple[str, str]:
-    """Return the shard that a note is about ("" for a count of all), and the state it reports."""
+    """Return the shard that a scheduler's note is about, and a label for its leadership.
+
+    A note names one shard, or only says how many the scheduler leads ("3 shards"); then the shard
+    is "". The label is "" if the scheduler does not lead.
+    """
     if count := _SHARD_COUNT.fullmatch(note.topic):
         state = "1 shard" if count[1] == "1" else note.topic
         return "", state if note.leads else ""

@@ -95,7 +95,8 @@ def _match(ops: Sequence[Op], entries: list[Entry], *, complete: bool) -> None:
         if entry.revision not in claimed
         and not (entry.op == "enqueue" and entry.incarnation in incarnations)
     ]
-    # A reply of "exists" or "already cancelled" may reflect the effect of an unknown operation.
+    # A confirmed reply of "exists" or "already cancelled" may describe an entry that an unknown
+    # operation wrote. Then having no unexplained entry does not prove that operation absent.
     repeats = any(
         op.ok
         and (
@@ -226,7 +227,8 @@ def _retrieves(view: RunView) -> None:
             if topic in op.request.topics:
                 claims[tag].append(op)
                 candidates += 1
-        # If a retry of this call reported leases, this call may have made them: it is not absent.
+        # A retry with the same request_id returns the leases of its first attempt. So if any
+        # attempt reported leases, this call may have made them, and is not marked absent.
         if view.journal_complete and not candidates and op.request.request_id not in reported:
             op.fate = "absent"
     lapsed = [op for op in view.grouped.retrieves if op.ok and may_have_lapsed(view, op)]
@@ -246,8 +248,9 @@ def may_have_lapsed(view: RunView, op: Op) -> bool:
     The client retries a Retrieve within one operation, and the retry omits leases that have expired
     by then. A slow Retrieve may therefore have made leases that its reply does not show.
 
-    The history records each reply of a stream as a Retrieve whose wait is longer than its lease
-    duration. Such an operation is never retried, so its wait is not counted as part of its time.
+    A ``wait_ms`` longer than the lease marks a stream's reply, which the history records as a
+    Retrieve. A stream's reply is never retried, so no lease can have lapsed while it waited for a
+    task, and only the time beyond ``wait_ms`` counts.
     """
     lease_ms = min(
         op.request.lease_ms or view.settings(topic).lease_ms for topic in op.request.topics

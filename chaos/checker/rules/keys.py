@@ -170,7 +170,8 @@ class _Call:
         during: list[Entry] = []
         for entry in life.entries:
             first_ns, last_ns = view.store_span_ns(entry.at_ms)
-            # The receipt has the store time of the shard's last step, so no conversion is needed.
+            # A shard's receipt says when the cancel finished there. Like entry.at_ms, that is a
+            # time of the store's clock, so the two can be compared without conversion.
             done_ms = receipts[entry.shard].store_ms if has_receipts else 0
             if self._revisions.precedes(entry, self._begin_ns) or (
                 not during and last_ns + near_ns(view) < self._begin_ns

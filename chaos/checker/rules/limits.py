@@ -19,7 +19,8 @@ from chaos.history.journal import Entry, Journal
 from chaos.history.notes import TopicSettings
 
 BURST_US = 100_000
-"""The burst allowance: a shard may lease this far ahead of an even rate."""
+"""The burst that ``max_leases_per_second`` allows: a shard may grant a lease this much earlier than
+it would if its leases were evenly spaced."""
 AGAIN_MS = 10
 """The minimum time that a server waits before it retries after reaching the rate limit."""
 _SECOND_US = 1_000_000

@@ -1,4 +1,8 @@
-"""Checks a deliberate data loss: its detection, the backup and the recovery."""
+"""Checks how ddq handled confirmed writes that the harness made the store lose after a run.
+
+The server that confirmed a lost write must reject the next one with ROLLBACK_DETECTED, writes must
+work again after the operator's accept-rollback, and a restored backup must have the saved tasks.
+"""
 
 from __future__ import annotations
 

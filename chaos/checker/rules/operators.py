@@ -119,7 +119,8 @@ def _alive(view: RunView, case: Case, incarnation: int, end: Op) -> Anomaly | No
 
 
 Change = tuple[Entry, bool]
-"""A redrive or purge entry, and whether an enqueue or ``dead_retention`` may have caused it."""
+"""A redrive or purge entry of the journal, and whether it may have a cause other than an operator's
+request: an enqueue that reused the task's id, or the end of ``dead_retention``."""
 
 
 def miscounted(view: RunView) -> Iterator[Anomaly]:
@@ -192,9 +193,9 @@ def _has_rival(view: RunView, op: Op) -> bool:
 def _is_counted(change: Change) -> bool:
     """Return whether only an operator's request can have made a change, so its reply must count it.
 
-    A purged task is removed by the first operation that touches it. For a task that is due, that
-    may be its promotion instead of the purge request. So a purge must count only the tasks that are
-    dead or not yet due.
+    A purge takes effect lazily: each task is removed by the first operation that touches it. If a
+    task is due, the scheduler may reach it before the purge request does, and the purge's reply
+    then omits it. So a purge is only required to count the tasks that are dead or not yet due.
     """
     entry, replaced = change
     waits = entry.before == "dead" or entry.due_ms > entry.at_ms
@@ -292,7 +293,8 @@ def replaced_in_another_state(view: RunView) -> Iterator[Anomaly]:
     if not view.journal_complete:
         return
     for case in view.cases:
-        # The entry that ends the replaced task is part of the same change as the enqueue.
+        # A replacing enqueue writes two entries: "replace" for the old task, then "enqueue". Map
+        # the enqueue's revision to the "replace" entry, which has the old task's state.
         ended = {
             after.revision: before
             for (_, before), (_, after) in pairwise(case.entries)

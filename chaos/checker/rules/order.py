@@ -84,7 +84,10 @@ def _replies(case: Case) -> Iterator[tuple[Op, int]]:
 
 
 def _breaks(case: Case) -> Iterator[tuple[Op, Op, tuple[int, int]]]:
-    """Yield (undone operation, later operation, their revisions), once per kind of the first."""
+    """Yield (earlier, later, their revisions) where the later operation saw an older revision.
+
+    At most one is yielded for each kind of earlier operation, such as enqueue or ack.
+    """
     replies = list(_replies(case))
     if len(replies) < 2:
         return

@@ -16,7 +16,8 @@ from chaos.checker.view import RunView
 from chaos.history.replies import Sent
 
 WITHDRAWAL_MS = 1_000
-"""The time that a server gets to withdraw a lease while it can reach the store."""
+"""The time that a server gets, while it can reach the store, to *withdraw* a lease: to tell the
+store that it never sent the lease to a client, so that the attempt is refunded."""
 _BESIDE_THE_PATH = frozenset(
     {
         "replica",
