@@ -25,7 +25,10 @@ def topology(plan: RunPlan) -> Topology:
 
 
 def server_mode(plan: RunPlan) -> Mode:
-    """Return the servers' default durability; the run's own topics ask for ``plan.mode``."""
+    """Return the servers' default durability, which a feature can make differ from ``plan.mode``.
+
+    The run's own topics request ``plan.mode`` explicitly.
+    """
     if WEAKER_DEFAULT in plan.variant:
         return Mode.FAST
     return Mode.ALL if STRONGER_DEFAULT in plan.variant else plan.mode

@@ -31,10 +31,11 @@ ROUND = 6
 HOLD_MAX = 3.0
 """Limits how long a fault lasts, in multiples of down-after, to keep `make chaos` short."""
 BESIDE = 5.0
-"""How long random faults hit ddq's processes and connections after the fault in ``Hand.process``,
-in multiples of down-after. They run in parallel with the faults of the store."""
+"""How long random faults hit ddq's processes and connections, in multiples of down-after. They
+follow the run's first fault of a ddq process, and run in parallel with the store's faults."""
 IDLE = 6.0
-"""How long clients are disconnected in a run with ``Hand.idle``, in multiples of down-after."""
+"""How long clients are disconnected in the run that tests a failover without traffic, in multiples
+of down-after."""
 QUIET = 2.0
 """The time without faults after a run's only scheduler was cut off from the store, in multiples of
 down-after. It outlasts the period in which the checker excuses lateness for that cut, so a
@@ -50,7 +51,7 @@ _OF_OTHER_PROCESSES = [("kill", "worker"), ("kill", "worker"), ("kill", "api"), 
 
 @dataclass(slots=True)
 class Hand:
-    """The part of a round that is assigned to one run.
+    """One run's share of the topologies, faults and maintenance that six runs cover together.
 
     Attributes:
         rows: classes of faults; the store gets one fault of each.
@@ -84,12 +85,15 @@ class Hand:
 
 
 def round_seeds(number: int) -> range:
-    """Return the seeds of the runs of one round."""
+    """Return the seeds of a round: six generated runs, such as seeds 6 to 11 for round 1."""
     return range(number * ROUND, (number + 1) * ROUND)
 
 
 def deal(number: int) -> list[Hand]:
-    """Return the hands of one round, in the order of its seeds."""
+    """Distribute topologies, faults and maintenance among the six runs of round ``number``.
+
+    Return one ``Hand`` (a run's share) for each of the round's seeds, in order.
+    """
     rng = random.Random(f"round/{number}")
     hands = [
         # The master's host goes silent twice: under traffic, and while the servers are idle.
@@ -103,14 +107,15 @@ def deal(number: int) -> list[Hand]:
     ]
     defaults = [*[WEAKER_DEFAULT] * 3, STRONGER_DEFAULT, "", ""]
     workloads = rng.sample(sorted(WORKLOADS.keys() - {REMINDERS.name}), ROUND - 1)
-    # Only the reminders workload uses expiry and keys. To test those across a failover, give it to
-    # one of the first two hands, which always have a failover. The other of the two is idle.
+    # Only the reminders workload uses task deadlines and keys. To test those across a failover,
+    # give it to one of the first two runs, which always have a failover. In the other of the two,
+    # clients are disconnected during the failover (``idle``).
     workloads.insert(busy := rng.randrange(2), REMINDERS.name)
     hands[1 - busy].idle = True
     for hand, default, workload in zip(hands, rng.sample(defaults, ROUND), workloads, strict=True):
         hand.workload = workload
-        # The operators workload creates topics with the server's default durability but is judged
-        # at the run's mode, so the two must be equal.
+        # The workload named "operators" creates topics with the servers' default durability, but is
+        # checked against ``hand.mode``. Its run must therefore not get a different default.
         if default and workload != OPERATORS.name:
             hand.features.append(WEAKER_DEFAULT if hand.mode is Mode.ALL else default)
     # Two runs have a single scheduler. If a scheduler recovered too slowly, a standby would take
@@ -130,7 +135,8 @@ def deal(number: int) -> list[Hand]:
         if hand.mode is Mode.QUORUM and any(kind.name == _COLD_START for kind in hand.operator):
             hand.stays = hand.stays or _LOST_HOST
     rows = sorted({kind.row for kind in _of_the_store()})
-    # The Cluster run already has a class of faults, and supports few faults of other classes.
+    # Distribute the classes of faults (``rows``) among the runs, except the Cluster run: it already
+    # has ``FaultRow.SIGNALS``, and supports few faults of other classes.
     others = [hand for hand in hands if hand.topology is not Topology.CLUSTER]
     for row in rng.sample(rows, len(rows)):
         _least_loaded(others, _of_the_store(row)).rows.append(row)
@@ -193,8 +199,9 @@ def generate(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
     """
     hand = deal(plan.seed // ROUND)[plan.seed % ROUND]
     if plan.setup or plan.workload:
-        # Keep the servers' default durability: an operator's files set their own, and a workload
-        # that the user chose may depend on it (see ``deal``).
+        # Drop the features that change the servers' default durability. An operator's files
+        # (``plan.setup``) set their own default, and a workload that the user chose may need the
+        # default to equal the run's mode.
         hand.features = [name for name in hand.features if name == ONE_SCHEDULER]
     mode = mode or (plan.mode if plan.setup else hand.mode)
     keeps_topology = not plan.setup and (mode is hand.mode or mode is Mode.ALL)
@@ -246,7 +253,8 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         return target.startswith("master") if is_cluster else target not in _OF_DDQ
 
     store = [step for row in hand.rows for step in track(_of_the_store(row), in_the_store)]
-    # A round's only Cluster run must have a failover, and a short pause does not cause one.
+    # Only one generated run in six uses a Cluster, so that run must include a failover. A short
+    # pause does not cause one, so add a kill of the master if none was drawn.
     if is_cluster and all(step.kind != "kill" for step in store):
         store += track([_short(kind_named("kill"))], in_the_store)
     beside = track(map(_short, KINDS), lambda kind, target: (kind.name, target) == hand.process)
@@ -264,8 +272,10 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         longer = replace(EXPLORATORY, duration_s=plan.duration_s)
         middle.append(longer.schedule(plan.seed, plan.down_after_ms, plan.mode, possible))
     rng.shuffle(middle)
-    # Move the cold start to the end. It can leave the votes of aborted elections behind, which the
-    # next failover would clear (docs/adr/018). The store must lose a host while they still exist.
+    # Play the cold start last among these schedules, so that the fault left in place for the calm
+    # phase takes a host down while the Sentinels still hold votes from the elections that a cold
+    # start aborts. QUORUM must keep working then (docs/adr/018). A failover in between would clear
+    # those votes.
     middle.sort(key=lambda each: any(step.kind == _COLD_START for step in each.steps))
     cut, quiet_ms = Step("cut", "scheduler-store", hold_ms=plan.down_after_ms), 0
     if ONE_SCHEDULER in plan.variant and possible(kind_named(cut.kind), cut.target):
@@ -276,7 +286,9 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         replace(step, stays=True, wait_ms=quiet_ms + plan.down_after_ms, hold_ms=plan.down_after_ms)
         for step in stays or track(KINDS, may_stay)
     ]
-    # Do not wait for a healthy store after this cut: the fault in ``left`` keeps a host down.
+    # ``away`` disconnects the clients, so that the failover happens without traffic. It has
+    # settle=False (do not wait for a healthy store) because the fault in ``left`` keeps a host
+    # down.
     idle_ms = round(IDLE * plan.down_after_ms)
     away = Step("cut", "client-api", wait_ms=quiet_ms, hold_ms=idle_ms, settle=False)
     is_idle = hand.idle and possible(kind_named(away.kind), away.target)
@@ -297,7 +309,8 @@ def _possible(plan: RunPlan) -> Possible:
         if target in PROCESS_TARGETS:
             return not (ONE_SCHEDULER in plan.variant and target.startswith("scheduler"))
         if target in LINK_TARGETS:
-            # Connections to an endpoint do not pass through the proxies of the nodes.
+            # With a primary endpoint, ddq's store connections bypass the per-node proxies that
+            # inject connection faults, so only the client-to-API connection can be disturbed.
             return deployed is not Topology.ENDPOINT or target == "client-api"
         if deployed is Topology.CLUSTER and kind.row is not FaultRow.OPERATOR:
             # A Cluster has no Sentinels, and QUORUM covers only the crash of one node there.

@@ -12,7 +12,7 @@ Schedules = tuple[Schedule, ...]
 
 
 def faults(schedules: Schedules) -> list[Step]:
-    """Return every step, track by track."""
+    """Return the faults of all schedules as one flat list."""
     return [step for schedule in schedules for step in schedule.steps]
 
 
@@ -44,7 +44,7 @@ def _candidates(schedules: Schedules) -> Iterator[Schedules]:
 
 
 def _without(schedules: Schedules, removed: range) -> Schedules:
-    """Replace the removed steps with equally long waits, so that parallel tracks stay aligned."""
+    """Replace the removed faults with equally long waits, to keep the timing of the others."""
     positions = count()
 
     def kept(track: tuple[Step, ...]) -> Iterator[Step]:

@@ -66,7 +66,7 @@ _FEATURE_GATES = {
 
 
 def generated_design(plan: RunPlan) -> Design | None:
-    """Return the application that the seed draws; None for a scripted scenario."""
+    """Draw the application's topics and features from the seed; None in a scripted scenario."""
     return scenario(plan.scenario).application(plan)
 
 
@@ -79,7 +79,7 @@ def application_gates(plan: RunPlan) -> dict[str, int]:
 
 
 def meets_gates(plan: RunPlan, run: Run, calm_since_ms: float) -> bool:
-    """Return whether the application has met its gates so far."""
+    """Return whether the application has already produced each event often enough for VALID."""
     calm = Calm(calm_since_ms, time.time() * 1_000, plan.bounds().lateness_ms)
     counts = check(read_events(run.application), calm=calm).counts
     return all(counts[name] >= least for name, least in application_gates(plan).items())
@@ -135,8 +135,8 @@ def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Applicati
         address = f"ipv4:{','.join(apis[first_api:] + apis[:first_api])}"
         return DriverCommand(role, [*program, role, address, *arguments], system.client_env)
 
-    # Faults hit the first API server. The two workers prefer different servers, and the seed
-    # decides whether the sync or the async worker loses its server.
+    # Faults aimed at an API server hit the first running one. The two workers prefer different
+    # servers, and the seed decides whether the sync or the async worker loses its server.
     workers = [command("sync-worker", plan.seed % 2), command("async-worker", 1 - plan.seed % 2)]
     producer, large = command("producer", 0), "large-payloads" in plan.variant
     if design is not None:
@@ -147,7 +147,10 @@ def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Applicati
 
 
 def save_design(design: Design, path: Path) -> list[str]:
-    """Write a design, and return the arguments with which a driver reads it."""
+    """Save a generated application's topics and features (``design``) to ``path`` as JSON.
+
+    Return the command-line arguments that make its producer and worker processes load the file.
+    """
     path.write_bytes(msgspec.json.format(msgspec.json.encode(design)) + b"\n")
     return ["--design", str(path)]
 
@@ -160,7 +163,10 @@ def generated_application(
     *,
     large: bool = False,
 ) -> Application:
-    """Return the application of a design. With ``large``, some payloads are large."""
+    """Return an application with the topics and features that a seed drew (``design``).
+
+    With ``large``, some payloads are large.
+    """
     declarations: list[Declaration] = [*_declared(design.topics)]
     if design.every_ms:
         declarations.append(Series("tick", "functions", design.every_ms, design.skip_stale))

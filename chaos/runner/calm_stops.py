@@ -24,14 +24,16 @@ from chaos.systems.ddq.process import DdqProcess
 from chaos.systems.ddq.processes import ProcessSystem
 
 SCHEDULER_AT_S, SERVER_AT_S, WORKER_AT_S = 2.5, 5.0, 8.0
-"""The times of the stops, from the beginning of the calm phase."""
+"""When a scheduler, a server and a worker are stopped, in seconds into the calm phase."""
 LEAD_S = 0.15
-"""The application's stories (short sequences of requests) begin this long before a stop, and tasks
-on idle shards become due this long after a stop."""
+"""The offset between stopping a process and the traffic that tests the stop. The application starts
+requests this long before the scheduler or the worker is stopped, so that they are in progress.
+Tasks on idle shards become due this long after the scheduler or the server is stopped."""
 IDLE_TASKS_COUNT = 4
 KILLED_LEASE_MAX_MS = 3_000
-"""With a longer leader lease, the scheduler always gets SIGTERM. A SIGKILL excuses lateness for a
-whole lease, which would leave too little of the calm phase to check."""
+"""The longest ``leader_lease_ms`` at which the scheduler may get SIGKILL instead of SIGTERM. After
+a SIGKILL, tasks may be late for a whole lease, so a longer lease would leave too little of the calm
+phase to check."""
 
 
 class CalmStops:
@@ -56,7 +58,7 @@ class CalmStops:
         self._stopped: list[DdqProcess] = []
 
     async def play(self) -> None:
-        """Send the requests and the signals, each at its time."""
+        """Stop a scheduler, a server and a worker in turn, with requests timed around the stops."""
         tell = self._application.tell
         waiting = [
             self._idle.enqueue(round(1_000 * (at_s + LEAD_S)))

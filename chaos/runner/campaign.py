@@ -55,7 +55,7 @@ WHOLE_GATES = {
     "unknowns later proved applied": 1.0,
     "unknowns later proved absent": 1.0,
 }
-"""Minimum totals over all runs of `make chaos`."""
+"""The minimum count of each event, summed over all runs of `make chaos`."""
 
 
 class RunOutcome(msgspec.Struct):
@@ -277,7 +277,7 @@ def show_outcomes(outcomes: Sequence[RunOutcome], console: Console) -> None:
 
 
 def whole_gates(outcomes: Sequence[RunOutcome]) -> list[Gate]:
-    """Return the totals of these runs, each with its minimum from ``WHOLE_GATES``."""
+    """Sum each event's count over the runs, and pair it with its minimum in ``WHOLE_GATES``."""
     rows = {row for outcome in outcomes for row in outcome.rows}
     sums = {
         name: sum(outcome.measured.get(name, 0.0) for outcome in outcomes) for name in WHOLE_GATES
@@ -287,7 +287,10 @@ def whole_gates(outcomes: Sequence[RunOutcome]) -> list[Gate]:
 
 
 def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: bool = False) -> bool:
-    """Print the gates that were missed, or all if verbose; return whether all were met."""
+    """Print each total over all runs that is below its minimum, or every total if verbose.
+
+    Return whether every total reached its minimum.
+    """
     gates = whole_gates(outcomes)
     for gate in gates:
         if verbose or not gate.met:
@@ -296,7 +299,10 @@ def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: boo
 
 
 def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:
-    """Print the ``RunOutcome.pairs`` that no run reached; return whether there are any."""
+    """Print the pairs of application feature and rare situation that occurred in no run.
+
+    An example is a snooze whose reply was lost. Return whether any pair is missing.
+    """
     reached = {pair for outcome in outcomes for pair in outcome.pairs}
     unreached = [pair for pair in PAIRS if pair not in reached]
     count = f"{len(PAIRS) - len(unreached)} of {len(PAIRS)}"

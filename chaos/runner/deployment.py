@@ -35,7 +35,8 @@ class Deployment:
     Attributes:
         folder: the run's folder.
         context: the nodes, processes and connections that faults can target.
-        missing: the abilities that this deployment lacks, each with the reason and the remedy.
+        missing: a line for each kind of fault injection that this deployment lacks, such as network
+            partitions, with the reason and the remedy.
     """
 
     folder: Path

@@ -1,7 +1,8 @@
 """The two interfaces that ``run_lifecycle`` in run.py combines.
 
-A *driver* disturbs the deployment: the nemesis with its schedules, a maintenance procedure, or a
-step of the durability matrix. A *session* runs the clients and stores their results.
+A *driver* is a function that disturbs the deployment: it injects a scenario's faults (nemesis.py),
+performs a maintenance procedure, or injects one fault of the durability matrix. A *session* runs
+the clients and stores their results.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ deliberately left in place for the calm phase."""
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """How long the load runs before the driver starts, and after the session has settled."""
+    """How long the load runs before the faults begin, and after recovery and any calm phase."""
 
     before_s: float
     after_s: float

@@ -51,7 +51,8 @@ def run_mutations(
 def _search(mutation: SeededMutation, seed: int, cluster: str, out: Console) -> RunOutcome:
     """Run the mutation's scenario, and return the outcome of the last run.
 
-    For the generated scenario, try up to two rounds of six runs, and stop at the first INVALID run.
+    If that is the generated scenario, try up to twelve generated runs (two sets of six seeds, each
+    covering every topology and class of faults), and stop at the first INVALID one.
     """
     plan = _plan(mutation, seed, cluster)
     if mutation.scenario != EXPLORATORY.name:

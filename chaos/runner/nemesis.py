@@ -1,4 +1,7 @@
-"""Turns a scenario into an experiment. Its driver, the nemesis, plays schedules of faults."""
+"""Turns a scenario into an ``Experiment``: a workload, gates and a function that injects faults.
+
+As in Jepsen, that function is called the *nemesis*. It plays *schedules*, timed lists of faults.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ _FAILOVER_SEEN_S = 5.0
 
 
 def scenario_experiment(plan: RunPlan) -> Experiment:
-    """Return the experiment that a plan describes.
+    """Return the workload, gates and fault-injecting function for the plan's scenario.
 
     Raises:
         NotAvailableError: there is no such scenario.
@@ -68,11 +71,11 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
 
 
 def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
-    """Return a driver that plays the scenario's schedules of faults.
+    """Return the function that injects the scenario's faults, one schedule after another.
 
-    The driver plays at least one schedule, and continues until the plan's duration has passed and
-    the required failovers have happened. If the plan has its own schedules, as in a replay or a
-    generated run, the driver plays all of them instead.
+    It plays at least one schedule, and continues until the plan's duration has passed and the
+    required failovers have happened. If the plan has its own schedules, as in a replay or a
+    generated run, it plays all of them instead.
     """
 
     async def drive(session: RecordedSession) -> None:

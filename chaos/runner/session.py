@@ -66,9 +66,10 @@ OpenDeployment = Callable[[RunPlan, Path, Needs], AbstractAsyncContextManager[De
 
 @dataclass(frozen=True, slots=True)
 class Experiment:
-    """A driver with the workload, gates and deployment that it runs with.
+    """What a run does: its workload, gates and deployment, and how it disturbs that deployment.
 
     Attributes:
+        driver: the function that injects the faults or performs the maintenance procedure.
         gates: the minimum counts for a VALID verdict; see chaos/checker/gates.py.
         other_topics: the driver's own single-shard topics. Their traffic is not recorded, but the
             checker of G12 (one leader) must know how many shards the schedulers can lead.
@@ -255,10 +256,14 @@ class RecordedSession:
         self.problems += self.faults.problems
 
     async def heal(self) -> None:
-        """Tell workloads to stop scheduling far ahead, and wait for a confirmed write."""
+        """Make workloads enqueue only tasks that are due soon, and wait for a confirmed write.
+
+        Once the faults are over, a long delay would only make the run wait for that task.
+        """
         self._pool.load.healed = True
-        # If a schedule ends early, its faults are healed without a HEALED event. They would still
-        # count as active, and the probe never times out while a fault is active.
+        # ``probe`` waits for a confirmed write, and never times out while a fault counts as active.
+        # If a schedule ends early, its faults are healed without a HEALED event, so they would
+        # count as active forever.
         self.faults.active.clear()
         await self.faults.probe()
 
@@ -274,7 +279,8 @@ class RecordedSession:
                 asyncio.sleep(CALM_S), *([self._stops.play()] if self._stops else [])
             )
         needed = self._experiment.gates.get("operations", 0)
-        # After a timeout, the checker reports the missed gate.
+        # Keep the load running until the run has enough operations and application events. A
+        # timeout is no error here: the checker reports the count that is too low.
         with contextlib.suppress(TimeoutError):
             await eventually(
                 lambda: self._writer.answered >= needed and self._pool.has_operated,

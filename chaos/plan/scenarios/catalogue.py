@@ -19,7 +19,7 @@ from chaos.workloads import WORKLOADS
 REGRESSION: tuple[ScriptedScenario, ...] = (
     ScriptedScenario(
         "master-killed",
-        "a killed master takes nothing with it that was confirmed",
+        "no confirmed write is lost when the master is killed",
         lambda rng: [
             [step("kill", "master", hold) for hold in times(rng, 2, 0.2, 4.0)],
         ],
@@ -27,7 +27,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "cancel-race-master-killed",
-        "a cancel that races with a promotion stays final when the master is killed",
+        "a cancel confirmed just as its task becomes due stays final when the master is killed",
         lambda rng: [[step("kill", "master", rng.uniform(2.0, 3.0), wait=2.0)]],
         workload="cancel-race",
         duration_s=15.0,
@@ -37,9 +37,9 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "reminders-master-killed",
-        "deadlines and cancels by key hold when the master is killed",
-        # The waits make the run long enough for the schedulers' periodic sweep, which purges dead
-        # tasks whose retention has passed.
+        "task deadlines and cancels by key are still honored when the master is killed",
+        # The wait before each kill makes the run long enough for the schedulers' periodic sweep,
+        # which purges dead tasks whose retention has passed.
         lambda rng: [[step("kill", "master", hold, wait=3.0) for hold in times(rng, 2, 2.0, 3.0)]],
         workload="reminders",
         failovers=1,
@@ -65,10 +65,10 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "master-paused",
-        "a master that is paused for about as long as Sentinel waits confirms nothing that its "
-        "successor lacks",
+        "no confirmed write is lost when the master is paused for about Sentinel's down-after time",
         lambda rng: [
-            # The wait lets Sentinel finish its failover, which outlasts the first pause.
+            # ``wait`` delays the second pause, so that Sentinel can finish the failover that the
+            # first pause started.
             [step("pause", "master", hold, wait=2.0) for hold in times(rng, 2, 1.0, 3.0)],
         ],
         failovers=1,
@@ -77,8 +77,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "old-master-believed",
-        "an old master that continues right after its replacement, with clients that know "
-        "nothing of it, confirms nothing",
+        "a paused master that resumes just after it was replaced confirms no write, even if ddq "
+        "cannot reach the Sentinels to learn of the failover",
         lambda _: [
             [step("pause-until-replaced", "master", 3.0, wait=3.0, settle=False)],
             [step("partition-clients", "sentinels", 8.0, direction="both")],
@@ -88,18 +88,19 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "pause-then-isolate",
-        "an election that outlives the pause behind it, and completes behind a cut, takes nothing "
-        "with it that was confirmed meanwhile",
+        "no confirmed write is lost when an election begins while the master's host is paused, and "
+        "completes on a host that is then cut off",
         lambda _: [[step("pause-then-isolate", "master-host", 8.0, second="isolate")]],
         duration_s=30.0,
     ),
     ScriptedScenario(
         "pause-then-pause",
-        "a replica that is paused between its selection and its promotion takes nothing with it "
-        "that was confirmed meanwhile",
+        "no confirmed write is lost when a replica is paused after Sentinel selects it as the next "
+        "master and before it is promoted",
         lambda _: [
-            # After the master was silent, QUORUM delays writes for 17.8 s in any case. The last
-            # pause is longer, so that this delay alone cannot prevent a loss.
+            # ``hold`` is in multiples of down-after (2 s by default), so 15.0 is 30 s. After a
+            # master was silent, QUORUM delays writes for 17.8 s anyway. The last pause outlasts
+            # that delay, which could otherwise hide a bug that loses confirmed writes.
             [
                 step("pause-then-pause", "master-host", hold, second="pause")
                 for hold in (2.0, 3.5, 15.0)
@@ -109,8 +110,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "master-cut-off",
-        "a master's host that is cut off, for a moment or for long, with clients on its side, "
-        "confirms nothing that the others lack",
+        "no confirmed write is lost when the master's host is cut off from the other hosts, "
+        "briefly or for long, while clients still reach it",
         lambda rng: [
             [
                 *(
@@ -133,7 +134,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "isolate-heal-crash",
-        "a master that grew its log while it was isolated is not chosen after its return",
+        "no confirmed write is lost when an isolated old master returns with unconfirmed writes in "
+        "its log, and the new master is then killed",
         lambda rng: [
             [
                 step(
@@ -174,7 +176,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "endpoint-moves",
-        "behind a redis:// primary endpoint that follows each failover late, ALL loses nothing",
+        "ALL loses no confirmed write behind a redis:// primary endpoint that switches to each new "
+        "master after a delay",
         lambda rng: [
             [
                 step("failover-plain", "master", 0.5, coordinated=False),
@@ -187,7 +190,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "cut-through-a-host",
-        "a master and its replica on the wrong side of a partition confirm nothing in ALL",
+        "in ALL, a master confirms no write while it and one replica are cut off from the other "
+        "replica",
         lambda rng: [
             [
                 step(
@@ -205,7 +209,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "returning-master",
-        "a master that comes back at once without its disk, or the end of it, is not followed",
+        "replicas do not copy a master that restarts at once with an empty disk or a truncated "
+        "append-only file",
         lambda _: [
             [
                 step("empty-disk", "master", 0.5),
@@ -225,7 +230,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "scheduler-leader-stopped",
-        "a scheduler that was stopped for longer than its lease moves nothing when it goes on",
+        "a scheduler that was paused for longer than its leader lease promotes no task under that "
+        "lease when it resumes",
         lambda rng: [
             [
                 step("pause", "scheduler-leader", hold, settle=False)
@@ -237,7 +243,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "scheduler-leader-killed",
-        "another scheduler takes over, and nothing is promoted twice",
+        "when the leading scheduler is killed, another takes over and no task is promoted twice",
         lambda rng: [
             [
                 step("kill", "scheduler-leader", hold, settle=False)
@@ -248,8 +254,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "scheduler-leader-skewed",
-        "a scheduler whose clock is off by more than max_clock_skew moves nothing, and another one "
-        "takes over",
+        "a scheduler whose clock is off by more than max_clock_skew_ms promotes no task, and "
+        "another one takes over",
         lambda rng: [
             [
                 step(
@@ -266,7 +272,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "scheduler-cut-off",
-        "schedulers that lose the store, or whose connections hang, do no harm and come back",
+        "schedulers whose connections to the store hang or are cut break no promise, and reconnect",
         lambda rng: [
             [
                 step(
@@ -283,7 +289,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "half-open",
-        "connections over which nothing arrives any more end in unknown outcomes, never wrong ones",
+        "a request over a half-open or reset connection may have an unknown outcome, but never "
+        "gets a wrong reply",
         lambda rng: [
             [
                 step("stalled", "api-store", rng.uniform(2, 5), settle=False, stream="downstream"),
@@ -294,12 +301,12 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "api-killed",
-        "an API process that dies in the middle of requests leaves each of them done or not done",
+        "when an API server is killed, each request in flight takes effect fully or not at all",
         lambda rng: [[step("kill", "api", hold, settle=False) for hold in times(rng, 4, 0.5, 3.0)]],
     ),
     ScriptedScenario(
         "sentinel-lost",
-        "the queue works while a Sentinel is away",
+        "the queue keeps working while one Sentinel is killed, paused or cut off",
         lambda rng: [
             [
                 step("kill", "sentinel", rng.uniform(2, 4)),
@@ -316,7 +323,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "replica-lost",
-        "one replica may be away, and come back without its disk",
+        "no promise is broken when one replica is killed, paused or restarted with an empty disk",
         lambda rng: [
             [
                 step("kill", "replica", rng.uniform(1, 4)),
@@ -327,7 +334,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "full-disk",
-        "a node whose disk is full refuses writes, and nothing is half done",
+        "a node whose disk is full refuses writes, and no request is partly applied",
         lambda rng: [
             [
                 step("full-disk", "replica", rng.uniform(2, 4)),
@@ -337,7 +344,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "slow-disk",
-        "a node whose disk is slow makes all requests slow, and nothing is half done",
+        "a node's slow disk delays requests, but no request is partly applied",
         lambda _: [
             [
                 step("slow-disk", "replica", 3.0, sleep_ms=400),
@@ -348,7 +355,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "clock-jump",
-        "a store's clock that is wrong makes calls end with CLOCK_UNSAFE, not too early",
+        "when the master's clock jumps, calls may fail with CLOCK_UNSAFE, but no task is delivered "
+        "early",
         lambda rng: [
             [
                 step("clock-jump", "master", rng.uniform(2, 4), offset_ms=3_600_000),
@@ -359,7 +367,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "connections-killed",
-        "the store forgets scripts and closes connections, and clients notice only its latency",
+        "clients see only added latency when the master flushes its scripts, closes its "
+        "connections or is briefly unreachable",
         lambda _: [
             [
                 step("script-flush", "master", 0.0),
@@ -374,14 +383,15 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "sentinel-leader-dies",
-        "a Sentinel that dies in the middle of its failover costs time, and nothing else",
+        "a Sentinel that crashes while leading a failover delays recovery, but breaks no promise",
         lambda _: [[step("sentinel-crash", "master", 0.5, moment="crash-after-election")]],
         duration_s=45.0,
         failovers=1,
     ),
     ScriptedScenario(
         "unequal-replicas",
-        "whichever replica Sentinel prefers, and whichever other is attached, ALL loses nothing",
+        "ALL loses no confirmed write with unequal replica priorities, or with an extra replica "
+        "that is not listed in data_nodes",
         lambda rng: [
             [
                 step("priorities", "replica", 6.0, priority=1, settle=False),
@@ -395,7 +405,8 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "everything",
-        "processes of ddq die and hang while the store fails over",
+        "no promise is broken when ddq's processes are killed and paused while the store fails "
+        "over",
         lambda rng: [
             [
                 step("kill", "master", rng.uniform(0.5, 3)),
@@ -430,7 +441,7 @@ EXPLORATORY = GeneratedScenario(
 
 FAILOVER = ScriptedScenario(
     "failover",
-    "what a failover may take with it, by mode",
+    "repeated kills of the master lose no more than the durability mode allows",
     lambda _: [[step("kill", "master", 2.5) for _ in range(5)]],
     duration_s=10.0,
     failovers=1,

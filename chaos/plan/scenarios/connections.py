@@ -25,7 +25,7 @@ def _bad(link: str, rng: random.Random) -> Track:
 CONNECTIONS: tuple[ScriptedScenario, ...] = (
     ScriptedScenario(
         "processes-lost",
-        "schedulers that do not lead may die and hang, and nothing is promoted late for it",
+        "killing or pausing a standby scheduler makes no task late",
         lambda rng: [
             [
                 step("kill", "scheduler", rng.uniform(0.5, 2), settle=False),
@@ -43,8 +43,8 @@ CONNECTIONS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "failpoints",
-        "a process that dies at any point of its exchange with the store leaves each request done "
-        "or not done",
+        "when a ddq process crashes at any point of its exchange with the store, each request "
+        "takes effect fully or not at all",
         lambda rng: [
             [
                 step("failpoint", "api", rng.uniform(0.2, 1), settle=False, failpoint=failpoint)
@@ -65,7 +65,7 @@ CONNECTIONS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "processes-skewed",
-        "a process of ddq, or a host of the store, with another time promotes nothing too early",
+        "no task is promoted early when the clock of a ddq process or of the master's host jumps",
         lambda rng: [
             [
                 step("clock-jump", "api", rng.uniform(2, 4), settle=False, offset_ms=3_600_000),
@@ -77,7 +77,7 @@ CONNECTIONS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "bad-connections",
-        "connections that are slow, cut to pieces or narrow cost time, and no answer is wrong",
+        "delayed, fragmented or throttled connections slow requests down, but cause no wrong reply",
         lambda rng: [
             _bad("api-store", rng) + _bad("client-api", rng),
             _bad("scheduler-store", rng),
@@ -86,7 +86,7 @@ CONNECTIONS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "connections-lost",
-        "connections that are reset or refused are made again, and no answer is wrong",
+        "ddq reconnects after connections are reset or refused, and no reply is wrong",
         lambda rng: [
             [
                 step("cut", "api-store", rng.uniform(1, 3), settle=False),

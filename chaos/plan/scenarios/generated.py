@@ -39,7 +39,7 @@ class GeneratedScenario(Scenario):
     skips_unavailable_faults = True
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
-        """Draw two parallel tracks: faults of the store, and faults of ddq and its connections."""
+        """Draw two parallel sequences of faults: in the store, and in ddq and its connections."""
         return draw(
             seed,
             duration_ms=round(self.duration_s * 1_000),

@@ -10,7 +10,7 @@ from chaos.plan.scenarios.scenario import ScriptedScenario, step, times
 HOSTS: tuple[ScriptedScenario, ...] = (
     ScriptedScenario(
         "power-lost",
-        "a host that loses its power takes nothing with it that a majority had",
+        "no write that reached a majority of the data nodes is lost when one host loses power",
         lambda rng: [
             [
                 step("power-loss", "master-host", rng.uniform(0.5, 3)),
@@ -21,7 +21,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "power-lost-everywhere",
-        "when all hosts lose their power at once, what ALL with fsync confirmed is on every disk",
+        "ALL with fsync loses no confirmed write when all hosts lose power at once",
         lambda rng: [
             [
                 *(step("power-loss-everywhere", "all-hosts", t) for t in times(rng, 2, 0.2, 1.5)),
@@ -37,7 +37,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "log-damaged",
-        "a node that dies in a rewrite of its log, or cannot read it, comes back from its master",
+        "a node that is killed while rewriting its append-only file, or whose file is corrupted, "
+        "recovers its data from the current master",
         lambda rng: [
             [
                 step("kill-in-rewrite", "replica", rng.uniform(0.2, 1)),
@@ -51,8 +52,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "slow-and-alive",
-        "a node that answers slowly, or loses packets, makes requests slow, and nothing is "
-        "half done",
+        "slow processes and packet loss delay requests, but no request is partly applied",
         lambda rng: [
             [
                 step("stutter", "master", rng.uniform(2, 4), pause_ms=300, run_ms=50),
@@ -84,7 +84,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "hosts-lost",
-        "one host at a time may be lost, whatever is on it, and nothing that was confirmed with it",
+        "no confirmed write is lost when one host at a time is killed, paused, cut off or slowed "
+        "down, even the master's",
         lambda rng: [
             [
                 step("kill", "master-host", rng.uniform(0.5, 3)),
@@ -101,7 +102,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "hosts-silent",
-        "a host that stops responding and stays away takes no confirmed write with it",
+        "no confirmed write is lost when a host stops responding and stays down",
         lambda rng: [
             [
                 step("silent-host", "replica-host", rng.uniform(10, 13), wait=rng.uniform(1, 3)),
@@ -133,7 +134,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "sentinels-forget",
-        "a stale node with --bootstrap does not become master when the Sentinels lose their files",
+        "a node that missed writes does not become master when the Sentinels lose their files, "
+        "even if it starts with --bootstrap",
         lambda _: [
             [
                 step(
@@ -151,7 +153,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "host-lost-after-cold-start",
-        "QUORUM continues without one host, during a cold start and after it",
+        "QUORUM keeps confirming writes with one host down, during a cold start and after it",
         lambda _: [
             [
                 step("cold-start", "all-hosts", 1.0, sentinels_last=True, elect=True),
@@ -163,7 +165,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "hosts-replaced",
-        "hosts are replaced by the runbook, and an extra replica comes and goes, without a loss",
+        "no confirmed write is lost when hosts are replaced by the runbook, or an extra replica is "
+        "added and removed",
         lambda rng: [
             [
                 step("replace-host", "replica-host", 0.0),
@@ -200,7 +203,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "hosts-unplugged",
-        "a host that is taken off the network and put back confirms nothing meanwhile",
+        "a host that is temporarily disconnected from the network confirms no write meanwhile",
         lambda rng: [
             [
                 step("cable", "master-host", rng.uniform(2, 5)),
@@ -212,7 +215,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "replica-cut-off",
-        "a replica that is cut off, has another time, or lacks the end of its log does no harm",
+        "no promise is broken when a replica is cut off, has a wrong clock, or restarts with a "
+        "truncated append-only file",
         lambda rng: [
             [
                 step(
@@ -228,8 +232,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "master-alone",
-        "a master that keeps its Sentinel or one replica, and loses the rest, confirms nothing "
-        "in ALL that its successor lacks",
+        "ALL loses no confirmed write when the master is cut off from all other nodes, or its host "
+        "from one other host",
         lambda rng: [
             [
                 step(
@@ -242,8 +246,8 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "clock-drift",
-        "a host whose clock runs at the wrong speed makes calls end with CLOCK_UNSAFE, not "
-        "too early",
+        "when a store node's clock runs at the wrong speed, calls may fail with CLOCK_UNSAFE, but "
+        "no task is delivered early",
         lambda rng: [
             [
                 step("clock-drift", "master", rng.uniform(3, 5), rate_ppm=50_000),

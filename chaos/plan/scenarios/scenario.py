@@ -29,7 +29,8 @@ _SCHEDULES_MAX_COUNT = 1_000
 Track = list[Step]
 """Faults that are injected one after another. The tracks of a schedule run in parallel."""
 Script = Callable[[random.Random], list[Track]]
-"""Draws the tracks of a schedule, with times relative to down-after (see ``step``)."""
+"""Draws a scenario's parallel sequences of faults. Their times are relative to Sentinel's
+down-after; see ``step``."""
 Possible = Callable[[Kind, str], bool]
 """Returns whether a kind of fault may be injected at a target."""
 
@@ -80,7 +81,7 @@ class Scenario(ABC):
 
     @abstractmethod
     def application(self, plan: RunPlan) -> Design | None:
-        """Return the design of the run's application; None for the fixed, simple application."""
+        """Return the application's topics and features; None for the fixed, simple application."""
 
     @abstractmethod
     def required_steps(self) -> list[Step]:
@@ -116,7 +117,7 @@ class Scenario(ABC):
 
     @property
     def abilities(self) -> frozenset[Ability]:
-        """Return the abilities of the cluster without which the scenario cannot be tested."""
+        """Return what the deployment must support to inject these faults, such as partitions."""
         return frozenset(need for step in self.required_steps() for need in kind(step.kind).needs)
 
     @property
@@ -143,7 +144,7 @@ class ScriptedScenario(Scenario):
     skips_unavailable_faults = False
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:  # noqa: ARG002
-        """Run the script. Its faults are the same in every mode and on every machine."""
+        """Draw the faults from ``self.script``. They are the same in any mode, on any machine."""
         tracks = self.script(random.Random(f"{self.name}/{seed}"))
         timed = tuple(tuple(scaled(step, down_after_ms) for step in track) for track in tracks)
         return Schedule(timed, down_after_ms, seed)

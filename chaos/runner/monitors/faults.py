@@ -65,7 +65,7 @@ class FaultRecorder:
 
     @asynccontextmanager
     async def windows(self) -> AsyncIterator[None]:
-        """Record faults during the block. On exit, wait until every window has closed."""
+        """Record faults during the block. On exit, wait for a confirmed write after each fault."""
         async with asyncio.TaskGroup() as group:
             self._group = group
             yield
@@ -137,7 +137,10 @@ class FaultRecorder:
 
     @asynccontextmanager
     async def step(self, kind: str, target: str) -> AsyncIterator[None]:
-        """Record one step of a procedure. Its window closes when a write is confirmed again."""
+        """Record a maintenance step, such as a restart, in the history as if it were a fault.
+
+        The recorded period lasts until a write is confirmed again after the step.
+        """
         name = f"{target} {next(self._steps)}"
         self._progress.faults[name] = f"{kind} {target}"
         self._writer.note("operator", "fault", FaultNote(kind, name, "inject"))

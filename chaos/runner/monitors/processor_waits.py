@@ -6,7 +6,7 @@ so the measuring process (the *probe*) also records how late its own timer fires
 kind ``timer``. The checker subtracts these delays, so that it does not blame ddq for them.
 
 The probe finds local schedulers, servers and data nodes by their working directory in the run's
-folder, and the application's drivers as children of the same harness.
+folder, and the application's producer and workers as children of the same harness process.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ while True:
 
 @contextlib.asynccontextmanager
 async def processor_waits(folder: Path, path: Path) -> AsyncIterator[None]:
-    """Write samples of the run's processes until the block ends.
+    """Record how long the run's processes wait for a CPU, until the block ends.
 
     Args:
         folder: the run's folder.
@@ -91,8 +91,9 @@ async def processor_waits(folder: Path, path: Path) -> AsyncIterator[None]:
 
 def _command(folder: Path, path: Path) -> list[str]:
     places = [str(folder.absolute()), str(path.absolute())]
-    # The probe recognizes a driver by DRIVER_MODULE among its arguments. If that name were passed
-    # as an argument instead of in the source, the probe would count itself as a driver.
+    # The measuring process recognizes the application's producer and workers by DRIVER_MODULE on
+    # their command lines. If it got that name as an argument instead of in its source, it would
+    # mistake itself for one of them.
     source = f"DRIVER_MODULE, PERIOD_S = {DRIVER_MODULE!r}, {PERIOD_MS / 1_000}{_PROBE}"
     return [sys.executable, "-I", "-S", "-c", source, *places]
 

@@ -1,4 +1,4 @@
-"""Turns a maintenance procedure into an experiment whose driver performs the operator's steps."""
+"""Runs an operator's maintenance procedure, such as a rolling restart, under checked traffic."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _FIRST_FAILED = 5
 
 @dataclass(frozen=True, slots=True)
 class ProcedurePlan(RunPlan):
-    """The plan of a run whose driver is a procedure instead of a schedule.
+    """The plan of a run that performs maintenance, such as an upgrade, instead of a scenario.
 
     Attributes:
         arguments: the arguments of ``python -m chaos`` that repeat the run.
@@ -60,7 +60,7 @@ class Procedure:
 
     @property
     def experiment(self) -> Experiment:
-        """Return the experiment that runs this procedure."""
+        """Return this procedure with the workload, gates and deployment needed to run it."""
         return Experiment(
             title=self.title,
             driver=self.driver,
