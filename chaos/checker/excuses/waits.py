@@ -17,8 +17,10 @@ the waits of a period in which the process was almost always runnable count.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from chaos.checker.excuses.calm import FREE_SHARE, GATES
+from chaos.checker.facts.spans import Interval
 from chaos.checker.facts.timeline import MS
 from chaos.history.waits import PERIOD_MS, WaitSample
 
@@ -34,7 +36,9 @@ class ProcessorWaits:
         wall_ms: the wall clock at the start of the history.
     """
 
-    def __init__(self, samples: Iterable[WaitSample], wall_ms: int) -> None:
+    def __init__(
+        self, samples: Iterable[WaitSample], wall_ms: int, busy_share: float = BUSY_SHARE
+    ) -> None:
         self._processes: dict[str, dict[str, tuple[list[int], list[int]]]] = {}
         latest: dict[tuple[str, str], WaitSample] = {}
         for sample in samples:
@@ -43,7 +47,7 @@ class ProcessorWaits:
             times_ns.append((sample.at_ms - wall_ms) * MS)
             key = sample.kind, sample.process
             before, latest[key] = latest.get(key), sample
-            waited_ms.append(waited_ms[-1] + _added_ms(before, sample) if before else 0)
+            waited_ms.append(waited_ms[-1] + _added_ms(before, sample, busy_share) if before else 0)
 
     def promotion_ms(self, begin_ns: int, end_ns: int) -> int:
         """Return how much of an interval a promotion may have spent waiting for a CPU."""
@@ -75,13 +79,24 @@ class ProcessorWaits:
         return min(length_ms, waited_ms)
 
 
-def _added_ms(before: WaitSample, after: WaitSample) -> int:
+def waits_of_run(samples: Sequence[WaitSample], wall_ms: int, calm: Interval) -> ProcessorWaits:
+    """Return the CPU waits that excuse lateness: all of them if the machine was overloaded.
+
+    An overloaded run misses the gate ``FREE_SHARE`` and cannot be VALID. There even the brief waits
+    add up to late tasks, which must not be blamed on ddq.
+    """
+    waits = ProcessorWaits(samples, wall_ms)
+    is_overloaded = calm[0] < calm[1] and waits.free_share(*calm) < GATES[FREE_SHARE]
+    return ProcessorWaits(samples, wall_ms, busy_share=0.0) if is_overloaded else waits
+
+
+def _added_ms(before: WaitSample, after: WaitSample, busy_share: float) -> int:
     """Return a process's CPU waits between two samples; 0 if it was below ``BUSY_SHARE``."""
     waited_ms = after.waited_ms - before.waited_ms
     if before.ran_ms is None or after.ran_ms is None:
         return waited_ms
     runnable_ms = waited_ms + after.ran_ms - before.ran_ms
-    return waited_ms if runnable_ms >= BUSY_SHARE * (after.at_ms - before.at_ms) else 0
+    return waited_ms if runnable_ms >= busy_share * (after.at_ms - before.at_ms) else 0
 
 
 def _between(times_ns: list[int], waited_ms: list[int], begin_ns: int, end_ns: int) -> int:
@@ -97,4 +112,4 @@ def _between(times_ns: list[int], waited_ms: list[int], begin_ns: int, end_ns: i
     return max(0, total_ms)
 
 
-__all__ = ["ProcessorWaits"]
+__all__ = ["ProcessorWaits", "waits_of_run"]
