@@ -3,7 +3,8 @@
 While the file ``KIND.lose`` exists, a seeded share of the replies of scripts and RPCs is dropped
 after they took effect. Each type of request loses at most one reply in ``GAP_S``, so that a rare
 request is hit as often as a frequent one. A server's connection to the store also breaks now and
-then, while replies on it wait for their confirmation by the replicas.
+then, while replies on it wait for their confirmation by the replicas, and the server gets requests
+that have expired (late_requests.py).
 
 The process appends each lost reply, and each lease that it sends, to ``replies.jsonl``; see
 chaos/history/replies.py. Both files are in its working directory.
@@ -28,6 +29,7 @@ from unittest import mock
 import grpc
 from google.protobuf.message import Message
 
+from chaos.systems.ddq import late_requests
 from ddq.cli import main
 from ddq.errors import WriteOutcomeUnknown
 from ddq.server.status import HandlerFailedError
@@ -82,6 +84,14 @@ class Losses:
             self._share = settings["share"]
         return self._share > 0
 
+    def strikes(self, key: object) -> bool:
+        """Return whether the fault hits now; for each key, at most once in ``GAP_S``."""
+        is_recent = time.monotonic() < self._lost_s.get(key, float("-inf")) + GAP_S
+        if is_recent or not self.is_on or self._rng.random() >= self._share:
+            return False
+        self._lost_s[key] = time.monotonic()
+        return True
+
     def loses(self, name: str, request: Any = None, shape: int = 0) -> bool:
         """Return whether to drop the reply of a script or an RPC, and log it if so.
 
@@ -92,11 +102,8 @@ class Losses:
             return False
         fields = list(_fields(request)) if request is not None else []
         # Requests with different options take different paths, so each counts as its own type.
-        key = name, shape, frozenset(field for field, _ in fields)
-        is_recent = time.monotonic() < self._lost_s.get(key, float("-inf")) + GAP_S
-        if is_recent or self._rng.random() >= self._share:
+        if not self.strikes((name, shape, frozenset(field for field, _ in fields))):
             return False
-        self._lost_s[key] = time.monotonic()
         ids = [value for field, value in fields if field == "id"]
         self._write(type="lost", at_ms=time.time_ns() // 1_000_000, name=name, ids=ids)
         return True
@@ -155,6 +162,7 @@ def breaking(losses: Losses) -> Iterator[None]:
 @contextmanager
 def losing(losses: Losses) -> Iterator[None]:
     """Pass the replies of all scripts and RPCs of this process through ``losses``."""
+    late = late_requests.LateRequests()
 
     def answer(request: PendingRequest, committed: Committed) -> None:
         shape = size_bytes(committed.reply).bit_length() if losses.is_on else 0
@@ -174,6 +182,10 @@ def losing(losses: Losses) -> Iterator[None]:
         serve = partial(_run, handler, request, remaining_s, metadata)
         if write is not None:
             return await _stream(losses, serve, write)
+        late.observe(name, request)
+        if name in late_requests.RPCS and losses.strikes(("late", name)):
+            expired = _run(handler, late.beside(name, request), remaining_s, metadata)
+            serve = partial(_beside, serve, expired)
         try:
             reply = await serve()
         except WriteOutcomeUnknown:
@@ -196,6 +208,14 @@ def losing(losses: Losses) -> Iterator[None]:
         breaking(losses),
     ):
         yield
+
+
+async def _beside(serve: Callable[[], Awaitable[Any]], other: Awaitable[Any]) -> Any:
+    """Serve a request together with another one, whose outcome nobody learns."""
+    outcome, _ = await asyncio.gather(serve(), other, return_exceptions=True)
+    if isinstance(outcome, BaseException):
+        raise outcome
+    return outcome
 
 
 async def _stream(losses: Losses, serve: Callable[[Write], Awaitable[Any]], write: Write) -> Any:

@@ -4,6 +4,7 @@ import asyncio
 import sys
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from redis.asyncio.connection import Connection
@@ -14,13 +15,17 @@ from chaos.eventually import eventually
 from chaos.faults import DidNotHappenError, FaultContext, kind
 from chaos.history.replies import Sent, read_replies
 from chaos.history.writer import HistoryWriter
+from chaos.systems.ddq.late_requests import RPCS
 from chaos.systems.ddq.process import DdqProcess
-from chaos.systems.ddq.replies import UNCONFIRMED_S, Losses, breaking
+from chaos.systems.ddq.replies import UNCONFIRMED_S, Losses, breaking, losing
 from chaos.workloads import find_workload
 from chaos.workloads.client_pool import NO_RETRY_EVERY, ClientPool
 from ddq.client import Client
 from ddq.errors import OutcomeUnknown
+from ddq.server.status import HandlerFailedError
+from ddq.server.transport.handler import RpcHandler
 from ddq.store.connection import RedisConnection, ReplyLostError
+from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.store.test_failover_checks import running
 
 
@@ -97,3 +102,24 @@ async def test_a_connection_breaks_while_replicated_writes_look_unconfirmed(tmp_
                 await write()
         assert await store.command(replica, "GET", "n") in {"2", b"2"}
         await connection.close()
+
+
+@pytest.mark.parametrize("name", sorted(RPCS))
+async def test_an_expired_request_for_another_task_arrives_beside_a_real_one(tmp_path, name):
+    control, seen = tmp_path / "api.lose", []
+    control.write_text('{"share": 1.0, "seed": 0}')
+
+    async def serve(_handler, request, *_):
+        seen.append((getattr(request, "task", request).id, request.not_after.seconds))
+
+    def request(name, task_id):
+        about = {"task": {"id": task_id}} if name == "Enqueue" else {"id": task_id}
+        return getattr(pb, f"{name}Request")(topic="t", not_after={"seconds": 2**31}, **about)
+
+    losses = Losses(control, tmp_path / "replies.jsonl")
+    with patch("chaos.systems.ddq.replies._run", serve), losing(losses):
+        for each in dict.fromkeys(("Enqueue", name)):
+            seen.clear()
+            with pytest.raises(HandlerFailedError):  # The fault also loses the real reply.
+                await RpcHandler.run(SimpleNamespace(_name=each), request(each, each), None)
+    assert seen == [(name, 2**31), ("late-Enqueue" if name == "Enqueue" else "Enqueue", 1)]
