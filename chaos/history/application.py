@@ -220,6 +220,8 @@ class End(Line):
         outcome: ``stopped``: it was asked to stop, and has not done its work.
         delay_ms: the wait that it asks for, before the task's next delivery or before ``next_id``.
         next_id, next_crc: the task that is to be enqueued together with the ack.
+        unleased_ms: how long ago its lease counted as lost; 0 if the lease holds, or if the
+            handler ignores stop requests.
     """
 
     id: str
@@ -228,6 +230,7 @@ class End(Line):
     delay_ms: int | None = None
     next_id: str = ""
     next_crc: int = 0
+    unleased_ms: int = 0
 
 
 class Acked(Line):

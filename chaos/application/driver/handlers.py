@@ -61,10 +61,15 @@ def read_payload(task_id: str, payload: bytes) -> tuple[Orders, bytes]:
 
 
 class Run:
-    """One run of a handler; creating it reports the start."""
+    """One run of a handler; creating it reports the start.
+
+    Attributes:
+        obeys_stop: whether a stop request ends the handler at once.
+    """
 
     def __init__(self, job: Job) -> None:
         self.job = job
+        self.obeys_stop = False
         self.orders, text = read_payload(job.id, job.payload)
         emit(
             "start",
@@ -90,6 +95,8 @@ class Run:
 
     def report(self, outcome: str, **fields: object) -> None:
         """Report the end of the run."""
+        if self.obeys_stop and (unleased_s := time.monotonic() - self.job.deadline_s) > 0:
+            fields["unleased_ms"] = round(1_000 * unleased_s)
         emit("end", id=self.orders.id, outcome=outcome, run=_run_name(self.job), **fields)
 
     def finish(self) -> None:
@@ -144,6 +151,7 @@ class Handlers:
         """Handle a task in a thread."""
         run = Run(job)
         on_stop = run.orders.on_stop
+        run.obeys_stop = on_stop != "ignore"
         while seconds := run.next_sleep_s():
             if on_stop == "ignore":
                 time.sleep(seconds)
@@ -157,6 +165,7 @@ class Handlers:
     async def coroutine(self, job: Job) -> None:
         """Handle a task in the event loop."""
         run = Run(job)
+        run.obeys_stop = True  # The worker cancels an async handler, whatever its orders say.
         on_stop = run.orders.on_stop
         try:
             while seconds := run.next_sleep_s():

@@ -50,6 +50,7 @@ def check(
     if log.inventory is not None:
         found.violations += drain.unfinished(log, log.inventory, early_ms)
     if calm is not None:
+        found.violations += safety.unstopped_handlers(log, calm)
         found.violations += calm_rules.violations(log, calm)
     found.violations.sort()
     return found

@@ -41,6 +41,7 @@ class Kind(StrEnum):
     STUCK = "stuck"
     UNFINISHED_ACKED = "acked unfinished"
     NOT_RELEASED = "failed by a stop"
+    NOT_STOPPED = "ran on without its lease"
     OUT_OF_ORDER = "calls out of order"
     STALE = "ran after its deadline"
     EXPIRED_EARLY = "expired early"

@@ -7,7 +7,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checker.end_to_end.findings import Kind, Violation
+from chaos.checker.end_to_end.findings import Calm, Kind, Violation
 from chaos.checker.end_to_end.log import REVOKING, Log, Request, Task
 from chaos.history.application import Signalled
 
@@ -57,6 +57,19 @@ def _failed_by_a_stop(log: Log, task: Task) -> Iterator[Violation]:
         if is_stopping and run.settled_ms - begun_ms < max_run_ms:
             detail = "was interrupted by its worker's stop, and lost an attempt"
             yield Violation(run.settled_ms, Kind.NOT_RELEASED, task.name, detail)
+
+
+def unstopped_handlers(log: Log, calm: Calm) -> Iterator[Violation]:
+    """Yield the handlers that obey stop requests, yet ran on long after their lease was lost.
+
+    Args:
+        calm: supplies the time limit and the CPU waits; the rule applies to the whole run.
+    """
+    for end in (end for task in log.tasks.values() for end in task.ends if end.unleased_ms):
+        lost_ms = end.at_ms - end.unleased_ms
+        if end.unleased_ms > 2 * calm.lateness_ms + calm.waited_ms(lost_ms, end.at_ms):
+            detail = f"was not asked to stop for {end.unleased_ms} ms after its lease was lost"
+            yield Violation(lost_ms, Kind.NOT_STOPPED, end.id, detail)
 
 
 def _phantoms(task: Task, request: Request) -> Iterator[Violation]:

@@ -395,3 +395,12 @@ def test_a_stopping_worker_releases_the_task_that_it_interrupts(verdict, max_run
     others = [Topic("t", max_run_ms=max_run_ms), Signalled("SIGTERM", at_ms=11_100, process="w")]
     parts = enqueue(), run(verdict=verdict, **STOPPED), run(at=11_400), others
     assert kinds(*parts, calm=None) == expected
+
+
+@pytest.mark.parametrize(
+    ("unleased_ms", "waited_ms", "expected"),
+    [(500, 0, set()), (501, 0, {Kind.NOT_STOPPED}), (900, 400, set())],
+)
+def test_a_handler_is_asked_to_stop_once_its_lease_is_lost(unleased_ms, waited_ms, expected):
+    parts = enqueue(at=1_000), run(at=1_020, takes=4_000, end={"unleased_ms": unleased_ms})
+    assert kinds(*parts, calm=Calm(10_000, 30_000, 250, lambda *_: waited_ms)) == expected
