@@ -13,7 +13,7 @@ from chaos.checker.end_to_end import Findings
 from chaos.checker.excuses.calm import calm_span
 from chaos.checker.excuses.excuses import Excuses
 from chaos.checker.excuses.intervals import RunFacts
-from chaos.checker.excuses.waits import waits_of_run
+from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.cases import Case, Delivery, Grouped
 from chaos.checker.facts.store_clock import StoreClock, clock_error_ms
@@ -75,7 +75,7 @@ class RunView:
         self.timeline: Timeline = timeline(history)
         self.calm = calm_span(history, self.timeline)
         self.clock = StoreClock(history)
-        self.waits = waits_of_run(list(waits), self.run.wall_ms, self.calm)
+        self.waits = ProcessorWaits.of_run(list(waits), self.run.wall_ms, self.calm)
         self.facts = RunFacts(history, self.grouped, self.timeline, self.bounds, self.clock)
         self.excuses = Excuses(self.facts)
         self.application: Findings | None = None

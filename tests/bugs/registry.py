@@ -24,6 +24,7 @@ from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import script_texts
 from ddq.store.schema.types import Removed
 from ddq.task import Outcome, TaskState
+from models.promises import BY_ID
 from tests.bugs import walks
 from tests.stateful.delivery import late_deliveries
 from tests.stateful.directed import (
@@ -37,7 +38,7 @@ from tests.stateful.simulate import simulated_scripts
 from tests.stateful.simulation import TIMING
 
 DIRECTED_SEEDS_COUNT = 10
-ANY = frozenset(f"G{number}" for number in range(1, 16))
+ANY = frozenset(BY_ID)
 
 
 class Search(Enum):

@@ -27,6 +27,9 @@ from chaos.history.waits import PERIOD_MS, WaitSample
 BUSY_SHARE = 0.75
 """A process's CPU waits between two samples count only if it was running or waiting for a CPU for
 at least this share of that time. A process that slept more had no backlog of work."""
+BRIEF_MAX_MS = 2_000
+"""On an overloaded machine the other, brief waits also count, up to this much per interval. Without
+a limit they would excuse a scheduler that does nothing."""
 
 
 class ProcessorWaits:
@@ -34,11 +37,13 @@ class ProcessorWaits:
 
     Args:
         wall_ms: the wall clock at the start of the history.
+        busy_share: see ``BUSY_SHARE``; 0 counts every wait.
     """
 
     def __init__(
         self, samples: Iterable[WaitSample], wall_ms: int, busy_share: float = BUSY_SHARE
     ) -> None:
+        self._with_brief: ProcessorWaits | None = None
         self._processes: dict[str, dict[str, tuple[list[int], list[int]]]] = {}
         latest: dict[tuple[str, str], WaitSample] = {}
         for sample in samples:
@@ -48,6 +53,18 @@ class ProcessorWaits:
             key = sample.kind, sample.process
             before, latest[key] = latest.get(key), sample
             waited_ms.append(waited_ms[-1] + _added_ms(before, sample, busy_share) if before else 0)
+
+    @classmethod
+    def of_run(cls, samples: Sequence[WaitSample], wall_ms: int, calm: Interval) -> ProcessorWaits:
+        """Return the waits of a run, including the brief ones if its machine was overloaded.
+
+        An overloaded run misses the gate ``FREE_SHARE`` and cannot be VALID. There even brief waits
+        add up to late tasks, which must not be blamed on ddq.
+        """
+        waits = cls(samples, wall_ms)
+        if calm[0] < calm[1] and waits.free_share(*calm) < GATES[FREE_SHARE]:
+            waits._with_brief = cls(samples, wall_ms, busy_share=0.0)
+        return waits
 
     def promotion_ms(self, begin_ns: int, end_ns: int) -> int:
         """Return how much of an interval a promotion may have spent waiting for a CPU."""
@@ -69,7 +86,14 @@ class ProcessorWaits:
         taken_ms = max(self.promotion_ms(begin_ns, end_ns), self.delivery_ms(begin_ns, end_ns))
         return round(1 - taken_ms * MS / (end_ns - begin_ns), 3) if begin_ns < end_ns else 0.0
 
-    def _waited_ms(self, kinds: Iterable[str], begin_ns: int, end_ns: int) -> int:
+    def _waited_ms(self, kinds: Sequence[str], begin_ns: int, end_ns: int) -> int:
+        counted_ms = self._sum_ms(kinds, begin_ns, end_ns)
+        if self._with_brief is None:
+            return counted_ms
+        every_ms = self._with_brief._sum_ms(kinds, begin_ns, end_ns)  # noqa: SLF001 - the same class
+        return min(every_ms, counted_ms + BRIEF_MAX_MS)
+
+    def _sum_ms(self, kinds: Sequence[str], begin_ns: int, end_ns: int) -> int:
         length_ms = max(0, end_ns - begin_ns) // MS
         waited_ms = 0
         for kind in (*kinds, "timer"):
@@ -77,17 +101,6 @@ class ProcessorWaits:
             waits_ms = [_between(*samples, begin_ns, end_ns) for samples in processes]
             waited_ms += min(length_ms, max(waits_ms, default=0))
         return min(length_ms, waited_ms)
-
-
-def waits_of_run(samples: Sequence[WaitSample], wall_ms: int, calm: Interval) -> ProcessorWaits:
-    """Return the CPU waits that excuse lateness: all of them if the machine was overloaded.
-
-    An overloaded run misses the gate ``FREE_SHARE`` and cannot be VALID. There even the brief waits
-    add up to late tasks, which must not be blamed on ddq.
-    """
-    waits = ProcessorWaits(samples, wall_ms)
-    is_overloaded = calm[0] < calm[1] and waits.free_share(*calm) < GATES[FREE_SHARE]
-    return ProcessorWaits(samples, wall_ms, busy_share=0.0) if is_overloaded else waits
 
 
 def _added_ms(before: WaitSample, after: WaitSample, busy_share: float) -> int:
@@ -112,4 +125,4 @@ def _between(times_ns: list[int], waited_ms: list[int], begin_ns: int, end_ns: i
     return max(0, total_ms)
 
 
-__all__ = ["ProcessorWaits", "waits_of_run"]
+__all__ = ["ProcessorWaits"]

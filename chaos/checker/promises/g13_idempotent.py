@@ -119,7 +119,7 @@ def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
     """Report a retry that omits a lease which, according to the journal, was still active.
 
     A reply rightly leaves out the leases of a shard that cannot be reached. So a retry is not
-    checked if it overlaps an outage of that shard, or a pause (chaos/checker/excuses/).
+    checked if it overlaps an outage of that shard, or a time in which its topic was paused.
     """
     if not view.clock.known or op.request.topics != first.request.topics:
         return False

@@ -29,7 +29,8 @@ class GeneratedScenario(Scenario):
     """A scenario without fixed faults: chaos/plan/generator.py puts the schedules into the plan."""
 
     features = FEATURES + GENERATED_FEATURES
-    # Slow the recorded workload down, to leave CPU for the larger application and the restarts.
+    # Slow the recorded workload down. A generated run needs more CPU than a scripted one: its
+    # application has more topics, and the operator's tasks restart processes.
     rate_share = 0.3
     # If a server had child processes, most faults would reach only the parent.
     allows_child_processes = False

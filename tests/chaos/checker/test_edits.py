@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from models.promises import BY_ID
 from tests.chaos import edits
 from tests.chaos.checker.test_promises import broken, explanation
 from tests.chaos.edits.base import Edited
@@ -41,7 +42,7 @@ def test_a_legal_change_is_valid(edit: Edit, tmp_path: Path) -> None:
 
 def test_the_corpus_covers_every_promise() -> None:
     count = Counter(edit.promise for edit in WRONG)
-    assert set(count) == {f"G{n}" for n in range(1, 16)}
+    assert set(count) == set(BY_ID)
     assert min(count.values()) >= 8, count
     assert len(WRONG) >= 140
     assert len(RIGHT) >= 50

@@ -196,15 +196,18 @@ def test_the_waits_of_a_process_that_still_sleeps_excuse_nothing(tmp_path, ran_m
     assert ("G6" in broken(judged(tmp_path, history))) == late
 
 
-@pytest.mark.parametrize(("stall_ms", "late"), [(1_000, True), (8_000, False)])
-def test_on_an_overloaded_machine_brief_waits_excuse_lateness_too(tmp_path, stall_ms, late):
-    history = late_by(0.5)
+@pytest.mark.parametrize(
+    ("late_s", "stall_ms", "late"), [(0.5, 1_000, True), (0.5, 9_000, False), (3.5, 9_000, True)]
+)
+def test_on_an_overloaded_machine_brief_waits_excuse_a_little(tmp_path, late_s, stall_ms, late):
+    history = late_by(late_s)
     history.note("harness", "phase", PhaseNote(calm.CALM))
     history.wait(11)
     history.note("harness", "phase", PhaseNote("drain"))
     run = write_run(tmp_path, history)
-    write_stall(run, 3_000, stall_ms)
-    brief = [WaitSample(WALL_MS + 50 * n, "scheduler", "1", 30 * n, 2 * n) for n in range(99)]
+    write_stall(run, 5_000, stall_ms)
+    kinds = ("scheduler", "store")
+    brief = [WaitSample(WALL_MS + 50 * n, of, of, 30 * n, 2 * n) for of in kinds for n in range(99)]
     with run.waits.open("ab") as file:
         file.write(msgspec.json.Encoder().encode_lines(brief))
     assert ("G6" in broken(judged(tmp_path, history))) == late
