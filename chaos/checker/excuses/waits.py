@@ -66,6 +66,11 @@ class ProcessorWaits:
             waits._with_brief = cls(samples, wall_ms, busy_share=0.0)
         return waits
 
+    @property
+    def is_overloaded(self) -> bool:
+        """Return whether the run misses the gate ``FREE_SHARE``."""
+        return self._with_brief is not None
+
     def promotion_ms(self, begin_ns: int, end_ns: int) -> int:
         """Return how much of an interval a promotion may have spent waiting for a CPU."""
         return self._waited_ms(("scheduler", "store"), begin_ns, end_ns)
@@ -82,7 +87,13 @@ class ProcessorWaits:
         return self._waited_ms(("scheduler", "server", "store", "driver"), begin_ns, end_ns)
 
     def free_share(self, begin_ns: int, end_ns: int) -> float:
-        """Return the share of an interval without CPU waits, for the stage that waited longer."""
+        """Return the share of an interval without CPU waits, for the stage that waited longer.
+
+        The share is 0 if the samples stop before the interval ends: a slow machine would go unseen.
+        """
+        every = (samples for of_kind in self._processes.values() for samples in of_kind.values())
+        if not any(times_ns[-1] >= end_ns for times_ns, _ in every):
+            return 0.0
         taken_ms = max(self.promotion_ms(begin_ns, end_ns), self.delivery_ms(begin_ns, end_ns))
         return round(1 - taken_ms * MS / (end_ns - begin_ns), 3) if begin_ns < end_ns else 0.0
 

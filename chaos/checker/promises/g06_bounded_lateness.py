@@ -128,8 +128,11 @@ def _slow_recoveries(view: RunView, found: Found) -> None:
         took_ms = (end_ns - begin_ns) // MS
         longest_ms = max(longest_ms, took_ms)
         # Recovery is mostly idle waiting, which a busy CPU does not slow down. CPU waits therefore
-        # extend the limit by at most half.
-        if took_ms > limit_ms + min(limit_ms // 2, view.waits.delivery_ms(begin_ns, end_ns)):
+        # extend the limit by at most half, unless the run is too overloaded to be VALID anyway.
+        waited_ms = view.waits.delivery_ms(begin_ns, end_ns)
+        if not view.waits.is_overloaded:
+            waited_ms = min(limit_ms // 2, waited_ms)
+        if took_ms > limit_ms + waited_ms:
             summary = (
                 f"{name} confirmed no write from {seconds(begin_ns)} to "
                 f"{seconds(end_ns)}, although the store was usable; the limit is {limit_ms} ms"

@@ -63,7 +63,7 @@ def _could_withdraw(view: RunView, leased_ns: int, until_ns: int) -> bool:
     for the last ``WITHDRAWAL_MS``, plus any CPU waits.
     """
     since_ns = until_ns - WITHDRAWAL_MS * MS
-    since_ns -= view.waits.delivery_ms(since_ns, until_ns) * MS
+    since_ns -= view.waits.delivery_ms(leased_ns, until_ns) * MS
     recovery_ns = view.bounds.recovery_limit_ms * MS
     for fault in view.timeline.windows:
         if fault.kind == LOST_REPLIES or fault.begin_ns > until_ns:

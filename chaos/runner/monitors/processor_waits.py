@@ -37,8 +37,11 @@ def kind_of(pid):
         for kind, word in ("scheduler", "scheduler"), ("server", "serve"):
             if word in command:
                 return kind
+        if "node" in command:
+            return None  # `ddq node` turns into the store after a wait of any length.
     is_store = where.startswith(folder + "/store") and "-server" in command[0]
-    return "store" if is_store and "[sentinel]" not in " ".join(command) else ""
+    is_sentinel = "--sentinel" in command or "[sentinel]" in " ".join(command)
+    return "store" if is_store and not is_sentinel else ""
 
 def write(kind, process, waited_ms, **more):
     sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": process,
@@ -50,15 +53,17 @@ began_s, slept_s = time.monotonic() - time.process_time(), 0.0
 while True:
     # Whatever time the probe spent neither computing nor in its requested sleeps.
     write("timer", "probe", (time.monotonic() - began_s - time.process_time() - slept_s) * 1_000)
-    if time.monotonic() - looked_s > 0.5:
+    if time.monotonic() - looked_s > 0.5 and os.path.isdir("/proc"):
         looked_s = time.monotonic()
         pids = {pid for pid in os.listdir("/proc") if pid.isdigit()}
         kinds = {pid: kind for pid, kind in kinds.items() if pid in pids}
         seen_s = {pid: seen_s.get(pid, looked_s) for pid in pids}
-        # More than once: the process of a container is the engine's for its first seconds.
+        # Look more than once: a container's process runs the engine's code for its first seconds.
         for pid in [pid for pid in pids if looked_s - seen_s[pid] < 10 and not kinds.get(pid)]:
             try:
                 kinds[pid] = kind_of(pid)
+                if kinds[pid] is None:
+                    seen_s[pid] = looked_s
             except (OSError, ValueError):
                 pass
     for pid, kind in kinds.items():

@@ -9,7 +9,8 @@ from chaos.checker.judge import judge
 from chaos.checker.search.search import Search
 from chaos.history.operations import RetrySettings
 from chaos.history.replies import Sent
-from chaos.history.synthetic import SyntheticHistory, write_run
+from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
+from chaos.history.waits import WaitSample
 from models import operations as spec
 from tests.chaos.checker.test_known_orders import view_of
 from tests.chaos.checker.test_promises import broken, entry, explanation, judged
@@ -139,6 +140,18 @@ def test_an_id_is_used_again_after_a_refund(tmp_path, earlier_count):
     ],
 )
 def test_a_lease_that_no_server_sent_costs_no_attempt(tmp_path, sent, withdrawn, fault, expected):
+    assert broken(judge(unsent_lease(tmp_path, sent, withdrawn, fault)).results) == expected
+
+
+def test_a_server_that_waits_for_a_cpu_gets_that_much_longer_to_withdraw_a_lease(tmp_path):
+    run = unsent_lease(tmp_path, sent=False, withdrawn=False, fault=None)
+    waits = [WaitSample(WALL_MS + 55 * n, "server", "1", 55 * min(n, 19)) for n in range(60)]
+    waits += [WaitSample(WALL_MS + 55 * n, "store", "2", 55 * min(n, 9)) for n in range(60)]
+    run.waits.write_bytes(msgspec.json.Encoder().encode_lines(waits))
+    assert not broken(judge(run).results)
+
+
+def unsent_lease(tmp_path, sent, withdrawn, fault):
     history = SyntheticHistory(policy=RetrySettings(5, 0, 0, 1.0, 0.0))
     history.enqueue("a")
     history.promote()
@@ -156,4 +169,4 @@ def test_a_lease_that_no_server_sent_costs_no_attempt(tmp_path, sent, withdrawn,
     run.replies.parent.mkdir()
     lines = [Sent(history.topic, "a", revision) for revision in revisions]
     run.replies.write_bytes(msgspec.json.Encoder().encode_lines(lines))
-    assert broken(judge(run).results) == expected
+    return run
