@@ -118,10 +118,17 @@ def judge(
     """
     with _collector_off():
         started, limited = time.perf_counter(), run.limited_journal
+        history, final = read_history(run.history), run.read_final()
+        phases = {note.value.phase for note in history.notes if note.op == "phase"}
+        if final is not None and "load" in phases and "end" not in phases:
+            # Judged against the store's final state, the missing requests would look like losses.
+            raise BadHistoryError(
+                f"{run.history.name} stops before the end of the run; copy the whole file again"
+            )
         judgement = judge_history(
-            read_history(run.history),
+            history,
             read_journal(run.journal) if run.journal.exists() else None,
-            run.read_final(),
+            final,
             bounds=bounds or Bounds(),
             checkers=checkers,
             required=required_gates(run.schedule),

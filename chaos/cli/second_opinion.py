@@ -101,11 +101,11 @@ def second_opinion(
         results = msgspec.json.decode(run.results.read_bytes(), type=Results)
         missing = unnamed(opinion, results)
         disagreed += len(missing)
-        undecided += len(opinion.undecided)
+        undecided += len(opinion.undecided) if opinion.tasks else 1
         print(
             f"{run.folder.name}: {opinion.tasks:,} tasks, {opinion.operations:,} operations; "
             f"{len(opinion.impossible)} not linearizable, {len(opinion.undecided)} undecided; "
-            f"ddq's checker: {results.verdict}"
+            f"ddq's checker, in {run.results.name}: {results.verdict}"
         )
         for task in missing:
             print(
@@ -121,7 +121,7 @@ def register(app: typer.Typer) -> None:
     """Adds it to the program."""
     app.command(
         epilog="Exit status: 0 both checkers agree, 1 they disagree, 2 Porcupine could not decide "
-        "every task."
+        "every task, or a history has no task."
     )(second_opinion)
 
 

@@ -173,3 +173,9 @@ def test_the_command_names_a_task_that_the_judge_does_not(
     assert "no valid order explains retrieve" in capsys.readouterr().out
     write_results(Run(tmp_path), results)
     assert main(["second-opinion", str(tmp_path)]) == 0
+
+
+def test_an_empty_history_is_undecided(tmp_path):
+    write_results(Run(tmp_path), Edited().judged(tmp_path))
+    Run(tmp_path).history.write_text("")
+    assert main(["second-opinion", str(tmp_path)]) == 2

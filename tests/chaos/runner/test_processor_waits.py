@@ -20,12 +20,14 @@ from chaos.eventually import eventually
 from chaos.faults import Mode
 from chaos.history.notes import PhaseNote
 from chaos.history.operations import RetrySettings
+from chaos.history.reader import BadHistoryError
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from chaos.history.waits import WaitSample, read_waits
 from chaos.plan.plan import RunPlan, save_plan
 from chaos.runner.monitors.processor_waits import processor_waits
 from tests.chaos.checker.test_promises import broken, g14, judged, ready_for_a_second
+from tests.chaos.checker.test_recovery import LIMIT_S, outage
 
 BUSY = "import os\nos.sched_setaffinity(0, {int(os.environ['CPU'])})\nwhile True: pass"
 
@@ -158,7 +160,7 @@ def test_time_waited_for_a_processor_does_not_count_as_a_delivery_that_is_late(
 
 def write_stall(run, at_ms, length_ms):
     """Write the timer samples of a machine that stalled once."""
-    times_ms = [*range(0, at_ms + 1, 50), *range(at_ms + length_ms + 50, 20_000, 50)]
+    times_ms = [*range(0, at_ms + 1, 50), *range(at_ms + length_ms + 50, 60_000, 50)]
     samples = [WaitSample(WALL_MS + t, "timer", "probe", length_ms * (t > at_ms)) for t in times_ms]
     run.waits.write_bytes(msgspec.json.Encoder().encode_lines(samples))
 
@@ -200,10 +202,7 @@ def test_the_waits_of_a_process_that_still_sleeps_excuse_nothing(tmp_path, ran_m
     ("late_s", "stall_ms", "late"), [(0.5, 1_000, True), (0.5, 9_000, False), (3.5, 9_000, True)]
 )
 def test_on_an_overloaded_machine_brief_waits_excuse_a_little(tmp_path, late_s, stall_ms, late):
-    history = late_by(late_s)
-    history.note("harness", "phase", PhaseNote(calm.CALM))
-    history.wait(11)
-    history.note("harness", "phase", PhaseNote("drain"))
+    history = with_calm(late_by(late_s))
     run = write_run(tmp_path, history)
     write_stall(run, 5_000, stall_ms)
     kinds = ("scheduler", "store")
@@ -211,3 +210,53 @@ def test_on_an_overloaded_machine_brief_waits_excuse_a_little(tmp_path, late_s, 
     with run.waits.open("ab") as file:
         file.write(msgspec.json.Encoder().encode_lines(brief))
     assert ("G6" in broken(judged(tmp_path, history))) == late
+
+
+def with_calm(history):
+    history.note("harness", "phase", PhaseNote(calm.CALM))
+    history.wait(11)
+    history.note("harness", "phase", PhaseNote("drain"))
+    return history
+
+
+@pytest.mark.parametrize(("stall_ms", "late"), [(35_000, True), (50_000, False)])
+def test_an_overloaded_machine_is_not_blamed_for_a_slow_recovery(tmp_path, stall_ms, late):
+    run = write_run(tmp_path, with_calm(outage(5, 2 * LIMIT_S, task_waits=False)))
+    write_stall(run, 1_000, stall_ms)
+    assert ("G6" in broken(judge(run).results)) == late
+
+
+@pytest.mark.parametrize("kept_count", [0, 100])
+def test_a_calm_phase_without_samples_proves_nothing(tmp_path, kept_count):
+    run = write_run(tmp_path, with_calm(late_by(0)))
+    write_stall(run, 0, 0)
+    save_plan(run.schedule, RunPlan("failover", 1, Mode.QUORUM), {calm.FREE_SHARE: 0.5}, [])
+    assert judge(run).results.verdict == "VALID"
+    run.waits.write_text("".join(run.waits.read_text().splitlines(keepends=True)[:kept_count]))
+    assert judge(run).results.verdict == "UNKNOWN"
+
+
+def test_a_history_that_lacks_its_end_is_not_judged_against_the_final_state(tmp_path):
+    history = late_by(0)
+    history.note("harness", "phase", PhaseNote("load"))
+    with pytest.raises(BadHistoryError, match="stops before the end of the run"):
+        judge(write_run(tmp_path, history))
+    history.note("harness", "phase", PhaseNote("end"))
+    assert judge(write_run(tmp_path, history)).results.verdict == "VALID"
+
+
+async def test_a_node_is_found_however_long_it_waits_and_a_sentinel_is_no_store(tmp_path):
+    path, folder = Run(tmp_path).waits, tmp_path / "store"
+    folder.mkdir()
+    store = 'exec -a store-server /bin/bash -c "sleep 60; :"'
+    waiting = f'until [ -s "$0" ]; do sleep 0.1; done; sleep 12; {store}'
+    async with AsyncExitStack() as stack:
+        node, sentinel = [
+            await launch(["/bin/bash", "-c", *words], log=tmp_path / "idle.log", cwd=folder)
+            for words in ([waiting, str(path), "node"], [f"{store} --sentinel"])
+        ]
+        stack.push_async_callback(node.kill)
+        stack.push_async_callback(sentinel.kill)
+        async with processor_waits(tmp_path, path):
+            await eventually(lambda: str(node.pid) in {e.process for e in read_waits(path)}, 50.0)
+    assert {each.process for each in read_waits(path) if each.kind == "store"} == {str(node.pid)}
