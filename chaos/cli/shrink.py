@@ -65,6 +65,9 @@ def shrink_run(
         shrink(plan.schedules, fails, attempts)
     except _OutOfTimeError:
         out.print("out of time; shrink the run below to continue")
+    except KeyboardInterrupt:
+        out.print("interrupted; shrink the run below to continue")
+        raise
     finally:
         out.print(f"smallest failing run: {len(faults(best))} of {total} faults")
         for step in faults(best):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from chaos.checker.gates import Gate
 
 GATE_LABELS = {
+    "operations": "operations, without cancelled calls and the harness's own writes",
     "failovers": "failovers with confirmed writes before and after",
     "faults verified": "faults that were seen to take effect",
     "kinds of faults": "different kinds of faults injected",

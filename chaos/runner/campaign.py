@@ -248,7 +248,7 @@ def run_all(
         if verbose:
             show_outcomes(outcomes, console)
         counts = Counter(outcome.verdict for outcome in outcomes)
-        counts["not run"] = len(plans) - len(outcomes)
+        counts["not finished"] = len(plans) - len(outcomes)
         summary = ", ".join(f"{count} {verdict}" for verdict, count in counts.items() if count)
         console.print(f"{summary or 'no runs'}; reports are in {runs}", highlight=False)
     return outcomes

@@ -200,7 +200,7 @@ def _enqueues(view: RunView, found: Found, case: Case) -> None:
         if second.begin_ns - first.end_ns < keep_ns and second.reply.incarnation:
             summary = (
                 f"was created at {view.at(first)} as incarnation {first.reply.incarnation}, and "
-                f"by a repeat at {view.at(second)} as {second.reply.incarnation}"
+                f"by the same enqueue at {view.at(second)} as {second.reply.incarnation}"
             )
             found.anomalies.append(view.anomaly("G13", summary, case, first, second))
             return
