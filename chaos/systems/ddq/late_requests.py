@@ -1,16 +1,26 @@
-"""Makes requests that reach a server after their ``not_after``, as delayed packets do.
+"""Makes the requests that delayed packets bring to a server: expired ones, and duplicates.
 
-Each late request is modelled on a real one, and the server gets both at once, so it may run them in
-one script. No client recorded the late request. If it takes effect, the checker therefore finds a
-task that nobody enqueued, or a change that nobody requested.
+An expired request is modelled on a real one, and the server gets both at once, so it may run them
+in one script. A duplicate follows its original after a while, when another task may have the id.
+No client recorded these requests. If one takes effect, the checker therefore finds a task that
+nobody enqueued, or a change that nobody requested.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
 from copy import deepcopy
 from typing import Any
 
+from ddq.errors import DdqError
+
 RPCS = frozenset({"Enqueue", "Cancel", "Reschedule"})
+"""The RPCs that get an expired copy."""
+DUPLICATED_RPCS = frozenset({"Cancel", "BatchCancel", "Reschedule"})
+"""A duplicate Enqueue is left out, because it may rightly recreate a deleted topic."""
+DUPLICATE_AFTER_S = 0.3
 LONG_AGO_MS = 1_000
 """A time in 1970, which has passed even if a fault has set the store's clock back."""
 
@@ -20,6 +30,7 @@ class LateRequests:
 
     def __init__(self) -> None:
         self._latest_ids: dict[str, str] = {}
+        self._duplicates: set[asyncio.Task[None]] = set()
 
     def observe(self, name: str, request: Any) -> None:
         """Remember each topic's latest task, which a late Cancel or Reschedule will name."""
@@ -35,3 +46,15 @@ class LateRequests:
         else:
             late.id = self._latest_ids.get(request.topic, request.id)
         return late
+
+    def duplicate(self, serve: Callable[[], Awaitable[Any]]) -> None:
+        """Serve a request that has succeeded once more, in the background."""
+
+        async def later() -> None:
+            await asyncio.sleep(DUPLICATE_AFTER_S)
+            with contextlib.suppress(DdqError):
+                await serve()
+
+        task = asyncio.create_task(later(), name="chaos duplicate request")
+        self._duplicates.add(task)
+        task.add_done_callback(self._duplicates.discard)

@@ -4,7 +4,7 @@ While the file ``KIND.lose`` exists, a seeded share of the replies of scripts an
 after they took effect. Each type of request loses at most one reply in ``GAP_S``, so that a rare
 request is hit as often as a frequent one. A server's connection to the store also breaks now and
 then, while replies on it wait for their confirmation by the replicas, and the server gets requests
-that have expired (late_requests.py).
+that have expired or are duplicates (late_requests.py).
 
 The process appends each lost reply, and each lease that it sends, to ``replies.jsonl``; see
 chaos/history/replies.py. Both files are in its working directory.
@@ -184,7 +184,7 @@ def losing(losses: Losses) -> Iterator[None]:
             return await _stream(losses, serve, write)
         late.observe(name, request)
         if name in late_requests.RPCS and losses.strikes(("late", name)):
-            expired = _run(handler, late.beside(name, request), remaining_s, metadata)
+            expired = _run(handler, late.beside(name, request), remaining_s)
             serve = partial(_beside, serve, expired)
         try:
             reply = await serve()
@@ -193,6 +193,8 @@ def losing(losses: Losses) -> Iterator[None]:
             if name == "Retrieve" and "/" not in request.request_id and losses.loses("retry"):
                 raise _FinalError from None
             raise
+        if name in late_requests.DUPLICATED_RPCS and request.request_id and losses.is_on:
+            late.duplicate(partial(_run, handler, request, remaining_s))
         if name == "Retrieve":
             if not reply.tasks:
                 return reply
