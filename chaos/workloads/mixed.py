@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from chaos.workloads.actor import Actor, Workload, ms, refused
+from chaos.workloads.actor import TIMEOUTS_S, Actor, Workload, ms, refused
 from chaos.workloads.working import STREAM_EVERY, retrieve, stream, treat
 from ddq.client import UNLIMITED_ATTEMPTS, NewTask, OnConflict, RetryPolicy
+from ddq.errors import OutcomeUnknown
 
 MOST_DELAY_MS = 10_000
 SHORT_MS = 1_000
@@ -23,7 +24,7 @@ async def produce(actor: Actor) -> None:
     task = NewTask(task_id.encode(), task_id, delay=ms(delay_ms), retry_policy=policy)
     await actor.pace()
     with refused():
-        await recorder.enqueue_task(topic, task, timeout_s=actor.timeout_s())
+        await _enqueue(actor, topic, task)
         actor.load.recent.append((topic, task_id))
     if kind < 0.30:
         await asyncio.sleep(max(0.0, (delay_ms + rng.uniform(-12, 12)) / 1_000))
@@ -51,6 +52,17 @@ async def produce(actor: Actor) -> None:
     elif kind < 0.68 and actor.load.recent:
         with refused():
             await recorder.get_task(*rng.choice(actor.load.recent), timeout_s=4.0)
+
+
+async def _enqueue(actor: Actor, topic: str, task: NewTask) -> None:
+    """Enqueue a task, and look it up if the outcome is unknown, as an application would.
+
+    The lookup must not show a write that is unconfirmed, and that a failover then loses.
+    """
+    try:
+        await actor.recorder.enqueue_task(topic, task, timeout_s=actor.timeout_s())
+    except OutcomeUnknown:
+        await actor.recorder.get_task(topic, task.id or "", timeout_s=min(TIMEOUTS_S))
 
 
 async def _debounce(actor: Actor, topic: str, task_id: str) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,10 +12,10 @@ from chaos.history.recorder import Recorder
 from chaos.history.streams import RecordedStreams
 from chaos.history.writer import HistoryWriter
 from chaos.plan.scenarios.catalogue import scenario
-from chaos.workloads import few_ids, operators
+from chaos.workloads import few_ids, mixed, operators
 from chaos.workloads.actor import Actor, Load, refused
-from ddq.client import Client
-from ddq.errors import NotConnected
+from ddq.client import Client, NewTask
+from ddq.errors import NotConnected, OutcomeUnknown
 
 
 async def test_revisions_are_refused_without_a_backlog(server, tmp_path):
@@ -50,3 +51,12 @@ async def test_a_short_lived_topic_is_deleted_after_a_failed_call(
             with refused():
                 await operators._short_lived(actor, "t")
             assert [topic.name async for topic in client.list_topics()] == []
+
+
+async def test_an_enqueue_with_an_unknown_outcome_is_looked_up():
+    recorder = AsyncMock()
+    recorder.enqueue_task.side_effect = [None, OutcomeUnknown("lost")]
+    actor = Actor(Load(["t"], 100), recorder, None, None, random.Random(1), 0, 1.0)
+    for task_id in ("confirmed", "unknown"):
+        await mixed._enqueue(actor, "t", NewTask(id=task_id))
+    assert [call.args for call in recorder.get_task.await_args_list] == [("t", "unknown")]
