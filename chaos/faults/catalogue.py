@@ -32,7 +32,7 @@ from chaos.faults.orders import (
 from chaos.faults.partitions import partition
 from chaos.faults.power import PowerLossFault
 from chaos.faults.replies import LostRepliesFault
-from chaos.faults.settings import PriorityFault, UnconfiguredReplicaFault
+from chaos.faults.settings import PriorityFault, UnconfiguredReplicaFault, WritesRejectedFault
 from chaos.faults.signals import (
     FailpointFault,
     KillFault,
@@ -469,6 +469,17 @@ KINDS: tuple[Kind, ...] = (
         UnconfiguredReplicaFault,
         needs=frozenset({Ability.UNCONFIGURED}),
         hold=(2.0, 10.0),
+        topologies=_WITH_SENTINELS,
+    ),
+    Kind(
+        "writes-rejected",
+        FaultRow.SETTINGS,
+        "the master rejects every write for lack of replicas, and all connections stay open",
+        {"master": EVERY},
+        WritesRejectedFault,
+        hold=(6.0, 6.0),
+        # Long enough for the backoff of every retry to reach its limit of 5 s.
+        hold_min_ms=12_000,
         topologies=_WITH_SENTINELS,
     ),
     *OPERATOR_KINDS,

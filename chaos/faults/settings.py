@@ -1,4 +1,4 @@
-"""Replicas that are not alike, or not configured."""
+"""Faults in the store's settings: replicas that differ or are unknown, and rejected writes."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Streng
 from chaos.faults.targets import nodes, one
 
 _DEFAULT_PRIORITY = 100
+_MIN_REPLICAS = "min-replicas-to-write"
+_TOO_MANY = "99"
 
 
 class PriorityFault:
@@ -50,6 +52,42 @@ class PriorityFault:
             # One that is down comes back with the priority of its file.
             with contextlib.suppress(OSError):
                 await self._set(node, _DEFAULT_PRIORITY)
+
+
+class WritesRejectedFault:
+    """The master rejects every write, as if its replicas were down, and no connection breaks.
+
+    Without a reconnect or a failover, only ddq's own retries resume the work afterwards.
+    """
+
+    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:  # noqa: ARG002
+        self._cluster = context.cluster
+        self._target = target
+        self._changed: tuple[StoreNode, str] | None = None
+
+    async def inject(self) -> Evidence:
+        """Require more replicas than there are."""
+        node = one(await nodes(self._cluster, self._target), self._target)
+        self._changed = node, await self._required(node)
+        await self._cluster.command(node, "CONFIG", "SET", _MIN_REPLICAS, _TOO_MANY)
+        return {"node": node.name}
+
+    async def verify(self) -> Evidence:
+        """Check that the node still has the setting."""
+        assert self._changed is not None
+        if (found := await self._required(self._changed[0])) != _TOO_MANY:
+            raise DidNotHappenError(f"{self._changed[0].name} has {_MIN_REPLICAS} {found}")
+        return {}
+
+    async def heal(self) -> None:
+        """Restore the setting."""
+        changed, self._changed = self._changed, None
+        if changed is not None:
+            await self._cluster.command(changed[0], "CONFIG", "SET", _MIN_REPLICAS, changed[1])
+
+    async def _required(self, node: StoreNode) -> str:
+        reply = await self._cluster.command(node, "CONFIG", "GET", _MIN_REPLICAS)
+        return as_pairs(reply)[_MIN_REPLICAS]
 
 
 class UnconfiguredReplicaFault:

@@ -61,6 +61,7 @@ class Hand:
         process: the kind and target of the first fault that hits a process of ddq.
         idle: whether clients are disconnected from before the ``stays`` fault until after the
             failover that it causes, so that the servers go through that failover without traffic.
+        long_outage: the master rejects all writes for a while, before the fault that stays.
     """
 
     topology: Topology
@@ -72,6 +73,7 @@ class Hand:
     stays: tuple[str, str] | None = None
     process: tuple[str, str] | None = None
     idle: bool = False
+    long_outage: bool = False
 
     def bears(self, kind: Kind) -> bool:
         """Return whether the run's mode and topology allow this kind of fault at some target."""
@@ -140,7 +142,19 @@ def deal(number: int) -> list[Hand]:
     others = [hand for hand in hands if hand.topology is not Topology.CLUSTER]
     for row in rng.sample(rows, len(rows)):
         _least_loaded(others, _of_the_store(row)).rows.append(row)
+    min(filter(_suits_a_long_outage, hands), key=lambda hand: hand.load).long_outage = True
     return hands
+
+
+def _suits_a_long_outage(hand: Hand) -> bool:
+    """Return whether a hand can end with a long outage.
+
+    Behind an endpoint, schedulers resubscribe after an error and rescan every shard, which would
+    hide a retry that gave up. A cold start and a lone scheduler need the end of the run themselves.
+    """
+    has_cold_start = any(kind.name == _COLD_START for kind in hand.operator)
+    is_taken = has_cold_start or ONE_SCHEDULER in hand.features
+    return hand.topology is Topology.SENTINEL and not is_taken
 
 
 def _least_loaded(hands: Iterable[Hand], kinds: list[Kind]) -> Hand:
@@ -281,6 +295,9 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
     if ONE_SCHEDULER in plan.variant and possible(kind_named(cut.kind), cut.target):
         middle.append(schedule([cut]))
         quiet_ms = round(QUIET * plan.down_after_ms)
+    if hand.long_outage and (outage := track([kind_named("writes-rejected")], lambda *_: True)):
+        middle.append(schedule(outage))
+        quiet_ms = plan.bounds().recovery_ms
     stays = track(KINDS, lambda kind, at: may_stay(kind, at) and hand.stays == (kind.name, at))
     left = [
         replace(step, stays=True, wait_ms=quiet_ms + plan.down_after_ms, hold_ms=plan.down_after_ms)

@@ -81,6 +81,7 @@ EFFECTS: Mapping[str, Effect] = {
             "full-disk",
             "priorities",
             "stray-replica",
+            "writes-rejected",
             "cold-start",
             "replace-host",
             "extra-replica",

@@ -404,6 +404,11 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
         gates={"tasks due together": 200},
     ),
     ScriptedScenario(
+        "writes-rejected",
+        "schedulers and servers resume by their own retries after an outage without a failover",
+        lambda rng: [[step("writes-rejected", "master", rng.uniform(6.0, 8.0))]],
+    ),
+    ScriptedScenario(
         "everything",
         "no promise is broken when ddq's processes are killed and paused while the store fails "
         "over",

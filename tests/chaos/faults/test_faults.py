@@ -102,6 +102,7 @@ async def test_faults_of_a_sentinel_cluster_happen_and_are_undone(tmp_path: Path
         Step("script-flush", "master"),
         Step("priorities", "replica", {"priority": 0}),
         Step("stray-replica", "master"),
+        Step("writes-rejected", "master", hold_ms=100),
         Step("failover", "master", {"coordinated": True}),
         Step("truncated-log", "master", {"tail_bytes": 100}),
     ]

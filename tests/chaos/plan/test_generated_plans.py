@@ -122,3 +122,11 @@ def test_the_cluster_of_every_round_loses_a_master():
         (plan,) = (plan for plan in dealt(number) if topology(plan) is Topology.CLUSTER)
         kills = [step.target for step in faults(plan.schedules) if step.kind == "kill"]
         assert any(target.startswith("master") for target in kills), plan.name
+
+
+def test_every_round_has_a_long_outage_without_a_failover():
+    for number in ROUNDS:
+        plans = dealt(number)
+        steps = [step for plan in plans for step in faults(plan.schedules)]
+        (outage,) = (step for step in steps if step.kind == "writes-rejected")
+        assert outage.hold_ms >= 12_000
