@@ -9,7 +9,7 @@ from chaos.history.notes import TopicSettings
 from chaos.history.operations import RetrySettings
 from models import operations as spec
 from models.operations import State
-from models.queue import Shard, Task, step
+from models.queue import Shard, Task, offers_of, step
 
 WALL_MS = 1_800_000_000_000
 MS = 1_000_000
@@ -69,7 +69,7 @@ class SyntheticStore:
             old = before.tasks.get(task.id)
             if old is not None and old.revision == task.revision:
                 continue
-            self._write(_name(operation, old, task), old, task, tag)
+            self._write(_name(operation, before, task), old, task, tag)
         return response.results[0]
 
     def _write(self, op: str, old: Task | None, new: Task, tag: str) -> None:
@@ -137,11 +137,15 @@ class SyntheticStore:
         self.step(spec.ExpireTasks(self.nonce, self.epoch, 4_000, 100))
 
 
-def _name(operation: spec.Operation, old: Task | None, new: Task) -> str:
-    name = type(operation).__name__.lower()
+def _name(operation: spec.Operation, before: Shard, new: Task) -> str:
+    name, old = type(operation).__name__.lower(), before.tasks.get(new.id)
     if name == "deletedead" or (name != "purge" and new.state == State.PURGED):
         return "purge"
-    if name in {"reap", "withdraw"} and old is not None and new.attempt < old.attempt:
+    # A reap refunds only a withdrawn lease. Any other attempt that it gives back must stay an
+    # expiry in the journal, where the checker sees the wrong count.
+    if name == "reap" and old is not None and offers_of(before, old.token) == (0, 0):
+        return "refund"
+    if name == "withdraw" and old is not None and new.attempt < old.attempt:
         return "refund"
     if name in {"retrieve", "expiretasks"} and new.state == State.DEAD:
         return "expire_task"

@@ -13,6 +13,8 @@ ACCUSED = (7100, 7283, 14553, 14903, 18952, 100081, 100111, 100233)
 """Right histories that a judge has found INVALID, or that were not right."""
 MISSED = (32, 146, 167, 1252, 1415, 1552, 2413, 2512, 3439, 4044, 5463, 13942, 18898, 20290, 38568)
 """Wrong histories that a judge has found VALID."""
+UNSENT = (1798514855, 1798515422)
+"""Wrong histories in which a reap gives back the attempt of a lease that no client received."""
 
 
 @pytest.mark.parametrize("seed", [*SEEDS, *ACCUSED])
@@ -25,6 +27,6 @@ def test_histories_with_expiry_and_keys_are_valid(tmp_path: Path, seed: int) -> 
     assert not false_alarm(tmp_path, seed, options=True)
 
 
-@pytest.mark.parametrize("seed", MISSED)
+@pytest.mark.parametrize("seed", [*MISSED, *UNSENT])
 def test_wrong_histories_that_were_missed_are_named(tmp_path: Path, seed: int) -> None:
     assert judge_wrong(tmp_path, seed).outcome is Outcome.NAMED
