@@ -214,7 +214,7 @@ def losing(losses: Losses) -> Iterator[None]:
 
 async def _beside(serve: Callable[[], Awaitable[Any]], other: Awaitable[Any]) -> Any:
     """Serve a request together with another one, whose outcome nobody learns."""
-    outcome, _ = await asyncio.gather(serve(), other, return_exceptions=True)
+    outcome: Any = (await asyncio.gather(serve(), other, return_exceptions=True))[0]
     if isinstance(outcome, BaseException):
         raise outcome
     return outcome

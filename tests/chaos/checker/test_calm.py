@@ -1,5 +1,6 @@
 """Idle time and the calm phase excuse nothing, and one server's stall is not hidden by another."""
 
+import msgspec
 import pytest
 
 from chaos.checker.bounds import Bounds
@@ -8,7 +9,8 @@ from chaos.checker.judge import judge
 from chaos.faults import Mode
 from chaos.history.notes import PhaseNote, RoleNote, StopNote
 from chaos.history.operations import Topic
-from chaos.history.synthetic import SyntheticHistory, write_run
+from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
+from chaos.history.waits import WaitSample
 from chaos.plan.plan import RunPlan, save_plan
 from tests.chaos.checker.test_promises import broken, explanation, judged
 
@@ -129,6 +131,9 @@ def test_a_run_without_enough_calm_is_unknown(tmp_path, seconds, waits, fails_ov
     history.wait(0.1)
     enter(history, "drain")
     run = write_run(tmp_path, history)
+    run.waits.write_bytes(
+        msgspec.json.encode(WaitSample(WALL_MS + 60_000, "timer", "probe", 0)) + b"\n"
+    )
     save_plan(run.schedule, RunPlan("failover", 1, Mode.QUORUM), calm.GATES, [])
     assert judge(run).results.verdict == verdict
 
