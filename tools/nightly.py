@@ -39,6 +39,8 @@ from tools.repo import ROOT
 GRACE_S = 30 * 60
 """A step that runs this long past its job's budget is taken to hang."""
 _PYTHON = (sys.executable, "-m")
+_MAKE = ("make", "ARGS=")
+"""Without the empty value, a step would inherit the job names of `make nightly-jobs ARGS=...`."""
 _DEFAULT_STORE = "valkey-9"
 _T = TypeVar("_T")
 
@@ -138,7 +140,7 @@ def _chaos(budget: Budget) -> Iterator[Step]:
 def _procedure(name: str) -> Callable[[Budget], Iterable[Step]]:
     """Return a job of one step, so that the procedure runs whatever the budget is."""
     broken = r"\bINVALID\b|requests failed$"
-    return lambda budget: [Step(("make", f"chaos-{name}", f"SEED={budget.seed}"), broken)]
+    return lambda budget: [Step((*_MAKE, f"chaos-{name}", f"SEED={budget.seed}"), broken)]
 
 
 def _power(budget: Budget) -> Iterator[Step]:
@@ -155,12 +157,12 @@ def _compare(budget: Budget) -> Iterator[Step]:
 
 JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "audit": (0.5, lambda _: [Step((*_PYTHON, "tools.audit"), r"Found \d+ known vulnerabilit")]),
-    "secrets": (0.5, lambda _: [Step(("make", "lint-secrets-history"), "leaks found")]),
+    "secrets": (0.5, lambda _: [Step((*_MAKE, "lint-secrets-history"), "leaks found")]),
     "lateness": (0.5, lambda _: [Step((*_PYTHON, "tests.bench.lateness"))]),
-    "failover": (14, lambda _: [Step(("make", "failover"), r"\bINVALID\b")]),
+    "failover": (14, lambda _: [Step((*_MAKE, "failover"), r"\bINVALID\b")]),
     "rolling": (1.5, _procedure("rolling")),
     "migrate": (1, _procedure("migrate")),
-    "kubernetes": (8, lambda _: [Step(("make", "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
+    "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
     "tests": (8, _tests),
     "barrier": (3, _barrier),
     "histories": (3, _histories),
@@ -237,7 +239,7 @@ def main(arguments: list[str] | None = None) -> int:
     deadline_s = time.monotonic() + 60 * options.minutes
     outcomes: dict[str, list[str]] = {}
     if {"chaos", "cluster-mutations"} & set(names):
-        build = Step(("make", "chaos-image", f"CLUSTER={options.cluster}"))
+        build = Step((*_MAKE, "chaos-image", f"CLUSTER={options.cluster}"))
         outcomes["image"] = [run_step(build, folder / "image.log", GRACE_S)]
     for position, name in enumerate(names):
         weight, steps = JOBS[name]

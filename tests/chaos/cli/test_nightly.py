@@ -71,7 +71,7 @@ def test_the_jobs_run_the_failover_tests_and_the_procedures(tmp_path):
         step for job in ("failover", "rolling", "migrate") for step in nightly.JOBS[job][1](budget)
     ]
     assert [" ".join(step.command) for step in steps] == [
-        "make failover", "make chaos-rolling SEED=7", "make chaos-migrate SEED=7",
+        "make ARGS= failover", "make ARGS= chaos-rolling SEED=7", "make ARGS= chaos-migrate SEED=7",
     ]  # fmt: skip
 
 
@@ -85,7 +85,7 @@ def test_the_jobs_run_the_failover_tests_and_the_procedures(tmp_path):
 )
 def test_a_cluster_that_does_not_start_is_no_defect_of_the_chart(output, outcome, tmp_path):
     (step,) = nightly.JOBS["kubernetes"][1](nightly.Budget(1, 7, "docker", tmp_path))
-    assert step.command == ("make", "test-kubernetes")
+    assert step.command == ("make", "ARGS=", "test-kubernetes")
     failing = nightly.Step(("sh", "-c", f"echo '{output}'; false"), step.defect)
     assert nightly.run_step(failing, tmp_path / "log", 60) == outcome
 
@@ -136,3 +136,13 @@ def test_a_terminated_job_stops_its_step(tmp_path):
     with pytest.raises(ProcessLookupError):
         os.kill(step, 0)
     assert job.returncode == 130
+
+
+@pytest.mark.parametrize("job", ["failover", "rolling", "migrate"])
+def test_a_step_does_not_inherit_the_job_names(tmp_path, job):
+    (step,) = nightly.JOBS[job][1](nightly.Budget(1, 1, "process", tmp_path))
+    # What `make nightly-jobs ARGS=...` passes to its children.
+    env = os.environ | {"ARGS": "some-job", "MAKEFLAGS": " -- ARGS=some-job"}
+    printed = subprocess.check_output([*step.command, "--dry-run"], cwd=ROOT, env=env, text=True)
+    assert job in printed
+    assert "some-job" not in printed
