@@ -156,6 +156,10 @@ def draw_design(seed: int, deployed: Deployed, always: Collection[str] = ()) -> 
         # Each feature has its own generator, so a new feature does not change what old seeds draw.
         if name in always or random.Random(f"feature/{seed}/{name}").random() < FEATURE_SHARE
     ]
+    if deployed.default is Durability.ALL and Durability.ALL not in deployed.durabilities:
+        # A data node stays down, so no lookup of a deleted topic is confirmed. Each one delays the
+        # worker's other topics by 1 s, which is an exception to G14 (ADR 020).
+        features = [name for name in features if name != "deletion"]
     rng = random.Random(f"design/{seed}")
     return Design(
         seed,

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.application.generator import Deployed, draw_design
 from chaos.cli.app import main
 from chaos.faults import KINDS, FaultRow, Mode, kind
 from chaos.faults.model import Topology
@@ -15,6 +16,7 @@ from chaos.plan.scenarios.catalogue import CORE
 from chaos.plan.shrink import faults
 from chaos.plan.user_config import Setup
 from chaos.runner.campaign import RunOutcome
+from ddq.client import Durability
 
 PLAN = RunPlan("exploratory", 0, Mode.QUORUM, cluster="docker")
 ROUNDS = range(40)
@@ -130,3 +132,12 @@ def test_every_round_has_a_long_outage_without_a_failover():
         steps = [step for plan in plans for step in faults(plan.schedules)]
         (outage,) = (step for step in steps if step.kind == "writes-rejected")
         assert outage.hold_ms >= 12_000
+
+
+def test_no_topic_is_deleted_while_the_default_durability_is_unavailable():
+    def deletes(*durabilities):
+        deployed = Deployed(durabilities, Durability.ALL)
+        return "deletion" in draw_design(1, deployed, always=["deletion"]).features
+
+    assert deletes(Durability.QUORUM, Durability.ALL)
+    assert not deletes(Durability.QUORUM)
