@@ -12,12 +12,13 @@ from chaos.checker.bounds import Bounds
 from chaos.checker.end_to_end import Findings
 from chaos.checker.excuses.calm import calm_span
 from chaos.checker.excuses.excuses import Excuses
+from chaos.checker.excuses.faults import LOST_REPLIES
 from chaos.checker.excuses.intervals import RunFacts
 from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.cases import Case, Delivery, Grouped
 from chaos.checker.facts.store_clock import StoreClock, clock_error_ms
-from chaos.checker.facts.timeline import MS, Timeline, timeline
+from chaos.checker.facts.timeline import MS, Quiet, Timeline, timeline
 from chaos.checker.verdict import Anomaly
 from chaos.history.journal import Entry, Journal
 from chaos.history.notes import TopicSettings
@@ -98,15 +99,18 @@ class RunView:
         """Return Retrieves that got one shard's tasks and may have lost another shard's reply.
 
         Such a call overlapped a fault, returned fewer tasks than it asked for, and was slow enough
-        to have waited for the missing reply.
+        to have waited for the missing reply. The fault ``lost-replies`` fails a reply at once, so a
+        call that overlaps that fault need not be slow.
         """
         faults = self.timeline.quiet(0)
+        lossy = [(w.begin_ns, w.end_ns) for w in self.timeline.windows if w.kind == LOST_REPLIES]
+        losses = Quiet(sorted(lossy), 0)
         return [
             op
             for op in self.grouped.retrieves
             if op.ok
             and 0 < len(op.reply.leases) < op.request.max_tasks
-            and op.end_ns - op.begin_ns > SLOW_NS
+            and (op.end_ns - op.begin_ns > SLOW_NS or losses.troubled(op.begin_ns, op.end_ns))
             and sum(self.settings(topic).shards for topic in op.request.topics) > 1
             and faults.troubled(op.begin_ns, op.end_ns)
         ]

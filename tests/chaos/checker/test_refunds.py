@@ -75,22 +75,29 @@ def test_many_lost_retrieves_do_not_exhaust_the_search(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("shards", "fault", "allowed"), [(2, True, True), (2, False, False), (1, True, False)]
+    ("shards", "fault", "took_s", "allowed"),
+    [
+        (2, ("kill", "master"), 0.4, True),
+        (2, None, 0.4, False),
+        (1, ("kill", "master"), 0.4, False),
+        (2, ("kill", "master"), 0.01, False),
+        (2, ("lost-replies", "api"), 0.01, True),
+    ],
 )
-def test_a_reply_may_lack_the_lease_of_a_shard_that_failed(tmp_path, shards, fault, allowed):
+def test_a_reply_may_lack_the_lease_of_a_failed_shard(tmp_path, shards, fault, took_s, allowed):
     history = SyntheticHistory()
     history.settings = msgspec.structs.replace(history.settings, shards=shards)
     history.enqueue("sent")
     history.promote()
     if fault:
-        history.fault("kill", "master", "inject")
+        history.fault(*fault, "inject")
     history.lease(max_tasks=4)
     reply = history.events[-1]
     history.enqueue("unsent")
     history.promote()
     history.lease(process="nobody")
     del history.events[-2:]
-    history.wait(0.4)
+    history.wait(took_s)
     reply["time_ns"] = history.now_ns
     said = explanation(judged(tmp_path, history, drained=False))
     assert ("no request can have asked for it" not in said) == allowed
