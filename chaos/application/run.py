@@ -71,6 +71,7 @@ class Application:
         self._path = log
         self._traffic = traffic
         self._rate = rate
+        self._slowdown = 1.0
         self._producer = DriverProcess(producer, log.parent, self._receive)
         self.workers = [DriverProcess(each, log.parent, self._receive) for each in workers]
         self._drivers = [self._producer, *self.workers]
@@ -135,6 +136,10 @@ class Application:
         """Play stories at the same time, beside the usual traffic."""
         await asyncio.gather(*map(self._tell, stories))
 
+    def slow_down(self, factor: float) -> None:
+        """Multiply the gaps between bursts and between stories by ``factor`` from now on."""
+        self._slowdown = factor
+
     def stop_producing(self) -> None:
         """Enqueue no further tasks."""
         self._draining.set()
@@ -171,7 +176,7 @@ class Application:
                 if len(self._replies) < IN_FLIGHT_MAX_COUNT:
                     for task in burst:
                         group.create_task(self._submit(task))
-                await self._pause(len(burst) / self._rate)
+                await self._pause(self._slowdown * len(burst) / self._rate)
 
     async def _pause(self, seconds: float) -> None:
         """Sleep, but not beyond the beginning of the drain."""
@@ -197,7 +202,7 @@ class Application:
                     return
                 told = self._tell_and_wait(story) if stream.awaits_handlers else self._tell(story)
                 group.create_task(told).add_done_callback(lambda _: slots.release())
-                await self._pause(gap_s)
+                await self._pause(self._slowdown * gap_s)
 
     async def _tell_and_wait(self, story: Story) -> None:
         ids = {request.id for step in story for request in step.requests}
