@@ -150,7 +150,8 @@ def _suits_a_long_outage(hand: Hand) -> bool:
     """Return whether a hand can end with a long outage.
 
     Behind an endpoint, schedulers resubscribe after an error and rescan every shard, which would
-    hide a retry that gave up. A cold start and a lone scheduler need the end of the run themselves.
+    hide a retry that gave up. A run with a cold start or a lone scheduler already ends with a fault
+    of its own.
     """
     has_cold_start = any(kind.name == _COLD_START for kind in hand.operator)
     is_taken = has_cold_start or ONE_SCHEDULER in hand.features

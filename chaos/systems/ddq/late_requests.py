@@ -16,7 +16,7 @@ from typing import Any
 
 from ddq.errors import DdqError
 
-RPCS = frozenset({"Enqueue", "Cancel", "Reschedule"})
+EXPIRED_RPCS = frozenset({"Enqueue", "Cancel", "Reschedule"})
 """The RPCs that get an expired copy."""
 DUPLICATED_RPCS = frozenset({"Cancel", "BatchCancel", "Reschedule"})
 """A duplicate Enqueue is left out, because it may rightly recreate a deleted topic."""
@@ -37,8 +37,8 @@ class LateRequests:
         if name == "Enqueue" and request.task.id:
             self._latest_ids[request.topic] = request.task.id
 
-    def beside(self, name: str, request: Any) -> Any:
-        """Return an expired copy of a request of one of ``RPCS``, for another task."""
+    def expired_copy(self, name: str, request: Any) -> Any:
+        """Return an expired copy of a request of one of ``EXPIRED_RPCS``, for another task."""
         late = deepcopy(request)
         late.not_after.FromMilliseconds(LONG_AGO_MS)
         if name == "Enqueue":

@@ -129,7 +129,7 @@ def _fields(message: Any) -> Iterator[tuple[str, object]]:
 
 
 @contextmanager
-def breaking(losses: Losses) -> Iterator[None]:
+def breaking_connections(losses: Losses) -> Iterator[None]:
     """Hide the confirmation of some replicated writes, and then break their connection.
 
     A real break rarely finds a reply that waits for its confirmation and whose write survives.
@@ -183,9 +183,9 @@ def losing(losses: Losses) -> Iterator[None]:
         if write is not None:
             return await _stream(losses, serve, write)
         late.observe(name, request)
-        if name in late_requests.RPCS and losses.strikes(("late", name)):
-            expired = _run(handler, late.beside(name, request), remaining_s)
-            serve = partial(_beside, serve, expired)
+        if name in late_requests.EXPIRED_RPCS and losses.strikes(("late", name)):
+            expired = _run(handler, late.expired_copy(name, request), remaining_s)
+            serve = partial(_serve_with, serve, expired)
         try:
             reply = await serve()
         except WriteOutcomeUnknown:
@@ -207,12 +207,12 @@ def losing(losses: Losses) -> Iterator[None]:
     with (
         mock.patch.object(PendingRequest, "answer", answer),
         mock.patch.object(RpcHandler, "run", run),
-        breaking(losses),
+        breaking_connections(losses),
     ):
         yield
 
 
-async def _beside(serve: Callable[[], Awaitable[Any]], other: Awaitable[Any]) -> Any:
+async def _serve_with(serve: Callable[[], Awaitable[Any]], other: Awaitable[Any]) -> Any:
     """Serve a request together with another one, whose outcome nobody learns."""
     outcome: Any = (await asyncio.gather(serve(), other, return_exceptions=True))[0]
     if isinstance(outcome, BaseException):

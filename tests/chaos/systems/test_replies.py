@@ -15,9 +15,9 @@ from chaos.eventually import eventually
 from chaos.faults import DidNotHappenError, FaultContext, kind
 from chaos.history.replies import Sent, read_replies
 from chaos.history.writer import HistoryWriter
-from chaos.systems.ddq.late_requests import RPCS
+from chaos.systems.ddq.late_requests import EXPIRED_RPCS
 from chaos.systems.ddq.process import DdqProcess
-from chaos.systems.ddq.replies import UNCONFIRMED_S, Losses, breaking, losing
+from chaos.systems.ddq.replies import UNCONFIRMED_S, Losses, breaking_connections, losing
 from chaos.workloads import find_workload
 from chaos.workloads.client_pool import NO_RETRY_EVERY, ClientPool
 from ddq.client import Client
@@ -95,7 +95,7 @@ async def test_a_connection_breaks_while_replicated_writes_look_unconfirmed(tmp_
         async def write():
             return await connection.send([("INCR", "n"), ("WAIT", 2, 30_000), ("ROLE",)], 60)
 
-        with breaking(Losses(control, tmp_path / "replies.jsonl")):
+        with breaking_connections(Losses(control, tmp_path / "replies.jsonl")):
             assert (await write())[:2] == [1, 0]
             await asyncio.sleep(UNCONFIRMED_S)
             with pytest.raises(ReplyLostError):
@@ -104,7 +104,7 @@ async def test_a_connection_breaks_while_replicated_writes_look_unconfirmed(tmp_
         await connection.close()
 
 
-@pytest.mark.parametrize("name", sorted(RPCS))
+@pytest.mark.parametrize("name", sorted(EXPIRED_RPCS))
 async def test_an_expired_request_for_another_task_arrives_beside_a_real_one(tmp_path, name):
     control, seen = tmp_path / "api.lose", []
     control.write_text('{"share": 1.0, "seed": 0}')
