@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from ddq.cli.exits import CommandError, ExitCode
 from ddq.config import Settings, StartupError
+from ddq.errors import StoreUnreachable
 
 if TYPE_CHECKING:
     from ddq.store.pipeline.runner import Call
@@ -38,6 +40,24 @@ async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple
         )
     store = open_store(open_topology(url), settings)
     try:
+        await _wait_for_silent_nodes(store, store_call(store).deadline_s)
         yield store, replace(store_call(store), durable=False)
     finally:
         await store.close()
+
+
+async def _wait_for_silent_nodes(store: Store, deadline_s: float) -> None:
+    """Retry the lookup of the masters until the deadline, for as long as it times out.
+
+    One lookup is too short for a busy machine. The command itself reports a lasting failure.
+    """
+    from ddq.store.topology.refresh import ANSWER_TIMEOUT_S  # noqa: PLC0415 - loaded when used
+
+    loop = asyncio.get_running_loop()
+    while (began_s := loop.time()) < deadline_s:
+        try:
+            await store.router.topology.masters(deadline_s)
+            return
+        except StoreUnreachable:
+            if loop.time() - began_s < ANSWER_TIMEOUT_S:
+                return

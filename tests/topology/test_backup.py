@@ -9,6 +9,7 @@ from ddq.cli import main
 from ddq.config import Settings
 from ddq.store.runtime.open import open_store
 from ddq.store.topology import open_topology, parse_store_url
+from ddq.store.topology.refresh import ANSWER_TIMEOUT_S
 from ddq.task import TopicSettings
 from tests.support.queue import call
 from tests.support.rpc import Producer
@@ -43,3 +44,23 @@ async def test_a_topic_spread_over_a_cluster_is_restored(sharded, tmp_path, flag
                 ids -= {each.task.id for each in leased}
     finally:
         await operator.close()
+
+
+@pytest.mark.slow
+async def test_a_backup_waits_for_a_node_that_is_silent_for_longer_than_one_lookup(
+    sharded, tmp_path
+):
+    operator = open_store(open_topology(parse_store_url(sharded.store_url)), SETTINGS)
+    try:
+        await operator.topics.create("jobs", 1, TopicSettings(), call())
+    finally:
+        await operator.close()
+    seed = sharded.shards[0][-1]
+    arguments = ["store", "backup", str(tmp_path / "backup"), "--store-timeout-ms", "60000"]
+    await sharded.pause(seed)
+    backup = asyncio.create_task(
+        asyncio.to_thread(main, [*arguments, "--store", f"cluster://{seed.address}"])
+    )
+    await asyncio.wait([backup], timeout=3 * ANSWER_TIMEOUT_S)
+    await sharded.resume(seed)
+    assert await backup == 0
