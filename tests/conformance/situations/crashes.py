@@ -64,6 +64,7 @@ async def slow_suspect(t: Trial) -> None:
     suspects = ("suspect-1", "suspect-2")
     for task_id in suspects:
         await t.add(task_id, sleep_s=FOREVER_S)
+        await t.reaches(task_id, TaskState.READY)  # Or the Retrieve may lease only one of them.
     await t.admin.retrieve(t.topic, max_tasks=2, lease=timedelta(seconds=1))
     for task_id in suspects:
         await t.reaches(task_id, TaskState.READY)
