@@ -30,9 +30,6 @@ LEAD_S = 0.15
 requests this long before the scheduler or the worker is stopped, so that they are in progress.
 Tasks on idle shards become due this long after the scheduler or the server is stopped."""
 IDLE_TASKS_COUNT = 4
-SLOWDOWN = 2.0
-"""The application's usual traffic is this much slower in the calm phase. At full pace it can
-saturate two cores, and a calm phase that is half spent waiting for a CPU makes the run UNKNOWN."""
 KILLED_LEASE_MAX_MS = 3_000
 """The longest ``leader_lease_ms`` at which the scheduler may get SIGKILL instead of SIGTERM. After
 a SIGKILL, tasks may be late for a whole lease, so a longer lease would leave too little of the calm
@@ -62,7 +59,6 @@ class CalmStops:
 
     async def play(self) -> None:
         """Stop a scheduler, a server and a worker in turn, with requests timed around the stops."""
-        self._application.slow_down(SLOWDOWN)
         tell = self._application.tell
         waiting = [
             self._idle.enqueue(round(1_000 * (at_s + LEAD_S)))

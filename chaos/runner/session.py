@@ -60,6 +60,9 @@ APPLICATION_DRAIN_TIMEOUT_S = 45.0
 LOAD_EXTRA_MAX_S = 30.0
 """How long the load may be extended to reach the required number of operations, and again to meet
 the application's gates. On a busy machine elections take longer, so fewer requests complete."""
+WORKLOAD_SLOWDOWN, APPLICATION_SLOWDOWN = 3.0, 2.0
+"""The usual traffic is this much slower in the calm phase. At full pace it can saturate two cores,
+and a calm phase that is half spent waiting for a CPU makes the run UNKNOWN."""
 
 OpenDeployment = Callable[[RunPlan, Path, Needs], AbstractAsyncContextManager[Deployment]]
 
@@ -273,7 +276,11 @@ class RecordedSession:
             return
         calm_ms = time.time() * 1_000 + self.plan.bounds().recovery_limit_ms
         if self._experiment.calm:
+            # Slow the workload down first, so that its backlog is gone when the calm phase begins.
+            self._pool.slow_down(WORKLOAD_SLOWDOWN)
             await asyncio.sleep(self.plan.bounds().recovery_limit_ms / 1_000)
+            if self._application is not None:
+                self._application.slow_down(APPLICATION_SLOWDOWN)
             self.enter(CALM)
             await asyncio.gather(
                 asyncio.sleep(CALM_S), *([self._stops.play()] if self._stops else [])

@@ -134,6 +134,8 @@ class Workload:
         shards: of each topic.
         pauses: producers write in bursts, so that a probe has to write between them.
         dead_retention_ms: of its last topic; the others keep their dead tasks.
+        calm_rate_min: the calm phase slows the producers down to this rate at most. It must leave
+            enough tasks for the gate "waits judged in the calm".
     """
 
     name: str
@@ -148,6 +150,7 @@ class Workload:
     blocking: bool = False
     pauses: bool = False
     dead_retention_ms: int = 0
+    calm_rate_min: float = 15.0
 
 
 __all__ = ["Actor", "Load", "Workload", "ms", "refused"]

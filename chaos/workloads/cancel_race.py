@@ -50,4 +50,5 @@ CANCEL_RACE = Workload(
     produce,
     work,
     producers=24,
+    calm_rate_min=30.0,  # Most tasks are cancelled before a worker gets them.
 )

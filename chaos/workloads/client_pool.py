@@ -172,6 +172,11 @@ class ClientPool:
         while not self.load.stopped.is_set():
             await self._workload.work(actor)
 
+    def slow_down(self, factor: float) -> None:
+        """Divide the producers' rate by ``factor``, but not to below the workload's minimum."""
+        rate = self.load.rate
+        self.load.rate = min(rate, max(rate / factor, self._workload.calm_rate_min))
+
     async def stop_producing(self) -> None:
         """Returns when the last producer has finished what it was at."""
         self.load.producing = False

@@ -96,4 +96,5 @@ FEW_IDS = Workload(
     "replacements, conflicts and revisions of few ids, in batches too",
     produce,
     work,
+    calm_rate_min=30.0,  # Most requests change a task instead of adding one.
 )

@@ -14,6 +14,7 @@ from chaos.history.writer import HistoryWriter
 from chaos.plan.scenarios.catalogue import scenario
 from chaos.workloads import few_ids, mixed, operators
 from chaos.workloads.actor import Actor, Load, refused
+from chaos.workloads.client_pool import ClientPool
 from ddq.client import Client, NewTask
 from ddq.errors import NotConnected, OutcomeUnknown
 
@@ -60,3 +61,15 @@ async def test_an_enqueue_with_an_unknown_outcome_is_looked_up():
     for task_id in ("confirmed", "unknown"):
         await mixed._enqueue(actor, "t", NewTask(id=task_id))
     assert [call.args for call in recorder.get_task.await_args_list] == [("t", "unknown")]
+
+
+@pytest.mark.parametrize(
+    ("workload", "rate", "slowed"),
+    [(mixed.MIXED, 90, 30), (mixed.MIXED, 30, 15), (mixed.MIXED, 9, 9), (few_ids.FEW_IDS, 60, 30)],
+)
+async def test_a_slowdown_keeps_the_least_rate_of_its_workload(tmp_path, workload, rate, slowed):
+    with HistoryWriter(tmp_path / "history.jsonl") as writer:
+        async with Client("127.0.0.1:1") as client:
+            pool = ClientPool(workload, writer, [client], seed="1", rate=rate)
+            pool.slow_down(3)
+    assert pool.load.rate == slowed
