@@ -180,8 +180,16 @@ async def _confirm_a_write(ddq: Operated) -> None:
     """Check that QUORUM works again while the last host is still down."""
     settings = TopicSettings(durability=Durability.QUORUM)
     async with ddq.connect() as (client, *_):
-        try:
-            await client.create_topic("cold-start", settings=settings, timeout_s=_RESUME_TIMEOUT_S)
-            await client.stats("cold-start", timeout_s=_RESUME_TIMEOUT_S)
-        except DdqError as error:
-            raise DidNotHappenError(f"QUORUM did not resume after the election: {error}") from None
+        # Several calls, since a server rejects a timeout above its ``max_request_age_ms``.
+        async def is_confirmed() -> bool:
+            await client.create_topic("cold-start", settings=settings)
+            await client.stats("cold-start")
+            return True
+
+        await eventually(
+            is_confirmed,
+            _RESUME_TIMEOUT_S,
+            "QUORUM did not resume after the election",
+            error=DidNotHappenError,
+            ignoring=(DdqError,),
+        )
