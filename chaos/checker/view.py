@@ -96,11 +96,14 @@ class RunView:
 
     @cached_property
     def partial_retrieves(self) -> list[Op]:
-        """Return Retrieves that got one shard's tasks and may have lost another shard's reply.
+        """Return the successful Retrieves over several shards that may lack one shard's reply.
 
         Such a call overlapped a fault, returned fewer tasks than it asked for, and was slow enough
         to have waited for the missing reply. The fault ``lost-replies`` fails a reply at once, so a
         call that overlaps that fault need not be slow.
+
+        An empty reply qualifies if the call has a ``request_id``: a retry that cannot reach the
+        shard of its first attempt returns no tasks (ADR 020).
         """
         faults = self.timeline.quiet(0)
         lossy = [(w.begin_ns, w.end_ns) for w in self.timeline.windows if w.kind == LOST_REPLIES]
@@ -109,7 +112,8 @@ class RunView:
             op
             for op in self.grouped.retrieves
             if op.ok
-            and 0 < len(op.reply.leases) < op.request.max_tasks
+            and len(op.reply.leases) < op.request.max_tasks
+            and (op.reply.leases or op.request.request_id)
             and (op.end_ns - op.begin_ns > SLOW_NS or losses.troubled(op.begin_ns, op.end_ns))
             and sum(self.settings(topic).shards for topic in op.request.topics) > 1
             and faults.troubled(op.begin_ns, op.end_ns)

@@ -103,6 +103,26 @@ def test_a_reply_may_lack_the_lease_of_a_failed_shard(tmp_path, shards, fault, t
     assert ("no request can have asked for it" not in said) == allowed
 
 
+@pytest.mark.parametrize(
+    ("shards", "has_fault", "request_id", "allowed"),
+    [(2, True, "r", True), (1, True, "r", False), (2, False, "r", False), (2, True, "", False)],
+)
+def test_a_retry_that_misses_its_shard_is_empty(tmp_path, shards, has_fault, request_id, allowed):
+    history = SyntheticHistory()
+    history.settings = msgspec.structs.replace(history.settings, shards=shards)
+    history.enqueue("unsent")
+    history.promote()
+    if has_fault:
+        history.fault("lost-replies", "api", "inject")
+    history.lease()
+    history.events[-2]["request"]["request_id"] = request_id
+    history.events[-1]["reply"]["leases"] = []
+    history.wait(0.01)
+    history.events[-1]["time_ns"] = history.now_ns
+    said = explanation(judged(tmp_path, history, drained=False))
+    assert ("no request can have asked for it" not in said) == allowed
+
+
 @pytest.mark.parametrize("earlier_count", range(4))
 def test_an_id_is_used_again_after_a_refund(tmp_path, earlier_count):
     """The search numbers incarnations by revision, so a refund must not restart the count."""

@@ -110,7 +110,12 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
         if op.outcome == "info" or (op.ok and may_have_lapsed(view, op))
     ]
     able += [
-        (op.begin_ns - near_ns(view), op.end_ns, op.request.topics, op.request.max_tasks - 1)
+        (
+            op.begin_ns - near_ns(view),
+            op.end_ns,
+            op.request.topics,
+            op.request.max_tasks - bool(op.reply.leases),
+        )
         for op in view.partial_retrieves
     ]
     unreported = [
