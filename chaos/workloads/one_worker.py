@@ -28,5 +28,10 @@ async def work(actor: Actor) -> None:
 
 
 ONE_WORKER = Workload(
-    "one-worker", "one worker that waits for nearly every task", produce, work, workers=1
+    "one-worker",
+    "one worker that waits for nearly every task",
+    produce,
+    work,
+    workers=1,
+    calm_rate_min=30.0,  # Each task counts as three operations.
 )
