@@ -216,7 +216,7 @@ class Settings:
     store_timeout_ms: int = described(
         5 * SECOND_MS,
         "timeout of one request to the store. After a timeout, the write may or may not have been "
-        "applied",
+        "applied. `ddq store` commands also wait this long for silent Sentinels or Cluster nodes",
         least=1,
         most=1 * HOUR_MS,
     )

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ddq.cli.exits import CommandError, ExitCode
+from ddq.cli.exits import CommandError, ExitCode, complain
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable
 
@@ -40,24 +40,30 @@ async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple
         )
     store = open_store(open_topology(url), settings)
     try:
-        await _wait_for_silent_nodes(store, store_call(store).deadline_s)
+        await _wait_for_silent_nodes(store, str(url), store_call(store).deadline_s)
         yield store, replace(store_call(store), durable=False)
     finally:
         await store.close()
 
 
-async def _wait_for_silent_nodes(store: Store, deadline_s: float) -> None:
+async def _wait_for_silent_nodes(store: Store, name: str, deadline_s: float) -> None:
     """Retry the lookup of the masters until the deadline, for as long as it times out.
 
     One lookup is too short for a busy machine. The command itself reports a lasting failure.
     """
     from ddq.store.topology.refresh import ANSWER_TIMEOUT_S  # noqa: PLC0415 - loaded when used
 
-    loop = asyncio.get_running_loop()
+    loop, has_warned = asyncio.get_running_loop(), False
     while (began_s := loop.time()) < deadline_s:
         try:
             await store.router.topology.masters(deadline_s)
             return
         except StoreUnreachable:
-            if loop.time() - began_s < ANSWER_TIMEOUT_S:
+            if loop.time() < min(began_s + ANSWER_TIMEOUT_S, deadline_s):
                 return
+        if not has_warned:
+            has_warned = True
+            complain(
+                f"warning: the store at {name} has not answered yet; to wait longer than "
+                f"{store.settings.store_timeout_ms} ms, raise --store-timeout-ms"
+            )

@@ -48,7 +48,7 @@ async def test_a_topic_spread_over_a_cluster_is_restored(sharded, tmp_path, flag
 
 @pytest.mark.slow
 async def test_a_backup_waits_for_a_node_that_is_silent_for_longer_than_one_lookup(
-    sharded, tmp_path
+    sharded, tmp_path, capsys
 ):
     operator = open_store(open_topology(parse_store_url(sharded.store_url)), SETTINGS)
     try:
@@ -56,10 +56,14 @@ async def test_a_backup_waits_for_a_node_that_is_silent_for_longer_than_one_look
     finally:
         await operator.close()
     seed = sharded.shards[0][-1]
-    arguments = ["store", "backup", str(tmp_path / "backup"), "--store-timeout-ms", "60000"]
+    arguments = ["store", "backup", str(tmp_path / "backup"), "-s", f"cluster://{seed.address}"]
     await sharded.pause(seed)
+    assert await asyncio.to_thread(main, [*arguments, "--store-timeout-ms", "500"]) == 5
+    said = capsys.readouterr().err
+    assert seed.address in said
+    assert "raise --store-timeout-ms" in said
     backup = asyncio.create_task(
-        asyncio.to_thread(main, [*arguments, "--store", f"cluster://{seed.address}"])
+        asyncio.to_thread(main, [*arguments, "--store-timeout-ms", "60000"])
     )
     await asyncio.wait([backup], timeout=3 * ANSWER_TIMEOUT_S)
     await sharded.resume(seed)
