@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
@@ -43,6 +44,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 5.0
 RECHECK_INTERVAL_S = 0.25
 PROBE_TIMEOUT_S = 1.0
+_CREDENTIALS_REJECTED = re.compile("invalid username-password pair|Authentication required")
 
 
 class SentinelTopology:
@@ -145,9 +147,13 @@ class SentinelTopology:
             if demoted and master == self._master:
                 self._master = None
                 self._tell(master, str(error))
+            advice = (
+                "check the user and password in the store's URL"
+                if _CREDENTIALS_REJECTED.search(str(error))
+                else "if that lasts, `ddq cold-start status` names the next step"
+            )
             raise StoreUnreachable(
-                f"the master that the Sentinels name cannot be used: {error} ({answers}); if that "
-                "lasts, `ddq cold-start status` names the next step"
+                f"the master that the Sentinels name cannot be used: {error} ({answers}); {advice}"
             ) from error
         finally:
             probe.cancel()
@@ -185,9 +191,10 @@ class SentinelTopology:
         """
         views = _by_run_id(answers)
         if not views:
-            raise StoreUnreachable(
-                f"cannot find the store: no Sentinel names the master {self._name!r} ({answers})"
-            )
+            problem = f"no Sentinel names the master {self._name!r} ({answers})"
+            if _CREDENTIALS_REJECTED.search(problem):
+                problem += "; check sentinel_username and sentinel_password in the store's URL"
+            raise StoreUnreachable(f"cannot find the store: {problem}")
         epoch = max(view.epoch for view in views)
         votes = Counter(view.master for view in views if view.epoch == epoch).most_common()
         master, count = votes[0]
