@@ -15,7 +15,7 @@ from hypothesis.stateful import run_state_machine_as_test
 from tests.stateful.judging import PromiseBrokenError
 from tests.stateful.machine import QueueMachine
 from tests.stateful.sharded_machine import STEPS_COUNT, ShardedMachine
-from tests.stateful.simulate import Scenario, simulate, simulated_scripts
+from tests.stateful.simulate import ClientsHangError, Scenario, simulate, simulated_scripts
 
 _PROMISE = re.compile(r"(G\d+) ")
 
@@ -110,6 +110,10 @@ def find_by_simulations(
         """A broken promise that counts, and the report; None if there is none."""
         try:
             simulate(socket, scripts, scenario, choose)
+        except ClientsHangError:
+            # A mutation may also stop clients, but only a broken promise counts as a catch.
+            if wanted is None:
+                raise
         except AssertionError as error:
             summaries = summaries_of(error)
             if not summaries:

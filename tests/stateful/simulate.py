@@ -23,6 +23,10 @@ LEASE_MS = 100
 IDS = ("x", "y")
 
 
+class ClientsHangError(AssertionError):
+    """Clients did not finish after everything had healed, although no promise was broken."""
+
+
 @dataclass(frozen=True)
 class Scenario:
     """What kind of simulation it is.
@@ -103,7 +107,8 @@ def _run_to_the_drain(simulation: Simulation, exchanges: Exchanges) -> Evidence:
     evidence = _evidence(simulation, exchanges, drained=drained)
     require_promises(evidence)
     # Last: clients also retry for long after a detected loss, which a promise names better.
-    assert returned, "clients hang"
+    if not returned:
+        raise ClientsHangError("clients hang")
     return evidence
 
 
