@@ -134,7 +134,7 @@ class Workload:
         shards: of each topic.
         pauses: producers write in bursts, so that a probe has to write between them.
         dead_retention_ms: of its last topic; the others keep their dead tasks.
-        calm_rate_min: the calm phase slows the producers down to this rate at most. It must leave
+        calm_rate_min: the lowest rate to which the calm phase slows the producers. It must leave
             enough tasks for the gate "waits judged in the calm".
     """
 

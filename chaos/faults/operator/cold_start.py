@@ -180,7 +180,7 @@ async def _confirm_a_write(ddq: Operated) -> None:
     """Check that QUORUM works again while the last host is still down."""
     settings = TopicSettings(durability=Durability.QUORUM)
     async with ddq.connect() as (client, *_):
-        # Several calls, since a server rejects a timeout above its ``max_request_age_ms``.
+        # Retry with the default timeout: a server rejects one above its ``max_request_age_ms``.
         async def is_confirmed() -> bool:
             await client.create_topic("cold-start", settings=settings)
             await client.stats("cold-start")

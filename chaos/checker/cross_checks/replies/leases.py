@@ -114,7 +114,7 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
             op.begin_ns - near_ns(view),
             op.end_ns,
             op.request.topics,
-            op.request.max_tasks - bool(op.reply.leases),
+            op.request.max_tasks - bool(op.reply.leases),  # The most leases that can be missing.
         )
         for op in view.partial_retrieves
     ]
