@@ -42,7 +42,8 @@
 
 An error is *definite* when the request it answers certainly had no effect. That holds for the
 request as a whole only if no earlier attempt of it ended indefinitely: LEASE_LOST after an
-unknown nack says nothing about that nack. The table in docs/reference/ is generated from here.
+unknown nack says nothing about that nack. COVERS_MS marks the exceptions. The table in
+docs/reference/ is generated from here.
 """
 
 from __future__ import annotations
@@ -54,6 +55,10 @@ from typing import ClassVar, Self
 import grpc
 
 DOMAIN = "ddq.v1"
+
+COVERS_MS = "covers_ms"
+"""Metadata of a rejection that the store has recorded: attempts with the same request_id that were
+sent up to this many ms earlier had no effect either, and will have none."""
 
 
 @dataclass(frozen=True, slots=True)

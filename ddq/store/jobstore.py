@@ -14,7 +14,14 @@ from typing import Any, Protocol, TypeVar, cast
 
 from ddq.config import LIMITS, MS_PER_SECOND
 from ddq.entropy import Entropy
-from ddq.errors import DdqError, StoreMalformed, TopicChanged, TopicNotFound, UpgradeRequired
+from ddq.errors import (
+    COVERS_MS,
+    DdqError,
+    StoreMalformed,
+    TopicChanged,
+    TopicNotFound,
+    UpgradeRequired,
+)
 from ddq.store.fanout import Read, one_by_one, rows, run_batch
 from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, text
@@ -216,7 +223,7 @@ class JobStore:
                 return Removed(status == b"ALREADY", revision, incarnation)
             return refused(topic, removal.id, text(status), revision)
 
-        return await self._batch(
+        outcomes = await self._batch(
             topic,
             "remove",
             removals,
@@ -227,6 +234,10 @@ class JobStore:
             one_by_one(read),
             call,
         )
+        for outcome in outcomes:
+            if outcome.error is not None and outcome.receipt is not None:
+                self._mark_recorded(outcome.error, topic, outcome.receipt, call)
+        return outcomes
 
     async def reschedule(
         self,
@@ -251,7 +262,17 @@ class JobStore:
         if status == b"OK":
             return Outcome(Changed(TaskState.SCHEDULED, revision, due_ms), None, reply.receipt)
         error = refused(topic, task_id, text(status), revision)
+        self._mark_recorded(error, topic, reply.receipt, call)
         return Outcome(None, error, reply.receipt)
+
+    def _mark_recorded(self, error: DdqError, topic: Topic, receipt: Receipt, call: Call) -> None:
+        """Tell the caller that a script's rejection also holds for the request's other attempts.
+
+        The script found no earlier attempt that succeeded, and stored the rejection for later ones.
+        """
+        covers_ms = self._topics.rejection_covers_ms(topic.name, receipt.store_ms)
+        if covers_ms and call.request_id and error.definite:
+            error.metadata[COVERS_MS] = str(covers_ms)
 
     # Consuming -----------------------------------------------------------------------------
 

@@ -6,9 +6,11 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from ddq.errors import DdqError
+from ddq.config import Settings
+from ddq.errors import COVERS_MS, DdqError, StoreMalformed
 from ddq.task import OnConflict, TaskState
-from tests.support.queue import Queue, error_of
+from tests.store.test_upgrade import WRITTEN, put_back
+from tests.support.queue import Queue, call, error_of
 
 Scene = Callable[[Queue], Awaitable[Callable[[], Awaitable[object]]]]
 
@@ -76,3 +78,68 @@ async def test_a_late_reschedule_moves_nothing_that_came_after_its_answer(
     again = await error_of(queue.reschedule("a", 1_000, request_id="mine"))
     assert type(again) is type(refused)
     assert (await queue.get("a")).due_ms == due_ms
+
+
+SKEW_MS = Settings().max_clock_skew_ms
+REQUESTS = {
+    "cancel": lambda queue, request_id: queue.cancel("a", request_id=request_id),
+    "reschedule": lambda queue, request_id: queue.reschedule("a", 1, request_id=request_id),
+}
+each_request = pytest.mark.parametrize("send", REQUESTS.values(), ids=REQUESTS)
+
+
+@each_request
+@pytest.mark.parametrize("scene", SCENES[:3])
+async def test_a_recorded_rejection_covers_the_life_of_its_topic(queue, scene, send):
+    queue.clock.advance(SKEW_MS + 7_000)
+    await scene(queue)
+    assert (await error_of(send(queue, "mine"))).metadata[COVERS_MS] == "7000"
+
+
+@each_request
+async def test_a_rejection_without_a_request_id_covers_nothing(queue, send):
+    queue.clock.advance(60_000)
+    assert COVERS_MS not in (await error_of(send(queue, ""))).metadata
+
+
+@each_request
+async def test_a_rejection_covers_no_attempt_whose_record_may_have_expired(queue, send):
+    age_ms = Settings().max_request_age_ms
+    queue.clock.advance(3 * age_ms)
+    assert (await error_of(send(queue, "mine"))).metadata[COVERS_MS] == str(age_ms)
+
+
+@each_request
+async def test_a_rejection_covers_no_attempt_on_a_deleted_topic(queue, open_store_here, send):
+    queue.clock.advance(60_000)
+    await queue.add("a", delay_ms=60_000)
+    await send(queue, "mine")
+    other = Queue(open_store_here())
+    while not (await other.delete_topic()).done:
+        pass
+    await other.create()
+    await of_a_finished_task(other)
+    queue.clock.advance(SKEW_MS + 5)
+    assert (await error_of(send(queue, "mine"))).metadata[COVERS_MS] == "5"
+
+
+@each_request
+async def test_a_damaged_task_covers_nothing(damaged_queue, send):
+    damaged_queue.clock.advance(60_000)
+    await damaged_queue.add("a")
+    damaged_queue.server.sync.hset(damaged_queue.key("states"), "a", "?")
+    error = await error_of(send(damaged_queue, "mine"))
+    assert isinstance(error, StoreMalformed)
+    assert COVERS_MS not in error.metadata
+
+
+@each_request
+async def test_a_rejection_covers_nothing_while_servers_of_format_1_may_run(
+    store_server, open_store_here, send
+):
+    put_back(store_server, "0.1.0")
+    queue = Queue(open_store_here())
+    queue.clock.set(WRITTEN["0.1.0"]["now_ms"] + 60_000)
+    assert COVERS_MS not in (await error_of(send(queue, "first"))).metadata
+    await queue.store.recovery_api.upgrade(call())
+    assert COVERS_MS in (await error_of(send(queue, "second"))).metadata

@@ -150,6 +150,15 @@ class ScriptRunner:
         """Return the default durability of new topics."""
         return self._default
 
+    def request_memory_ms(self, topic: Topic, store_ms: int) -> int:
+        """Return for how long before ``store_ms`` the topic's shards know every request's result.
+
+        An earlier result may have expired, or belonged to a deleted topic with the same name. The
+        topic's creation time comes from a server's clock, so the allowed skew is subtracted.
+        """
+        age_ms = store_ms - topic.created_ms - self._settings.max_clock_skew_ms
+        return max(0, min(age_ms, self._settings.max_request_age_ms))
+
     @counted_store_request
     async def run(
         self,

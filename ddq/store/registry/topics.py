@@ -30,7 +30,14 @@ from ddq.store.registry.pages import READ_MAX_COUNT, RegistryPage, RegistryVersi
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
 from ddq.store.schema.errors import UPGRADE_ADVICE
-from ddq.store.schema.records import FORMAT, OPTIONS_FORMAT, pack_document, printable, unpack_topic
+from ddq.store.schema.records import (
+    FORMAT,
+    OPTIONS_FORMAT,
+    REJECTIONS_FORMAT,
+    pack_document,
+    printable,
+    unpack_topic,
+)
 from ddq.task import Durability, Topic, TopicSettings
 
 log = logging.getLogger("ddq.store.topics")
@@ -363,6 +370,16 @@ class TopicRegistry:
         if self.store_format < needed:
             await self.version(call)
         return self.store_format >= needed
+
+    def rejection_covers_ms(self, name: str, store_ms: int) -> int:
+        """Return how far back a rejection that was recorded at ``store_ms`` covers other attempts.
+
+        Call this after the script has run, because running it may have reloaded the topic.
+        """
+        topic = self.known(name)
+        if topic is None or self.store_format < REJECTIONS_FORMAT:
+            return 0
+        return self._runner.request_memory_ms(topic, store_ms)
 
     async def require_keys(self, call: Call) -> None:
         """Raise UpgradeRequired unless the store's tasks may have keys."""

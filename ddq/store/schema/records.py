@@ -51,6 +51,8 @@ from ddq.task import (
 
 FORMAT = 3
 """The latest form of a shard's keys and records; earlier ones are read and written too."""
+REJECTIONS_FORMAT = 2
+"""From this format on, every server records the cancels and reschedules that it rejects."""
 OPTIONS_FORMAT = 3
 """The first format in which tasks may have options."""
 DIGEST_BYTES = 16
