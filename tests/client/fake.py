@@ -31,12 +31,16 @@ Step = Message | status_pb2.Status | grpc.StatusCode | Callable[[Any], Awaitable
 
 
 def refusal(
-    kind: type[DdqError], *, retry_delay_s: float | None = None, reason: str | None = None
+    kind: type[DdqError],
+    *,
+    retry_delay_s: float | None = None,
+    reason: str | None = None,
+    **metadata: str,
 ) -> status_pb2.Status:
     """The status that a server sends for an error of the tree."""
     status = status_pb2.Status(code=kind.code.value[0], message=f"because {kind.__name__}")
     info = error_details_pb2.ErrorInfo(
-        reason=reason or kind.reason, domain=DOMAIN, metadata={"topic": "mail"}
+        reason=reason or kind.reason, domain=DOMAIN, metadata={"topic": "mail", **metadata}
     )
     details: list[Message] = [info]
     if retry_delay_s is not None:

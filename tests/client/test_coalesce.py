@@ -16,9 +16,10 @@ from google.rpc import status_pb2
 from ddq import batching, errors
 from ddq.client import Client, LeaseRef, SyncClient
 from ddq.client.codec.batch import Item
-from ddq.client.rpc import coalesce
+from ddq.client.rpc import coalesce, methods
 from ddq.client.rpc.coalesce import IN_FLIGHT_MAX_COUNT, SHARE_MIN_COUNT, Coalescer
 from ddq.client.rpc.items import BODY_MAX_BYTES
+from ddq.client.rpc.retry import History
 from ddq.client.rpc.status import AttemptFailedError, Failure, failure_of_status
 from ddq.config import LIMITS
 from ddq.task import OnConflict
@@ -635,3 +636,21 @@ def test_many_deadlines_end_on_time_and_the_queue_is_searched_once_a_second() ->
     ) as searches:
         run_virtually(scenario())
     assert searches.call_count <= 4
+
+
+@pytest.mark.parametrize(
+    ("other_ms", "expected"), [(60_000, errors.TaskLeased), (59_999, errors.OutcomeUnknown)]
+)
+async def test_a_rejection_covers_no_attempt_that_may_outlive_its_record(other_ms, expected):
+    wire, history = Wire(), History(methods.CANCEL, "Cancel t/1")
+    item, other = (Item("t", task_id, b"", 0, "r") for task_id in "12")
+    wire.answers["1"] = refusal(errors.WriteOutcomeUnknown)
+    (unknown,) = await wire.coalescer.attempt([item], 60_000, 60.0)
+    wire.answers["1"] = refusal(errors.TaskLeased, covers_ms="9000")
+    (rejected,), _ = await asyncio.gather(
+        wire.coalescer.attempt([item], 60_000, 60.0),
+        wire.coalescer.attempt([other], other_ms, 60.0),
+    )
+    assert wire.dates_ms == [60_000, other_ms]
+    assert history.record(unknown, 1.0) is None
+    assert isinstance(history.record(rejected, 2.0), expected)

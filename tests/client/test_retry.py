@@ -85,6 +85,31 @@ async def test_after_an_unknown_attempt_an_error_says_nothing(
     assert "because" in str(caught.value)
 
 
+@pytest.mark.parametrize("name", ["Cancel", "Reschedule"])
+@pytest.mark.parametrize(
+    ("covers_ms", "expected"),
+    [
+        ("2100", errors.TaskFinished),
+        ("1900", errors.OutcomeUnknown),
+        ("soon", errors.OutcomeUnknown),
+    ],
+)
+async def test_a_rejection_is_definite_if_it_covers_the_first_attempt(
+    name, covers_ms, expected, client, server, timing
+):
+    async def unconfirmed(_):
+        timing.now_s += 1
+        return refusal(errors.WriteOutcomeUnknown)
+
+    async def rejected(_):
+        timing.now_s += 1 - sum(timing.sleeps_s)
+        return refusal(errors.TaskFinished, covers_ms=covers_ms)
+
+    server.script[name] = [unconfirmed, rejected]
+    with pytest.raises(expected):
+        await MUTATIONS[name](client)
+
+
 @pytest.mark.parametrize("name", MUTATIONS)
 async def test_a_first_error_is_what_it_says(
     name: str, client: Client, server: FakeServer, timing: FakeTiming

@@ -46,8 +46,8 @@ class Procedure:
         other_topics: the procedure's own single-shard topics, whose traffic is not recorded.
         previous: the earlier release of ddq to start and then upgrade; empty for this version.
         fails_none: whether every request must be served. False if the procedure kills a master:
-            the reply to a cancel can be lost with the master, and if the retry comes too late, the
-            cancel's outcome is unknown.
+            the reply to a nack can be lost with the master, and if another worker has the task
+            before the retry, the nack's outcome is unknown.
     """
 
     title: str

@@ -109,7 +109,12 @@ class Coalescer(Generic[V]):
             if isinstance(outcome, Failure):
                 other_expired = isinstance(outcome.error, RequestExpired) and own_ms > not_after_ms
                 retry = outcome.repeatable or other_expired
-                own = replace(outcome, error=outcome.error.copy(), repeatable=retry)
+                own = replace(
+                    outcome,
+                    error=outcome.error.copy(),
+                    repeatable=retry,
+                    shared_not_after_ms=not_after_ms,
+                )
                 entry.result.set_result((own,))
             else:
                 entry.result.set_result((outcome,))

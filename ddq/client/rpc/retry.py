@@ -7,6 +7,7 @@ request certainly had no effect and never will.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
@@ -66,10 +67,20 @@ class History:
         self._rpc = rpc
         self._what = what
         self._unknown = False
+        self._may_act_until_ms = 0
 
-    def record(self, failure: Failure) -> DdqError | None:
-        """Add a failed attempt. Return the final error, or None if it may be retried."""
-        self._unknown = self._unknown or not failure.definite
+    def record(self, failure: Failure, elapsed_s: float = math.inf) -> DdqError | None:
+        """Add a failed attempt. Return the final error, or None if it may be retried.
+
+        Args:
+            elapsed_s: the time since the first attempt was sent.
+        """
+        if not failure.definite:
+            self._unknown = True
+            self._may_act_until_ms = max(self._may_act_until_ms, failure.shared_not_after_ms)
+        elif elapsed_s < failure.covers_s and self._may_act_until_ms <= failure.shared_not_after_ms:
+            # The store keeps a rejection only until its not_after, and stops no attempt after that.
+            self._unknown = False
         return None if failure.repeatable else self.final_error(failure)
 
     def final_error(self, failure: Failure) -> DdqError:
@@ -132,10 +143,10 @@ class _Progress:
         """Return the items whose ``not_after`` was rejected, and correct the clock from them."""
         return {at for at, each in self.pending.items() if clock.learn_from(each.error, sent_s)}
 
-    def record(self, positions: set[int]) -> None:
+    def record(self, positions: set[int], elapsed_s: float) -> None:
         """Record the failures of these items, and finish those that cannot be retried."""
         for at in sorted(positions):
-            if (error := self._histories[at].record(self.pending[at])) is not None:
+            if (error := self._histories[at].record(self.pending[at], elapsed_s)) is not None:
                 self._finish(at, error)
 
     def give_up(self) -> None:
@@ -184,7 +195,7 @@ class Retrier:
                 first attempt succeeds for all.
         """
         clock, sent_s = self.store_time, self._timing.monotonic_s()
-        offset_ms = clock.offset_ms
+        offset_ms, began_s = clock.offset_ms, sent_s
         not_after_ms = self._timing.wall_ms() + offset_ms + round((deadline_s - sent_s) * 1_000)
         pending, progress, pauses, was_corrected = items, None, 0, False
         while True:
@@ -207,7 +218,7 @@ class Retrier:
                 not_after_ms = clock.now_ms() + round(self.remaining_s(deadline_s) * 1_000)
             else:
                 mistimed = set()
-            progress.record(failures.keys() - mistimed)
+            progress.record(failures.keys() - mistimed, self._timing.monotonic_s() - began_s)
             # A corrected request skips the backoff, but not twice in a row.
             was_corrected = failures.keys() == mistimed and not was_corrected
             if failures and not was_corrected:

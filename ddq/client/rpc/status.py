@@ -15,6 +15,7 @@ from ddq import errors
 from ddq.client.proxy import proxy_of
 from ddq.errors import (
     BY_REASON,
+    COVERS_MS,
     DOMAIN,
     DdqError,
     FieldViolation,
@@ -72,6 +73,9 @@ class Failure:
         repeatable: the same request may succeed if it is retried.
         retry_delay_s: what the server asks to wait before that.
         from_proxy: a proxy rejected it, so another attempt may have reached a server.
+        covers_s: the request's attempts that were sent up to this long ago have no effect either.
+        shared_not_after_ms: the attempt's ``not_after`` if it was coalesced, and so may differ from
+            that of the other attempts.
     """
 
     error: DdqError
@@ -79,6 +83,8 @@ class Failure:
     repeatable: bool
     retry_delay_s: float | None = None
     from_proxy: bool = False
+    covers_s: float = 0.0
+    shared_not_after_ms: int = 0
 
 
 class AttemptFailedError(Exception):
@@ -211,6 +217,11 @@ def failure_of_status(status: status_pb2.Status) -> Failure:
             for violation in bad.field_violations
         ),
     )
+    covers_ms = error.metadata.get(COVERS_MS, "")
     return Failure(
-        error, definite=kind.definite, repeatable=kind.repeatable, retry_delay_s=retry_delay_s
+        error,
+        definite=kind.definite,
+        repeatable=kind.repeatable,
+        retry_delay_s=retry_delay_s,
+        covers_s=float(covers_ms) / 1_000 if covers_ms.isdecimal() else 0.0,
     )
