@@ -57,8 +57,8 @@ import grpc
 DOMAIN = "ddq.v1"
 
 COVERS_MS = "covers_ms"
-"""Metadata of a rejection that the store has recorded: attempts with the same request_id that were
-sent up to this many ms earlier had no effect either, and will have none."""
+"""Metadata of a rejection that the store has recorded. Attempts of the same request that failed
+with WRITE_OUTCOME_UNKNOWN and were sent up to this many ms earlier have no effect either."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -398,6 +398,7 @@ BY_REASON: dict[str, type[DdqError]] = {cls.reason: cls for cls in all_errors()}
 
 __all__ = [
     "BY_REASON",
+    "COVERS_MS",
     "DOMAIN",
     "Aborted",
     "AlreadyExists",

@@ -27,20 +27,6 @@ import (
 
 var created = &ddqv1.EnqueueResult{Created: true}
 
-func TestARejectionIsDefiniteIfItCoversTheFirstAttempt(t *testing.T) {
-	// The retry follows a pause of at least 50 ms.
-	for coversMs, want := range map[string]error{"600000": ErrTaskFinished, "1": ErrOutcomeUnknown, "soon": ErrOutcomeUnknown} {
-		info := &errdetails.ErrorInfo{Domain: "ddq.v1", Reason: string(ErrTaskFinished), Metadata: map[string]string{"covers_ms": coversMs}}
-		attempts := []*status.Status{status.New(codes.Unavailable, "reset"), must(status.New(codes.FailedPrecondition, "finished").WithDetails(info))}
-		client, _ := serve(t, Options{}, func(_ context.Context, _ any, number int) (any, error) {
-			return &ddqv1.CancelResponse{}, attempts[number-1].Err()
-		})
-		if err := client.Cancel(t.Context(), "jobs", "a"); !errors.Is(err, want) {
-			t.Errorf("covers_ms %s: got %v, want %v", coversMs, err, want)
-		}
-	}
-}
-
 func TestRetriesKeepTheRequestAndTheErrorCoversAllAttempts(t *testing.T) {
 	lost, conflict := status.New(codes.Unavailable, "reset"), rejection(codes.AlreadyExists, ErrTaskIDConflict)
 	for name, c := range map[string]struct {

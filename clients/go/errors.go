@@ -51,7 +51,6 @@ type Error struct {
 	definite   bool  // the attempt had no effect
 	retryable  bool
 	retryDelay time.Duration
-	covers     time.Duration // attempts that were sent up to this long ago have no effect either
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%s: %s", e.Reason, e.Message) }
@@ -99,7 +98,6 @@ func fromStatus(s *status.Status) *Error {
 				continue
 			}
 			e.Reason, e.Metadata = Reason(detail.Reason), detail.Metadata
-			e.covers, _ = time.ParseDuration(detail.Metadata["covers_ms"] + "ms")
 			switch e.Reason {
 			case "STORE_UNREACHABLE", "NOT_ENOUGH_REPLICAS", "ROLLBACK_DETECTED", "CLOCK_UNSAFE", "TOPIC_CHANGED":
 				e.definite, e.retryable = true, true

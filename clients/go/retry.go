@@ -27,7 +27,6 @@ func (c *Client) retry(ctx context.Context, r rpc, count int, send func([]int) (
 		pending[i] = i
 	}
 	var logged Reason
-	began := time.Now()
 	for backoff := 50 * time.Millisecond; ; backoff = min(2*backoff, time.Second) {
 		statuses, err := send(pending)
 		if err == nil && len(statuses) != len(pending) {
@@ -45,8 +44,8 @@ func (c *Client) retry(ctx context.Context, r rpc, count int, send func([]int) (
 				errs[i] = nil
 				continue
 			}
-			errs[i], unknown[i] = e, (unknown[i] && time.Since(began) >= e.covers) || !e.definite
-			// A rejection says nothing about an attempt that it does not cover, unless the request is invalid.
+			errs[i], unknown[i] = e, unknown[i] || !e.definite
+			// A rejection says nothing about an earlier attempt, unless the request itself is invalid.
 			if r.mutates && unknown[i] && e.Code != codes.InvalidArgument {
 				errs[i] = outcomeUnknown(e)
 			}

@@ -110,6 +110,17 @@ async def test_a_rejection_is_definite_if_it_covers_the_first_attempt(
         await MUTATIONS[name](client)
 
 
+@pytest.mark.parametrize("name", ["Cancel", "Reschedule"])
+async def test_a_rejection_covers_no_attempt_that_may_still_reach_a_server(name, client, server):
+    server.script[name] = [
+        grpc.StatusCode.UNAVAILABLE,
+        refusal(errors.WriteOutcomeUnknown),
+        refusal(errors.TaskFinished, covers_ms="600000"),
+    ]
+    with pytest.raises(errors.OutcomeUnknown):
+        await MUTATIONS[name](client)
+
+
 @pytest.mark.parametrize("name", MUTATIONS)
 async def test_a_first_error_is_what_it_says(
     name: str, client: Client, server: FakeServer, timing: FakeTiming

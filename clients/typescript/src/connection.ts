@@ -147,8 +147,7 @@ export class Connection {
     send: (items: Item[], options: CallOptions) => Promise<(Reply | ConnectError)[]>,
     { timeoutMs = this.timeoutMs, signal, readOnly, upload, heartbeat }: RetryOptions = {},
   ): Promise<(Reply | DdqError)[]> {
-    const began = performance.now();
-    const deadline = began + checkMs("timeoutMs", timeoutMs);
+    const deadline = performance.now() + checkMs("timeoutMs", timeoutMs);
     const results = new Array<Reply | DdqError>(items.length);
     let pending = items.map((item, index) => ({ item, index, unknown: false }));
     const gate = upload ? this.#uploads : this.#calls;
@@ -175,7 +174,6 @@ export class Connection {
             return false;
           }
           const failure = unsent ?? failureOf(reply);
-          if (performance.now() - began < (failure.coversMs ?? 0)) entry.unknown = false;
           entry.unknown ||= !failure.definite && !readOnly;
           // An earlier attempt may have caused this rejection, unless the request itself is invalid.
           results[entry.index] =

@@ -14,8 +14,6 @@ export interface Failure {
   retryable?: boolean;
   /** The pause that the server asks for. */
   retryDelayMs?: number;
-  /** Attempts that were sent up to this long ago have no effect either. */
-  coversMs?: number;
   cause?: unknown;
 }
 
@@ -76,7 +74,6 @@ export function failureOf(error: ConnectError): Failure {
     definite: reason !== "WRITE_OUTCOME_UNKNOWN" && !UNCERTAIN.includes(code),
     retryable: code === Code.Unavailable || RETRYABLE.includes(reason),
     retryDelayMs: delay && durationMs(delay),
-    coversMs: Number(metadata.covers_ms ?? 0),
   };
 }
 

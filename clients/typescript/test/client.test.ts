@@ -43,22 +43,6 @@ for (const [first, code, reason, name] of [
   });
 }
 
-// The retry follows a pause of at least 25 ms.
-for (const [coversMs, name] of [
-  ["600000", "RejectedError"],
-  ["1", "OutcomeUnknownError"],
-  ["soon", "OutcomeUnknownError"],
-]) {
-  test(`a rejection with covers_ms ${coversMs} after a lost reply throws ${name}`, async (t) => {
-    const errors = [
-      rejection(Code.Unavailable, "WRITE_OUTCOME_UNKNOWN"),
-      rejection(Code.FailedPrecondition, "TASK_FINISHED", { covers_ms: coversMs }),
-    ];
-    const { client } = await serve(t, { cancel: () => Promise.reject(errors.shift()) });
-    await assert.rejects(client.cancel("jobs", "a"), { name, reason: "TASK_FINISHED" });
-  });
-}
-
 test("a request that was never sent is rejected, and one without a reply is unknown", async (t) => {
   let arrived = false;
   const { client, server, disconnect } = await serve(t, {

@@ -60,8 +60,8 @@ export function folder(t: TestContext): string {
   return path;
 }
 
-export function rejection(code: Code, reason: string, metadata = {}): ConnectError {
-  const details = [{ desc: ErrorInfoSchema, value: { reason, domain: "ddq.v1", metadata } }];
+export function rejection(code: Code, reason: string): ConnectError {
+  const details = [{ desc: ErrorInfoSchema, value: { reason, domain: "ddq.v1" } }];
   return new ConnectError("from the fake server", code, undefined, details);
 }
 

@@ -29,8 +29,8 @@ gets it. And for Extend a lease that is lost, or a task that is gone: a token th
 never holds again, so whatever an earlier attempt added is void.
 
 The store records the rejections of Cancel and Reschedule, and gives the same rejection to a late
-attempt. Such an error stays true if its ``covers_ms`` reaches back to the first attempt. Older
-servers send no ``covers_ms``.
+attempt. Such an error stays true if its ``covers_ms`` reaches back to the first attempt, and a
+server has answered every attempt. Older servers send no ``covers_ms``.
 
 A read changes nothing, so its errors are always what they say.
 """

@@ -16,7 +16,7 @@ from ddq.client.rpc.clock import StoreTime, Timing
 from ddq.client.rpc.methods import Rpc
 from ddq.client.rpc.status import AttemptFailedError, Failure
 from ddq.entropy import Entropy
-from ddq.errors import DdqError, OutcomeUnknown
+from ddq.errors import DdqError, OutcomeUnknown, WriteOutcomeUnknown
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -67,7 +67,7 @@ class History:
         self._rpc = rpc
         self._what = what
         self._unknown = False
-        self._may_act_until_ms = 0
+        self._may_act_until_ms = 0.0
 
     def record(self, failure: Failure, elapsed_s: float = math.inf) -> DdqError | None:
         """Add a failed attempt. Return the final error, or None if it may be retried.
@@ -77,7 +77,11 @@ class History:
         """
         if not failure.definite:
             self._unknown = True
-            self._may_act_until_ms = max(self._may_act_until_ms, failure.shared_not_after_ms)
+            # A server has tied an unconfirmed attempt to its topic's uid. An attempt that is still
+            # on its way to a server may reach a recreated topic, which has no recorded rejection.
+            is_tied = isinstance(failure.error, WriteOutcomeUnknown)
+            until_ms = failure.shared_not_after_ms if is_tied else math.inf
+            self._may_act_until_ms = max(self._may_act_until_ms, until_ms)
         elif elapsed_s < failure.covers_s and self._may_act_until_ms <= failure.shared_not_after_ms:
             # The store keeps a rejection only until its not_after, and stops no attempt after that.
             self._unknown = False

@@ -73,7 +73,7 @@ class Failure:
         repeatable: the same request may succeed if it is retried.
         retry_delay_s: what the server asks to wait before that.
         from_proxy: a proxy rejected it, so another attempt may have reached a server.
-        covers_s: the request's attempts that were sent up to this long ago have no effect either.
+        covers_s: see errors.COVERS_MS.
         shared_not_after_ms: the attempt's ``not_after`` if it was coalesced, and so may differ from
             that of the other attempts.
     """
