@@ -201,6 +201,13 @@ def test_the_model_finds_a_seeded_fault(seed, monkeypatch) -> None:
                 self.boot(range(5), settle=True)
 
     seed(monkeypatch)
-    search = settings(phases=[Phase.generate], max_examples=2_000, report_multiple_bugs=False)
+    # The same examples under every profile: a random search can miss a fault, and that would fail
+    # the nightly job without a bug. TestStore searches with the night's seed.
+    search = settings(
+        settings.get_profile("ci"),
+        phases=[Phase.generate],
+        max_examples=2_000,
+        report_multiple_bugs=False,
+    )
     with pytest.raises(AssertionError, match="discards confirmed writes"):
         run_state_machine_as_test(Safety, settings=search)
