@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from ddq.errors import StoreUnreachable, Unavailable, WriteOutcomeUnknown
+from ddq.errors import StoreMalformed, StoreUnreachable, Unavailable, WriteOutcomeUnknown
+from ddq.store.pipeline.router import SlotMovingError
 from tests.service.test_blocked_shards import A0, A1, play
 from tests.support.shards import Mode
 
@@ -76,5 +77,30 @@ def test_a_note_lasts_as_long_as_the_lease_and_an_empty_reply_leaves_none():
         await store.take("a", request_id="r", lease_s=90.0)
         await asyncio.sleep(0.001)
         assert [shard.notes for shard in store.shards.values()] == [{}, {"r": 90_000}]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", [WriteOutcomeUnknown, StoreUnreachable])
+def test_a_retry_leases_nothing_if_its_record_and_its_note_both_fail_to_load(kind):
+    async def scenario(store):
+        store.nodes[A1] = store.nodes[A0]
+        await lease_then_silence(store, Mode.WELL)
+        store.shards[A0].error, store.shards[A0].errors_left_count = kind("reset"), 2
+        store.shards[A1].ready = ["y"]
+        assert (await store.take("a", request_id="r"))[0] == []
+        assert (await store.take("a", request_id="r"))[0] == ["x"]
+        assert (await store.take("a", request_id="next"))[0] == ["y"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", [SlotMovingError, StoreMalformed])
+def test_a_fault_of_one_shard_does_not_block_the_others_on_its_node(kind):
+    async def scenario(store):
+        store.nodes[A1] = store.nodes[A0]
+        store.shards[A0].error = kind("only this shard")
+        store.shards[A1].ready = ["y"]
+        assert (await store.take("a", request_id="r"))[0] == ["y"]
 
     play(scenario)

@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
 from dataclasses import replace
 
-from ddq.errors import DdqError
+from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server.delivery.shard_query import SHARE_S, ShardQuery, TopicShard
 from ddq.store.jobstore import JobStore
+from ddq.store.pipeline.router import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.topology import Node
 
@@ -65,7 +66,8 @@ class RetryNotes:
         Silent shards on these nodes are asked too, because they may only be waiting for replicas.
 
         Args:
-            if_unknown: the answer that is assumed for a shard that fails.
+            if_unknown: the answer that is assumed for a shard that fails or times out. If the
+                connection to its node breaks, the request always counts as a retry.
         """
         nodes = {self._node_of(shard) for shard in answered}
         own_call = ShardQuery.of(call, SHARE_S, share=0.5).call
@@ -87,6 +89,15 @@ class RetryNotes:
             return await self._jobs.note_retrieve(
                 shard.topic, shard.index, keep_ms, replace(call, durable=False)
             )
-        except DdqError:
-            # A second failure must not keep callers from the shards that answer.
-            return if_unknown
+        except DdqError as error:
+            # A lasting fault of one shard must not keep callers from the shards that answer. A
+            # broken connection cannot: only nodes that have just answered are asked.
+            return if_unknown or _is_broken_connection(error, call)
+
+
+def _is_broken_connection(error: DdqError, call: Call) -> bool:
+    return (
+        isinstance(error, StoreUnreachable | WriteOutcomeUnknown)
+        and not isinstance(error, SlotMovingError)
+        and asyncio.get_running_loop().time() < call.deadline_s
+    )
