@@ -42,7 +42,7 @@
 
 An error is *definite* when the request it answers certainly had no effect. That holds for the
 request as a whole only if no earlier attempt of it ended indefinitely: LEASE_LOST after an
-unknown nack says nothing about that nack. COVERS_MS marks the exceptions. The table in
+unknown nack says nothing about that nack. COVERS_MS describes an exception. The table in
 docs/reference/ is generated from here.
 """
 

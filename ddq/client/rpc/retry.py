@@ -77,8 +77,8 @@ class History:
         """
         if not failure.definite:
             self._unknown = True
-            # A server has tied an unconfirmed attempt to its topic's uid. An attempt that is still
-            # on its way to a server may reach a recreated topic, which has no recorded rejection.
+            # An attempt that a server has answered is tied to the topic's uid, so it cannot act on
+            # a recreated topic. An unanswered attempt can, and no recorded rejection stops it.
             is_tied = isinstance(failure.error, WriteOutcomeUnknown)
             until_ms = failure.shared_not_after_ms if is_tied else math.inf
             self._may_act_until_ms = max(self._may_act_until_ms, until_ms)

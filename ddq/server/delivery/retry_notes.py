@@ -91,7 +91,7 @@ class RetryNotes:
             )
         except DdqError as error:
             # A lasting fault of one shard must not keep callers from the shards that answer. A
-            # broken connection cannot: only nodes that have just answered are asked.
+            # broken connection delays only this call: the next call skips a node that stays down.
             return if_unknown or _is_broken_connection(error, call)
 
 
