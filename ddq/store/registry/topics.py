@@ -45,7 +45,9 @@ log = logging.getLogger("ddq.store.topics")
 _COUNTER_FIELD = b"#"
 TAG_BYTES = 8
 ALL_REPLICAS_WAIT_S = 0.5
-"""If the default durability is ALL, how long a read waits for all replicas before it falls back."""
+"""If the default durability is ALL, how long a probe waits for all replicas before falling back."""
+LOOKUP_WAIT_S = 0.05
+"""The same for the lookup of a topic. A worker may be waiting, and G14 allows it only 250 ms."""
 
 
 @old_constructor(
@@ -110,7 +112,7 @@ class TopicRegistry:
             _, record = await self._runner.run_registry(["get", name, "", 0, ""], call, least=least)
             return record or b""
 
-        soon_s = asyncio.get_running_loop().time() + ALL_REPLICAS_WAIT_S
+        soon_s = asyncio.get_running_loop().time() + LOOKUP_WAIT_S
         if (
             self._runner.default.mode is Durability.ALL
             and call.durable
