@@ -437,3 +437,33 @@ def test_a_heartbeat_has_its_own_key_although_the_first_request_was_rejected():
 
     in_virtual_time(play())
     assert set(keys) == {"ddq:heartbeat:{key}"}
+
+
+@dataclass
+class LaggingMaster(FakeMaster):
+    """One replica confirms each write ``lag_s`` after it."""
+
+    lag_s: float = 0.0
+
+    async def _answer(self, command):
+        if command[0] != "WAIT" or int(command[1]) < 2:
+            return await super()._answer(command)
+        timeout_s = int(command[2]) / 1_000
+        await asyncio.sleep(min(self.lag_s, timeout_s))
+        return 2 if self.lag_s <= timeout_s else 1
+
+
+@pytest.mark.parametrize("lag_s", [0.1, 0.35, 0.7, 1.4])
+@pytest.mark.parametrize("down_after_s", [1.0, 30.0])
+def test_all_confirms_a_write_as_soon_as_a_slow_replica_has_it(down_after_s, lag_s):
+    async def play():
+        policy = Policy(Durability.ALL, False, DataNodes(3), Timing.of(down_after_s))
+        connection = GroupCommit(
+            LaggingMaster(lag_s=lag_s), TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"]
+        )
+        try:
+            return [await answered_after_s(connection) for _ in range(3)]
+        finally:
+            await connection.close()
+
+    assert max(in_virtual_time(play())) < lag_s + 0.01

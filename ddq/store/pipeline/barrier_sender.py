@@ -39,15 +39,16 @@ BEATS_PER_WINDOW = 4
 RETRY_S = 0.25
 """The longest interval between barriers while replies are unconfirmed.
 
-It also limits a barrier's wait for all replicas, and is the interval between queries to the
+It also limits a chain's wait for all replicas, and is the interval between queries to the
 Sentinels. A fraction of the window alone would exceed most deadlines if down-after is long.
 """
-FSYNC_WAIT_S = 1.5
-"""The WAITAOF timeout for a connection that needs all replicas, and so maintains no chain.
+ALL_WAIT_S = 1.5
+"""The WAIT or WAITAOF timeout for a connection that needs all replicas, and so maintains no chain.
 
-With `appendfsync everysec` each node syncs once a second, at its own time. With a shorter timeout
-WAITAOF might never find all nodes synced.
+Each repeated barrier waits for a newer write, so a replica that lags by more than this never
+confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
 """
+FSYNC_WAIT_S = ALL_WAIT_S
 FSYNC_FIRST_STEP_MS = 2
 FSYNC_STEP_FACTOR = 4
 TIMEOUT_SHARE = 0.5
@@ -299,8 +300,8 @@ class BarrierSender:
         # Waiting for a majority beyond the window is useless. A wait for all replicas is shorter:
         # if only a majority confirms, the reply must still arrive in time to continue the chain.
         wait_s = min(share_s, RETRY_S) if chain.wants_all(now_s) else window_s
-        if policy.fsync and not policy.chained:
-            wait_s = FSYNC_WAIT_S
+        if not policy.chained:
+            wait_s = ALL_WAIT_S
         wait_s = min(wait_s, TIMEOUT_SHARE * self._timeout_s)
         wait_ms = max(1, round(wait_s * MS_PER_SECOND))
         commands: list[Command] = []
