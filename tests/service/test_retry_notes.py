@@ -86,7 +86,7 @@ def test_a_retry_leases_nothing_if_its_record_and_its_note_both_fail_to_load(kin
     async def scenario(store):
         store.nodes[A1] = store.nodes[A0]
         await lease_then_silence(store, Mode.WELL)
-        store.shards[A0].error, store.shards[A0].errors_left_count = kind("reset"), 2
+        store.shards[A0].error, store.shards[A0].errors_left_count = kind("reset"), 3
         store.shards[A1].ready = ["y"]
         assert (await store.take("a", request_id="r"))[0] == []
         assert (await store.take("a", request_id="r"))[0] == ["x"]
@@ -104,3 +104,19 @@ def test_a_fault_of_one_shard_does_not_block_the_others_on_its_node(kind):
         assert (await store.take("a", request_id="r"))[0] == ["y"]
 
     play(scenario)
+
+
+@pytest.mark.parametrize("kind", [WriteOutcomeUnknown, StoreUnreachable])
+@pytest.mark.parametrize("mode", [*SILENT, Mode.LOST])
+def test_a_retry_finds_its_note_on_a_node_whose_connection_broke_once(mode, kind):
+    async def scenario(store):
+        await lease_then_silence(store, mode)
+        (noted,) = (shard for shard in store.shards.values() if shard.notes)
+        (third,) = (each for each in store.shards.values() if not (each.notes or each.records))
+        noted.error, noted.errors_left_count = kind("reset"), 1
+        third.ready = ["y"]
+        for _ in range(2):
+            assert (await store.take("a", request_id="r"))[0] == []
+        assert (await store.take("a", request_id="next"))[0] == ["y"]
+
+    play(scenario, a=3)

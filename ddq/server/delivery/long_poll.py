@@ -26,6 +26,7 @@ from ddq.server.delivery.shard_query import (
     QueryResults,
     ShardQuery,
     TopicShard,
+    is_broken_connection,
     probe_call,
 )
 from ddq.store.jobstore import JobStore
@@ -442,9 +443,17 @@ class Retrieval:
         ``_end_if_retry``.
         """
         ask = ShardQuery.of(call)
-        asks = {
-            asyncio.create_task(self._ask(shard, ask.call, found.offers)): shard for shard in shards
-        }
+
+        async def query(shard: TopicShard) -> tuple[list[Leased], bool, int, int]:
+            try:
+                return await self._ask(shard, ask.call, found.offers)
+            except DdqError as error:
+                if not is_broken_connection(error, ask.call):
+                    raise
+            # A skipped node is not asked for its retry note, so try a new connection first.
+            return await self._ask(shard, ask.call, found.offers)
+
+        asks = {asyncio.create_task(query(shard)): shard for shard in shards}
         with_tasks: list[TopicShard] = []
         repeated_count = 0
         try:

@@ -12,10 +12,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
 from dataclasses import replace
 
-from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
-from ddq.server.delivery.shard_query import SHARE_S, ShardQuery, TopicShard
+from ddq.errors import DdqError
+from ddq.server.delivery.shard_query import SHARE_S, ShardQuery, TopicShard, is_broken_connection
 from ddq.store.jobstore import JobStore
-from ddq.store.pipeline.router import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.topology import Node
 
@@ -92,12 +91,4 @@ class RetryNotes:
         except DdqError as error:
             # A lasting fault of one shard must not keep callers from the shards that answer. A
             # broken connection delays only this call: the next call skips a node that stays down.
-            return if_unknown or _is_broken_connection(error, call)
-
-
-def _is_broken_connection(error: DdqError, call: Call) -> bool:
-    return (
-        isinstance(error, StoreUnreachable | WriteOutcomeUnknown)
-        and not isinstance(error, SlotMovingError)
-        and asyncio.get_running_loop().time() < call.deadline_s
-    )
+            return if_unknown or is_broken_connection(error, call)

@@ -7,8 +7,9 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from ddq.errors import DdqError
+from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server.delivery.offers import Offers
+from ddq.store.pipeline.router import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.codec import reply_bytes
 from ddq.store.schema.keys import ShardId, shard_id
@@ -126,6 +127,15 @@ class ShardQuery:
     @property
     def _is_over(self) -> bool:
         return self.left_s <= 0
+
+
+def is_broken_connection(error: DdqError, call: Call) -> bool:
+    """Return whether a query that has just failed lost its connection, and did not time out."""
+    return (
+        isinstance(error, StoreUnreachable | WriteOutcomeUnknown)
+        and not isinstance(error, SlotMovingError)
+        and asyncio.get_running_loop().time() < call.deadline_s
+    )
 
 
 def probe_call() -> Call:
