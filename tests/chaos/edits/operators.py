@@ -85,6 +85,38 @@ def two_purges_of_which_one_counts(run: Edited) -> None:
     run.insert(purge.begin["time_ns"], "purge", purge.request, {"count": 0}, took_ns=20 * MS)
 
 
+def _seen_purged(run: Edited, task: TaskTrace, entry: Json, at_ns: int) -> None:
+    """A read reports the task as purged, and otherwise as this journal entry has it."""
+    names = ("revision", "incarnation", "promotion", "attempt", "run", "due_ms")
+    reply = {"state": "purged", **{name: entry[name] for name in names}}
+    run.insert(at_ns, "get", {"topic": TOPIC, "id": task.id}, reply)
+
+
+@legal("A task reads as purged, with its old revision, before the purge has removed it.")
+def seen_purged_before_its_removal(run: Edited) -> None:
+    tasks = _dead(run)
+    died = tasks[0].entries[-1]
+    purge = _end_with(run, "purge", tasks, len(tasks))
+    _seen_purged(run, tasks[0], died, purge.begin["time_ns"] + 2 * MS)
+
+
+@edit("G2", "A task reads as purged before any purge has begun.")
+def seen_purged_before_the_purge(run: Edited) -> None:
+    tasks = _dead(run)
+    died = tasks[0].entries[-1]
+    purge = _end_with(run, "purge", tasks, len(tasks))
+    _seen_purged(run, tasks[0], died, purge.begin["time_ns"] - 5 * MS)
+
+
+@edit("G2", "A task reads as purged during a purge without a reply, and is then redriven.")
+def seen_purged_and_then_redriven(run: Edited) -> None:
+    tasks = _dead(run)
+    died = tasks[0].entries[-1]
+    at_ns = _end_with(run, "redrive", tasks, len(tasks)).begin["time_ns"]
+    run.insert(at_ns - 9 * MS, "purge", {"topic": TOPIC}, LOST, type="info")
+    _seen_purged(run, tasks[0], died, at_ns - 5 * MS)
+
+
 @legal("A redrive without a reply may have been carried out, or not.")
 def a_redrive_without_a_reply(run: Edited) -> None:
     redrive = _end_with(run, "redrive", (), 0)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.store_clock import ERROR_MARGIN_MS
 from chaos.checker.inference.lease_ends import lease_ends_ms
+from chaos.checker.inference.states import may_be_purged
 from chaos.checker.rules.order import DONE, UNDONE
 from chaos.checker.view import RunView
 from chaos.history.journal import Entry
@@ -161,6 +162,8 @@ def _another(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[Fa
             witness,
         )
     state = getattr(op.reply, "state", None)
+    if state == "purged" and _awaits_removal(view, case, op, entry):
+        return
     if state is not None and state != entry.after:
         yield FalseReply(
             UNDONE[op.op],
@@ -170,6 +173,20 @@ def _another(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[Fa
             op,
             witness,
         )
+
+
+def _awaits_removal(view: RunView, case: Case, op: Op, entry: Entry) -> bool:
+    """Return whether a purge may have covered the task during ``op``, but not removed it yet.
+
+    The store reports such a task as purged, with its old revision. The task's next journal entry
+    must then be that removal.
+    """
+    later = (each.op for _, each in case.entries if each.revision > entry.revision)
+    return (
+        entry.after in HELD
+        and may_be_purged(view, case, entry.incarnation, op.end_ns)
+        and next(later, "purge") == "purge"
+    )
 
 
 def _lost_receipt(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[FalseReply]:
