@@ -51,6 +51,15 @@ class Calls:
         while counts.started_count() < arrived and time.monotonic() < end_s:
             time.sleep(0.001)
 
+    def block_until_ended(self, count: int) -> None:
+        """Keeps the event loop from running until gRPC itself has ended so many calls.
+
+        gRPC counts a call as arrived before it decides whether there is room for it.
+        """
+        end_s = time.monotonic() + DEADLINE_S / 4
+        while sum(call.done() for call in self._calls) < count and time.monotonic() < end_s:
+            time.sleep(0.001)
+
     async def failures(self) -> list[Failure]:
         """How those ended that failed."""
         await self.codes()
@@ -164,6 +173,7 @@ async def test_calls_beyond_what_grpc_itself_takes_have_no_effect(
         with await connected(server) as channel:
             calls = Calls(channel, 220)
             calls.block(220)
+            calls.block_until_ended(58)
             codes = await calls.codes()
         assert set(codes) == {"OK", "CANCELLED", "RESOURCE_EXHAUSTED"}
         # gRPC has one call ready for the handlers beside those that wait.
