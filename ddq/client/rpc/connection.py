@@ -55,6 +55,9 @@ CHANNEL_OPTIONS: tuple[tuple[str, int], ...] = (
     # A server that restarts is found again within a second; the default backs off to two minutes.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1_000),
+    # The next address is tried when one stays silent this long; gRPC allows no less. The default of
+    # 250 ms would use up all that G14 allows a worker whose server has stopped.
+    ("grpc.happy_eyeballs_connection_attempt_delay_ms", 100),
     # After a failure the name is looked up again; by default only once in 30 s.
     ("grpc.dns_min_time_between_resolutions_ms", 1_000),
     # Despite its name, this is the timeout for the TCP, TLS and HTTP/2 handshakes together.
