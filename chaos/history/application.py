@@ -198,7 +198,8 @@ class Start(Line):
         run: names this delivery in the later lines about it.
         task: the id in the queue.
         due_ms, leased_ms: when this delivery was due and was leased, by the queue's clock.
-        lease_ms: the duration of the lease.
+        lease_ms: the time left on the lease at ``leased_ms``; its whole duration unless the
+            delivery came from a retried request.
         isolated: the worker takes no other task meanwhile; this one may have crashed a worker.
     """
 

@@ -190,6 +190,7 @@ class Log:
         requests: the requests by topic and queue id, in the order in which they were made.
         key_calls: the calls on keys, by topic and key.
         processes: for each producer or worker process, the events of its start and of its signals.
+        lease_ms: each topic's lease duration, which is the longest that a delivery had left.
     """
 
     def __init__(self, events: Iterable[lines.Event], calm: Calm | None) -> None:
@@ -199,6 +200,7 @@ class Log:
         self.requests: defaultdict[tuple[str, str], list[Request]] = defaultdict(list)
         self.key_calls: defaultdict[tuple[str, str], list[Request]] = defaultdict(list)
         self.processes: defaultdict[str, list[lines.Ready | lines.Signalled]] = defaultdict(list)
+        self.lease_ms: defaultdict[str, float] = defaultdict(float)
         self.inventory: lines.Inventory | None = None
         self.counts: Counter[str] = Counter()
         self._calm = calm
@@ -207,6 +209,8 @@ class Log:
             self._read_request(position, event)
             self._read_run(event)
             self._read_other(event)
+            if isinstance(event, lines.Start):
+                self.lease_ms[event.topic] = max(self.lease_ms[event.topic], event.lease_ms)
         for task in list(self.tasks.values()):
             task.runs.sort(key=lambda run: run.start.at_ms)
             self._add_next_run(task)

@@ -129,7 +129,8 @@ def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Viol
     # Outside the calm phase, a Retrieve's reply may be lost. The retry returns the same lease, but
     # leased_ms is then the store's time at the retry, not at the grant. The lease was still valid
     # at the retry, so it began at most one lease duration earlier.
-    leased_ms = min(last.at_ms, last.leased_ms) - (0 if log.is_in_calm(task) else last.lease_ms)
+    earlier_ms = 0 if log.is_in_calm(task) else log.lease_ms[last.topic]
+    leased_ms = min(last.at_ms, last.leased_ms) - earlier_ms
     if leased_ms - early_ms > deadline_ms:
         detail = f"ran {last.at_ms - deadline_ms:.0f} ms after its deadline"
         yield Violation(last.at_ms, Kind.STALE, task.name, detail)

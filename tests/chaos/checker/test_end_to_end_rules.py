@@ -91,6 +91,16 @@ AT_ALL_TIMES = {
     ),
     "leased in time": (None, enqueue(expire_after_ms=100), run(at=11_200, leased_ms=11_100)),
     "stale by a lease": (Kind.STALE, enqueue(at=1_000, expire_after_ms=100), run(at=3_200)),
+    "leased in time, and delivered by a late retry": (
+        None,
+        enqueue(at=1_000, expire_after_ms=100),
+        run(at=3_000, lease_ms=100),
+    ),
+    "stale, and delivered by a late retry": (
+        Kind.STALE,
+        enqueue(at=1_000, expire_after_ms=100),
+        run(at=3_200, lease_ms=100),
+    ),
     "stopped, released": (None, enqueue(), run(**STOPPED, verdict="released"), run(at=11_400)),
     "stopped, acked": ({Kind.UNFINISHED_ACKED, Kind.DROPPED}, enqueue(), run(**STOPPED)),
     "another run succeeded": (
