@@ -7,6 +7,11 @@ import os
 import sys
 from collections.abc import Sequence
 
+from ddq.first_process import exit_on_sigterm
+
+# Before the slow imports, and only for the command: an application's signals are its own.
+if sys.argv[:1] and sys.argv[0].rpartition(os.sep)[2] == "ddq":
+    exit_on_sigterm()
 # Before gRPC is loaded. Its log lines do not describe errors of ddq.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 # gRPC's fork handlers can crash the children that ddq starts, which never use their parent's

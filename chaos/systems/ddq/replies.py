@@ -24,6 +24,13 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
+
+from ddq.first_process import exit_on_sigterm
+
+if __name__ == "__main__":
+    # As the ddq command does, before the slow imports.
+    exit_on_sigterm()
+
 from unittest import mock
 
 import grpc
