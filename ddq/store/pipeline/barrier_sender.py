@@ -49,6 +49,7 @@ Each repeated barrier waits for a newer write, so a replica that lags by more th
 confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
 """
 FSYNC_WAIT_S = ALL_WAIT_S
+"""A released name for ALL_WAIT_S."""
 FSYNC_FIRST_STEP_MS = 2
 FSYNC_STEP_FACTOR = 4
 TIMEOUT_SHARE = 0.5

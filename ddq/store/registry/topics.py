@@ -47,7 +47,7 @@ TAG_BYTES = 8
 ALL_REPLICAS_WAIT_S = 0.5
 """If the default durability is ALL, how long a probe waits for all replicas before falling back."""
 LOOKUP_WAIT_S = 0.05
-"""The same for the lookup of a topic. A worker may be waiting, and G14 allows it only 250 ms."""
+"""How long a topic lookup waits for all replicas. G14 allows a waiting worker only 250 ms."""
 
 
 @old_constructor(
