@@ -74,6 +74,8 @@ async def test_a_drain_whose_setup_is_late_starts_again_and_runs_its_handlers(tm
 @pytest.mark.slow
 async def test_tasks_with_a_header_take_more_memory(tmp_path):
     choice = ["--systems", "ddq", "--workloads", "bulk-100", "bulk-100-header", "--quick"]
+    # The store's connection buffers vary by about 70 kB, which is 4 bytes for each of these tasks.
+    choice += ["--tasks", "20000"]
     plain, with_header = (await bench(arguments([*choice, "--out", str(tmp_path)]))).results
     assert with_header.figures["pending_bytes"] > plain.figures["pending_bytes"] + 10
 
