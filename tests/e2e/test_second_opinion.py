@@ -56,6 +56,9 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         stats_of_a_deleted_topic pause_of_a_deleted_topic
         a_cancel_by_key_that_counts_more a_cancel_by_key_that_counts_fewer
     """,
+    "Its model does not know when a topic was purged, or which tasks a redrive changed.": """
+        seen_purged_before_the_purge seen_purged_and_then_redriven
+    """,
     "Another order of the clients' replies explains it; the store's journal does not.": """
         a_revision_of_run_again_that_there_is_not a_revision_of_get_that_there_is_not
         another_incarnation_in_a_reply_to_enqueue an_enqueue_that_vanished
