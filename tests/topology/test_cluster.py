@@ -536,3 +536,18 @@ async def test_a_master_or_replica_that_hangs_keeps_no_other_from_being_examined
 def asked(node: FakeClusterNode) -> set[str]:
     """The commands that a node has been sent, by their first word."""
     return {command[0] for command in node.commands}
+
+
+async def test_a_master_that_is_reported_during_a_refresh_is_probed_before_it_is_rejected(
+    scene: Scene,
+) -> None:
+    await scene.find(LOW)
+    scene.high.hangs = True
+    scene.topology.suspect(scene.high.node, TimeoutError())
+    asked = scene.asked()
+    other = asyncio.create_task(scene.find(HIGH))
+    await until(lambda: scene.asked() > asked)
+    scene.topology.suspect(scene.low.node, ConnectionResetError())
+    found, failed = await asyncio.gather(scene.find(LOW), other, return_exceptions=True)
+    assert found == scene.low.node
+    assert isinstance(failed, StoreUnreachable)

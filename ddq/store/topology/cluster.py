@@ -49,6 +49,7 @@ class _Suspicion:
     """One reported failure of a node. Compared by identity, so that a repeat counts as new."""
 
     reason: str
+    is_from_probe: bool = False
 
 
 class ClusterTopology:
@@ -92,6 +93,10 @@ class ClusterTopology:
         if node is None or node in self._suspects:
             await self._shared_refresh.join(deadline_s)
             node = self._slots[slot]
+            if node in self._suspects and not self._suspects[node].is_from_probe:
+                # The refresh began before this failure was reported, so the node may be healthy.
+                await self._shared_refresh.join(deadline_s)
+                node = self._slots[slot]
         if node is None:
             raise StoreUnreachable(f"no node of the Cluster serves slot {slot} ({self._said})")
         if node in self._suspects:
@@ -162,7 +167,9 @@ class ClusterTopology:
             if self._suspects.get(node) is suspicion:
                 del self._suspects[node]
         self._suspects |= {
-            node: _Suspicion(reason) for node, reason in failures.items() if node in self._epochs
+            node: _Suspicion(reason, is_from_probe=True)
+            for node, reason in failures.items()
+            if node in self._epochs
         }
 
     async def _ask_nodes(self) -> None:
