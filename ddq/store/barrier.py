@@ -269,6 +269,12 @@ class Chain:
         return self._last is not None and len(self._last.attached) < replicas_count
 
     @property
+    def has_unexpected_replica(self) -> bool:
+        """Return whether the last barrier found a replica beyond the configured data nodes."""
+        nodes, attached = self.policy.nodes, self._last.attached if self._last else frozenset()
+        return len(attached) > nodes.replicas_count or bool(nodes.unconfigured(attached))
+
+    @property
     def settled_s(self) -> float | None:
         """Return the event loop time at which settling ends; None if it has not started."""
         return self._settled_s

@@ -12,7 +12,7 @@ import pytest
 from redis.exceptions import ResponseError
 
 from ddq.config import Settings
-from ddq.errors import DdqError
+from ddq.errors import DdqError, WriteOutcomeUnknown
 from ddq.store.barrier import NO_ELECTIONS, Barrier, DataNodes, ElectionAnswer, Policy, Timing
 from ddq.store.connection import Command, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import GroupCommit
@@ -108,11 +108,11 @@ def commit(
     )  # fmt: skip
 
 
-async def answered_after_s(connection: GroupCommit) -> float:
+async def answered_after_s(connection: GroupCommit, timeout_s: float = 60.0) -> float:
     """How long one request waits for its reply."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
-    await connection.run(SCRIPTS["survey"], ["key"], ["a"], began_s + 60.0)
+    await connection.run(SCRIPTS["survey"], ["key"], ["a"], began_s + timeout_s)
     return loop.time() - began_s
 
 
@@ -467,3 +467,39 @@ def test_all_confirms_a_write_as_soon_as_a_slow_replica_has_it(down_after_s, lag
             await connection.close()
 
     assert max(in_virtual_time(play())) < lag_s + 0.01
+
+
+@pytest.mark.parametrize("timeout_s", [1.0, 5.0])
+def test_an_unconfirmed_write_at_all_names_its_durability_as_the_cause(timeout_s):
+    async def play():
+        master = LaggingMaster()
+        policy = Policy(Durability.ALL, False, DataNodes(3), Timing.of(1.0))
+        connection = GroupCommit(master, TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"])
+        try:
+            await answered_after_s(connection)
+            master.lag_s = 2.0
+            with pytest.raises(WriteOutcomeUnknown, match="durability ALL needs every replica"):
+                await answered_after_s(connection, timeout_s)
+            assert connection.broken_because == ""
+            master.lag_s = 0.0
+            await answered_after_s(connection)
+        finally:
+            await connection.close()
+
+    in_virtual_time(play())
+
+
+def test_an_unconfirmed_write_at_all_names_a_replica_that_is_not_configured():
+    async def play():
+        nodes = DataNodes(3, frozenset({("a", 1), ("b", 1), ("d", 1)}))
+        policy = Policy(Durability.ALL, False, nodes, Timing.of(1.0))
+        connection = GroupCommit(
+            FakeMaster(), TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"]
+        )
+        try:
+            with pytest.raises(WriteOutcomeUnknown, match="not a configured data node: c:1"):
+                await answered_after_s(connection, 5.0)
+        finally:
+            await connection.close()
+
+    in_virtual_time(play())

@@ -31,6 +31,7 @@ from ddq.store.schema.scripts import Script
 from ddq.store.topology import is_lost_role
 from ddq.store.topology.suspension import SUSPENSION_MIN_S
 from ddq.store.topology.suspension import suspended_s as suspended_s  # noqa: PLC0414 - re-exported
+from ddq.task import Durability
 
 log = logging.getLogger("ddq.store.barrier_sender")
 
@@ -157,7 +158,23 @@ class BarrierSender:
     @property
     def broken_because(self) -> str:
         """Return why every replica must confirm writes for now, or an empty string."""
-        return self._chain.broken_because if self._chain is not None else ""
+        chain = self._chain
+        if chain is None or (self._needs_all and not chain.has_unexpected_replica):
+            return ""
+        return chain.broken_because
+
+    @property
+    def unconfirmed_because(self) -> str:
+        """Return the likely cause of an unconfirmed write, or an empty string."""
+        if broken := self.broken_because:
+            return f"writes need confirmation by every replica, because {broken}"
+        if self._needs_all:
+            return "durability ALL needs every replica, so check that none is down or lagging"
+        return ""
+
+    @property
+    def _needs_all(self) -> bool:
+        return self._policy is not None and self._policy.mode is Durability.ALL
 
     @property
     def heartbeat_key(self) -> str:

@@ -199,10 +199,8 @@ class GroupCommit:
     def _expire(self, request: PendingRequest) -> None:
         """Fail a request whose deadline has passed."""
         if request.sent:
-            broken = self._sender.broken_because
-            reason = (
-                f"; writes need confirmation by every replica, because {broken}" if broken else ""
-            )
+            cause = self._sender.unconfirmed_because
+            reason = f"; {cause}" if cause else ""
             request.fail(
                 WriteOutcomeUnknown(
                     f"the store did not confirm {request.script.name} before the deadline{reason}"
