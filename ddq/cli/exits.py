@@ -31,6 +31,7 @@ class ExitCode(IntEnum):
     DENIED = 8
     INTERRUPTED = 130
     BROKEN_PIPE = 141
+    TERMINATED = 143
 
 
 MEANINGS = {
@@ -49,6 +50,7 @@ MEANINGS = {
     ExitCode.DENIED: "authentication failed, or permission denied",
     ExitCode.INTERRUPTED: "interrupted by Ctrl-C",
     ExitCode.BROKEN_PIPE: "the output pipe was closed",
+    ExitCode.TERMINATED: "interrupted by SIGTERM",
 }
 
 _CODES: tuple[tuple[type[DdqError], ExitCode], ...] = (
