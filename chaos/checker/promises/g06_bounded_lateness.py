@@ -20,6 +20,7 @@ series of replacements in which the task never ran.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 from chaos.checker.excuses.excuses import ALL_CAUSES
@@ -327,10 +328,15 @@ def timed(
     if late_ms > view.bounds.lateness_ms:
         ready_ns = due_ns + late_ms * MS
         waited_ms = view.waits.promotion_ms(due_ns, ready_ns)
-        shard = witness[1].shard
-        unexcused_ns = due_ns + (view.bounds.lateness_ms + waited_ms) * MS
-        deadline_ns = view.excuses.deadline_ns(case.topic, shard, unexcused_ns, causes)
-        excused_ns = deadline_ns - due_ns if deadline_ns > unexcused_ns else 0
+        shard, limit_ns = witness[1].shard, view.bounds.lateness_ms * MS
+        deadline_ns = due_ns + limit_ns + waited_ms * MS
+        extend = partial(view.excuses.deadline_ns, case.topic, shard, causes=causes)
+        while (extended_ns := extend(deadline_ns)) > deadline_ns:
+            deadline_ns = extended_ns
+            if deadline_ns < ready_ns:
+                # An excuse ends with the usual limit, in which CPU waits do not count either.
+                deadline_ns += view.waits.promotion_ms(deadline_ns - limit_ns, ready_ns) * MS
+            excused_ns = deadline_ns - due_ns
     return Sample(late_ms, excused_ns / MS, due_ms, case, witness, waited_ms)
 
 

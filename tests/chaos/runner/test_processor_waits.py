@@ -26,6 +26,7 @@ from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from chaos.history.waits import WaitSample, read_waits
 from chaos.plan.plan import RunPlan, save_plan
 from chaos.runner.monitors.processor_waits import processor_waits
+from tests.chaos.checker.test_operators import OperatedHistory
 from tests.chaos.checker.test_promises import broken, g14, judged, ready_for_a_second
 from tests.chaos.checker.test_recovery import LIMIT_S, outage
 
@@ -156,6 +157,24 @@ def test_time_waited_for_a_processor_does_not_count_as_a_delivery_that_is_late(
     run = write_run(tmp_path, history)
     write_waits(run, {"scheduler": 800, "server": server_ms, "store": store_ms}, since_ms=50)
     assert ("G14" in broken(judged(tmp_path, history))) == late
+
+
+@pytest.mark.parametrize(
+    ("waits_since_ms", "waited_ms", "expected"),
+    [(3_050, 400, set()), (3_050, 100, {"G6"}), (1_000, 900, {"G6"})],
+    ids=["after the resume", "too few", "during the pause"],
+)
+def test_cpu_waits_after_a_resume_add_to_the_pause(tmp_path, waits_since_ms, waited_ms, expected):
+    history = OperatedHistory()
+    history.enqueue("a", delay_ms=500)
+    history.pause()
+    history.wait(3.0)
+    history.resume()
+    history.wait(0.55)
+    history.promote()
+    history.ack(history.lease())
+    write_stall(write_run(tmp_path, history), waits_since_ms, waited_ms)
+    assert broken(judged(tmp_path, history)) == expected
 
 
 def write_stall(run, at_ms, length_ms):
