@@ -12,11 +12,13 @@ from pathlib import Path
 
 import msgspec
 
+from chaos.clusters import ClusterError
 from chaos.clusters.process.launch import Child
 from chaos.eventually import eventually
 from chaos.history.application import End, Output, Ready, Request, Signalled, Start
 from ddq.child import launched
 
+_STOP_TIMEOUT_S = 30.0
 _LINE_MAX_BYTES = 16 * 1024 * 1024
 _DECODER: msgspec.json.Decoder[Output] = msgspec.json.Decoder(Output)
 
@@ -124,7 +126,12 @@ class DriverProcess:
         """Send SIGSTOP, and wait until the driver has stopped."""
         if self._child is not None:
             self._child.signal(signal.SIGSTOP)
-        await eventually(lambda: self.paused() or not self.alive(), None)
+        await eventually(
+            lambda: self.paused() or not self.alive(),
+            _STOP_TIMEOUT_S,
+            f"{self.name} did not stop on SIGSTOP",
+            error=ClusterError,
+        )
 
     async def resume(self) -> None:
         """Send SIGCONT."""

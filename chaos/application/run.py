@@ -37,6 +37,8 @@ INSPECT_PERIOD_S = 0.1
 INSIST_S = 120.0
 """How long a step that must succeed is retried; longer than any fault."""
 INSIST_PERIOD_S = 0.5
+REQUESTS_END_TIMEOUT_S = 2 * (INSIST_S + REPLY_TIMEOUT_S)
+"""How long the drain waits for the last stories, which may still have two steps to insist on."""
 EMPTY_INVENTORIES = 3
 """Consecutive empty inventories that end the drain. One listing can miss a task that moves."""
 _NO_RESULT = Result("call", "", "unknown")
@@ -145,9 +147,18 @@ class Application:
         self._draining.set()
 
     async def drain(self, timeout_s: float) -> None:
-        """Wait until the queue is empty or the timeout expires, and log the remaining tasks."""
+        """Wait until the queue is empty or the timeout expires, and log the remaining tasks.
+
+        Raises:
+            ClusterError: the requests that were in progress did not end.
+        """
         self.stop_producing()
-        await eventually(lambda: self._producing.done() or self.problems, None)
+        await eventually(
+            lambda: self._producing.done() or self.problems,
+            REQUESTS_END_TIMEOUT_S,
+            "the application's requests did not end",
+            error=ClusterError,
+        )
         until_s, empty = time.monotonic() + timeout_s, 0
         while not self.problems:
             self._producing.result()

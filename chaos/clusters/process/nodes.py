@@ -34,9 +34,12 @@ from chaos.clusters.process.watching import Net, NodeWatcher
 from chaos.clusters.resp import (
     as_info,
 )
+from chaos.eventually import eventually
 
 DATA_PORT = 7000
 SENTINEL_PORT = 26379
+EXIT_TIMEOUT_S = 60.0
+"""How long a node may take to exit on SIGTERM. A master waits up to 10 s for its replicas."""
 
 BASE_CONFIG = {
     **shipped.data_settings(),
@@ -209,9 +212,15 @@ class ProcessCluster(NodeWatcher):
         await self.child(node).kill()
 
     async def terminate(self, node: StoreNode) -> None:
-        """Send SIGTERM, and wait until the process has exited."""
-        await self.child(node).send(signal.SIGTERM)
-        await self.child(node).wait()
+        """Send SIGTERM, and wait until the process has exited.
+
+        Raises:
+            ClusterError: it did not exit in time.
+        """
+        child = self.child(node)
+        await child.send(signal.SIGTERM)
+        problem = f"{node.name} did not exit on SIGTERM"
+        await eventually(lambda: not child.alive, EXIT_TIMEOUT_S, problem, error=ClusterError)
 
     async def restart(self, node: StoreNode, *, guarded: bool = True) -> None:
         """Starts a node that is down; see ``Kill``."""

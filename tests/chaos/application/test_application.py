@@ -1,5 +1,6 @@
 """The end-to-end checker on small logs, and the application on drivers that misbehave."""
 
+import asyncio
 import sys
 
 import msgspec
@@ -112,6 +113,17 @@ async def drained(log, *argv):
 async def test_a_driver_that_forgets_its_tasks_is_caught(tmp_path):
     problems, found = await drained(tmp_path / "log", PRODUCER, "pass")
     assert (problems, [each.kind for each in found.violations]) == ([], [Kind.LOST])
+
+
+async def test_a_drain_does_not_wait_for_ever_for_a_request(tmp_path, monkeypatch):
+    monkeypatch.setattr("chaos.application.run.REQUESTS_END_TIMEOUT_S", 0.01)
+    producer = DriverCommand("producer", [sys.executable, "-u", "-c", PRODUCER, "pass"])
+    cancelled_late = PlannedTask(Enqueue("a", 0, 7), 3_600.0)
+    application = Application(log := tmp_path / "log", producer, [], [[cancelled_late]], 100)
+    async with application.running():
+        await eventually(lambda: b"result" in log.read_bytes(), 60)
+        with pytest.raises(ClusterError, match="the application's requests did not end within"):
+            await asyncio.wait_for(application.drain(60), 10)
 
 
 @pytest.mark.parametrize(
