@@ -18,7 +18,11 @@ from chaos.faults.targets import on_host, replicas
 from ddq.client import Durability, TopicSettings
 from ddq.errors import DdqError
 
-DISKS = ("stale", "truncated", "empty", "master-empty")
+DISKS = (
+    *["stale"] * 2,
+    *(role + damage for role in ("", "master-", "current-") for damage in ("truncated", "empty")),
+)
+"""Intact disks are drawn twice as often, because only they allow an operator's election."""
 _TAIL_BYTES = 100_000
 _SHUTDOWN_TIMEOUT_S = 30.0
 """A master that shuts down waits up to 10 s for its replicas."""
@@ -42,7 +46,8 @@ class ColdStartFault(OperatorTask):
         order: ``master``, ``stale`` (the replica that was down) and ``current`` (every other
             replica), separated by commas, in the order in which their hosts boot.
         disk: ``stale``: every disk is intact; ``truncated``, ``empty``: the stale replica also
-            loses the end of its log, or all data; ``master-empty``: the master loses all data.
+            loses the end of its log, or all data. With the prefix ``master-`` or ``current-``, the
+            master or one current replica has that loss instead.
         stale_ms: how long the replica is down before the shutdown. QUORUM acknowledges writes
             without the replica only after its settling time.
         gap_ms: the time between the first two boots.
@@ -80,10 +85,11 @@ class ColdStartFault(OperatorTask):
         # The Sentinels first, so that the shutdown causes no failover.
         await self._shut_down(cluster.sentinels)
         await self._shut_down([master, *current])
-        if self._disk == "truncated":
-            await cluster.truncate_log(stale, _TAIL_BYTES)
-        elif self._disk != "stale":
-            await cluster.empty_disk(master if self._disk == "master-empty" else stale)
+        role, _, damage = self._disk.rpartition("-")
+        if damage == "truncated":
+            await cluster.truncate_log(roles[role or "stale"][0], _TAIL_BYTES)
+        elif damage == "empty":
+            await cluster.empty_disk(roles[role or "stale"][0])
         for sentinel in cluster.sentinels if self._forgets else ():
             cluster.renew_sentinel_file(sentinel)
             self._are_files_new = True
