@@ -318,12 +318,15 @@ chaos-help: $(READY) ## list the other chaos commands; run one as make chaos-COM
 	@$(CHAOS) --help
 
 # These need neither an image nor a cluster.
-.PHONY: chaos-check chaos-bench chaos-second-opinion
+.PHONY: chaos-check chaos-bench chaos-drills chaos-second-opinion
 chaos-check: $(READY)
 	@$(CHAOS) check $(RUN) $(ARGS)
 
 chaos-bench: $(READY)
 	@$(CHAOS) bench $(ARGS)
+
+chaos-drills: $(READY)
+	@$(CHAOS) drills $(ARGS)
 
 chaos-second-opinion: $(READY)
 	@$(CHAOS) second-opinion $(RUN) $(ARGS)

@@ -1,4 +1,4 @@
-"""The commands that run something: run, smoke, all, nightly, replay."""
+"""The commands that run something: run, smoke, drills, all, nightly, replay."""
 
 from __future__ import annotations
 
@@ -41,6 +41,7 @@ from chaos.plan.user_config import Setup, read_setup
 from chaos.plan.variants import with_variant
 from chaos.runner.campaign import exit_code, run_all, show_unreached, show_whole
 from chaos.runner.deployment import choose_backend
+from chaos.runner.drills import run_drills
 from chaos.runner.folders import RUNS
 
 Durability = Annotated[
@@ -245,6 +246,11 @@ def smoke(  # noqa: PLR0917 - typer calls it by name
     raise typer.Exit(exit_code(run_all(plans, out, verbose=verbose)))
 
 
+def drills(mutation: MutationName = "", verbose: Verbose = False) -> None:
+    """Run each background loop through store errors, and each node's start from a damaged disk."""
+    raise typer.Exit(run_drills(Console(), mutation, verbose=verbose).exit_code)
+
+
 def every(  # noqa: PLR0917 - typer calls it by name
     seed: Seed = None,
     rate: Rate = DEFAULTS.rate,
@@ -261,7 +267,7 @@ def every(  # noqa: PLR0917 - typer calls it by name
         bool, typer.Option("--fail-fast", help="Stop after the first INVALID run.")
     ] = False,
 ) -> None:
-    """Run six random fault schedules and the default scenarios, in under 15 minutes."""
+    """Run the drills, six random fault schedules and the default scenarios, in about 15 minutes."""
     out = Console()
     template = new_template(
         out,
@@ -276,11 +282,14 @@ def every(  # noqa: PLR0917 - typer calls it by name
     asks_for_containers = cluster == "docker" or bool(os.environ.get("STORE"))
     plans = default_plans(template, durability, out, quick_cluster=not asks_for_containers)
     out.print(LEGEND, highlight=False, soft_wrap=True)
+    drilled = run_drills(out, mutation)
+    if fail_fast and drilled.verdict == "INVALID":
+        raise typer.Exit(drilled.exit_code)
     outcomes = run_all(plans, out, verbose=verbose, fail_fast=fail_fast)
     if len(outcomes) == len(plans):
         show_unreached(outcomes, out)
     met = len(outcomes) < len(plans) or show_whole(outcomes, out, verbose=verbose)
-    raise typer.Exit(exit_code(outcomes) or (0 if met else Verdict.UNKNOWN.exit_code))
+    raise typer.Exit(exit_code([drilled, *outcomes]) or (0 if met else Verdict.UNKNOWN.exit_code))
 
 
 def nightly(  # noqa: PLR0917 - typer calls it by name
@@ -395,6 +404,7 @@ def register(app: typer.Typer, epilog: str) -> None:
     """Adds them to the program."""
     app.command(epilog=epilog)(run)
     app.command(epilog=epilog)(smoke)
+    app.command(epilog=epilog)(drills)
     app.command(name="all", epilog=epilog)(every)
     app.command(epilog=epilog)(nightly)
     app.command(epilog=epilog)(replay)

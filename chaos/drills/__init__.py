@@ -1,5 +1,7 @@
-"""Drills for the background loops of the barrier, the topologies, the node and the scheduler.
+"""Drills of ddq's recovery, which run in virtual time and need no deployment.
 
-A *drill* runs one loop of ddq alone, makes its requests to the store fail, and then stays silent.
-In a busy process, the next request or hint would restart a loop that has given up, or do its work.
+A *drill* runs one background loop of the barrier, the topologies, the node or the scheduler alone,
+makes its requests to the store fail, and then stays silent. In a busy process, the next request or
+hint would restart a loop that has given up, or do its work. The drills of disks.py start a data
+node from a damaged disk instead.
 """

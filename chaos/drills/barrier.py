@@ -9,6 +9,8 @@ from chaos.drills.stage import Stage, script
 from chaos.drills.wire import command
 from ddq.errors import DdqError
 from ddq.store.barrier import Barrier
+from ddq.store.runtime.chains import keep_chains
+from ddq.store.runtime.lifecycle import store_call
 from ddq.store.schema.keys import TOPICS, heartbeat_key
 from ddq.store.schema.scripts import default_scripts
 from ddq.task import Durability
@@ -43,6 +45,24 @@ async def elections(stage: Stage) -> None:
     """Fail the queries with which a new chain rules out an election."""
     stage.wire.fail(command("SENTINEL", "IS-MASTER-DOWN-BY-ADDR"))
     await _open_chain(stage)
+    await stage.wire.retried()
+
+
+async def chain_keeper(stage: Stage) -> None:
+    """Fail the requests with which an idle server keeps its chain."""
+    # Without Sentinels and heartbeats, no other loop sends the script.
+    store = stage.open(durability="quorum", barrier_keep_ms=0)
+    await store.topics.probe(store_call(store))
+    stage.wire.fail(script("heartbeat"))
+    stage.start(keep_chains(store.router, store.settings))
+    await stage.wire.retried()
+
+
+async def chain_topics(stage: Stage) -> None:
+    """Fail the search for QUORUM topics, on a server with another default."""
+    store = stage.open()
+    stage.wire.fail(command("HSCAN"))
+    stage.start(keep_chains(store.router, store.settings))
     await stage.wire.retried()
 
 

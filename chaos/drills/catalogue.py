@@ -1,12 +1,17 @@
-"""Lists the drilled loops, and the store errors that each loop can get. Imports nothing of ddq."""
+"""Lists the drills: loops with their store errors, roles with disks. Imports nothing of ddq."""
 
 from __future__ import annotations
 
 from enum import Enum, StrEnum
+from itertools import product
+
+import msgspec
 
 SILENCE_MAX_S = 10.0
 """A loop has stopped if it does not resume this long after its last error. The longest pause of a
 correct loop is 7 s: a timeout of 2 s, and then the 5 s between two checks of an endpoint."""
+LONG_SERIES_COUNT = 12
+"""This many errors in a row reveal a retry that gives up, or whose backoff has no limit."""
 
 
 class StoreError(StrEnum):
@@ -25,6 +30,8 @@ class StoreError(StrEnum):
 OF_CONNECTIONS = (StoreError.BROKEN, StoreError.REFUSED, StoreError.TIMEOUT)
 OF_READS = (*OF_CONNECTIONS, StoreError.LOADING, StoreError.BUSY)
 OF_WRITES = tuple(StoreError)
+OF_OWN_SERVER = (StoreError.BROKEN, StoreError.REFUSED, StoreError.LOADING)
+"""A node waits for its own server without a timeout, and no client can keep that server busy."""
 
 
 class Loop(Enum):
@@ -32,18 +39,24 @@ class Loop(Enum):
 
     Attributes:
         topology: the deployment in which the loop is drilled.
-        errors_count: how many successive requests to each node fail; 1 if retries are slow.
+        errors_count: how many successive requests to each node fail in the short series.
+        silence_max_s: see ``SILENCE_MAX_S``. A periodic check has a longer limit, and gets no long
+            series of errors.
     """
 
     HEARTBEAT = "the barrier's heartbeat", OF_WRITES
     CHAIN_START = "the barrier's restart of a chain", OF_WRITES
     HELD_REPLY = "the barrier's wait for a held reply", OF_WRITES
     ELECTIONS = "the barrier's query for elections", OF_CONNECTIONS
+    CHAIN_KEEPER = "the requests that keep a chain", OF_WRITES, 1, "endpoint", 35.0
+    CHAIN_TOPICS = "the search for topics that need a chain", OF_READS, 1, "endpoint", 35.0
     MASTER_LOOKUP = "the lookup of the master", OF_CONNECTIONS
     MASTER_PROBE = "the check of the master's role", OF_READS
     SENTINEL_EVENTS = "the subscription to a Sentinel", OF_CONNECTIONS, 1
     HINTS = "the subscription to hints", OF_CONNECTIONS, 1
     HEALTH = "the health check", OF_WRITES, 1, "endpoint"
+    REPLICA_CHECK = "the periodic check of the replicas", OF_READS, 1, "endpoint", 11.0
+    SENTINEL_CHECK = "the periodic check of the Sentinels", OF_CONNECTIONS, 1, "sentinel", 11.0
     ENDPOINT = "the check of the endpoint", OF_READS, 1, "endpoint"
     SLOTS = "the refresh of the slot map", OF_READS, 1, "cluster"
     LINKS = "the check of the Cluster's links", OF_READS, 1, "cluster"
@@ -52,6 +65,11 @@ class Loop(Enum):
     NODE_LOOKUP = "the node's lookup of the master", OF_CONNECTIONS
     NODE_QUERY = "the node's query to the master", OF_CONNECTIONS, 1
     NODE_COMPARISON = "the node's read of the master's data", OF_READS, 1
+    OWN_STATE = "the node's query to its own server", OF_OWN_SERVER
+    OWN_SETTINGS = "the node's check of its server's settings", OF_OWN_SERVER
+    OWN_DATA = "the node's read of its own data", OF_OWN_SERVER
+    FOLLOWING = "the node's order to follow the master", OF_OWN_SERVER
+    SYNCHRONIZATION = "the node's wait for its synchronization", OF_OWN_SERVER
     REGISTRY = "the scheduler's read of the registry", OF_WRITES
     TOPIC_LOOKUP = "the scheduler's lookup of a topic", OF_WRITES
     SCAN = "the scheduler's scan", OF_WRITES
@@ -69,11 +87,19 @@ class Loop(Enum):
         errors: tuple[StoreError, ...],
         errors_count: int = 2,
         topology: str = "sentinel",
+        silence_max_s: float = SILENCE_MAX_S,
     ) -> None:
         self.title = title
         self.errors = errors
         self.errors_count = errors_count
         self.topology = topology
+        self.silence_max_s = silence_max_s
+
+    @property
+    def series(self) -> tuple[int, ...]:
+        """Return the number of errors in each series that the loop gets."""
+        is_periodic = self.silence_max_s > SILENCE_MAX_S
+        return (self.errors_count,) if is_periodic else (self.errors_count, LONG_SERIES_COUNT)
 
 
 WITH_TASKS = (
@@ -88,3 +114,40 @@ WITH_TASKS = (
     Loop.CLEANUP,
 )
 """The drills that store a task, and therefore need a database each."""
+
+
+class Role(StrEnum):
+    """What a data node was when its disk was damaged."""
+
+    MASTER = "the master of a running store"
+    REPLICA = "a replica of a running store"
+    LAST_MASTER = "the master before a cold start"
+    CURRENT = "a current replica before a cold start"
+    STALE = "a stale replica before a cold start"
+
+
+class Damage(StrEnum):
+    """The state in which a data node finds its disk."""
+
+    EMPTY = "an empty disk"
+    TRUNCATED = "a truncated log"
+    OLDER = "an older copy of its disk"
+
+
+class Result(msgspec.Struct):
+    """The result of one pair of ``DRILL_PAIRS``.
+
+    Attributes:
+        is_reached: False if the loop never sent the request that was to fail.
+        problem: how ddq failed to recover; empty if it recovered.
+    """
+
+    pair: str
+    is_reached: bool = True
+    problem: str = ""
+
+
+LOOP_PAIRS = {f"{loop.title} and {error}": (loop, error) for loop in Loop for error in loop.errors}
+DISK_PAIRS = {f"{role} and {damage}": (role, damage) for role, damage in product(Role, Damage)}
+DRILL_PAIRS = (*LOOP_PAIRS, *DISK_PAIRS)
+"""The name of every pair, in the order in which the pairs are played."""

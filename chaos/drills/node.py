@@ -1,4 +1,4 @@
-"""Drills the loops of a starting data node. The node has no server, so it never joins the store."""
+"""Drills the loops of a starting data node. The node never opens its port."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+from chaos.drills.servers import DATA
 from chaos.drills.stage import Drill, Stage
 from chaos.drills.wire import Matcher, command
 from ddq.node.config import DEFAULTS, Directives
+from ddq.node.decision import Follow
 from ddq.node.hidden import HiddenServer
 from ddq.node.position import Position
 from ddq.node.run import NodeOptions, wait_for_role
@@ -74,6 +76,31 @@ async def comparison(stage: Stage) -> None:
     stage.wire.fail(command("GET"))
     stage.start(startup(stage, _LoadedServer(empty=False)).until_chosen())
     await stage.wire.retried()
+
+
+def synchronizing(request: Matcher, after: Matcher | None = None) -> Drill:
+    """Return a drill that fails a request to the node's own server. The node must get in sync.
+
+    Args:
+        after: a request that must have been sent before the errors begin.
+    """
+
+    async def drill(stage: Stage) -> None:
+        node = started_node(stage)
+        if after is not None:
+            await stage.wire.sent(after)
+        stage.wire.fail(request)
+        role = await node.until_synchronized()
+        assert role == Follow(str(DATA[0])), f"the node chose {role}"
+
+    return drill
+
+
+def started_node(stage: Stage) -> Startup:
+    """Start an empty node that has a fake server of its own."""
+    node = startup(stage, HiddenServer(Directives(DEFAULTS), Path()))
+    stage.start(node.until_chosen())
+    return node
 
 
 def startup(stage: Stage, server: HiddenServer) -> Startup:

@@ -1,24 +1,38 @@
-"""Maps each loop of the catalogue to its drill."""
+"""Maps each loop of the catalogue to its drill, and plays the whole catalogue."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import asyncio
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+import redis
 
 from chaos.drills import barrier, node, scheduler, topologies
-from chaos.drills.catalogue import Loop
+from chaos.drills.catalogue import DISK_PAIRS, LOOP_PAIRS, WITH_TASKS, Loop, Result
+from chaos.drills.disks import disk_problem
+from chaos.drills.network import Network
 from chaos.drills.stage import Drill
 from chaos.drills.wire import command
+from ddq.store.runtime.embedded import EmbeddedStore
+from ddq.store.schema.scripts import default_scripts
 
 DRILLS: Mapping[Loop, Drill] = {
     Loop.HEARTBEAT: barrier.heartbeat,
     Loop.CHAIN_START: barrier.chain_start,
     Loop.HELD_REPLY: barrier.held_reply,
     Loop.ELECTIONS: barrier.elections,
+    Loop.CHAIN_KEEPER: barrier.chain_keeper,
+    Loop.CHAIN_TOPICS: barrier.chain_topics,
     Loop.MASTER_LOOKUP: topologies.watching(command("SENTINEL", "MASTER")),
     Loop.MASTER_PROBE: topologies.watching(topologies.asks_role),
     Loop.SENTINEL_EVENTS: topologies.watching(command("SUBSCRIBE", "+switch-master")),
     Loop.HINTS: topologies.hints,
     Loop.HEALTH: topologies.health,
+    Loop.REPLICA_CHECK: topologies.checking(command("INFO", "replication")),
+    Loop.SENTINEL_CHECK: topologies.checking(command("SENTINEL", "MASTER")),
     Loop.ENDPOINT: topologies.watching(command("ROLE")),
     Loop.SLOTS: topologies.watching(command("CLUSTER", "SLOTS")),
     Loop.LINKS: topologies.links,
@@ -27,6 +41,11 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.NODE_LOOKUP: node.following(node.ASKS_SENTINEL),
     Loop.NODE_QUERY: node.following(command("DDQ-POSITION")),
     Loop.NODE_COMPARISON: node.comparison,
+    Loop.OWN_STATE: node.synchronizing(command("INFO")),
+    Loop.OWN_SETTINGS: node.synchronizing(command("CONFIG")),
+    Loop.OWN_DATA: node.synchronizing(command("GET")),
+    Loop.FOLLOWING: node.synchronizing(command("REPLICAOF")),
+    Loop.SYNCHRONIZATION: node.synchronizing(command("INFO"), after=command("REPLICAOF")),
     Loop.REGISTRY: scheduler.promoting("registry"),
     Loop.TOPIC_LOOKUP: scheduler.topic_lookup,
     Loop.SCAN: scheduler.promoting("survey"),
@@ -38,3 +57,45 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.CLEANUP: scheduler.cleanup,
     Loop.WORKER_COUNT: scheduler.worker_count,
 }
+
+
+def play_all() -> Iterator[Result]:
+    """Yield the result of every pair of the catalogue."""
+    with _real_store() as store:
+        yield from (play_loop(pair, store) for pair in LOOP_PAIRS)
+    for pair, (role, damage) in DISK_PAIRS.items():
+        yield Result(pair, problem=disk_problem(role, damage))
+
+
+def play_loop(pair: str, store: redis.Redis) -> Result:
+    """Give a loop each series of one error, until the loop fails to resume.
+
+    Args:
+        store: runs the scripts of the drills that store a task. It is emptied.
+    """
+    loop, error = LOOP_PAIRS[pair]
+    for count in loop.series:
+        store.flushall()
+        network = Network(store if loop in WITH_TASKS else None)
+        outcome = network.play(DRILLS[loop], error, count, loop.topology, loop.silence_max_s)
+        if not outcome.errors_count:
+            return Result(pair, is_reached=False, problem=outcome.crash)
+        if not outcome.resumed:
+            end = f"did not resume for {outcome.silence_s:g} s"
+            end = f"ended with {outcome.crash}" if outcome.crash else end
+            return Result(pair, problem=f"the loop {end} after {outcome.errors_count} error(s)")
+    return Result(pair)
+
+
+@contextmanager
+def _real_store() -> Iterator[redis.Redis]:
+    with tempfile.TemporaryDirectory(prefix="ddq-drills-") as folder, asyncio.Runner() as runner:
+        embedded = EmbeddedStore(Path(folder), sync_always=False)
+        runner.run(embedded.start())
+        try:
+            with redis.Redis(unix_socket_path=str(embedded.socket_path)) as store:
+                for script in default_scripts().values():
+                    store.script_load(script.source)
+                yield store
+        finally:
+            runner.run(embedded.stop())

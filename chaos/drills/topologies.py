@@ -55,3 +55,15 @@ async def health(stage: Stage) -> None:
     stage.wire.fail(script("registry"))
     stage.start(watch_store(stage.open(), Health(), on_look))
     await ready.wait()
+
+
+def checking(request: Matcher) -> Drill:
+    """Return a drill that fails a request of the periodic checks, after their first round."""
+
+    async def drill(stage: Stage) -> None:
+        stage.start(watch_store(stage.open(), Health()))
+        await asyncio.sleep(1)
+        stage.wire.fail(request)
+        await stage.wire.retried()
+
+    return drill

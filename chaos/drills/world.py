@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from ddq.node.decision import SentinelAnswer, named_master
 from ddq.node.position import Position, Start, State
-from ddq.node.promotion import exclusion
+from ddq.node.promotion import Exclusion, exclusion
 from ddq.node.step import MakeElectable, Restart, Route, next_step, objection_to_master
 from ddq.node.survey import Survey, unqueried
 
@@ -29,9 +29,17 @@ class Disk:
     master_since_ms: int | None = None
     restored: bool = False
 
+    def truncated(self, count: int) -> Disk:
+        """Return the disk without its last writes, and without the starts that followed them."""
+        writes = self.writes[:-count]
+        cut_ms = self.writes[len(writes)][1] if self.writes else 0
+        starts = tuple(start for start in self.starts if start.at_ms < cut_ms)
+        return replace(self, writes=writes, starts=starts)
+
     @property
     def position(self) -> Position:
-        shards = {}
+        """Return the position that a node reads from this disk."""
+        shards: dict[str, tuple[int, int]] = {}
         for shard, time_ms in self.writes:
             shards[shard] = (shards.get(shard, (0, 0))[0] + 1, time_ms)
         role = (self.followed, self.master_since_ms)
@@ -42,6 +50,8 @@ class Disk:
 
 @dataclass
 class Sentinel:
+    """A Sentinel's file, and how long the Sentinel has seen its master down."""
+
     master: str
     epoch: int = 0
     replicas: set[str] = field(default_factory=set)
@@ -51,6 +61,8 @@ class Sentinel:
 
 @dataclass
 class Host:
+    """A data node and its Sentinel. A *waiting* node has started, but its port is closed."""
+
     address: str
     sentinel: Sentinel
     disk: Disk = field(default_factory=Disk)
@@ -86,6 +98,11 @@ class World:
 
     def host(self, address: str | None) -> Host | None:
         return next((host for host in self.hosts if host.address == address), None)
+
+    def existing(self, address: str) -> Host:
+        host = self.host(address)
+        assert host is not None, address
+        return host
 
     def master(self) -> Host | None:
         """Return the running master that a majority of the Sentinels names."""
@@ -166,21 +183,22 @@ class World:
                 frozenset(host.sentinel.replicas),
                 self.has_quorum(host),
                 self.is_running(host.sentinel.master)
-                and not self.host(host.sentinel.master).is_master,
+                and not self.existing(host.sentinel.master).is_master,
                 self.excluded(host.sentinel),
             )
             for host in self.hosts
             if host.sentinel_up
         ]
 
-    def excluded(self, sentinel: Sentinel) -> dict:
+    def excluded(self, sentinel: Sentinel) -> dict[str, Exclusion]:
         """Return ddq's reading of the Sentinel's replies. ``candidates`` is what Sentinel does."""
         master = {"s-down-time": sentinel.master_down_ms, "down-after-milliseconds": DOWN_AFTER_MS}
-        return {
+        reasons = {
             host.address: exclusion(master, {**REPLICA, "master-link-down-time": host.link_down_ms})
             for host in self.hosts
             if host.link_down_ms and host.address in sentinel.replicas
         }
+        return {address: reason for address, reason in reasons.items() if reason}
 
     def candidates(self, sentinel: Sentinel) -> list[Host]:
         limit_ms = sentinel.master_down_ms + 10 * DOWN_AFTER_MS
@@ -211,7 +229,7 @@ class World:
             else:
                 self.fail_over(host)
 
-    def is_running(self, address: str) -> bool:
+    def is_running(self, address: str | None) -> bool:
         return any(host.running and host.address == address for host in self.hosts)
 
     def watch(self, sentinel: Sentinel, master: Host) -> None:
@@ -245,7 +263,7 @@ class World:
     def peers(self) -> tuple[str, ...]:
         return tuple(host.address for host in self.hosts) if self.with_peers else ()
 
-    def report(self, address: str, named: str, views) -> Position | State:
+    def report(self, address: str, named: str, views: list[SentinelAnswer]) -> Position | State:
         host = self.host(address)
         if host is None or not host.waiting:
             return State.RUNNING if host and host.running else State.UNREACHABLE
@@ -266,12 +284,12 @@ class World:
         named = named_master(views, sentinels_count=self.count)
         if named is None:
             return None
-        reports = {}
+        reports: dict[str, Position | State] = {}
         while nodes := unqueried(views, [*known, *self.peers], reports):
             reports |= {node: self.report(node, named, views) for node in nodes}
         silent = [host.address for host in self.hosts if not host.sentinel_up]
         survey = Survey(named, dict(sorted(reports.items())), views, self.peers, silent)
-        survivors = {node: self.host(node).disk.position for node in survey.stranded}
+        survivors = {node: self.existing(node).disk.position for node in survey.stranded}
         return replace(survey, survivors=survivors)
 
     def run_node(self, host: Host) -> None:
@@ -295,10 +313,10 @@ class World:
         if isinstance(step, Restart):
             self.restart_from(host, step, survey.with_survivors())
         elif isinstance(step, MakeElectable):
-            self.host(step.node).link_down_ms = None
+            self.existing(step.node).link_down_ms = None
 
     def follow_if_safe(self, host: Host, survey: Survey) -> None:
-        master = self.host(survey.master)
+        master = self.existing(survey.master)
         elected = any(view.config_epoch for view in survey.views if view.master == survey.master)
         host.problem = objection_to_master(
             host.disk.position, master.disk.position, master.address, elected=elected

@@ -15,10 +15,10 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
+from chaos.drills import world as world_module
+from chaos.drills.world import DOWN_AFTER_MS, Disk, Sentinel, World
 from ddq.node.survey import COMPARE_HINT
 from tests import profiles
-from tests.node import world as world_module
-from tests.node.world import DOWN_AFTER_MS, Disk, Sentinel, World
 
 ONE = st.integers(0, 4)
 SOME = st.just(range(5)) | st.sets(ONE, min_size=1)
@@ -87,10 +87,7 @@ class Store(RuleBasedStateMachine):
     def truncate_log(self, number, count):
         (host,) = self.hosts([number])
         self.world.stop_node(host)
-        writes = host.disk.writes[:-count]
-        cut_ms = host.disk.writes[len(writes)][1] if host.disk.writes else 0
-        starts = tuple(start for start in host.disk.starts if start.at_ms < cut_ms)
-        host.disk = replace(host.disk, writes=writes, starts=starts)
+        host.disk = host.disk.truncated(count)
 
     @rule(number=ONE, age=st.integers(1, 6))
     def restore_first_node(self, number, age):

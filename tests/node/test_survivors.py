@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
+from chaos.drills.world import REPLICA
 from chaos.eventually import eventually
 from ddq.errors import Unavailable
 from ddq.node.decision import SentinelAnswer, Wait
@@ -17,7 +18,6 @@ from ddq.node.step import MakeElectable, Restart, Route, next_step
 from ddq.node.survey import COMPARE_HINT, Survey, take_survey
 from tests.node.test_cold_start import CONTROL, assert_nothing_is_lost
 from tests.node.test_cold_start_decision import CURRENT, MASTER, STALE, TRUNCATED, A, B, C
-from tests.node.world import REPLICA
 
 VIEW = SentinelAnswer(A, 2, 1, frozenset({B, C}), excluded={C: Exclusion.LINK_DOWN})
 STRANDED = Survey(A, {A: MASTER, B: CURRENT, C: State.RUNNING}, [VIEW] * 3)

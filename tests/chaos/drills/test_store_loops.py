@@ -1,19 +1,16 @@
-"""The loops that talk to the store resume after one error, and after a long series of errors."""
+"""The loops that talk to the store resume in cases that the catalogue of drills does not have."""
 
 import asyncio
 
 import pytest
 
-from chaos.drills.catalogue import OF_CONNECTIONS, OF_READS, OF_WRITES, WITH_TASKS, Loop, StoreError
-from chaos.drills.registry import DRILLS
+from chaos.drills.catalogue import OF_CONNECTIONS, OF_READS, StoreError
+from chaos.drills.network import Network
+from chaos.drills.servers import DATA
 from chaos.drills.stage import script
+from chaos.drills.topologies import checking
 from chaos.drills.wire import command
-from ddq.store.runtime.chains import keep_chains
-from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.lifecycle import store_call
-from ddq.store.schema.scripts import default_scripts
-from ddq.telemetry.health import Health
-from tests.chaos.drills.network import DATA, SENTINELS, Network
 
 COUNTS = [1, pytest.param(12, marks=pytest.mark.slow)]
 
@@ -21,25 +18,6 @@ COUNTS = [1, pytest.param(12, marks=pytest.mark.slow)]
 def assert_resumes(drill, errors, count, *options):
     for error in errors:
         outcome = Network().play(drill, error, count, *options)
-        assert outcome.resumed, (error, outcome)
-        assert outcome.errors_count, error
-
-
-@pytest.mark.parametrize("count", COUNTS)
-@pytest.mark.parametrize("loop", [each for each in Loop if each not in WITH_TASKS])
-def test_a_drilled_loop_resumes(loop, count):
-    assert_resumes(DRILLS[loop], loop.errors, max(count, loop.errors_count), loop.topology)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("loop", WITH_TASKS)
-def test_a_scheduler_with_the_real_scripts_resumes(loop, store_server):
-    for each in default_scripts().values():
-        store_server.sync.script_load(each.source)
-    for error in loop.errors:
-        store_server.sync.flushall()
-        network = Network(store_server.sync)
-        outcome = network.play(DRILLS[loop], error, loop.errors_count, loop.topology)
         assert outcome.resumed, (error, outcome)
         assert outcome.errors_count, error
 
@@ -75,8 +53,8 @@ def test_a_failover_during_the_errors_is_noticed_without_an_event(error):
         stage.start(topology.run())
         await stage.wire.sent(command("SUBSCRIBE"))
         stage.wire.fail(command("SENTINEL", "MASTER"))
-        for node in SENTINELS:
-            network.servers[node.port].master, network.servers[node.port].epoch = DATA[1], 1
+        for sentinel in network.sentinels.values():
+            sentinel.master, sentinel.epoch = DATA[1], 1
         await changed.wait()
         assert topology.known_node("") == DATA[1]
 
@@ -86,7 +64,7 @@ def test_a_failover_during_the_errors_is_noticed_without_an_event(error):
 @pytest.mark.parametrize("error", [StoreError.NOREPLICAS, StoreError.OOM, StoreError.BUSY])
 def test_a_held_reply_is_released_after_rejected_heartbeats(error):
     network = Network()
-    replies = network.servers[DATA[0].port].replies
+    replies = network.data[DATA[0].port].replies
 
     async def drill(stage):
         store, replies["WAIT"] = stage.open(durability="all", store_timeout_ms=5_000), 1
@@ -99,41 +77,6 @@ def test_a_held_reply_is_released_after_rejected_heartbeats(error):
     assert network.play(drill, error, 3)[:2] == (3, True)
 
 
-def test_the_requests_that_keep_a_chain_continue():
-    async def drill(stage):
-        # Without Sentinels and heartbeats, no other loop sends the script.
-        store = stage.open(durability="quorum", barrier_keep_ms=0)
-        await store.topics.probe(store_call(store))
-        stage.wire.fail(script("heartbeat"))
-        stage.start(keep_chains(store.router, store.settings))
-        await stage.wire.retried()
-
-    assert_resumes(drill, OF_WRITES, 1, "endpoint", 35)
-
-
-def test_the_search_for_topics_that_need_a_chain_continues():
-    async def drill(stage):
-        store = stage.open()
-        stage.wire.fail(command("HSCAN"))
-        stage.start(keep_chains(store.router, store.settings))
-        await stage.wire.retried()
-
-    assert_resumes(drill, OF_READS, 1, "endpoint", 35)
-
-
-@pytest.mark.parametrize(
-    ("words", "errors", "topology", "silence_max_s"),
-    [
-        pytest.param(["INFO", "replication"], OF_READS, "endpoint", 11, id="replicas"),
-        pytest.param(["SENTINEL", "MASTER"], OF_CONNECTIONS, "sentinel", 11, id="Sentinels"),
-        pytest.param(["CONFIG"], OF_READS, "endpoint", 125, id="settings", marks=pytest.mark.slow),
-    ],
-)
-def test_the_periodic_checks_of_the_store_continue(words, errors, topology, silence_max_s):
-    async def drill(stage):
-        stage.start(watch_store(stage.open(), Health()))
-        await asyncio.sleep(1)
-        stage.wire.fail(command(*words))
-        await stage.wire.retried()
-
-    assert_resumes(drill, errors, 1, topology, silence_max_s)
+@pytest.mark.slow
+def test_the_periodic_check_of_the_settings_continues():
+    assert_resumes(checking(command("CONFIG")), OF_READS, 1, "endpoint", 125)

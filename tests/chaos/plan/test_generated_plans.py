@@ -37,6 +37,7 @@ def started(monkeypatch):
         return RunOutcome(plan.name, "INVALID" if plan.mutation and plans[1:] else "VALID")
 
     monkeypatch.setattr("chaos.runner.campaign.run_one", run_one)
+    monkeypatch.setattr("chaos.cli.runs.run_drills", lambda *_: RunOutcome("drills", "VALID"))
     return plans
 
 
@@ -119,6 +120,19 @@ def test_make_chaos_plays_a_round_and_the_default_scenarios(started):
 def test_fail_fast_stops_at_the_first_invalid_run(started):
     assert main(["all", "--cluster=docker", "--mutation=rule-off", "--fail-fast"]) == 1
     assert len(started) == 2
+
+
+def test_a_failed_drill_makes_the_whole_round_invalid(started, monkeypatch):
+    monkeypatch.setattr("chaos.cli.runs.run_drills", lambda *_: RunOutcome("drills", "INVALID"))
+    assert main(["all", "--seed=4", "--cluster=docker"]) == 1
+    assert len(started) == 6 + len(CORE)
+
+
+def test_cold_starts_damage_the_disk_of_each_role():
+    steps = (step for n in ROUNDS for plan in dealt(n) for step in faults(plan.schedules))
+    drawn = {step.strength["disk"] for step in steps if step.kind == "cold-start"}
+    roles, damages = ("", "master-", "current-"), ("empty", "truncated")
+    assert drawn == {"stale", *(role + damage for role in roles for damage in damages)}
 
 
 def test_the_cluster_of_every_round_loses_a_master():

@@ -1,0 +1,100 @@
+"""`make chaos` plays the catalogue of drills, and a loop or a start that fails makes it INVALID."""
+
+import asyncio
+
+import pytest
+
+from chaos.cli.app import main
+from chaos.drills import registry, world
+from chaos.drills.catalogue import DRILL_PAIRS, Damage, Loop, Result, Role, StoreError
+from chaos.drills.disks import disk_problem
+from chaos.drills.wire import command
+from chaos.runner.drills import judge_drills
+from ddq.node.step import Restart
+
+PAIR = f"{Loop.MASTER_LOOKUP.title} and {StoreError.BROKEN}"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_ddq_passes_every_drill(capsys):
+    status = main(["drills"])
+    said = capsys.readouterr().out
+    assert status == 0, said
+    assert f"{len(DRILL_PAIRS)} of {len(DRILL_PAIRS)} pairs" in said
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_a_scheduler_that_leaves_a_shard_alone_ends_make_chaos_before_any_run(capsys, monkeypatch):
+    monkeypatch.setattr("chaos.runner.campaign.run_one", lambda *_, **__: pytest.fail("a run"))
+    assert main(["all", "--cluster=process", "--mutation=shard-left-alone", "--fail-fast"]) == 1
+    assert "the scheduler's scan and a broken connection: the loop did not resume" in (
+        capsys.readouterr().out
+    )
+
+
+def retrying(attempts_count, pause_s):
+    """Return a drill whose loop retries a query this often."""
+
+    async def loop(stage):
+        sentinel = stage.url.seeds[0]
+        for _ in range(attempts_count):
+            _, writer = await asyncio.open_connection(sentinel.host, sentinel.port)
+            writer.write(b"PING\r\n")
+            writer.close()
+            await asyncio.sleep(pause_s)
+
+    async def drill(stage):
+        stage.wire.fail(command("PING"))
+        stage.start(loop(stage))
+        await stage.wire.retried()
+
+    return drill
+
+
+@pytest.mark.parametrize(
+    ("attempts_count", "pause_s", "result"),
+    [
+        (99, 5, Result(PAIR)),
+        (99, 15, Result(PAIR, True, "the loop did not resume for 10 s after 1 error(s)")),
+        (5, 1, Result(PAIR, True, "the loop did not resume for 10 s after 5 error(s)")),
+        (0, 1, Result(PAIR, is_reached=False)),
+    ],
+    ids=["correct", "slow", "gives up", "never asks"],
+)
+def test_a_loop_must_resume_after_each_series(
+    attempts_count, pause_s, result, monkeypatch, store_server
+):
+    monkeypatch.setitem(registry.DRILLS, Loop.MASTER_LOOKUP, retrying(attempts_count, pause_s))
+    assert registry.play_loop(PAIR, store_server.sync) == result
+
+
+@pytest.mark.parametrize("damage", Damage)
+def test_a_last_master_that_trusts_its_damaged_disk_is_found(damage, monkeypatch):
+    step = world.next_step
+
+    def trusting(survey, own, **options):
+        is_named = survey.master == own and not survey.running
+        return Restart("it was master") if is_named else step(survey, own, **options)
+
+    assert not disk_problem(Role.LAST_MASTER, damage)
+    monkeypatch.setattr(world, "next_step", trusting)
+    assert "confirmed writes" in disk_problem(Role.LAST_MASTER, damage)
+
+
+ALL = [Result(pair) for pair in DRILL_PAIRS]
+FIRST, SECOND = DRILL_PAIRS[:2]
+
+
+@pytest.mark.parametrize(
+    ("results", "failure", "verdict", "lines"),
+    [
+        (ALL, "", "VALID", []),
+        ([Result(FIRST, False), *ALL[1:]], "", "UNKNOWN", [f"not reached: {FIRST}"]),
+        ([Result(FIRST, True, "it hung"), *ALL[1:]], "", "INVALID", [f"{FIRST}: it hung"]),
+        (ALL[:1], "exit status 1", "FAILED", [f"the drills ended at {SECOND}: exit status 1"]),
+    ],
+)
+def test_only_a_whole_catalogue_without_a_problem_is_valid(results, failure, verdict, lines):
+    assert judge_drills(results, failure) == (verdict, lines)
