@@ -98,4 +98,7 @@ Drill = Callable[[Stage], Coroutine[Any, Any, None]]
 def _crash(task: asyncio.Task[object]) -> str:
     if task.cancelled():
         return "CancelledError()"
-    return repr(task.exception()) if task.done() and task.exception() else ""
+    error = task.exception() if task.done() else None
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return repr(error) if error else ""
