@@ -247,7 +247,7 @@ def smoke(  # noqa: PLR0917 - typer calls it by name
 
 
 def drills(mutation: MutationName = "", verbose: Verbose = False) -> None:
-    """Run each background loop through store errors, and each node's start from a damaged disk."""
+    """Check ddq's recovery from store errors, damaged disks and outages, in virtual time."""
     raise typer.Exit(run_drills(Console(), mutation, verbose=verbose).exit_code)
 
 

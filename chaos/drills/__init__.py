@@ -2,6 +2,6 @@
 
 A *drill* runs one background loop of the barrier, the topologies, the node or the scheduler alone,
 makes its requests to the store fail, and then stays silent. In a busy process, the next request or
-hint would restart a loop that has given up, or do its work. The drills of disks.py start a data
-node from a damaged disk instead.
+hint would restart a loop that has given up, or do its work. Two more kinds of drill start a data
+node from a damaged disk (disks.py), and measure how long writes wait after an event (events.py).
 """

@@ -1,4 +1,4 @@
-"""Lists the drills: loops with their store errors, roles with disks. Imports nothing of ddq."""
+"""Lists the drills: loops and store errors, events, and roles and disks. Imports nothing of ddq."""
 
 from __future__ import annotations
 
@@ -116,6 +116,53 @@ WITH_TASKS = (
 """The drills that store a task, and therefore need a database each."""
 
 
+DOWN_AFTER_S = 2.0
+_SETTLING = 1.8, 2.8
+_ELECTION = 17.8, 19.0
+_AT_ONCE = 0.0, 2.0
+"""The shortest and the longest wait, as docs/GUARANTEES.md states them. The longest includes the
+intervals of ddq's retries. An import from ddq would let a wrong value excuse itself."""
+
+
+class Event(Enum):
+    """An event in the store. During the event no write may be confirmed.
+
+    Attributes:
+        wait_min_s, wait_max_s: the limits on the time from its end to the next confirmed write.
+    """
+
+    LOST_HOST = "the loss of a replica's host", *_SETTLING
+    BROKEN_CONNECTION = "a broken connection while a host is down", *_SETTLING
+    SHORT_SILENCE = "a short silence of the master while a host is down", *_SETTLING
+    LONG_SILENCE = "a long silence of the master while a host is down", *_ELECTION
+    SILENCE_WITH_SENTINELS = "a long silence of the master with all Sentinels up", *_SETTLING
+    HOST_LOST_IN_SETTLING = "the loss of a host just after a long silence", *_ELECTION
+    HOST_LOST_AFTER_SETTLING = "the loss of a host 3 s after a long silence", *_SETTLING
+    MASTER_DOUBTED = "a Sentinel that considers the master down", *_AT_ONCE
+    RUNNING_FAILOVER = "a Sentinel that runs a failover", *_AT_ONCE
+    LONE_SENTINEL = "the silence of most Sentinels", *_AT_ONCE
+    VOTE_FOR_LOST_HOST = "a vote for an unreachable Sentinel", *_AT_ONCE
+    ABORTED_ELECTION = "the loss of a host after an aborted election", *_SETTLING
+    ISOLATED_MASTER = "a master that is cut off from its replicas", *_AT_ONCE
+    LAGGING_REPLICA = "a lagging replica at ALL", *_AT_ONCE, "all"
+    UNLISTED_REPLICA = "a replica that is no configured data node", *_AT_ONCE
+    FAILOVER = "a failover from a silent host", *_SETTLING
+    MOVED_ENDPOINT = "an endpoint that leaves a running primary", 0.0, 5.5, "all", "endpoint"
+
+    def __init__(
+        self,
+        title: str,
+        wait_min_s: float,
+        wait_max_s: float,
+        durability: str = "quorum",
+        topology: str = "sentinel",
+    ) -> None:
+        self.title = title
+        self.wait_min_s, self.wait_max_s = wait_min_s, wait_max_s
+        self.durability = durability
+        self.topology = topology
+
+
 class Role(StrEnum):
     """What a data node was when its disk was damaged."""
 
@@ -149,5 +196,10 @@ class Result(msgspec.Struct):
 
 LOOP_PAIRS = {f"{loop.title} and {error}": (loop, error) for loop in Loop for error in loop.errors}
 DISK_PAIRS = {f"{role} and {damage}": (role, damage) for role, damage in product(Role, Damage)}
-DRILL_PAIRS = (*LOOP_PAIRS, *DISK_PAIRS)
+EVENT_PAIRS = {
+    f"{event.title} and {server}": (event, is_busy)
+    for event in Event
+    for server, is_busy in (("a busy server", True), ("an idle server", False))
+}
+DRILL_PAIRS = (*LOOP_PAIRS, *DISK_PAIRS, *EVENT_PAIRS)
 """The name of every pair, in the order in which the pairs are played."""

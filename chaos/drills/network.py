@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -21,6 +22,7 @@ from chaos.drills.servers import (
     OwnServer,
     Sentinel,
     Server,
+    Words,
     encode,
 )
 from chaos.drills.stage import Drill, Outcome, Stage, script
@@ -46,14 +48,22 @@ class Network:
         store: a real store that runs the scripts, in no virtual time; None gives fixed replies.
 
     Attributes:
-        data, sentinels: the servers by port.
+        data, sentinels: the servers by their own ports.
+        routes: the server that a new connection to each port reaches.
     """
 
     def __init__(self, store: redis.Redis | None = None) -> None:
         self._store = store
         self.data = {node.port: DataNode(node) for node in DATA}
         self.sentinels = {node.port: Sentinel(node) for node in SENTINELS}
+        self.routes: dict[int, Server] = {**self.data, **self.sentinels}
         self.own_server = OwnServer()
+        self._transports: list[_Transport] = []
+
+    def publish(self, channel: str, message: str) -> None:
+        """Send a message to every subscriber of the channel whose server is not silent."""
+        for transport in self._transports:
+            transport.publish(channel, message)
 
     def play(
         self,
@@ -66,7 +76,6 @@ class Network:
         """Run a drill to its end."""
         wire = Wire(error, errors_count)
         create, connections = AbstractConnection.__init__, list[AbstractConnection]()
-        servers: dict[int, Server] = {**self.data, **self.sentinels}
 
         def remember(connection: AbstractConnection, **options: Any) -> None:
             create(connection, **options)
@@ -74,8 +83,9 @@ class Network:
 
         async def connect(factory: Callable[[], Any], host: str, port: int = 0, **_: Any) -> Any:
             async def opened() -> tuple[_Transport, Any]:
-                protocol, server = factory(), servers[port] if port else self.own_server
-                return _Transport(server, protocol, self._store), protocol
+                protocol, server = factory(), self.routes[port] if port else self.own_server
+                self._transports.append(_Transport(server, protocol, self._store))
+                return self._transports[-1], protocol
 
             return await wire.connect(port or host, opened)
 
@@ -105,6 +115,8 @@ class _Transport(asyncio.Transport):
         self._server, self._protocol, self._store = server, protocol, store
         self._loop = asyncio.get_running_loop()
         self._is_paused = self._is_closed = False
+        self._replied_s = 0.0
+        self._channels: set[str] = set()
         protocol.connection_made(self)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -125,17 +137,30 @@ class _Transport(asyncio.Transport):
             self._loop.call_soon(self._protocol.connection_lost, None)
 
     def write(self, data: Any) -> None:
-        replies = b"".join(encode(self._answer(each)) for each in parse_commands(data))
-        self._loop.call_later(LATENCY_S, self._receive, replies)
+        if self._server.silent_until_s == math.inf:
+            return
+        self._replied_s = max(self._loop.time(), self._replied_s, self._server.silent_until_s)
+        self._replied_s += LATENCY_S
+        replies = b""
+        for sent in parse_commands(data):
+            words = tuple(word.decode(errors="replace") for word in sent)
+            replies += encode(self._answer(sent, words))
+            self._replied_s += self._server.blocks_s(words)
+        self._loop.call_at(self._replied_s, self._receive, replies)
+
+    def publish(self, channel: str, message: str) -> None:
+        if channel in self._channels and self._server.silent_until_s <= self._loop.time():
+            self._receive(encode(["message", channel, message]))
 
     def _receive(self, data: bytes) -> None:
         if self.is_reading():
             self._protocol.data_received(data)
 
-    def _answer(self, sent: Command) -> object:
-        words = tuple(word.decode(errors="replace") for word in sent)
+    def _answer(self, sent: Command, words: Words) -> object:
         if ERROR_SCRIPT in sent:
             return ReplyError(words[-1])
+        if words[0] == "SUBSCRIBE":
+            self._channels.update(words[1:])
         if self._store is not None and words[0].startswith("EVAL"):
             try:
                 return self._store.execute_command(words[0], *sent[1:])  # type: ignore[no-untyped-call]

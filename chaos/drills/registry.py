@@ -11,8 +11,9 @@ from pathlib import Path
 import redis
 
 from chaos.drills import barrier, node, scheduler, topologies
-from chaos.drills.catalogue import DISK_PAIRS, LOOP_PAIRS, WITH_TASKS, Loop, Result
+from chaos.drills.catalogue import DISK_PAIRS, EVENT_PAIRS, LOOP_PAIRS, WITH_TASKS, Loop, Result
 from chaos.drills.disks import disk_problem
+from chaos.drills.events import play_event
 from chaos.drills.network import Network
 from chaos.drills.stage import Drill
 from chaos.drills.wire import command
@@ -65,6 +66,7 @@ def play_all() -> Iterator[Result]:
         yield from (play_loop(pair, store) for pair in LOOP_PAIRS)
     for pair, (role, damage) in DISK_PAIRS.items():
         yield Result(pair, problem=disk_problem(role, damage))
+    yield from map(play_event, EVENT_PAIRS)
 
 
 def play_loop(pair: str, store: redis.Redis) -> Result:

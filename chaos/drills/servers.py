@@ -1,10 +1,11 @@
-"""Fake servers with the fixed replies of a healthy, empty store of three hosts."""
+"""The fake servers of an empty store of three hosts, which is healthy until a drill changes it."""
 
 from __future__ import annotations
 
-from typing import Protocol
+from abc import ABC, abstractmethod
 
 from chaos.clusters.resp import ReplyError
+from chaos.drills.catalogue import DOWN_AFTER_S
 from ddq.node.config import DEFAULTS
 from ddq.store.topology import Node
 
@@ -15,25 +16,41 @@ MASTER_NAME = "main"
 Words = tuple[str, ...]
 
 
-class Server(Protocol):
-    """A fake server."""
+class Server(ABC):
+    """A fake server.
 
+    Attributes:
+        silent_until_s: replies are held back until this event loop time; if it is infinite, they
+            are lost.
+    """
+
+    silent_until_s = 0.0
+
+    @abstractmethod
     def answer(self, words: Words) -> object:
         """Return the reply to a command: None, a number, text, a ``ReplyError`` or a list."""
 
+    def blocks_s(self, words: Words) -> float:  # noqa: ARG002 - for subclasses
+        """Return how long a command blocks its connection."""
+        return 0.0
 
-class DataNode:
+
+class DataNode(Server):
     """A master with two replicas. As a Cluster, the first two nodes share the slots.
 
     Attributes:
+        attached: the replicas that ROLE lists.
+        acked_count: how many of them confirm writes.
+        rejects_writes: whether scripts get NOREPLICAS. Otherwise they return the node's port.
         replies: the replies to other commands, by their first word.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self.attached = [each for each in DATA if each != node]
+        self.acked_count = 2
+        self.rejects_writes = False
         self.replies: dict[str, object] = {
-            "ROLE": ["master", 1, [[n.host, str(n.port), "1"] for n in DATA if n != node]],
-            "WAIT": 2,
             "GET": None,
             "HSCAN": ["0", []],
             "DDQ-POSITION": ReplyError("ERR unknown command"),
@@ -42,6 +59,15 @@ class DataNode:
     def answer(self, words: Words) -> object:
         """See ``Server``."""
         match words:
+            case ("ROLE",):
+                return ["master", 1, [[n.host, str(n.port), "1"] for n in self.attached]]
+            case ("WAIT", *_):
+                return self.acked_count
+            case ("EVAL" | "EVALSHA", *_):
+                rejection = ReplyError("NOREPLICAS too few replicas are attached")
+                return rejection if self.rejects_writes else self._node.port
+            case ("INFO", "server"):
+                return f"run_id:id-{self._node.port}\r\n"
             case ("CLUSTER", "SLOTS"):
                 first, second = ([n.host, n.port, f"id-{n.port}", []] for n in DATA[:2])
                 return [[0, 99, first], [100, 16_383, second]]
@@ -56,17 +82,26 @@ class DataNode:
                 )
         return self.replies.get(words[0], "OK")
 
+    def blocks_s(self, words: Words) -> float:
+        """Return the timeout of a WAIT for more replicas than confirm writes."""
+        is_short = words[0] == "WAIT" and int(words[1]) > self.acked_count
+        return int(words[2]) / 1_000 if is_short else 0.0
 
-class Sentinel:
-    """A Sentinel that has cast no vote.
+
+class Sentinel(Server):
+    """A Sentinel.
 
     Attributes:
         master, epoch: the node that it names as master, and the epoch of that node's promotion.
+        vote: the candidate and the epoch of its newest vote.
+        considers_down, leads: whether it considers the master down, and runs a failover.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self.master, self.epoch = DATA[0], 0
+        self.vote = ("*", 0)
+        self.considers_down = self.leads = False
 
     def answer(self, words: Words) -> object:
         """See ``Server``."""
@@ -75,9 +110,9 @@ class Sentinel:
         master = {
             "ip": host,
             "port": port,
-            "flags": "master",
+            "flags": "master,failover_in_progress" if self.leads else "master",
             "config-epoch": str(self.epoch),
-            "down-after-milliseconds": "1000",
+            "down-after-milliseconds": str(round(1_000 * DOWN_AFTER_S)),
             "failover-timeout": "10000",
             "quorum": "2",
             "num-other-sentinels": str(len(others)),
@@ -85,7 +120,7 @@ class Sentinel:
         }
         replies = {
             "MYID": f"id-{self._node.port}",
-            "IS-MASTER-DOWN-BY-ADDR": [0, "*", 0],
+            "IS-MASTER-DOWN-BY-ADDR": [int(self.considers_down), *self.vote],
             "GET-MASTER-ADDR-BY-NAME": [host, port],
             "MASTER": [word for pair in master.items() for word in pair],
             "SENTINELS": [["ip", node.host, "port", str(node.port)] for node in others],
@@ -95,7 +130,7 @@ class Sentinel:
         return replies.get(words[1], "OK") if words[0] == "SENTINEL" else "OK"
 
 
-class OwnServer:
+class OwnServer(Server):
     """The empty server that ``ddq node`` has started behind a Unix socket.
 
     Attributes:

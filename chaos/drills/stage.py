@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from chaos.drills.catalogue import SILENCE_MAX_S
+from chaos.drills.catalogue import DOWN_AFTER_S, SILENCE_MAX_S
 from chaos.drills.wire import Matcher, Wire
 from ddq.config import Settings
 from ddq.store.runtime.open import Store, open_store
@@ -18,7 +18,7 @@ from ddq.store.topology.url import StoreUrl
 _SETTINGS = Settings(
     data_nodes="3",
     durability="fast",
-    down_after_ms=2_000,
+    down_after_ms=round(1_000 * DOWN_AFTER_S),
     store_timeout_ms=1_000,
     # The periodic scan would do the work of a retry that was never scheduled.
     sweep_interval_ms=3_600_000,

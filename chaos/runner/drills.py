@@ -32,7 +32,7 @@ def run_drills(console: Console, mutation: str = "", *, verbose: bool = False) -
     seconds = round(time.monotonic() - began_s, 1)
     console.print(
         f"[bold {COLOURS.get(verdict, 'red')}]{verdict:7}[/] {'drills':42} {seconds:3.0f} s "
-        f"{len(reached)} of {len(DRILL_PAIRS)} pairs of loop and store error, or of role and disk",
+        f"{len(reached)} of {len(DRILL_PAIRS)} pairs, such as a loop and a store error",
         soft_wrap=True,
         highlight=False,
     )

@@ -6,8 +6,9 @@ import pytest
 
 from chaos.cli.app import main
 from chaos.drills import registry, world
-from chaos.drills.catalogue import DRILL_PAIRS, Damage, Loop, Result, Role, StoreError
+from chaos.drills.catalogue import DRILL_PAIRS, Damage, Event, Loop, Result, Role, StoreError
 from chaos.drills.disks import disk_problem
+from chaos.drills.events import play_event
 from chaos.drills.wire import command
 from chaos.runner.drills import judge_drills
 from ddq.node.step import Restart
@@ -81,6 +82,29 @@ def test_a_last_master_that_trusts_its_damaged_disk_is_found(damage, monkeypatch
     assert not disk_problem(Role.LAST_MASTER, damage)
     monkeypatch.setattr(world, "next_step", trusting)
     assert "confirmed writes" in disk_problem(Role.LAST_MASTER, damage)
+
+
+@pytest.mark.parametrize(
+    ("target", "value", "event", "problem"),
+    [
+        ("barrier.SETTLE_MARGIN", 1.25, Event.LOST_HOST, "and must wait 1.8 s"),
+        ("barrier.SETTLE_MARGIN", 3.0, Event.LOST_HOST, "no write was confirmed within 2.8 s"),
+        ("barrier.SENTINEL_ELECTION_S", 10.0, Event.LONG_SILENCE, "and must wait 17.8 s"),
+        ("barrier.WINDOW_SHARE", 0.9, Event.SHORT_SILENCE, "and must wait 1.8 s"),
+        ("topology.single.CHECK_INTERVAL_S", 20.0, Event.MOVED_ENDPOINT, "no write was confirmed"),
+        (
+            "topology.election.Elections.is_open",
+            lambda *_: False,
+            Event.VOTE_FOR_LOST_HOST,
+            "a write was confirmed during the event",
+        ),
+    ],
+)
+def test_a_wait_that_is_too_short_or_too_long_is_found(target, value, event, problem, monkeypatch):
+    pair = f"{event.title} and a busy server"
+    assert play_event(pair) == Result(pair)
+    monkeypatch.setattr(f"ddq.store.{target}", value)
+    assert problem in play_event(pair).problem
 
 
 ALL = [Result(pair) for pair in DRILL_PAIRS]

@@ -64,14 +64,14 @@ def test_a_failover_during_the_errors_is_noticed_without_an_event(error):
 @pytest.mark.parametrize("error", [StoreError.NOREPLICAS, StoreError.OOM, StoreError.BUSY])
 def test_a_held_reply_is_released_after_rejected_heartbeats(error):
     network = Network()
-    replies = network.data[DATA[0].port].replies
+    master = network.data[DATA[0].port]
 
     async def drill(stage):
-        store, replies["WAIT"] = stage.open(durability="all", store_timeout_ms=5_000), 1
+        store, master.acked_count = stage.open(durability="all", store_timeout_ms=5_000), 1
         stage.wire.fail(script("heartbeat"))
         request = stage.start(store.topics.version(store_call(store)))
         await stage.wire.failed()
-        replies["WAIT"] = 2
+        master.acked_count = 2
         await request
 
     assert network.play(drill, error, 3)[:2] == (3, True)
