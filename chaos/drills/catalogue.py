@@ -74,6 +74,7 @@ class Loop(Enum):
     TOPIC_LOOKUP = "the scheduler's lookup of a topic", OF_WRITES
     SCAN = "the scheduler's scan", OF_WRITES
     LEADERSHIP = "the scheduler's request to lead", OF_WRITES
+    TAKEOVER = "the standby's wait for a dead leader's lease", OF_WRITES
     PROMOTION = "the scheduler's promotion", OF_WRITES
     REAPING = "the scheduler's reaping of leases", OF_WRITES
     RESCAN = "the scheduler's scan after lost hints", OF_CONNECTIONS, 1
@@ -107,6 +108,7 @@ WITH_TASKS = (
     Loop.TOPIC_LOOKUP,
     Loop.SCAN,
     Loop.LEADERSHIP,
+    Loop.TAKEOVER,
     Loop.PROMOTION,
     Loop.REAPING,
     Loop.RESCAN,

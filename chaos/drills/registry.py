@@ -51,6 +51,7 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.TOPIC_LOOKUP: scheduler.topic_lookup,
     Loop.SCAN: scheduler.promoting("survey"),
     Loop.LEADERSHIP: scheduler.promoting("acquire"),
+    Loop.TAKEOVER: scheduler.takeover,
     Loop.PROMOTION: scheduler.promoting("promote"),
     Loop.REAPING: scheduler.reaping,
     Loop.RESCAN: scheduler.rescan,

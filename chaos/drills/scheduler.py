@@ -10,6 +10,7 @@ from ddq.scheduler import Scheduler
 from ddq.store.hints import DueHint, TopicHint
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.open import Store
+from ddq.store.scheduler_api import NONCE_BYTES
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import CancelItem
@@ -21,6 +22,7 @@ _TASK = NewTask("task", b"", {}, Schedule(1), NO_OVERRIDES, bytes(16))
 _SETTINGS = TopicSettings(durability=Durability.FAST, tombstone_retention_ms=1)
 _TIMEOUT_S = 5.0
 _POLL_S = 0.05
+_DEAD_LEADERS_LEASE_MS = 3_000
 
 
 def promoting(name: str) -> Drill:
@@ -47,6 +49,21 @@ async def topic_lookup(stage: Stage) -> None:
     stage.wire.fail(script("registry"))
     scheduler.on_hint(TopicHint(_TOPIC))
     await stage.wire.sent(script("promote"))
+
+
+async def takeover(stage: Stage) -> None:
+    """Fail a standby's requests to lead. Once rejected, it must ask again when the lease ends."""
+    leader = stage.open(leader_lease_ms=_DEAD_LEADERS_LEASE_MS)
+    topic, shard = await _enqueue(leader), ShardId(_TOPIC, 0)
+    await leader.scheduler_api.acquire(
+        topic, shard, None, _call(), nonce=bytes(NONCE_BYTES), rank=0, challenge=False
+    )
+    acquires, promotes = script("acquire"), script("promote")
+    stage.wire.fail(acquires)
+    _start(stage, stage.open())
+    await stage.wire.failed()
+    # The lease runs in real time, so a stall of this process lets the first request succeed.
+    await stage.wire.sent(lambda sent: acquires(sent) or promotes(sent), 2)
 
 
 async def rescan(stage: Stage) -> None:
