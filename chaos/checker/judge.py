@@ -17,6 +17,7 @@ import msgspec
 
 from chaos.checker import end_to_end
 from chaos.checker.bounds import Bounds
+from chaos.checker.clock_step import ClockStep, doubts
 from chaos.checker.cross_checks.links import inconsistent_entries
 from chaos.checker.cross_checks.lists import false_lists
 from chaos.checker.cross_checks.refusals import false_refusals
@@ -230,15 +231,17 @@ def _results(
     found = {checker.promise: _run(view, checker) for checker in checkers}
     if view.history.ops:
         _cross_check(view, found)
-    history = view.history
-    problems = [*history.problems, *of_the_run]
+    history, step = view.history, ClockStep(view)
+    for one in found.values():
+        step.set_aside(one)
+    problems = [*step.problems, *history.problems, *of_the_run]
     if view.journal is not None:
         problems += view.journal.problems
     if not view.journal_alone and all(served(op) is not True for op in history.ops):
         problems.append("no operation succeeded: nothing was proved")
     promises = [_promise(promise, one) for promise, one in found.items()]
     if view.application is not None:
-        promises.append(_end_to_end(view, view.application))
+        promises.append(_end_to_end(view, view.application, step))
     verdict = max([Verdict.VALID, *(Verdict[promise.verdict] for promise in promises)])
     if problems or not all(gate.met for gate in gates):
         verdict = max(verdict, Verdict.UNKNOWN)
@@ -367,26 +370,32 @@ def _broken_count(anomalies: Iterable[Anomaly]) -> int:
     return len({(each.topic, each.task) if each.task else each for each in anomalies})
 
 
-def _end_to_end(view: RunView, found: end_to_end.Findings) -> PromiseResult:
+def _end_to_end(view: RunView, found: end_to_end.Findings, step: ClockStep) -> PromiseResult:
     """Convert the end-to-end findings to a ``PromiseResult``, with times from the run's start."""
-    anomalies = []
-    for at_ms, kind, task, detail in found.violations[:MAX_LISTED_ANOMALIES]:
+    anomalies, violations, doubted = [], [], []
+    for violation in found.violations:
+        at_ms, kind, task, detail = violation
         at_ns = round((at_ms - view.run.wall_ms) * MS)
         summary = f"{end_to_end.ID} {kind} at {seconds(at_ns)}: {task} {detail}"
+        if step.affects(at_ns):
+            doubted.append(summary)
+            continue
+        violations.append(violation)
         witnesses = {"events": [], "entries": [], "lost_lineage": False}
         anomalies.append(
             {"summary": summary, "topic": "", "task": task, "at_ns": at_ns} | witnesses
         )
     unknown = [] if found.complete else ["the application's queue was not inspected at the end"]
-    kinds = Counter(violation.kind for violation in found.violations)
+    unknown += doubts(doubted)
+    kinds = Counter(violation.kind for violation in violations)
     return PromiseResult(
         id=end_to_end.ID,
         name=end_to_end.NAME,
         verdict="INVALID" if anomalies else "UNKNOWN" if unknown else "VALID",
         judged=found.counts["tasks acknowledged"],
-        anomaly_count=len(found.violations),
-        broken_count=len({violation.task for violation in found.violations}),
-        anomalies=anomalies,
+        anomaly_count=len(violations),
+        broken_count=len({violation.task for violation in violations}),
+        anomalies=anomalies[:MAX_LISTED_ANOMALIES],
         unknown=unknown,
         figures={
             "violations": {kind.value: kinds[kind] for kind in end_to_end.Kind},

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from chaos.checker.clock_step import evidence_time
 from chaos.checker.facts.timeline import MS, Window
 from chaos.checker.judge import Judgement
 from chaos.checker.view import RunView, seconds
@@ -28,17 +29,9 @@ def anomalies_in_order(judgement: Judgement) -> list[tuple[int, dict[str, Any]]]
     anomalies = [each for promise in judgement.results.promises for each in promise.anomalies]
     if not anomalies:
         return []
-    events_ns = {note.index: note.time_ns for note in view.history.notes}
-    for op in view.history.ops:
-        events_ns |= {op.index: op.begin_ns, op.end: op.closed_ns}
-
-    def time_ns(anomaly: dict[str, Any]) -> int:
-        times = [events_ns[index] for index in anomaly["events"] if index in events_ns]
-        if view.journal is not None:
-            times += [view.store_ns(view.journal.entries[n].at_ms) for n in anomaly["entries"]]
-        return anomaly.get("at_ns") or max(times, default=view.history.end_ns)
-
-    return [(time_ns(anomaly), anomaly) for anomaly in sorted(anomalies, key=time_ns)]
+    time_ns = evidence_time(view)
+    timed = [(time_ns(a["events"], a["entries"], a.get("at_ns", 0)), a) for a in anomalies]
+    return sorted(timed, key=lambda pair: pair[0])
 
 
 def first_anomaly(judgement: Judgement) -> list[str]:

@@ -16,6 +16,7 @@ from chaos.faults import Mode
 from chaos.history.notes import LeaderNote, MetricNote, RoleNote
 from chaos.history.writer import HistoryWriter
 from chaos.runner.deployment import Deployment
+from chaos.runner.monitors.clock import watch_clock
 from chaos.runner.monitors.faults import FaultRecorder
 from chaos.runner.monitors.nodes import watch_nodes
 from chaos.runner.monitors.usable import is_usable
@@ -65,6 +66,7 @@ class Watch:
             group.create_task(self._watch_roles(), name="chaos roles")
             group.create_task(self._watch_processes(), name="chaos processes")
             group.create_task(self._watch_health(), name="chaos health")
+            group.create_task(watch_clock(self._writer), name="chaos clock")
 
     async def _watch_health(self) -> None:
         while True:
