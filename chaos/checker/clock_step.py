@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from chaos.checker.verdict import Found
+from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
 
 CLOCK_STEP = "wall_clock_step_ms"
@@ -49,7 +49,7 @@ class ClockStep:
         if self._note is None:
             return
         time_ns, every = evidence_time(self._view), found.anomalies
-        found.anomalies, doubted = [], []
+        found.anomalies, doubted = [], list[Anomaly]()
         for each in every:
             is_doubted = self.affects(time_ns(each.events, each.entries, each.at_ns))
             (doubted if is_doubted and not each.lost_lineage else found.anomalies).append(each)

@@ -29,6 +29,7 @@ from chaos.cli.options import (
     Verbose,
     WorkloadName,
 )
+from chaos.drills.catalogue import DRILL_PAIRS
 from chaos.faults import Mode
 from chaos.history.run_folder import Run
 from chaos.plan.features import FEATURES, GENERATED_FEATURES
@@ -246,9 +247,20 @@ def smoke(  # noqa: PLR0917 - typer calls it by name
     raise typer.Exit(exit_code(run_all(plans, out, verbose=verbose)))
 
 
-def drills(mutation: MutationName = "", verbose: Verbose = False) -> None:
+def drills(
+    words: Annotated[
+        list[str] | None, typer.Argument(help="Play only the pairs whose names have these words.")
+    ] = None,
+    mutation: MutationName = "",
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Print every pair and every failure.")
+    ] = False,
+) -> None:
     """Check ddq's recovery from store errors, damaged disks and outages, in virtual time."""
-    raise typer.Exit(run_drills(Console(), mutation, verbose=verbose).exit_code)
+    pairs = [pair for pair in DRILL_PAIRS if all(word in pair for word in words or ())]
+    if not pairs:
+        raise typer.BadParameter("no pair has all these words; `drills -v` lists the pairs")
+    raise typer.Exit(run_drills(Console(), mutation, pairs=pairs, verbose=verbose).exit_code)
 
 
 def every(  # noqa: PLR0917 - typer calls it by name

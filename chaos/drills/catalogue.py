@@ -12,6 +12,8 @@ SILENCE_MAX_S = 10.0
 correct loop is 7 s: a timeout of 2 s, and then the 5 s between two checks of an endpoint."""
 LONG_SERIES_COUNT = 12
 """This many errors in a row reveal a retry that gives up, or whose backoff has no limit."""
+PAUSE_MIN_S = 0.01
+"""A loop whose retries in the long series are closer than this on average is a busy loop."""
 
 
 class StoreError(StrEnum):
@@ -54,9 +56,12 @@ class Loop(Enum):
     MASTER_PROBE = "the check of the master's role", OF_READS
     SENTINEL_EVENTS = "the subscription to a Sentinel", OF_CONNECTIONS, 1
     HINTS = "the subscription to hints", OF_CONNECTIONS, 1
+    STANDBY_HINTS = "the second subscription to hints in a Cluster", OF_READS, 2, "cluster"
     HEALTH = "the health check", OF_WRITES, 1, "endpoint"
     REPLICA_CHECK = "the periodic check of the replicas", OF_READS, 1, "endpoint", 11.0
     SENTINEL_CHECK = "the periodic check of the Sentinels", OF_CONNECTIONS, 1, "sentinel", 11.0
+    SETTINGS_CHECK = "the periodic check of the settings", OF_CONNECTIONS, 1, "endpoint", 125.0
+    WORKER_REPORTS = "the server's report of its workers", OF_WRITES, 2, "endpoint"
     ENDPOINT = "the check of the endpoint", OF_READS, 1, "endpoint"
     SLOTS = "the refresh of the slot map", OF_READS, 1, "cluster"
     LINKS = "the check of the Cluster's links", OF_READS, 1, "cluster"
@@ -149,6 +154,9 @@ class Event(Enum):
     LAGGING_REPLICA = "a lagging replica at ALL", *_AT_ONCE, "all"
     UNLISTED_REPLICA = "a replica that is no configured data node", *_AT_ONCE
     FAILOVER = "a failover from a silent host", *_SETTLING
+    PLANNED_FAILOVER = "a coordinated failover", *_AT_ONCE
+    DEMOTED_PRIMARY = "the demotion of an endpoint's primary", *_AT_ONCE, "all", "endpoint"
+    DEMOTED_AT_FAST = "the demotion of a primary at FAST", *_AT_ONCE, "fast", "endpoint"
     MOVED_ENDPOINT = "an endpoint that leaves a running primary", 0.0, 5.5, "all", "endpoint"
 
     def __init__(
@@ -188,7 +196,7 @@ class Result(msgspec.Struct):
 
     Attributes:
         is_reached: False if the loop never sent the request that was to fail.
-        problem: how ddq failed to recover; empty if it recovered.
+        problem: how ddq failed to recover, or the exception that kept the pair from being reached.
     """
 
     pair: str

@@ -9,18 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 from unittest import mock
 
 from chaos.drills.catalogue import DOWN_AFTER_S, EVENT_PAIRS, Event, Result, StoreError
 from chaos.drills.network import Network
-from chaos.drills.servers import DATA, MASTER_NAME, SENTINELS
+from chaos.drills.servers import DATA, MASTER_NAME, SENTINELS, Sentinel
 from chaos.drills.stage import Stage
 from ddq.errors import DdqError
 from ddq.store.barrier import Barrier
+from ddq.store.hints import Hint, TopicHint
 from ddq.store.pipeline.router import Router
-from ddq.store.schema.keys import TOPICS, heartbeat_key
+from ddq.store.schema.keys import HINTS, TOPICS
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node
 from ddq.task import Durability
@@ -34,6 +35,8 @@ _ELECTION_S = 0.5
 _OUTAGE_S = 21.0
 """Longer than any wait that ends by itself, so that a write must not be confirmed meanwhile."""
 _DRILL_MAX_S = 120.0
+_OLD_MASTER = f"{DATA[0].host} {DATA[0].port}"
+_HINT = TopicHint("drill")
 
 
 class _Scene:
@@ -52,11 +55,10 @@ class _Scene:
 
     async def write(self) -> None:
         """Write once, and note the first confirmation of a write that began during the event."""
-        sent_s, keys = _now_s(), [heartbeat_key(TOPICS)]
+        # The fake nodes run no script. Any will do but the heartbeat, which ddq loads by itself.
+        sent_s, script = _now_s(), default_scripts()["enqueue"]
         with contextlib.suppress(DdqError):
-            done = await self._router.run(
-                default_scripts()["heartbeat"], keys, [], sent_s + _TIMEOUT_S, self._barrier
-            )
+            done = await self._router.run(script, [TOPICS], [], sent_s + _TIMEOUT_S, self._barrier)
             if sent_s >= self.begun_s and done.reply == DATA[self.master].port:
                 self.confirmed_s = min(self.confirmed_s, _now_s())
 
@@ -185,20 +187,36 @@ async def _failover(scene: _Scene) -> None:
     scene.begin()
     scene.data[0].silent_until_s = scene.sentinels[0].silent_until_s = math.inf
     await asyncio.sleep(DOWN_AFTER_S)
-    old, new = (f"{node.host} {node.port}" for node in DATA[:2])
-    scene.network.publish("+odown", f"master {MASTER_NAME} {old}")
+    for sentinel in scene.sentinels[1:]:
+        scene.network.publish(sentinel, "+odown", f"master {MASTER_NAME} {_OLD_MASTER}")
     await asyncio.sleep(_ELECTION_S)
     scene.data[1].attached, scene.data[1].acked_count = [DATA[2]], 1
-    for sentinel in scene.sentinels[1:]:
+    _switch(scene, scene.sentinels[1:])
+
+
+async def _planned_failover(scene: _Scene) -> None:
+    scene.master = 1
+    scene.begin()
+    scene.data[0].is_demoted = True
+    _switch(scene, scene.sentinels)
+
+
+def _switch(scene: _Scene, sentinels: Iterable[Sentinel]) -> None:
+    message = f"{MASTER_NAME} {_OLD_MASTER} {DATA[1].host} {DATA[1].port}"
+    for sentinel in sentinels:
         sentinel.master, sentinel.epoch = DATA[1], 1
-    scene.network.publish("+switch-master", f"{MASTER_NAME} {old} {new}")
+        scene.network.publish(sentinel, "+switch-master", message)
 
 
 async def _moved_endpoint(scene: _Scene) -> None:
     scene.master = 1
     scene.begin()
-    scene.data[1].attached = [DATA[0], DATA[2]]
     scene.network.routes[DATA[0].port] = scene.data[1]
+
+
+async def _demoted_primary(scene: _Scene) -> None:
+    await _moved_endpoint(scene)
+    scene.data[0].is_demoted = True
 
 
 _PLAYS: Mapping[Event, _Play] = {
@@ -218,6 +236,9 @@ _PLAYS: Mapping[Event, _Play] = {
     Event.LAGGING_REPLICA: _lagging_replica,
     Event.UNLISTED_REPLICA: _unlisted_replica,
     Event.FAILOVER: _failover,
+    Event.PLANNED_FAILOVER: _planned_failover,
+    Event.DEMOTED_PRIMARY: _demoted_primary,
+    Event.DEMOTED_AT_FAST: _demoted_primary,
     Event.MOVED_ENDPOINT: _moved_endpoint,
 }
 
@@ -225,14 +246,16 @@ _PLAYS: Mapping[Event, _Play] = {
 def play_event(pair: str) -> Result:
     """Play one pair of ``EVENT_PAIRS``, and compare the wait of the writes with its limits."""
     event, is_busy = EVENT_PAIRS[pair]
-    network, wait_s = Network(), math.inf
+    network, wait_s, hints = Network(), math.inf, list[Hint]()
 
     async def drill(stage: Stage) -> None:
         nonlocal wait_s
         nodes = ",".join(map(str, DATA))
-        router = stage.open(data_nodes=nodes, store_timeout_ms=round(1_000 * _TIMEOUT_S)).router
-        scene = _Scene(network, stage, router, Durability[event.durability.upper()])
-        stage.start(router.topology.run())
+        store = stage.open(data_nodes=nodes, store_timeout_ms=round(1_000 * _TIMEOUT_S))
+        scene = _Scene(network, stage, store.router, Durability[event.durability.upper()])
+        store.hints.listen(hints.append)
+        stage.start(store.hints.run())
+        stage.start(store.router.topology.run())
         stage.start(scene.keep_writing() if is_busy else scene.write())
         await asyncio.sleep(_HEALTHY_S)
         await _PLAYS[event](scene)
@@ -241,9 +264,12 @@ def play_event(pair: str) -> Result:
             stage.start(scene.keep_writing())
         await asyncio.sleep(event.wait_max_s)
         wait_s = scene.confirmed_s - ended_s
+        network.publish(scene.data[scene.master], HINTS, f"topic {_HINT.topic} 1")
+        await asyncio.sleep(_WRITE_INTERVAL_S)
 
     outcome = network.play(drill, StoreError.BROKEN, 0, event.topology, _DRILL_MAX_S)
-    return Result(pair, problem=outcome.crash or _problem(event, wait_s))
+    deaf = "" if _HINT in hints else "writes resumed, but the master's hints no longer arrive"
+    return Result(pair, problem=outcome.crash or _problem(event, wait_s) or deaf)
 
 
 def _problem(event: Event, wait_s: float) -> str:

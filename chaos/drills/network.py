@@ -60,10 +60,10 @@ class Network:
         self.own_server = OwnServer()
         self._transports: list[_Transport] = []
 
-    def publish(self, channel: str, message: str) -> None:
-        """Send a message to every subscriber of the channel whose server is not silent."""
+    def publish(self, server: Server, channel: str, message: str) -> None:
+        """Send a message to the subscribers of one server's channel."""
         for transport in self._transports:
-            transport.publish(channel, message)
+            transport.publish(server, channel, message)
 
     def play(
         self,
@@ -104,6 +104,7 @@ class Network:
             mock.patch.object(AbstractConnection, "__init__", remember),
             mock.patch.multiple(loop, create_connection=connect, create_unix_connection=connect),
             mock.patch("ddq.store.worker_directory.monotonic", loop.time),
+            mock.patch("ddq.server.workers.tracker.monotonic", loop.time),
             asyncio.Runner(loop_factory=lambda: loop) as runner,
         ):
             return runner.run(played())
@@ -148,8 +149,8 @@ class _Transport(asyncio.Transport):
             self._replied_s += self._server.blocks_s(words)
         self._loop.call_at(self._replied_s, self._receive, replies)
 
-    def publish(self, channel: str, message: str) -> None:
-        if channel in self._channels and self._server.silent_until_s <= self._loop.time():
+    def publish(self, server: Server, channel: str, message: str) -> None:
+        if server is self._server and channel in self._channels:
             self._receive(encode(["message", channel, message]))
 
     def _receive(self, data: bytes) -> None:

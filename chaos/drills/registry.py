@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
 import redis
 
 from chaos.drills import barrier, node, scheduler, topologies
-from chaos.drills.catalogue import DISK_PAIRS, EVENT_PAIRS, LOOP_PAIRS, WITH_TASKS, Loop, Result
+from chaos.drills.catalogue import (
+    DISK_PAIRS,
+    LONG_SERIES_COUNT,
+    LOOP_PAIRS,
+    PAUSE_MIN_S,
+    WITH_TASKS,
+    Loop,
+    Result,
+)
 from chaos.drills.disks import disk_problem
 from chaos.drills.events import play_event
 from chaos.drills.network import Network
@@ -31,9 +38,12 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.MASTER_PROBE: topologies.watching(topologies.asks_role),
     Loop.SENTINEL_EVENTS: topologies.watching(command("SUBSCRIBE", "+switch-master")),
     Loop.HINTS: topologies.hints,
+    Loop.STANDBY_HINTS: topologies.standby_hints,
     Loop.HEALTH: topologies.health,
     Loop.REPLICA_CHECK: topologies.checking(command("INFO", "replication")),
     Loop.SENTINEL_CHECK: topologies.checking(command("SENTINEL", "MASTER")),
+    Loop.SETTINGS_CHECK: topologies.checking(command("CONFIG")),
+    Loop.WORKER_REPORTS: topologies.worker_reports,
     Loop.ENDPOINT: topologies.watching(command("ROLE")),
     Loop.SLOTS: topologies.watching(command("CLUSTER", "SLOTS")),
     Loop.LINKS: topologies.links,
@@ -61,13 +71,16 @@ DRILLS: Mapping[Loop, Drill] = {
 }
 
 
-def play_all() -> Iterator[Result]:
-    """Yield the result of every pair of the catalogue."""
-    with _real_store() as store:
-        yield from (play_loop(pair, store) for pair in LOOP_PAIRS)
-    for pair, (role, damage) in DISK_PAIRS.items():
-        yield Result(pair, problem=disk_problem(role, damage))
-    yield from map(play_event, EVENT_PAIRS)
+def play_all(pairs: Iterable[str], folder: Path) -> Iterator[Result]:
+    """Yield the result of each of these pairs. A real store keeps its files in ``folder``."""
+    with _real_store(folder) as store:
+        for pair in pairs:
+            if pair in LOOP_PAIRS:
+                yield play_loop(pair, store)
+            elif pair in DISK_PAIRS:
+                yield Result(pair, problem=disk_problem(*DISK_PAIRS[pair]))
+            else:
+                yield play_event(pair)
 
 
 def play_loop(pair: str, store: redis.Redis) -> Result:
@@ -77,6 +90,8 @@ def play_loop(pair: str, store: redis.Redis) -> Result:
         store: runs the scripts of the drills that store a task. It is emptied.
     """
     loop, error = LOOP_PAIRS[pair]
+    if loop not in DRILLS:
+        return Result(pair, is_reached=False, problem="it has no row in chaos/drills/registry.py")
     for count in loop.series:
         store.flushall()
         network = Network(store if loop in WITH_TASKS else None)
@@ -87,13 +102,15 @@ def play_loop(pair: str, store: redis.Redis) -> Result:
             end = f"did not resume for {outcome.silence_s:g} s"
             end = f"ended with {outcome.crash}" if outcome.crash else end
             return Result(pair, problem=f"the loop {end} after {outcome.errors_count} error(s)")
+        if count == LONG_SERIES_COUNT and outcome.pause_s < PAUSE_MIN_S:
+            return Result(pair, problem=f"the loop retried every {1_000 * outcome.pause_s:.1f} ms")
     return Result(pair)
 
 
 @contextmanager
-def _real_store() -> Iterator[redis.Redis]:
-    with tempfile.TemporaryDirectory(prefix="ddq-drills-") as folder, asyncio.Runner() as runner:
-        embedded = EmbeddedStore(Path(folder), sync_always=False)
+def _real_store(folder: Path) -> Iterator[redis.Redis]:
+    with asyncio.Runner() as runner:
+        embedded = EmbeddedStore(folder, sync_always=False)
         runner.run(embedded.start())
         try:
             with redis.Redis(unix_socket_path=str(embedded.socket_path)) as store:

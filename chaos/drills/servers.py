@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from abc import ABC, abstractmethod
 
 from chaos.clusters.resp import ReplyError
@@ -42,6 +43,7 @@ class DataNode(Server):
         attached: the replicas that ROLE lists.
         acked_count: how many of them confirm writes.
         rejects_writes: whether scripts get NOREPLICAS. Otherwise they return the node's port.
+        is_demoted: whether it has become a replica.
         replies: the replies to other commands, by their first word.
     """
 
@@ -49,7 +51,8 @@ class DataNode(Server):
         self._node = node
         self.attached = [each for each in DATA if each != node]
         self.acked_count = 2
-        self.rejects_writes = False
+        self.rejects_writes = self.is_demoted = False
+        self._digests: set[str] = set()
         self.replies: dict[str, object] = {
             "GET": None,
             "HSCAN": ["0", []],
@@ -59,13 +62,18 @@ class DataNode(Server):
     def answer(self, words: Words) -> object:
         """See ``Server``."""
         match words:
+            case ("ROLE",) if self.is_demoted:
+                return ["slave", DATA[1].host, DATA[1].port, "connected", 1]
             case ("ROLE",):
                 return ["master", 1, [[n.host, str(n.port), "1"] for n in self.attached]]
             case ("WAIT", *_):
                 return self.acked_count
-            case ("EVAL" | "EVALSHA", *_):
-                rejection = ReplyError("NOREPLICAS too few replicas are attached")
-                return rejection if self.rejects_writes else self._node.port
+            case ("EVAL", source, *_):
+                digest = hashlib.sha1(source.encode(), usedforsecurity=False).hexdigest()
+                self._digests.add(digest)
+                return self._run_script(digest)
+            case ("EVALSHA", digest, *_):
+                return self._run_script(digest)
             case ("INFO", "server"):
                 return f"run_id:id-{self._node.port}\r\n"
             case ("CLUSTER", "SLOTS"):
@@ -81,6 +89,15 @@ class DataNode(Server):
                     for n in DATA[:2]
                 )
         return self.replies.get(words[0], "OK")
+
+    def _run_script(self, digest: str) -> object:
+        if digest not in self._digests:
+            return ReplyError("NOSCRIPT the script is not cached")
+        if self.is_demoted:
+            return ReplyError("READONLY this node is a replica")
+        if self.rejects_writes:
+            return ReplyError("NOREPLICAS too few replicas are attached")
+        return self._node.port
 
     def blocks_s(self, words: Words) -> float:
         """Return the timeout of a WAIT for more replicas than confirm writes."""

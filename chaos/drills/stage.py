@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import traceback
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, NamedTuple
 
+import ddq
 from chaos.drills.catalogue import DOWN_AFTER_S, SILENCE_MAX_S
 from chaos.drills.wire import Matcher, Wire
 from ddq.config import Settings
@@ -24,6 +28,7 @@ _SETTINGS = Settings(
     sweep_interval_ms=3_600_000,
 )
 _TICK_S = 0.5
+_DDQ = Path(ddq.__file__).parent
 
 
 def script(name: str) -> Matcher:
@@ -39,13 +44,15 @@ class Outcome(NamedTuple):
     Attributes:
         errors_count: the number of injected errors; 0 if the loop never sent its request.
         silence_s: the time from the last error to the end of the drill.
-        crash: the exception that ended the drill, if any.
+        crash: the exception that ended the drill, if any, and where it was raised.
+        pause_s: see ``Wire``.
     """
 
     errors_count: int
     resumed: bool
     silence_s: float
     crash: str = ""
+    pause_s: float = math.inf
 
 
 @dataclass(slots=True)
@@ -78,7 +85,8 @@ class Stage:
                 silence_s = silence_s + _TICK_S if errors_count == self.wire.injected_count else 0.0
                 errors_count = self.wire.injected_count
                 crash = next(filter(None, map(_crash, self._tasks)), "")
-            return Outcome(errors_count, playing.done() and not crash, silence_s, crash)
+            resumed = playing.done() and not crash
+            return Outcome(errors_count, resumed, silence_s, crash, self.wire.pause_s)
         finally:
             await self._close()
 
@@ -101,4 +109,10 @@ def _crash(task: asyncio.Task[object]) -> str:
     error = task.exception() if task.done() else None
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
-    return repr(error) if error else ""
+    if error is None:
+        return ""
+    frames = traceback.extract_tb(error.__traceback__)
+    # The innermost frames are often those of asyncio or redis-py.
+    own = [each for each in frames if Path(each.filename).is_relative_to(_DDQ)]
+    last = (own or frames)[-1]
+    return f"{error!r} at {last.filename}:{last.lineno}"

@@ -6,6 +6,7 @@ import asyncio
 
 from chaos.drills.stage import Drill, Stage, script
 from chaos.drills.wire import Command, Matcher, command
+from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.hints import Reset
 from ddq.store.runtime.health import watch_store
 from ddq.telemetry.health import Health
@@ -35,6 +36,14 @@ async def hints(stage: Stage) -> None:
     await stage.wire.failed()
     feed.listen(lambda hint: reset.set() if isinstance(hint, Reset) else None)
     await reset.wait()
+
+
+async def standby_hints(stage: Stage) -> None:
+    """Fail the subscription to a Cluster's second master."""
+    stage.start(stage.open().hints.run())
+    await stage.wire.sent(command("SUBSCRIBE"))
+    stage.wire.fail(command("SUBSCRIBE"))
+    await stage.wire.retried()
 
 
 async def links(stage: Stage) -> None:
@@ -67,3 +76,12 @@ def checking(request: Matcher) -> Drill:
         await stage.wire.retried()
 
     return drill
+
+
+async def worker_reports(stage: Stage) -> None:
+    """Fail the write that tells other servers about a waiting worker."""
+    tracker = WorkerTracker(stage.open())
+    stage.wire.fail(command("EVAL"))
+    with tracker.leasing("", ["drill"]):
+        stage.start(tracker.run())
+        await stage.wire.retried()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
@@ -49,14 +50,18 @@ class Wire:
 
     Attributes:
         injected_count: the number of errors so far.
+        pause_s: the mean time between the errors of a whole series, at the address where it was
+            shortest; infinite until a series is over.
     """
 
     def __init__(self, error: StoreError, errors_count: int) -> None:
         self.injected_count = 0
+        self.pause_s = math.inf
         self._error = error
         self._errors_count = errors_count
         self._fails: Matcher = lambda _: False
         self._failed: Counter[object] = Counter()
+        self._first_s: dict[object, float] = {}
         self._refusing: set[object] = set()
         self._transports: list[asyncio.Transport] = []
         self._passed: list[tuple[object, Command]] = []
@@ -114,6 +119,10 @@ class Wire:
             transport.write(data)
             return
         self._failed[address] += 1
+        now_s = asyncio.get_running_loop().time()
+        first_s = self._first_s.setdefault(address, now_s)
+        if self._failed[address] == self._errors_count > 1:
+            self.pause_s = min(self.pause_s, (now_s - first_s) / (self._errors_count - 1))
         self.injected_count += 1
         self._passed.clear()
         if reply := ERROR_REPLIES.get(self._error):

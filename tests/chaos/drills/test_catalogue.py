@@ -1,6 +1,10 @@
 """`make chaos` plays the catalogue of drills, and a loop or a start that fails makes it INVALID."""
 
 import asyncio
+import os
+import re
+import subprocess
+import sys
 
 import pytest
 
@@ -10,6 +14,7 @@ from chaos.drills.catalogue import DRILL_PAIRS, Damage, Event, Loop, Result, Rol
 from chaos.drills.disks import disk_problem
 from chaos.drills.events import play_event
 from chaos.drills.wire import command
+from chaos.eventually import eventually
 from chaos.runner.drills import judge_drills
 from ddq.node.step import Restart
 
@@ -61,14 +66,38 @@ def retrying(attempts_count, pause_s):
         (99, 15, Result(PAIR, True, "the loop did not resume for 10 s after 1 error(s)")),
         (5, 1, Result(PAIR, True, "the loop did not resume for 10 s after 5 error(s)")),
         (0, 1, Result(PAIR, is_reached=False)),
+        (99, 0.005, Result(PAIR, True, "the loop retried every 5.1 ms")),
     ],
-    ids=["correct", "slow", "gives up", "never asks"],
+    ids=["correct", "slow", "gives up", "never asks", "spins"],
 )
 def test_a_loop_must_resume_after_each_series(
     attempts_count, pause_s, result, monkeypatch, store_server
 ):
     monkeypatch.setitem(registry.DRILLS, Loop.MASTER_LOOKUP, retrying(attempts_count, pause_s))
     assert registry.play_loop(PAIR, store_server.sync) == result
+
+
+def test_a_crash_names_its_place_in_ddq(monkeypatch, store_server):
+    monkeypatch.setattr("ddq.store.hints.RECONNECT_MIN_S", None)
+    result = registry.play_loop(f"{Loop.HINTS.title} and {StoreError.BROKEN}", store_server.sync)
+    assert re.search(r"ended with TypeError\(.*\) at .*/ddq/store/hints.py:\d+", result.problem)
+
+
+def test_hints_that_stay_with_the_old_master_are_found(monkeypatch):
+    monkeypatch.setattr("ddq.store.hints.HintFeed._on_change", lambda *_: None)
+    result = play_event(f"{Event.PLANNED_FAILOVER.title} and a busy server")
+    assert "hints no longer arrive" in result.problem
+
+
+@pytest.mark.slow
+def test_a_stop_leaves_no_files(tmp_path):
+    command = [sys.executable, "-m", "chaos", "drills"]
+    with subprocess.Popen(command, env=os.environ | {"TMPDIR": str(tmp_path)}) as harness:
+        played = eventually(lambda: any(f.read_text() for f in tmp_path.glob("*/*.jsonl")), 100)
+        asyncio.run(played)
+        harness.terminate()
+    assert harness.returncode
+    assert list(tmp_path.glob("ddq-drills-*")) == []
 
 
 @pytest.mark.parametrize("damage", Damage)
@@ -116,9 +145,15 @@ FIRST, SECOND = DRILL_PAIRS[:2]
     [
         (ALL, "", "VALID", []),
         ([Result(FIRST, False), *ALL[1:]], "", "UNKNOWN", [f"not reached: {FIRST}"]),
+        (
+            [Result(FIRST, False, "a typo"), *ALL[1:]],
+            "",
+            "UNKNOWN",
+            [f"not reached: {FIRST}: a typo"],
+        ),
         ([Result(FIRST, True, "it hung"), *ALL[1:]], "", "INVALID", [f"{FIRST}: it hung"]),
         (ALL[:1], "exit status 1", "FAILED", [f"the drills ended at {SECOND}: exit status 1"]),
     ],
 )
 def test_only_a_whole_catalogue_without_a_problem_is_valid(results, failure, verdict, lines):
-    assert judge_drills(results, failure) == (verdict, lines)
+    assert judge_drills(DRILL_PAIRS, results, failure) == (verdict, lines)

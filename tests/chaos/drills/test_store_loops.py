@@ -8,7 +8,6 @@ from chaos.drills.catalogue import OF_CONNECTIONS, OF_READS, StoreError
 from chaos.drills.network import Network
 from chaos.drills.servers import DATA
 from chaos.drills.stage import script
-from chaos.drills.topologies import checking
 from chaos.drills.wire import command
 from ddq.store.runtime.lifecycle import store_call
 
@@ -31,16 +30,6 @@ def test_a_failed_subscription_to_hints_is_retried(topology, count):
         await stage.wire.retried()
 
     assert_resumes(drill, OF_READS, count, topology)
-
-
-def test_the_second_subscription_in_a_cluster_is_retried():
-    async def drill(stage):
-        stage.start(stage.open().hints.run())
-        await stage.wire.sent(command("SUBSCRIBE"))
-        stage.wire.fail(command("SUBSCRIBE"))
-        await stage.wire.retried()
-
-    assert_resumes(drill, OF_READS, 2, "cluster")
 
 
 @pytest.mark.parametrize("error", OF_CONNECTIONS)
@@ -75,8 +64,3 @@ def test_a_held_reply_is_released_after_rejected_heartbeats(error):
         await request
 
     assert network.play(drill, error, 3)[:2] == (3, True)
-
-
-@pytest.mark.slow
-def test_the_periodic_check_of_the_settings_continues():
-    assert_resumes(checking(command("CONFIG")), OF_READS, 1, "endpoint", 125)
