@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Any
 
 from models import operations as ops
@@ -184,5 +185,20 @@ def _task_promise(want: Any, have: Any) -> str:
         if getattr(want, name) != getattr(have, name):
             if isinstance(promise, dict):
                 return promise.get(want.state, "G2 no loss")
+            return promise
+    return _successor_promise(want.successor, have.successor)
+
+
+def _successor_promise(want: Any, have: Any) -> str:
+    """The promise that a wrong field of a successor endangers once the successor is scheduled."""
+    checks = (
+        ("deadline_ms", "G15 never stale"),
+        ("due_ms", "G5 never early"),
+        ("since_ms", "G6 bounded lateness"),
+        ("op.content", "G1 no phantom"),
+        ("op.policy", "G10 retry bound"),
+    )
+    for name, promise in checks if want else ():
+        if attrgetter(name)(want) != attrgetter(name)(have):
             return promise
     return "G13 idempotent"
