@@ -25,6 +25,11 @@ def lower_traffic_and_gates():
     if Path("chaos/runner.py").exists():
         importlib.import_module("chaos.runner")._gates = lambda *_: GATES
         return
+    if Path("chaos/runner/nemesis.py").exists():
+        importlib.import_module("chaos.runner.nemesis").required_gates = lambda *_: GATES
+        application = importlib.import_module("chaos.runner.application")
+        application.RATE, application.application_gates = APPLICATION_RATE, lambda _: {}
+        return
     importlib.import_module("chaos.experiments.scenario_run").required_gates = lambda *_: GATES
     if Path("chaos/experiments/ddq_application.py").exists():
         importlib.import_module("chaos.experiments.ddq_application").RATE = APPLICATION_RATE

@@ -15,7 +15,7 @@ from tools.repo import ROOT
 
 pytestmark = pytest.mark.timeout(900)
 
-RELEASE = "522d390d"
+RELEASES = ("522d390d", "6a04e9e2")
 NEW = Version("new", ROOT, Path(sys.executable))
 # The lock files are updated, as in any upgrade of a dependency.
 BUILDS = {
@@ -24,12 +24,12 @@ BUILDS = {
 }
 
 
-def build(language, folder):
+def build(release, language, folder):
     """Return the commands of the release's producer and worker."""
     for tool in ("go",) if language == "go" else ("node", "npm"):
         assert shutil.which(tool), f"{tool} is missing; make compat needs Go, Node and npm"
     archive = subprocess.run(
-        ["git", "archive", RELEASE, f"examples/{language}"],
+        ["git", "archive", release, f"examples/{language}"],
         cwd=ROOT,
         capture_output=True,
         check=False,
@@ -58,8 +58,9 @@ async def until_succeeded(address, working):
 
 
 @pytest.mark.parametrize("language", BUILDS)
-def test_released_examples_build_and_run_a_task(language, tmp_path):
-    producer, worker = build(language, tmp_path)
+@pytest.mark.parametrize("release", RELEASES)
+def test_released_examples_build_and_run_a_task(release, language, tmp_path):
+    producer, worker = build(release, language, tmp_path)
     with NEW.serving(tmp_path / "data") as (address, _):
         env = NEW.options()["env"] | {"DDQ_ADDRESS": address}
         subprocess.run([*producer, "jobs", "a", "0"], env=env, timeout=TIMEOUT_S, check=True)
