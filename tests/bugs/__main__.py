@@ -36,7 +36,9 @@ def catch(socket: str, bug: Bug, examples: int, *, shrink: bool) -> Catch | None
                 found = _run_directed(socket, bug)
             elif search in {Search.STEPS, Search.SHARDS}:
                 sharded = search is Search.SHARDS
-                found = find_by_steps(socket, texts, examples, shrink=shrink, sharded=sharded)
+                found = find_by_steps(
+                    socket, texts, examples, shrink=shrink, sharded=sharded, wanted=bug.breaks
+                )
             else:
                 scenario = scenario_of(bug, search)
                 found = find_by_simulations(

@@ -7,9 +7,11 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 
 from hypothesis import HealthCheck, Phase, settings
+from hypothesis import seed as with_seed
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.stateful.judging import PromiseBrokenError
@@ -17,6 +19,7 @@ from tests.stateful.machine import QueueMachine
 from tests.stateful.sharded_machine import STEPS_COUNT, ShardedMachine
 from tests.stateful.simulate import ClientsHangError, Scenario, simulate, simulated_scripts
 
+SEEDS_MAX_COUNT = 20
 _PROMISE = re.compile(r"(G\d+) ")
 
 
@@ -52,12 +55,43 @@ def find_by_steps(
     *,
     shrink: bool,
     sharded: bool = False,
+    wanted: Collection[str] | None = None,
 ) -> Catch | None:
-    """Level 2 until something breaks.
+    """Level 2 until something breaks, or until one of the ``wanted`` promises does.
+
+    A rule of several requests can show a bug by a later consequence, under another promise. The
+    search then starts again with a new seed, and returns such a catch only if it finds no other.
 
     Raises:
         Exception: what names no promise.
     """
+    search = partial(_search_steps, socket, replace, sharded=sharded)
+    if wanted is None:
+        return search(examples, 0, shrink=shrink)
+    started_s, used, other = time.monotonic(), 0, None
+    for number in range(SEEDS_MAX_COUNT):
+        left = examples - used
+        if left <= 0 or (found := search(left, number, shrink=False)) is None:
+            break
+        used += found.examples
+        if found.promise in wanted:
+            shrunk = search(left, number, shrink=True) if shrink else None
+            report = (shrunk if shrunk and shrunk.promise == found.promise else found).report
+            return Catch(found.promise, 2, used, time.monotonic() - started_s, report)
+        other = other or found
+    return other
+
+
+def _search_steps(
+    socket: str,
+    replace: Mapping[str, str] | None,
+    examples: int,
+    number: int,
+    *,
+    shrink: bool,
+    sharded: bool,
+) -> Catch | None:
+    """Return the first broken promise. The examples depend only on the search's ``number``."""
     runs = Counter[str]()
 
     class Machine(ShardedMachine if sharded else QueueMachine):
@@ -78,7 +112,9 @@ def find_by_steps(
         phases=[Phase.generate, *([Phase.shrink] if shrink else [])],
     )
     try:
-        run_state_machine_as_test(Machine, settings=options)
+        run_state_machine_as_test(
+            with_seed(number)(Machine) if number else Machine, settings=options
+        )
     except AssertionError as error:
         promise = promise_of(error)
         if promise is None or "STORE_MALFORMED" in str(error):
