@@ -33,6 +33,12 @@ from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan, save_plan
 from chaos.runner.application import create_topics, ddq_application, generated_design, meets_gates
 from chaos.runner.background import in_background
+from chaos.runner.calm_pace import (
+    APPLICATION_SLOWDOWN,
+    CLUSTER_STRETCH,
+    WORKLOAD_SLOWDOWN,
+    needed_stretch,
+)
 from chaos.runner.calm_stops import CalmStops
 from chaos.runner.deployment import Deployment
 from chaos.runner.last_fault import is_last, play_last
@@ -60,12 +66,6 @@ APPLICATION_DRAIN_TIMEOUT_S = 45.0
 LOAD_EXTRA_MAX_S = 30.0
 """How long the load may be extended to reach the required number of operations, and again to meet
 the application's gates. On a busy machine elections take longer, so fewer requests complete."""
-WORKLOAD_SLOWDOWN, APPLICATION_SLOWDOWN = 5.0, 2.0
-"""The usual traffic is this much slower in the calm phase. At full pace it can saturate two cores,
-and a calm phase that is half spent waiting for a CPU makes the run UNKNOWN."""
-CLUSTER_STRETCH = 2.0
-"""A Cluster has three times the data nodes, so a request costs more CPU time. Its calm phase
-spreads the same traffic over this many times the duration."""
 
 OpenDeployment = Callable[[RunPlan, Path, Needs], AbstractAsyncContextManager[Deployment]]
 
@@ -287,17 +287,7 @@ class RecordedSession:
             return
         calm_ms = time.time() * 1_000 + self.plan.bounds().recovery_limit_ms
         if self._experiment.calm:
-            is_cluster = isinstance(self.deployment.cluster, ShardedCluster)
-            stretch = CLUSTER_STRETCH if is_cluster else 1.0
-            # Slow the workload down first, so that its backlog is gone when the calm phase begins.
-            self._pool.slow_down(WORKLOAD_SLOWDOWN, stretch)
-            await asyncio.sleep(self.plan.bounds().recovery_limit_ms / 1_000)
-            if self._application is not None:
-                self._application.slow_down(APPLICATION_SLOWDOWN * stretch)
-            self.enter(CALM)
-            await asyncio.gather(
-                asyncio.sleep(CALM_S * stretch), *([self._stops.play()] if self._stops else [])
-            )
+            await self._play_calm()
         needed = self._experiment.gates.get("operations", 0)
         # Keep the load running until the run has enough operations and application events. A
         # timeout is no error here: the checker reports the count that is too low.
@@ -312,6 +302,21 @@ class RecordedSession:
                     LOAD_EXTRA_MAX_S,
                     poll_s=1.0,
                 )
+
+    async def _play_calm(self) -> None:
+        least = CLUSTER_STRETCH if isinstance(self.deployment.cluster, ShardedCluster) else 1.0
+        # Slow the workload down first, so that its backlog is gone when the calm phase begins.
+        self._pool.slow_down(WORKLOAD_SLOWDOWN, least)
+        await asyncio.sleep(self.plan.bounds().recovery_limit_ms / 1_000)
+        now_ms = time.time_ns() // 1_000_000
+        stretch = max(least, await in_background(needed_stretch, self._run.waits, now_ms))
+        self._pool.slow_down(1.0, stretch / least)
+        if self._application is not None:
+            self._application.slow_down(APPLICATION_SLOWDOWN * stretch)
+        self.enter(CALM)
+        await asyncio.gather(
+            asyncio.sleep(CALM_S * stretch), *([self._stops.play()] if self._stops else [])
+        )
 
     async def _check_healed(self) -> bool:
         try:
