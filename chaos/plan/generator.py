@@ -29,7 +29,7 @@ from chaos.plan.features import (
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import can_inject
 from chaos.plan.scenarios.catalogue import EXPLORATORY
-from chaos.plan.scenarios.scenario import Possible
+from chaos.plan.scenarios.scenario import Possible, works_despite
 from chaos.plan.variants import PLAIN, with_variant
 from chaos.workloads import OPERATORS, REMINDERS, RETRIES, WORKLOADS
 
@@ -50,7 +50,6 @@ QUIET = 2.0
 down-after. It outlasts the period in which the checker excuses lateness for that cut, so a
 scheduler that recovers too slowly is caught before the next fault can excuse it."""
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
-_WITHOUT_DATA = PROCESS_TARGETS | {"sentinel"}
 _SILENT_HOST = ("silent-host", "master-host")
 _LOST_HOST = ("kill", "replica-host")
 _CLUSTER_ROWS = (*[FaultRow.PARTITION] * 4, FaultRow.SIGNALS, FaultRow.ORDER)
@@ -281,8 +280,7 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         return Schedule(tuple(map(tuple, tracks)), plan.down_after_ms, plan.seed)
 
     def may_stay(kind: Kind, target: str) -> bool:
-        # ALL accepts no write while a data node is down.
-        return target in kind.stays and (plan.mode is not Mode.ALL or target in _WITHOUT_DATA)
+        return target in kind.stays and works_despite(plan.mode, target)
 
     def in_the_store(_: Kind, target: str) -> bool:
         return target.startswith("master") if is_cluster else target not in _OF_DDQ

@@ -13,7 +13,7 @@ from chaos.faults.nemesis import Schedule, Step, draw
 from chaos.plan.features import FEATURES, GENERATED_FEATURES, RETENTION_MS, server_mode, topology
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
-from chaos.plan.scenarios.scenario import Possible, Scenario
+from chaos.plan.scenarios.scenario import Possible, Scenario, works_despite
 from ddq.client import Durability
 
 _DDQ_TARGETS = PROCESS_TARGETS | LINK_TARGETS
@@ -74,7 +74,7 @@ class GeneratedScenario(Scenario):
         steps = (step for schedule in plan.schedules for step in schedule.steps if step.stays)
         # ALL accepts no write while a data node is down, so topics may use ALL only if the fault
         # that is left in place hits no data node.
-        serves_all = all(step.target in PROCESS_TARGETS | {"sentinel"} for step in steps)
+        serves_all = all(works_despite(Mode.ALL, step.target) for step in steps)
         modes = dict.fromkeys([plan.mode, Mode.ALL] if serves_all else [plan.mode])
         deployed = Deployed(
             [Durability[mode.name] for mode in modes],

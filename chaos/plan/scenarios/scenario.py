@@ -11,7 +11,7 @@ from typing import ClassVar
 from chaos.application.generator import Design
 from chaos.clusters import Ability
 from chaos.faults import Kind, Mode, kind
-from chaos.faults.model import LINK_TARGETS, Value
+from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS, Value
 from chaos.faults.nemesis import Schedule, Step
 from chaos.plan.features import FEATURES
 from chaos.plan.needs import Needs
@@ -146,8 +146,11 @@ class ScriptedScenario(Scenario):
     skips_unavailable_faults = False
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:  # noqa: ARG002
-        """Draw the faults from ``self.script``. They are the same in any mode, on any machine."""
-        tracks = self.script(random.Random(f"{self.name}/{seed}"))
+        """Draw the faults from ``self.script``. A fault that the mode cannot bear does not stay."""
+        tracks = [
+            [replace(step, stays=step.stays and works_despite(mode, step.target)) for step in track]
+            for track in self.script(random.Random(f"{self.name}/{seed}"))
+        ]
         timed = tuple(tuple(scaled(step, down_after_ms) for step in track) for track in tracks)
         return Schedule(timed, down_after_ms, seed)
 
@@ -162,6 +165,11 @@ class ScriptedScenario(Scenario):
     def required_steps(self) -> list[Step]:
         """Return the script's steps for an arbitrary seed."""
         return [step for track in self.script(random.Random(0)) for step in track]
+
+
+def works_despite(mode: Mode, target: str) -> bool:
+    """Return whether a mode confirms writes while this target is down. ALL needs every node."""
+    return mode is not Mode.ALL or target in PROCESS_TARGETS | {"sentinel"}
 
 
 def step(
@@ -202,4 +210,12 @@ def times(rng: random.Random, count: int, low: float, high: float) -> list[float
     return values
 
 
-__all__ = ["DEFAULT_MODE", "Scenario", "ScriptedScenario", "scaled", "step", "times"]
+__all__ = [
+    "DEFAULT_MODE",
+    "Scenario",
+    "ScriptedScenario",
+    "scaled",
+    "step",
+    "times",
+    "works_despite",
+]

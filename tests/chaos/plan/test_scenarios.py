@@ -243,3 +243,12 @@ async def test_a_probe_writes_where_a_workload_pauses_and_leaves_nothing(
     each = {f"probe0-{n}" for n in range(1, TASKS + 1)}
     operations = ("enqueue_task", "reschedule", "cancel")
     assert asked.keys() == {(op, task_id) for op in operations for task_id in each}
+
+
+def test_no_host_stays_down_at_all_since_no_write_could_be_confirmed():
+    def staying(mode):
+        schedules = (each.schedule(1, 2_000, mode, lambda *_: True) for each in REGRESSION)
+        return {step.target for schedule in schedules for step in schedule.steps if step.stays}
+
+    assert staying(Mode.QUORUM) == {"master-host", "replica-host"}
+    assert staying(Mode.ALL) == set()
