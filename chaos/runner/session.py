@@ -305,8 +305,11 @@ class RecordedSession:
 
     async def _play_calm(self) -> None:
         least = CLUSTER_STRETCH if isinstance(self.deployment.cluster, ShardedCluster) else 1.0
-        # Slow the workload down first, so that its backlog is gone when the calm phase begins.
+        # Slow the traffic down first, so that its backlog is gone when the calm phase begins, and
+        # the CPU waits until then show how busy that phase will be.
         self._pool.slow_down(WORKLOAD_SLOWDOWN, least)
+        if self._application is not None:
+            self._application.slow_down(APPLICATION_SLOWDOWN * least)
         await asyncio.sleep(self.plan.bounds().recovery_limit_ms / 1_000)
         now_ms = time.time_ns() // 1_000_000
         stretch = max(least, await in_background(needed_stretch, self._run.waits, now_ms))
