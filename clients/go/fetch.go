@@ -23,7 +23,7 @@ func (w *worker) fetch(ctx, polling context.Context) error {
 	var hasFragile bool // the latest poll leased a fragile task, so the next one is likely to
 	for limit := batchMaxItems; ; {
 		free := w.reserve(ctx, min(limit, w.Concurrency))
-		await(ctx, aloneMax, func() bool { return w.isolation.admits(hasFragile) })
+		await(ctx, pauseMax, func() bool { return w.isolation.admits(hasFragile) })
 		if ctx.Err() != nil {
 			return nil
 		}

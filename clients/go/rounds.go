@@ -9,6 +9,8 @@ import (
 const (
 	// A round pauses other tasks for this long at most; then it excludes only other suspects.
 	aloneMax = 10 * time.Second
+	// No pause lasts longer. A worker that stopped waiting sooner would lease tasks only to release them.
+	pauseMax = stopWait + 2*aloneMax
 	// After rounds have paused for aloneMax in total, the tasks behind the suspects run for this long.
 	othersTurn = 3 * time.Second
 	// So many suspects run one at a time, and then the rounds double.
