@@ -58,11 +58,13 @@ class Script:
     sha1: str
 
 
+@cache
 def _used_parts(prelude: str, body: str, *, all_fields: bool = False) -> str:
     """Return the definitions of the prelude that a script uses, and those that these use.
 
     The store runs the whole text with every call: a function that is not used costs as much as one
     that is. A definition begins with ``local`` at the start of a line and ends before the next one.
+    The texts are the key of the cache, so a replaced script or prelude is assembled anew.
 
     Args:
         all_fields: of control are read, and not only those that the script names.
