@@ -19,7 +19,7 @@ from ddq.cli.triage import Errors, Functions, ScanLimit
 from ddq.client import DeadTasksDeleted, Redriven
 from ddq.client.rpc.steps import after_steps
 from ddq.config import LIMITS
-from ddq.console.causes import Selection
+from ddq.diagnosis.causes import Selection
 
 app = typer.Typer(
     help="List, count, redrive (retry) and delete dead tasks, which failed for good or expired.",

@@ -11,7 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 
 from ddq.cli.command_log import CommandLog
-from ddq.console.error_lines import failure_lines
+from ddq.diagnosis.error_lines import failure_lines
 from ddq.worker import Job, Retry
 
 STOP_TIMEOUT_S = 5.0

@@ -13,8 +13,8 @@ from ddq.cli.exits import complain, exit_code
 from ddq.cli.options import Json
 from ddq.cli.output import emit, plain, table, when
 from ddq.client import Client, TopicStats
-from ddq.console.diagnosis import diagnose, diagnose_failure, read_topic
-from ddq.console.late_causes import Explanation, Reading
+from ddq.diagnosis.diagnosis import diagnose, diagnose_failure, read_topic
+from ddq.diagnosis.late_causes import Explanation, Reading
 from ddq.errors import DdqError, TopicNotFound
 
 _READS_MAX_COUNT = 16

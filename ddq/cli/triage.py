@@ -18,8 +18,8 @@ from ddq.cli.output import emit, plain, say, tasks_text
 from ddq.cli.progress import INTERVAL_S, status_line
 from ddq.client import Client, Task
 from ddq.client.rpc.steps import after_steps
-from ddq.console.causes import NONE, Selection, copyable, error_group
-from ddq.console.triage import SCAN_DEFAULT_COUNT, Changes, Scan, groups
+from ddq.diagnosis.causes import NONE, Selection, copyable, error_group
+from ddq.diagnosis.triage import SCAN_DEFAULT_COUNT, Changes, Scan, groups
 from ddq.durations import span_text
 
 Functions = Annotated[

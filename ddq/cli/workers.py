@@ -13,7 +13,7 @@ from ddq.cli.exits import CommandError, complain, exit_code
 from ddq.cli.options import Json
 from ddq.cli.output import emit, plain, say, table
 from ddq.client import Client, WorkerInfo, WorkerList
-from ddq.console.diagnosis import diagnose_failure
+from ddq.diagnosis.diagnosis import diagnose_failure
 from ddq.durations import span_text
 from ddq.errors import DdqError, TopicNotFound, Unimplemented
 

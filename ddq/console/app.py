@@ -14,13 +14,13 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ddq.client import Client
 from ddq.console.actions import Actions
-from ddq.console.diagnosis import diagnose_failure
 from ddq.console.pages import Pages
 from ddq.console.security import Shield
 from ddq.console.series import Series
 from ddq.console.sessions import IDLE_MAX_S, Sessions, SignInError
 from ddq.console.triage_pages import TriagePages
 from ddq.console.views import STATIC, FormError, SelectionError, Views, path, read_form
+from ddq.diagnosis.diagnosis import diagnose_failure
 from ddq.errors import DdqError, Unauthenticated
 
 Handler = Callable[[Request, Client], Awaitable[Response]]

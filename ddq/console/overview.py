@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ddq.client import Client, Topic
-from ddq.console.diagnosis import attempt, diagnose, diagnose_failure, read_topic
-from ddq.console.late_causes import Explanation, Reading
+from ddq.diagnosis.diagnosis import attempt, diagnose, diagnose_failure, read_topic
+from ddq.diagnosis.late_causes import Explanation, Reading
 from ddq.errors import DdqError, NotFound
 
 SHARDS_PER_SECOND = 50

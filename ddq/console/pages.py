@@ -10,13 +10,13 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from ddq.client import Client, Page, Task, TaskState, Topic
-from ddq.console.diagnosis import diagnose, read_topic
 from ddq.console.overview import Overview
 from ddq.console.presentation import payload
 from ddq.console.queries import dead_page, find_key, find_task, key_page
 from ddq.console.series import Series
-from ddq.console.summaries import Summaries, summarize
 from ddq.console.views import Views, path
+from ddq.diagnosis.diagnosis import diagnose, read_topic
+from ddq.diagnosis.summaries import Summaries, summarize
 from ddq.errors import DdqError, PermissionDenied
 
 TOPICS_PER_PAGE_COUNT = 25

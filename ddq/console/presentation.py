@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from ddq.console.series import Sample, rates
-from ddq.console.summaries import has_expired, latest_note
+from ddq.diagnosis.summaries import has_expired, latest_note
 from ddq.durations import exact_span_text, span_text
 
 PAYLOAD_SHOWN_MAX_BYTES = 8_192

@@ -6,8 +6,8 @@ import asyncio
 import logging
 
 from ddq.client import Client
-from ddq.console.diagnosis import read_topic
 from ddq.console.series import STEP_S, Series
+from ddq.diagnosis.diagnosis import read_topic
 from ddq.errors import DdqError, PermissionDenied, Unauthenticated
 
 log = logging.getLogger(__name__)

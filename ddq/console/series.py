@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from ddq.client import TopicStats
-from ddq.console.late_causes import lateness
+from ddq.diagnosis.late_causes import lateness
 
 STEP_S = 10.0
 """Between two samples that are kept."""

@@ -13,11 +13,11 @@ from starlette.responses import RedirectResponse, Response
 
 from ddq.client import Client
 from ddq.console.actions import TIMEOUT_S
-from ddq.console.causes import Selection
 from ddq.console.pages import TASKS_PER_PAGE_COUNT
-from ddq.console.summaries import Summaries
-from ddq.console.triage import SCAN_DEFAULT_COUNT, Match, Scan, groups, unchanged_tasks
 from ddq.console.views import FormError, SelectionError, Views, path, read_form
+from ddq.diagnosis.causes import Selection
+from ddq.diagnosis.summaries import Summaries
+from ddq.diagnosis.triage import SCAN_DEFAULT_COUNT, Match, Scan, groups, unchanged_tasks
 
 SCAN_MAX_COUNT = 50_000
 """The highest limit of a scan. The console keeps the id of each scanned task in memory."""

@@ -13,8 +13,8 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from ddq import __version__, errors
-from ddq.console.late_causes import Explanation
 from ddq.console.presentation import FILTERS
+from ddq.diagnosis.late_causes import Explanation
 from ddq.errors import DdqError
 
 FOLDER = Path(__file__).parent

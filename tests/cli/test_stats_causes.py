@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 from ddq.client import Client, SyncClient, TopicSettings
-from ddq.console import late_evidence
+from ddq.diagnosis import late_evidence
 from ddq.errors import NotEnoughReplicas, StoreMalformed
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.cli.conftest import TIMEOUT_S

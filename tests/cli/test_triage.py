@@ -13,7 +13,7 @@ import pytest
 from ddq.cli import triage
 from ddq.client import Client, NewTask, SyncClient, TaskState
 from ddq.config import LIMITS, MIB
-from ddq.console.causes import Selection
+from ddq.diagnosis.causes import Selection
 from ddq.errors import StoreUnreachable
 from tests.support.dead import bury, call_of, fail
 

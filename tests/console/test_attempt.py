@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 
-from ddq.console.diagnosis import attempt
+from ddq.diagnosis.diagnosis import attempt
 
 
 async def test_a_call_that_is_cancelled_before_it_starts_is_closed():

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from ddq.cli import exec_handler
 from ddq.config import LIMITS
-from ddq.console.causes import copyable, error_group
+from ddq.diagnosis.causes import copyable, error_group
 from ddq.worker import Retry
 
 

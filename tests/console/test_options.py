@@ -10,7 +10,7 @@ import pytest
 from chaos.eventually import eventually
 from ddq.client import Access, Client, OnConflict, TaskState
 from ddq.client.codec.tasks import NO_KEYS
-from ddq.console import summaries
+from ddq.diagnosis import summaries
 from ddq.errors import Unimplemented, UpgradeRequired
 from ddq.store.schema.errors import UPGRADE_ADVICE
 from tests.console.test_console import HOSTILE, words

@@ -12,10 +12,11 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.client import Client, RetryPolicy, TopicSettings, WorkerList
-from ddq.console import late_causes, overview
-from ddq.console.diagnosis import read_topic
+from ddq.console import overview
 from ddq.console.sampling import sample_topics
 from ddq.console.series import Series
+from ddq.diagnosis import late_causes
+from ddq.diagnosis.diagnosis import read_topic
 from ddq.errors import Unimplemented
 from ddq.v1.delay_queue_service_pb2 import ReportWorkerRequest
 from tests.console.test_console import HOSTILE, words

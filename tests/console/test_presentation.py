@@ -11,7 +11,6 @@ import pytest
 
 from ddq.client import Receipt, ShardStats, TaskCounts, TopicStats
 from ddq.console import series as series_module
-from ddq.console.late_causes import lateness
 from ddq.console.presentation import (
     PAYLOAD_SHOWN_MAX_BYTES,
     chart_data,
@@ -23,6 +22,7 @@ from ddq.console.presentation import (
     visible,
 )
 from ddq.console.series import Sample, Series, rates
+from ddq.diagnosis.late_causes import lateness
 
 DEEP = b"[" * 400 + b"1," * 3_000 + b"1" + b"]" * 400
 """With a line for each value it would have 2.5 MB."""

@@ -7,7 +7,7 @@ import pytest
 
 from ddq.app import App
 from ddq.client import Client, NewTask, TaskState
-from ddq.console.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, summarize
+from ddq.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, summarize
 from ddq.errors import PermissionDenied
 
 

@@ -16,7 +16,7 @@ from django.utils import timezone
 from django.utils.safestring import mark_safe
 
 from ddq.client import RetryPolicy
-from ddq.console.summaries import summarize
+from ddq.diagnosis.summaries import summarize
 from ddq.django_tasks import queue_app, worker_apps
 
 HOUR = timedelta(hours=1)

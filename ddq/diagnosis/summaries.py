@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from ddq.client import Client, Task, TaskState
-from ddq.console.error_lines import headline
+from ddq.diagnosis.error_lines import headline
 from ddq.errors import DdqError, NotFound
 
 SMALL_MAX_BYTES = 16_384

@@ -11,7 +11,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from ddq.client import Client, TaskState
-from ddq.console.late_causes import Explanation, Reading, explain, may_be_store_failure
+from ddq.diagnosis.late_causes import Explanation, Reading, explain, may_be_store_failure
 from ddq.errors import DdqError
 
 T = TypeVar("T")

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from ddq.client import Client, Task, TaskState, Topic
 from ddq.config import LIMITS
-from ddq.console.causes import Cause, Selection, cause_of
-from ddq.console.diagnosis import attempt
+from ddq.diagnosis.causes import Cause, Selection, cause_of
+from ddq.diagnosis.diagnosis import attempt
 from ddq.errors import DdqError, RevisionMismatch, TaskNotDead, TaskNotFound, TopicNotFound
 
 SCAN_DEFAULT_COUNT = 10_000

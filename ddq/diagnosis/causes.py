@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ddq.client import Task
-from ddq.console.error_lines import SEPARATOR, headline
-from ddq.console.summaries import TEXT_MAX_CHARS, summarize
+from ddq.diagnosis.error_lines import SEPARATOR, headline
+from ddq.diagnosis.summaries import TEXT_MAX_CHARS, summarize
 
 NONE = "(none)"
 """The function of a task that is not a call, and the error of a task that has none."""

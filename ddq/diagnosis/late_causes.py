@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from ddq.client import ShardStats, StoreStatus, Topic, TopicStats, WorkerList
-from ddq.console.late_evidence import ShardUse, SlotUse, is_at_rate_limit
+from ddq.diagnosis.late_evidence import ShardUse, SlotUse, is_at_rate_limit
 from ddq.durations import span_text
 from ddq.errors import (
     DdqError,

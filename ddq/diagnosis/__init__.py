@@ -1,0 +1,1 @@
+"""Explains late topics and dead tasks, for the console and the command line."""
