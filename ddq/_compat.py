@@ -18,10 +18,22 @@ MODULES = {
     "admin": "server.services.admin",
     "bell": "server.delivery.notifier",
     "binary": "store.runtime.binary",
-    "cli.command": "cli.exec_handler",
+    "cli.command": "cli.work.exec_handler",
+    "cli.command_log": "cli.work.command_log",
     "cli.configured": "cli.settings_flags",
+    "cli.container_init": "cli.work.container_init",
+    "cli.exec_handler": "cli.work.exec_handler",
+    "cli.find_app": "cli.work.find_app",
+    "cli.freeze_guard": "cli.work.freeze_guard",
+    "cli.freeze_monitor": "cli.work.freeze_monitor",
+    "cli.load_app": "cli.work.load_app",
+    "cli.memory": "cli.work.memory",
+    "cli.reload": "cli.work.reload",
     "cli.several": "cli.multiprocess",
     "cli.spans": "cli.durations",
+    "cli.watchdog": "cli.work.watchdog",
+    "cli.work_child": "cli.work.child",
+    "cli.work_parent": "cli.work.parent",
     "client.arguments": "client.codec.arguments",
     "client.batch": "client.rpc.items",
     "client.call_stream": "client.rpc.call_stream",
@@ -169,7 +181,7 @@ _ITEMS = {"Postponement": "SnoozeItem", "Rejection": "NackItem", "Removal": "Can
 
 NAMES: dict[str, dict[str, str]] = {
     # Listed so that their old submodules resolve as attributes too.
-    "cli": {},
+    "cli": _moved("cli.work.child", "ParentLink"),
     "client": {},
     "console": {},
     "processes": {},
@@ -182,6 +194,8 @@ NAMES: dict[str, dict[str, str]] = {
     "cli.options": {"with_settings": "cli.settings_flags.configured"},
     "cli.tasks": _moved("cli.task_rows", "show_tasks"),
     "cli.topics": _moved("cli.topic_settings", "DurabilityChoice") | _moved("cli.stats", "stats"),
+    "cli.work": _moved("cli.work.flags", "DEFAULT_GRACE work")
+    | _moved("cli.command_line", "CommandLine"),
     "client.codec.batch": _moved("client.rpc.items", "EnqueueRpc")
     | {"any_item": "full_item", "usual_item": "plain_item", "usual_items": "plain_items"},
     "client.rpc.invoker": {"Caller": "Invoker"},

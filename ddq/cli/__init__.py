@@ -6,6 +6,7 @@ import io
 import os
 import sys
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from ddq.first_process import exit_on_sigterm
 
@@ -23,9 +24,11 @@ import typer
 from typer.main import get_command
 
 from ddq.cli.app import app
+from ddq.cli.command_line import CommandLine
 from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain
-from ddq.cli.work import CommandLine
-from ddq.cli.work_child import ParentLink
+
+if TYPE_CHECKING:
+    from ddq.cli.work.child import ParentLink
 
 
 def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = None) -> int:

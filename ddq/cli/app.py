@@ -23,12 +23,12 @@ from ddq.cli import (
     tasks,
     token,
     topics,
-    work,
     workers,
 )
 from ddq.cli.exits import MEANINGS
 from ddq.cli.help import HelpCommand, HelpGroup
 from ddq.cli.settings_flags import configured
+from ddq.cli.work.flags import work
 
 _EXITS = "Exit status:\n\n" + "\n".join(f"- {code.value} {text}" for code, text in MEANINGS.items())
 
@@ -67,7 +67,7 @@ app.command("node", rich_help_panel=_SERVER)(configured(node.node, flag="--ddq-c
 app.command("scheduler", rich_help_panel=_SERVER)(scheduler.scheduler)
 app.command("demo", rich_help_panel=_SERVER)(demo.demo)
 app.command("enqueue", rich_help_panel=_TASKS)(configured(enqueue.enqueue))
-app.command("work", rich_help_panel=_TASKS)(configured(work.work))
+app.command("work", rich_help_panel=_TASKS)(configured(work))
 app.command("cancel", rich_help_panel=_TASKS)(tasks.cancel)
 app.command("reschedule", rich_help_panel=_TASKS)(tasks.reschedule)
 app.command("get", rich_help_panel=_TASKS)(tasks.get)

@@ -12,7 +12,7 @@ import re
 _LINES_MAX_COUNT = 3
 SEPARATOR = " | "
 _TRACEBACK = "Traceback (most recent call last):"
-# As ddq.cli.exec_handler begins the error of a command.
+# As ddq.cli.work.exec_handler begins the error of a command.
 _COMMAND = re.compile(
     r"(?!\w*(?:Error|Exception): )(?:.*?: )?(?:exit status \d+|killed by SIG\w+): "
 )

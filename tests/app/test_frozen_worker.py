@@ -13,8 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from ddq.cli import freeze_guard, freeze_monitor
-from ddq.cli.freeze_monitor import BEAT, LIMITS, TICK_S, is_paused
+from ddq.cli.work import freeze_guard, freeze_monitor
+from ddq.cli.work.freeze_monitor import BEAT, LIMITS, TICK_S, is_paused
 from tests.app.work_command import command
 
 __all__ = ["command"]

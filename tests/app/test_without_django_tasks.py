@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from ddq.cli.exits import UsageError
-from ddq.cli.load_app import import_app
+from ddq.cli.work.load_app import import_app
 
 
 @pytest.mark.parametrize("missing", ["django", "django.tasks"])

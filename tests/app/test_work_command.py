@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from ddq.cli import main
-from ddq.cli.find_app import find_app
+from ddq.cli.work.find_app import find_app
 from ddq.client import SyncClient, TaskState
 from tests.cli.conftest import spawn
 
@@ -219,9 +219,9 @@ def test_reload_survives_a_syntax_error_and_runs_the_new_code(module, ddq_queue)
 
 BLOCKING = """
 import asyncio, time
-import ddq.cli.watchdog
+import ddq.cli.work.watchdog
 from ddq.app import App
-ddq.cli.watchdog.EXIT_MAX_S = {limit_s}
+ddq.cli.work.watchdog.EXIT_MAX_S = {limit_s}
 app = App("blocking")
 
 def block():

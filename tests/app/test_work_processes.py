@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from ddq.cli import main
-from ddq.cli.work_child import Assignment
-from ddq.cli.work_parent import WorkerPolicy
+from ddq.cli.work.child import Assignment
+from ddq.cli.work.parent import WorkerPolicy
 from ddq.processes.policy import Exit
 from tests.app.work_command import command, is_running, until
 

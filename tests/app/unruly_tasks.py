@@ -10,7 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from ddq.app import App, current_job
-from ddq.cli import freeze_guard, watchdog
+from ddq.cli.work import freeze_guard, watchdog
 from ddq.worker import executor
 
 executor.CLEAN_UP_S = executor.ABANDON_S = watchdog.BLOCKING_MAX_S = watchdog.BEAT_S = 0.1

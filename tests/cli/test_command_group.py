@@ -10,7 +10,7 @@ import signal
 
 import pytest
 
-from ddq.cli import exec_handler
+from ddq.cli.work import exec_handler
 from ddq.worker import Job, Retry
 from tests.cli.test_live import alive
 from tests.client.queue import lease

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from chaos.eventually import eventually
-from ddq.cli.exec_handler import run_command
+from ddq.cli.work.exec_handler import run_command
 from ddq.config import LIMITS
 from tests.client.queue import FakeQueue, lease
 from tests.client.test_worker import forever, run, worker

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ddq.cli import exec_handler
+from ddq.cli.work import exec_handler
 from ddq.config import LIMITS
 from ddq.diagnosis.causes import copyable, error_group
 from ddq.worker import Retry

@@ -18,8 +18,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import IO
 
-from ddq.cli import freeze_monitor
-from ddq.cli.freeze_monitor import BEAT, LIMITS
+from ddq.cli.work import freeze_monitor
+from ddq.cli.work.freeze_monitor import BEAT, LIMITS
 from ddq.worker.bridge import call_in
 from ddq.worker.execution import Execution
 from ddq.worker.handlers import Ended
@@ -34,7 +34,7 @@ MONITOR_EXIT_S = 1.0
 
 
 class FreezeGuard(Observer):
-    """The worker's side of ddq/cli/freeze_monitor.py. It is created in the main thread's loop.
+    """The worker's side of ddq/cli/work/freeze_monitor.py. It is created in the main thread's loop.
 
     Args:
         stack: stops the monitor when it is closed.

@@ -1,28 +1,19 @@
-"""ddq work."""
+"""The flags of ``ddq work``: checks them, and starts a worker, its parent or a reloader."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import functools
 import os
 import shlex
 import shutil
-import sys
-from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import Annotated
 
 import typer
 
 from ddq.cli.access import with_access
 from ddq.cli.connect import connected
-from ddq.cli.container_init import leave_process_1
-from ddq.cli.exec_handler import run_command
-from ddq.cli.exits import CommandError, ExitCode, UsageError, complain, guarded
-from ddq.cli.find_app import find_app, is_function_call
-from ddq.cli.load_app import load_apps
-from ddq.cli.memory import parse_memory_limit
+from ddq.cli.exits import CommandError, UsageError, guarded
 from ddq.cli.options import (
     DEFAULT_TIMEOUT,
     Address,
@@ -31,36 +22,22 @@ from ddq.cli.options import (
     Utf8,
     span_option,
 )
-from ddq.cli.output import emit, payload_fields, payload_text, plain
-from ddq.cli.reload import run_reloading
-from ddq.cli.signals import stopping
-from ddq.cli.watchdog import Watchdog
-from ddq.cli.work_child import Assignment, ParentLink, locked_stdout
-from ddq.cli.work_parent import supervise
-from ddq.client import Access, Client
+from ddq.cli.work.child import Assignment, ParentLink
+from ddq.cli.work.container_init import leave_process_1
+from ddq.cli.work.find_app import suggested_app
+from ddq.cli.work.load_app import load_apps
+from ddq.cli.work.memory import parse_memory_limit
+from ddq.cli.work.parent import supervise
+from ddq.cli.work.printing import print_summary
+from ddq.cli.work.reload import run_reloading
+from ddq.cli.work.running import WorkerRun
+from ddq.cli.work.watchdog import Watchdog
+from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS
-from ddq.errors import DdqError, TopicNotFound
 from ddq.telemetry.logs import add_fallback
-from ddq.worker import Job, Verdict, Worker, WorkerStats
-
-if TYPE_CHECKING:
-    from ddq.app import AppGroup
 
 DEFAULT_GRACE = timedelta(seconds=30)
-_TOPIC_CHECK_TIMEOUT_S = 3.0
 _PROCESSES = "Processes"
-
-
-class CommandLine(NamedTuple):
-    """The arguments of ``ddq`` as they were typed, before and behind ``--``.
-
-    Attributes:
-        parent: set in a child of ``--processes``, which runs the command line of its parent.
-    """
-
-    arguments: list[str]
-    behind_dashes: list[str]
-    parent: ParentLink | None = None
 
 
 @with_access
@@ -225,7 +202,7 @@ def work(
         add_fallback("ddq: %(message)s")
         arguments = [*ctx.obj.arguments, "--", *ctx.obj.behind_dashes]
         assignment = Assignment(arguments, grace.total_seconds(), *limits)
-        summarize = functools.partial(_summary, as_json=as_json)
+        summarize = functools.partial(print_summary, as_json=as_json)
         raise typer.Exit(guarded(supervise(assignment, processes, count, summarize)))
     if names_app:
         leave_process_1()
@@ -246,7 +223,7 @@ def work(
         "stop_when_idle": until_idle,
         "name": name,
     }
-    run = _Run(address, topics, app, command, parent, raw=raw, as_json=as_json, utf8=utf8)
+    run = WorkerRun(address, topics, app, command, parent, raw=raw, as_json=as_json, utf8=utf8)
 
     async def until_done(watchdog: Watchdog) -> None:
         async with connected(address, timeout, access) as client:
@@ -259,76 +236,12 @@ def work(
             raise CommandError(f"the application called sys.exit({error.code!r})") from None
 
 
-@dataclass(frozen=True, slots=True)
-class _Run:
-    """The worker of this process, and its output."""
-
-    address: str
-    topics: list[str]
-    app: AppGroup | None
-    command: list[str]
-    parent: ParentLink | None
-    raw: bool
-    as_json: bool
-    utf8: bool
-
-    async def work(self, client: Client, options: dict[str, Any], watchdog: Watchdog) -> None:
-        """Run a Worker with these options until it stops."""
-        app, parent, as_json = self.app, self.parent, self.as_json
-
-        async def handle(job: Job) -> None:
-            if self.command:
-                await run_command(
-                    self.command, job, stdout=sys.stderr.fileno() if as_json else None
-                )
-                return
-            try:
-                _print(job, raw=self.raw, as_json=as_json, utf8=self.utf8)
-            except (OSError, UsageError) as error:
-                # A closed pipe, a full disk or a forgotten :app is no fault of the task. Its
-                # attempt is handed back when this is cancelled, and does not count.
-                broken.append(error)
-                worker.stop(now=True)
-                await asyncio.Event().wait()
-
-        broken: list[Exception] = []
-        make = app.worker if app else functools.partial(Worker, topics=self.topics, handler=handle)
-        # The command handles signals itself, because the second signal also sets its exit status.
-        worker = make(client, handle_signals=False, on_settled=self._settled, **options)
-        if parent:
-            parent.attach(worker)
-        stop = parent.stop if parent else worker.stop
-        announces = parent is None or parent.assignment.announces
-        # Without an App, --json and printing stay quiet, as filters in a pipeline do.
-        if announces and (app or (self.command and not as_json)):
-            _announce(self.address, self.topics, app)
-        try:
-            watching = watchdog.watching(worker, stop) if app else contextlib.nullcontext()
-            with stopping(stop, ignores_echo=True), watching:
-                if announces:
-                    await _report_missing(client, self.address, self.topics, suggest=not app)
-                await worker.run()
-        finally:
-            if not parent and not (broken and isinstance(broken[0], BrokenPipeError)):
-                _summary(worker.stats, as_json=as_json)
-        if broken:
-            raise broken[0]
-        if worker.stats.early and not parent:
-            raise typer.Exit(ExitCode.FAILED)
-
-    def _settled(self, job: Job, verdict: Verdict) -> None:
-        if verdict in {Verdict.LOST, Verdict.UNKNOWN}:
-            complain(f"{job.topic}/{job.id}: {verdict.value}")
-        if self.as_json and (self.command or self.app):
-            with locked_stdout() if self.parent else contextlib.nullcontext():
-                emit({"event": "task", **_document(job), "verdict": verdict.value})
-
-
 def _names_app(topics: list[str], *, prints_or_executes: bool, reload: bool) -> bool:
     if not any(":" in topic for topic in topics):
         if reload:
             raise UsageError(
-                f"--reload needs an App instead of a topic: ddq work {_meant(topics[0])} --reload"
+                f"--reload needs an App instead of a topic: "
+                f"ddq work {suggested_app(topics[0])} --reload"
             )
         return False
     if not all(":" in topic for topic in topics) or prints_or_executes:
@@ -339,36 +252,6 @@ def _names_app(topics: list[str], *, prints_or_executes: bool, reload: bool) -> 
     return True
 
 
-def _announce(address: str, topics: list[str], group: AppGroup | None) -> None:
-    complain(f"working on {', '.join(topics)} at {address}")
-    listed: dict[str, str] = {}
-    for app in group.apps if group else ():
-        names = ", ".join(app.functions) or "none; the App's module must import its tasks"
-        # Every queue of django.tasks has all of the project's tasks.
-        if len(app.functions) > 1 and listed.setdefault(names, app.topic) != app.topic:
-            names = f"the same as those of {listed[names]}"
-        of_topic = f" of {app.topic}" if len(topics) > 1 else ""
-        complain(f"functions{of_topic}: {names}")
-        for name, schedule in app.schedules.items():
-            complain(f"schedule of {name}: {schedule}")
-
-
-async def _report_missing(
-    client: Client, address: str, topics: list[str], *, suggest: bool
-) -> None:
-    # The worker itself reports a rejected token or an unreachable store.
-    with contextlib.suppress(DdqError):
-        for topic in topics:
-            try:
-                await client.get_topic(topic, timeout_s=_TOPIC_CHECK_TIMEOUT_S)
-            except TopicNotFound:
-                meant = find_app(topic) if suggest else None
-                complain(
-                    f"topic {topic} does not exist yet at {address}; waiting for its first task"
-                    + (f". Did you mean `ddq work {meant}`?" if meant else "")
-                )
-
-
 def _check_processes(processes: int | None, *, has_limits: bool, prints: bool) -> None:
     if processes is None:
         if has_limits:
@@ -377,10 +260,6 @@ def _check_processes(processes: int | None, *, has_limits: bool, prints: bool) -
         raise UsageError("--processes needs MODULE:APP or a command; leave it out to print tasks")
     elif os.name != "posix":
         raise UsageError("--processes needs a POSIX system; use WSL, or start several workers")
-
-
-def _meant(topic: str) -> str:
-    return find_app(topic) or "MODULE:APP"
 
 
 def _command(execute: str | None, behind_dashes: list[str] | None) -> list[str]:
@@ -401,46 +280,3 @@ def _command(execute: str | None, behind_dashes: list[str] | None) -> list[str]:
     if shutil.which(command[0]) is None:
         raise UsageError(f"cannot run {command[0]!r}: not an executable file or a command on PATH")
     return command
-
-
-def _document(job: Job) -> dict[str, Any]:
-    return {
-        "topic": job.topic,
-        "id": job.id,
-        "attempt": job.attempt,
-        "run": job.lease.task.run,
-        "headers": dict(job.headers),
-        "due_time": plain(job.due_time),
-        "delivery_time": plain(job.lease.receipt.store_time),
-        "early": job.early,
-        "payload_size_bytes": len(job.payload),
-    }
-
-
-def _print(job: Job, *, raw: bool, as_json: bool, utf8: bool) -> None:
-    """Before the task is acknowledged: a line may be repeated, but is never left out."""
-    if raw:
-        sys.stdout.buffer.write(job.payload)
-        sys.stdout.buffer.flush()
-    elif as_json:
-        emit({"event": "task", **_document(job), **payload_fields(job.payload, utf8=utf8)})
-    elif is_function_call(job.payload):
-        raise UsageError(
-            f"{job.topic}/{job.id} is a function call, and stays in the queue. Run it with "
-            f"`ddq work {_meant(job.topic)}`, or give --raw or --json to print and discard it"
-        )
-    else:
-        text = payload_text(job.payload)
-        retry = f" (attempt {job.attempt})" if job.attempt > 1 else ""
-        sys.stdout.write(f"{job.topic}/{job.id}{retry}: {text}\n")
-        sys.stdout.flush()
-
-
-def _summary(stats: WorkerStats, *, as_json: bool) -> None:
-    verdicts = {verdict.value: count for verdict, count in stats.verdicts.items()}
-    if as_json:
-        emit({"event": "summary", "delivered": stats.delivered, "early": stats.early, **verdicts})
-        return
-    parts = ", ".join(f"{count} {name}" for name, count in verdicts.items() if count) or "nothing"
-    early = f"{stats.early} EARLY" if stats.early else "none early"
-    complain(f"delivered {stats.delivered}: {parts}; {early}")

@@ -11,8 +11,8 @@ from dataclasses import asdict, replace
 
 from ddq.cli.exits import CommandError, ExitCode
 from ddq.cli.signals import stopping
-from ddq.cli.watchdog import EXIT_MAX_S
-from ddq.cli.work_child import Assignment
+from ddq.cli.work.child import Assignment
+from ddq.cli.work.watchdog import EXIT_MAX_S
 from ddq.processes import ChildFailedError, ChildKilledError, Supervised, Supervisor
 from ddq.processes.child_handle import Child
 from ddq.processes.policy import Exit, Policy

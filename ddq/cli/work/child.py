@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ddq.cli.memory import resident_bytes
+from ddq.cli.work.memory import resident_bytes
 from ddq.config import MIB
 from ddq.worker import Worker
 from ddq.worker.execution import NOT_STARTED, Execution
@@ -51,7 +51,7 @@ class Assignment:
 
 
 class ParentLink(Observer):
-    """A child's connection to its parent. ddq/cli/work_parent.py reads the reports.
+    """A child's connection to its parent. ddq/cli/work/parent.py reads the reports.
 
     The parent requests a stop by closing its side. A signal would count as the second signal under
     systemd, which sends SIGTERM to all processes of a service.

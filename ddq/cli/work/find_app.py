@@ -16,6 +16,11 @@ _DECLARATION = re.compile(
 _FILES_MAX_COUNT = 1_000
 
 
+def suggested_app(topic: str) -> str:
+    """Return the MODULE:APP to suggest instead of a topic, or that placeholder."""
+    return find_app(topic) or "MODULE:APP"
+
+
 def is_function_call(payload: bytes) -> bool:
     """Return whether a payload has the form of a call that an App enqueued."""
     try:

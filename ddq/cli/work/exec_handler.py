@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from ddq.cli.command_log import CommandLog
+from ddq.cli.work.command_log import CommandLog
 from ddq.diagnosis.error_lines import failure_lines
 from ddq.worker import Job, Retry
 

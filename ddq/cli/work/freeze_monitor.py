@@ -1,7 +1,7 @@
 """A program that kills a worker of ``ddq work`` if the worker's interpreter is frozen.
 
 No thread can do that while a task holds the GIL. This file runs as a script and imports only the
-standard library, so that its process is small. ddq/cli/freeze_guard.py is the worker's side.
+standard library, so that its process is small. ddq/cli/work/freeze_guard.py is the worker's side.
 """
 
 from __future__ import annotations

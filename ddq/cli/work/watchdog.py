@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 from ddq.cli.exits import ExitCode
-from ddq.cli.freeze_guard import BEAT_S, FreezeGuard
+from ddq.cli.work.freeze_guard import BEAT_S, FreezeGuard
 from ddq.worker import Worker
 from ddq.worker.execution import Execution
 from ddq.worker.observer import Observer
