@@ -13,7 +13,7 @@ def delivery_limits(at_limit: Mapping[Shard, Spans]) -> Iterator[ExcusedInterval
 
     Args:
         at_limit: the intervals in which each shard was at a limit. chaos/checker/rules/limits.py
-            computes them with the same arithmetic that finds leases beyond a limit (ADR 061).
+            computes them with the same arithmetic that finds leases beyond a limit (ADR 055).
     """
     for (topic, shard), spans in at_limit.items():
         yield from with_cause(Cause.DELIVERY_LIMIT, Stage.DELIVERY, spans.intervals, topic, shard)

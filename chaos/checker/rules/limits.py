@@ -3,7 +3,7 @@
 ``max_leased`` holds ready tasks back from the moment a shard has its share of leases until one of
 those leases ends. ``max_leases_per_second`` holds them back after a lease until the rate allows the
 next lease. A limit excuses no other delay: a shard below its limits must deliver. A lease beyond a
-limit counts as an early delivery (ADR 061).
+limit counts as an early delivery (ADR 055).
 """
 
 from __future__ import annotations
