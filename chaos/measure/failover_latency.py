@@ -137,10 +137,6 @@ class Measured:
     after_sync_ms: dict[tuple[Mode, str], list[float]] = field(default_factory=dict)
     again_ms: dict[tuple[Mode, str], list[float]] = field(default_factory=dict)
 
-    def worst_p95_ms(self, mode: Mode) -> float:
-        """The time of the kind that took longest."""
-        return max(quantile(times, 0.95) for (m, _), times in self.again_ms.items() if m is mode)
-
     def table(self) -> Table:
         """What docs/OPERATIONS.md shows."""
         modes = list(Mode)

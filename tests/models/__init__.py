@@ -1,1 +1,1 @@
-"""Level 1: the specification by example traces, and its uncertain form."""
+"""Level 1: the specification by example traces, and the model of the barrier."""

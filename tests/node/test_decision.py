@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,8 @@ from ddq.node import Follow, Lead, NodeOptions, Refuse, SentinelAnswer, Wait, de
 from ddq.node.config import DEFAULTS, write_config
 from ddq.node.run import NodeStartError
 from ddq.node.sentinels import Sentinels
+from ddq.store.topology import Node
+from tests.support.fake_redis import FakeSentinel, running, until
 
 OWN, OTHER, THIRD = "10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"
 
@@ -61,46 +63,19 @@ def test_role_of_a_starting_node(
         assert decision == expected
 
 
-class FakeSentinel:
-    """Names the ``master`` that it was given; None means that it hangs."""
-
-    def __init__(self, master: str | None) -> None:
-        self.master = master
-        self.asked = asyncio.Event()
-
-    @asynccontextmanager
-    async def listening(self) -> AsyncIterator[tuple[str, int]]:
-        async with AsyncExitStack() as stack:
-            server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-            stack.callback(server.close)
-            host, port = server.sockets[0].getsockname()
-            yield host, port
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while header := await reader.readline():
-            words = []
-            for _ in range(int(header[1:])):
-                size = int((await reader.readline())[1:])
-                words.append((await reader.readexactly(size + 2))[:-2].decode())
-            if words[0] == "SENTINEL":
-                self.asked.set()
-                if self.master is None:
-                    continue
-                ip, _, port = self.master.rpartition(":")
-                answer = ["ip", ip, "port", port, "num-slaves", "2", "config-epoch", "1",
-                          "flags", "master"]  # fmt: skip
-                writer.write(b"*%d\r\n" % len(answer))
-                writer.writelines(b"$%d\r\n%s\r\n" % (len(w), w.encode()) for w in answer)
-            else:
-                writer.write(b"+OK\r\n")
-        writer.close()
+def node(address: str) -> Node:
+    host, _, port = address.partition(":")
+    return Node(host, int(port))
 
 
 @asynccontextmanager
 async def three(*masters: str | None) -> AsyncIterator[tuple[list[FakeSentinel], Sentinels]]:
-    async with AsyncExitStack() as stack:
-        fakes = [FakeSentinel(master) for master in masters]
-        addresses = [await stack.enter_async_context(fake.listening()) for fake in fakes]
+    """Start Sentinels that name these masters; None stands for a Sentinel that hangs."""
+    fakes = [FakeSentinel("mymaster") for _ in masters]
+    for fake, master in zip(fakes, masters, strict=True):
+        fake.monitored, fake.epoch, fake.hangs = node(master or OWN), 1, master is None
+    async with running(*fakes):
+        addresses = [(fake.node.host, fake.node.port) for fake in fakes]
         yield fakes, Sentinels(addresses, "mymaster", timeout_s=0.2)
 
 
@@ -118,13 +93,13 @@ def options(sentinels: Sentinels, *, force_master: bool = False) -> NodeOptions:
 async def test_it_waits_until_a_majority_names_another(caplog: pytest.LogCaptureFixture) -> None:
     async with three(OWN, OWN, None) as (fakes, sentinels):
         waiting = asyncio.create_task(wait_for_role(options(sentinels)))
-        fakes[0].master = OTHER
+        fakes[0].monitored = node(OTHER)
         for fake in fakes[:2]:
-            fake.asked.clear()
-            await fake.asked.wait()
+            fake.commands.clear()
+            await until(lambda fake=fake: ("SENTINEL", "MASTER", "mymaster") in fake.commands)
         # One for, one against, one that hangs: not yet.
         assert not waiting.done()
-        fakes[1].master = OTHER
+        fakes[1].monitored = node(OTHER)
         assert await waiting == Follow(OTHER)
     lines = [record.getMessage() for record in caplog.records]
     assert any("no majority" in line and "does not answer" in line for line in lines)

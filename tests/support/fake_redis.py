@@ -171,6 +171,8 @@ class FakeSentinel(FakeRedis):
     Attributes:
         name: of the master.
         master, epoch: what it says.
+        monitored: the master in SENTINEL MASTER, which is the old master until a failover has
+            re-pointed the replicas.
         vote_epoch: in which it voted last.
         others: the Sentinels that it knows.
         replicas: with their flags.
@@ -180,6 +182,7 @@ class FakeSentinel(FakeRedis):
         super().__init__()
         self.name = name
         self.master = Node("127.0.0.1", 1)
+        self.monitored = Node("192.0.2.1", 1)
         self.epoch = self.vote_epoch = 0
         self.others: Sequence[Node] = ()
         self.replicas: dict[Node, str] = {}
@@ -198,11 +201,11 @@ class FakeSentinel(FakeRedis):
             return ReplyError("ERR No such master with that name")
         return {
             "GET-MASTER-ADDR-BY-NAME": [self.master.host, str(self.master.port)],
-            # It stays with the old one while replicas are being turned round.
             "MASTER": _flat(
                 {
-                    "ip": "192.0.2.1",
-                    "port": "1",
+                    "ip": self.monitored.host,
+                    "port": str(self.monitored.port),
+                    "num-slaves": str(len(self.replicas)),
                     "flags": "master",
                     "config-epoch": str(self.epoch),
                     "down-after-milliseconds": "1000",

@@ -17,18 +17,10 @@ import pytest
 
 from chaos.clusters import (
     Ability,
-    Clock,
-    Cluster,
     Cut,
-    Disk,
-    FullDisk,
-    Kill,
     NotAvailableError,
-    Partition,
-    Pause,
     Role,
     StoreNode,
-    Unconfigured,
 )
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster, fakeclock
 from chaos.clusters.process.cleanup import sweep
@@ -367,25 +359,6 @@ async def test_answers_that_take_longer_than_the_width_still_give_an_offset(
         return int(said_ms // 1_000 * 1_000)
 
     assert abs(await offset_ms(date_ms, lambda: now_ms) - 3_600_000) <= 0.75 * 900
-
-
-def _conform(
-    one: SentinelCluster, other: ShardedCluster
-) -> tuple[
-    list[Cluster], list[Kill], list[Pause], list[Partition], list[Clock], list[Disk], Unconfigured
-]:
-    """For the type checker: the abilities are reached by a cast, which believes anything."""
-    full: list[FullDisk] = [one, other]
-    assert full
-    return (
-        [one, other],
-        [one, other],
-        [one, other],
-        [one, other],
-        [one, other],
-        [one, other],
-        one,
-    )
 
 
 async def require(cluster: SentinelCluster, *abilities: Ability) -> None:

@@ -24,7 +24,6 @@ from chaos.faults.model import ALL, EVERY, PROCESS_TARGETS, QUORUM, Clocked
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
 from chaos.faults.targets import NodeTarget
 from chaos.systems.ddq.process import DdqProcess
-from tests.support.service import Service
 
 
 def test_the_catalogue_has_every_row_once_and_says_who_bears_what() -> None:
@@ -368,12 +367,11 @@ async def test_a_fault_without_a_target_did_not_happen(tmp_path: Path) -> None:
 
 
 async def test_a_process_of_ddq_is_hit_by_the_same_faults(tmp_path: Path) -> None:
-    service = Service(
-        "api-1", [sys.executable, "-c", "import time; time.sleep(600)"], folder=tmp_path
-    )
+    command = [sys.executable, "-c", "import time; time.sleep(600)"]
+    service = DdqProcess("api-1", "127.0.0.1", command, tmp_path, says="")
     context = FaultContext(_NoCluster(), processes={"api": lambda: _given(service)})  # type: ignore[arg-type]
-    await service.start()
-    first = service.child.pid
+    await service.restart()
+    first = service._child.pid
     try:
         events = await run(
             context,
@@ -386,13 +384,13 @@ async def test_a_process_of_ddq_is_hit_by_the_same_faults(tmp_path: Path) -> Non
         assert events[1].evidence == {"paused": ["api-1"]}
         assert service.alive()
         assert not service.paused()
-        assert service.child.pid != first
+        assert service._child.pid != first
         assert process_state(first) is None
     finally:
         await service.kill()
 
 
-async def _given(service: Service) -> Target:
+async def _given(service: DdqProcess) -> Target:
     return service
 
 
