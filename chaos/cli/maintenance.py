@@ -82,7 +82,7 @@ def rolling(
     seed: Seed = 1,
     _cluster: LocalCluster = None,
 ) -> None:
-    """Restart every ddq and store process in turn, under traffic."""
+    """Restart every ddq and store process in turn, and then kill each data node, under traffic."""
     name = f"rolling --durability {durability.value}"
     run_procedure(ROLLING, _plan(name, seed, durability, rate, down_after_ms), Console())
 

@@ -54,13 +54,26 @@ async def restart_nodes(
             await cluster.restart(sentinel)
             await discover(cluster, sentinel)
             await cluster.until_sentinels_agree(STEP_TIMEOUT_S)
+    await restart_data_nodes(cluster, step, hand_over=hand_over)
+
+
+async def restart_data_nodes(
+    cluster: SentinelCluster, step: Recording, *, hand_over: bool = True, kill: bool = False
+) -> None:
+    """Restart the replicas, and then the master.
+
+    Args:
+        hand_over: make the master a replica first, with a coordinated failover.
+        kill: stop each node with SIGKILL instead of SIGTERM.
+    """
+    stop = cluster.kill if kill else cluster.terminate
     master = await cluster.wait_for_master()
     for node in [*(node for node in cluster.data if node != master), master]:
         if hand_over and node == await cluster.wait_for_master():
             async with step("failover", node.name):
                 await coordinate_failover(cluster)
-        async with step("restart", node.name):
-            await cluster.terminate(node)
+        async with step("kill" if kill else "restart", node.name):
+            await stop(node)
             await cluster.restart(node)
             await cluster.wait_until_in_sync(STEP_TIMEOUT_S)
 

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from chaos.faults.operator.rolling import restart_nodes
+from chaos.faults.operator.rolling import restart_data_nodes, restart_nodes
 from chaos.runner.procedures.procedure import Procedure
 from chaos.runner.session import RecordedSession
 
 
 async def restart_everything(session: RecordedSession) -> None:
-    """Restart each ddq process, each Sentinel and each data node in turn."""
+    """Restart each ddq process, each Sentinel and each data node in turn.
+
+    The data nodes then restart once more, after SIGKILL, as when a supervisor's stop times out.
+    """
     await restart_ddq(session)
     await restart_store(session)
+    await restart_data_nodes(session.sentinel, session.step, kill=True)
 
 
 async def restart_ddq(session: RecordedSession) -> None:
