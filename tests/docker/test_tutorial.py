@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.docker.compose import BIN, copied, free_ports, with_compose
-from tests.unit.test_readme import without_accidents
+from tests.docs.test_readme import without_accidents
 from tools.repo import ROOT
 
 IMAGE = "ddq:local"

@@ -1,1 +1,1 @@
-"""A model of real workers, clients, server and scheduler in virtual time."""
+"""The worker: on a fake queue, on a real server, and in a model with virtual time."""

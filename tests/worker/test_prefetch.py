@@ -12,7 +12,7 @@ from ddq import errors
 from ddq.client import ItemResult
 from ddq.worker import Verdict
 from tests.client.queue import FakeQueue, lease
-from tests.client.test_worker import counted, nothing, run, worker
+from tests.worker.test_worker import counted, nothing, run, worker
 
 LONG = timedelta(minutes=5)
 WAIT_S = 20

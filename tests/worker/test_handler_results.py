@@ -16,7 +16,7 @@ from ddq.client import LeaseRef, Nacked
 from ddq.client.codec import tasks as convert
 from ddq.worker import Job, Retry, Verdict
 from tests.client.queue import FakeQueue, lease
-from tests.client.test_worker import counted, run
+from tests.worker.test_worker import counted, run
 
 
 class Odd(BaseException):

@@ -17,9 +17,9 @@ import pytest
 from chaos.cli.app import main as chaos_main
 from chaos.eventually import eventually
 from models.barrier.__main__ import main as model_main
+from tests.docs.test_readme import TIMEOUT_S, examples, without_accidents
 from tests.support.archives import unpack_files
 from tests.support.server import RunningServer
-from tests.unit.test_readme import TIMEOUT_S, examples, without_accidents
 from tools.repo import ROOT
 
 PAGE = (ROOT / "docs/HOW_IT_WORKS.md").read_text()

@@ -15,7 +15,7 @@ from ddq import errors
 from ddq.worker import Job, Verdict, fetcher
 from ddq.worker.bridge import LoopMonitor
 from tests.client.queue import FakeQueue, lease
-from tests.client.test_worker import counted, run
+from tests.worker.test_worker import counted, run
 
 WAIT_S = 20.0
 

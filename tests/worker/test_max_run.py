@@ -13,7 +13,7 @@ import pytest
 from ddq.client import Client
 from ddq.worker import DeadLetter, Job, Retry, Verdict, Worker
 from tests.client.queue import FakeQueue, Signal, lease
-from tests.client.test_worker import counted, forever, nothing, run, worker
+from tests.worker.test_worker import counted, forever, nothing, run, worker
 
 SHORT = timedelta(milliseconds=20)
 TEXT = "the handler ran longer than max_run (20ms)"

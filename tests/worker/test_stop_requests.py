@@ -12,7 +12,7 @@ from chaos.eventually import eventually
 from ddq.cli.work.exec_handler import run_command
 from ddq.config import LIMITS
 from tests.client.queue import FakeQueue, lease
-from tests.client.test_worker import forever, run, worker
+from tests.worker.test_worker import forever, run, worker
 
 LONG = timedelta(seconds=60)
 
