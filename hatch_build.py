@@ -103,6 +103,7 @@ def compile_modules(root: Path, target: Path | None = None) -> None:
         else:
             command.build_lib = str(target)
         command.build_temp = temporary
+        command.parallel = os.cpu_count()
         command.ensure_finalized()
         command.run()
     finally:

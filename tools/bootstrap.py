@@ -129,7 +129,34 @@ def with_venv(*, keep: bool) -> bool:
         if not run([PYTHON, "-m", "venv", str(VENV)]):
             return False
     install = [*pip, "install", "--disable-pip-version-check", "--no-input", "--quiet"]
-    return run([*install, "--require-hashes", "-r", str(LOCK)]) and run([*install, *PROJECT])
+    locked = [*install, "--require-hashes", "-r"]
+    has_packages = with_locked_uv(locked) or run([*locked, str(LOCK)])
+    return has_packages and run([*install, *PROJECT])
+
+
+def with_locked_uv(pip_install: list[str]) -> bool:
+    """Let pip install only uv, and uv the other packages, which saves minutes.
+
+    Return False if that fails, or if pip has an index or a proxy that uv would ignore.
+    """
+    entry = re.search(r"^uv==.*\n(?: +--hash.*\n)+", read(LOCK).decode(), re.MULTILINE)
+    if entry is None or re.search(r"\.(index-url|no-index|proxy)=", pip_settings()):
+        return False
+    only_uv = VENV / "uv.txt"
+    only_uv.write_text(entry[0])
+    uv = [str(VENV / "bin" / "uv"), "pip", "install", "--quiet", "--python", str(venv_python())]
+    if run([*pip_install, str(only_uv)]) and run(
+        [*uv, "--compile-bytecode", "--require-hashes", "-r", str(LOCK)]
+    ):
+        return True
+    say("trying again with pip alone, which takes a few minutes")
+    return False
+
+
+def pip_settings() -> str:
+    """Return pip's settings from its files and the environment, one per line."""
+    command = [str(venv_python()), "-m", "pip", "config", "list"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
 def remove_environment() -> None:

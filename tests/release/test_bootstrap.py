@@ -39,6 +39,7 @@ class Machine:
     def __init__(self, *has: str) -> None:
         self.has = set(has)
         self.ran: list[str] = []
+        self.pip_settings = ""
 
     def run(self, command: list[str], *, quiet: bool = False) -> bool:
         line = " ".join(command)
@@ -66,6 +67,7 @@ On = Callable[..., Machine]
 def on(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> On:
     def install(machine: Machine) -> Machine:
         monkeypatch.setattr(bootstrap, "run", machine.run)
+        monkeypatch.setattr(bootstrap, "pip_settings", lambda: machine.pip_settings)
         monkeypatch.setattr("shutil.which", machine.which)
         monkeypatch.setattr(bootstrap, "VENV", tmp_path / "env")
         monkeypatch.setattr(bootstrap, "STAMP", tmp_path / "env" / "bootstrap.json")
@@ -90,11 +92,30 @@ def test_uv_comes_first_and_removes_what_the_lock_does_not_name(on: On, keep_fol
     assert bootstrap.read_stamp() == bootstrap.inputs()
 
 
+PIP, LOCKED_UV = "ENV/bin/python -m pip install", "ENV/bin/uv pip install"
+
+
 def test_venv_and_pip_come_next(on: On, keep_folder: None) -> None:
     machine = on(Machine("venv", "network for pip"))
     bootstrap.bootstrap(keep_python=False)
-    assert machine.steps == ["py -m venv ENV", *["ENV/bin/python -m pip install"] * 2]
-    assert "--require-hashes" in machine.ran[1]
+    assert machine.steps == ["py -m venv ENV", PIP, LOCKED_UV, PIP, PIP]
+    assert machine.ran[3].endswith(f"--require-hashes -r {bootstrap.LOCK}")
+
+
+def test_pip_installs_the_locked_uv_and_uv_the_other_packages(on, keep_folder):
+    machine = on(Machine("venv", "network for pip", "network for uv"))
+    bootstrap.bootstrap(keep_python=False)
+    assert machine.steps == ["py -m venv ENV", PIP, LOCKED_UV, PIP]
+    assert all("--require-hashes" in line for line in machine.ran[1:3])
+    assert (bootstrap.VENV / "uv.txt").read_text().count("==") == 1
+
+
+@pytest.mark.parametrize("setting", ["global.index-url", ":env:.no-index", "install.proxy"])
+def test_an_index_or_proxy_that_only_pip_knows_is_not_bypassed(setting, on, keep_folder):
+    machine = on(Machine("venv", "network for pip", "network for uv"))
+    machine.pip_settings = f"{setting}='x'\n"
+    bootstrap.bootstrap(keep_python=False)
+    assert machine.steps == ["py -m venv ENV", PIP, PIP]
 
 
 def test_pip_is_tried_where_uv_reaches_no_index(on: On, keep_folder: None) -> None:
@@ -114,7 +135,9 @@ def test_a_lock_that_changes_during_an_installation_is_newer_than_the_stamp(
     assert bootstrap.STAMP.stat().st_mtime_ns == read_ns
 
 
-def test_a_failed_installation_names_the_network_and_leaves_no_stamp(on: On) -> None:
+def test_a_failed_installation_names_the_network_and_leaves_no_stamp(
+    on: On, keep_folder: None
+) -> None:
     on(Machine("uv", "venv"))
     with pytest.raises(bootstrap.BootstrapError, match="Check the network"):
         bootstrap.bootstrap(keep_python=False)
