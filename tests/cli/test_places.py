@@ -6,6 +6,8 @@ import base64
 import os
 import subprocess
 from pathlib import Path
+from time import tzset
+from unittest.mock import patch
 
 import pytest
 
@@ -30,9 +32,20 @@ def germany(tmp_path: Path) -> dict[str, str]:
     return latin_1(tmp_path)
 
 
-@pytest.fixture
-def america(tmp_path: Path) -> dict[str, str]:
-    return new_york(tmp_path)
+@pytest.fixture(scope="session")
+def america(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return new_york(tmp_path_factory.mktemp("zones"))
+
+
+def run_here(cli: Cli, zone: dict[str, str], *arguments: str) -> tuple[int, bytes, str]:
+    """Like ``run``, but in this process, whose time zone can change at any time."""
+    try:
+        with patch.dict(os.environ, zone):
+            tzset()
+            ran = cli(*arguments)
+    finally:
+        tzset()
+    return ran.status, ran.out.encode(), ran.err
 
 
 def run(environment: dict[str, str], *arguments: str, stdin: bytes = b"") -> tuple[int, bytes, str]:
@@ -120,7 +133,7 @@ def test_a_time_that_is_no_moment_or_two_is_refused(
     """It was due an hour before a task that was asked for an hour earlier."""
     live.ok("enqueue", topic, "x", "--id", "a", "--delay", "1h")
     name, argument = command
-    status, out, err = run(america, name, topic, argument, "--at", time)
+    status, out, err = run_here(live, america, name, topic, argument, "--at", time)
     assert (status, out, why in err) == (2, b"", True), err
     (found,) = live.ok("list", topic, "-s", "scheduled", "--json").documents
     assert (found["id"], found["revision"]) == ("a", found["incarnation"])
@@ -140,7 +153,7 @@ def test_a_time_that_is_no_moment_or_two_is_refused(
 def test_times_are_local_and_printed_with_their_offset(
     given: str, due: str, printed: str, america: dict[str, str], live: Cli, topic: str
 ) -> None:
-    status, out, err = run(america, "enqueue", topic, "x", "--id", "a", "--at", given)
+    status, out, err = run_here(live, america, "enqueue", topic, "x", "--id", "a", "--at", given)
     assert (status, out.decode().startswith(f"enqueued {topic}/a, due {printed} (in ")) == (
         0,
         True,
@@ -148,7 +161,7 @@ def test_times_are_local_and_printed_with_their_offset(
     (found,) = live.ok("get", topic, "a", "--json").documents
     assert found["due_time"] == due
     for command in (["get", topic, "a"], ["list", topic, "-s", "scheduled"]):
-        status, out, _ = run(america, *command)
+        status, out, _ = run_here(live, america, *command)
         assert (status, printed in out.decode()) == (0, True), out
 
 
@@ -158,10 +171,12 @@ def test_a_local_time_of_an_unknown_zone_is_refused(
 ) -> None:
     """The C library takes it for UTC: it was due four hours earlier than in New York."""
     elsewhere = america | {"TZ": zone}
-    status, out, err = run(elsewhere, "enqueue", topic, "x", "--at", "2027-06-01T08:00")
+    status, out, err = run_here(live, elsewhere, "enqueue", topic, "x", "--at", "2027-06-01T08:00")
     assert (status, out) == (2, b"")
     assert f"the time zone '{zone.removeprefix(':')}' in TZ is unknown" in err
-    status, _, err = run(elsewhere, "enqueue", topic, "x", "--at", "2027-06-01T08:00-04:00")
+    status, _, err = run_here(
+        live, elsewhere, "enqueue", topic, "x", "--at", "2027-06-01T08:00-04:00"
+    )
     assert (status, err) == (0, "")
 
 
@@ -180,7 +195,9 @@ def test_a_local_time_of_a_known_zone_is_read(
     zone: str, due: str, america: dict[str, str], live: Cli, topic: str
 ) -> None:
     there = america | {"TZ": zone}
-    status, out, err = run(there, "enqueue", topic, "x", "--json", "--at", "2027-06-01T12:00")
+    status, out, err = run_here(
+        live, there, "enqueue", topic, "x", "--json", "--at", "2027-06-01T12:00"
+    )
     assert (status, err) == (0, "")
     (document,) = Ran(status, out.decode(), err).documents
     assert document["due_time"] == f"2027-06-01T{due}.000Z"
