@@ -8,10 +8,11 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ddq.cli.command_line import CommandLine, is_ddq_program
 from ddq.first_process import exit_on_sigterm
 
 # Before the slow imports, and only for the command: an application's signals are its own.
-if sys.argv[:1] and sys.argv[0].rpartition(os.sep)[2] == "ddq":
+if is_ddq_program():
     exit_on_sigterm()
 # Before gRPC is loaded. Its log lines do not describe errors of ddq.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -24,7 +25,6 @@ import typer
 from typer.main import get_command
 
 from ddq.cli.app import app
-from ddq.cli.command_line import CommandLine
 from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain
 
 if TYPE_CHECKING:

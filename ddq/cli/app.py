@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Annotated
 
 import typer
 
 from ddq import __version__
+from ddq.cli.command_line import is_ddq_program
 from ddq.cli.commands import RootGroup
 from ddq.cli.exits import MEANINGS
 
@@ -31,6 +33,10 @@ def root(
 
     Run `ddq dev` for a local server, or `ddq demo` for a demonstration.
     """
+    if is_ddq_program():
+        # The chosen command is loaded by now, and no application is. Collecting ddq's own modules
+        # at the exit would take over a tenth of a short command's time.
+        gc.freeze()
     if version:
         typer.echo(f"ddq {__version__}")
         raise typer.Exit

@@ -1,7 +1,9 @@
-"""The command line that ``main`` passes to a command as ``ctx.obj``."""
+"""The command line of this process. Imported before the slow modules, so it imports none."""
 
 from __future__ import annotations
 
+import os
+import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -18,3 +20,8 @@ class CommandLine(NamedTuple):
     arguments: list[str]
     behind_dashes: list[str]
     parent: ParentLink | None = None
+
+
+def is_ddq_program() -> bool:
+    """Return whether this process is ``ddq`` itself, and not a program that calls ``main``."""
+    return bool(sys.argv) and sys.argv[0].rpartition(os.sep)[2] == "ddq"

@@ -14,8 +14,6 @@ from typing import Annotated, Any, get_args, get_origin
 
 from rich.console import Console
 from rich.padding import Padding
-from rich.panel import Panel
-from rich.table import Table
 from rich.text import Text
 from typer.core import TyperCommand, TyperGroup
 from typer.models import OptionInfo
@@ -102,8 +100,10 @@ def _row(parameter: Any) -> _Row:
 def _print_page(
     usage: Iterable[str], description: str, panels: Mapping[str, Sequence[_Row]], epilog: str
 ) -> None:
-    # Late: a command that shows no help need not load the Markdown parser.
+    # Late: a command that shows no help need not load these.
     from rich.markdown import Markdown  # noqa: PLC0415
+    from rich.panel import Panel  # noqa: PLC0415
+    from rich.table import Table  # noqa: PLC0415
 
     console = Console(highlight=False)
     console.print(Padding(Text(f"Usage: {' '.join(usage)}", style="bold"), 1))

@@ -1,0 +1,75 @@
+"""A command loads only its own code, and the Typer still offers every command."""
+
+import gc
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import typer
+from typer.main import get_command
+from typer.testing import CliRunner
+
+from ddq.cli import app
+from ddq.cli.commands import COMMANDS
+from tests.cli.conftest import TIMEOUT_S
+
+DDQ = Path(sys.executable).with_name("ddq")
+
+
+def modules_after(code):
+    program = f"import sys; {code}; print(); print(*sys.modules)"
+    output = subprocess.check_output([sys.executable, "-c", program], text=True)
+    return set(output.splitlines()[-1].split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "expected"), [(["--version"], set()), (["get", "--help"], {"ddq.cli.tasks"})]
+)
+def test_only_the_chosen_command_is_imported(arguments, expected):
+    loaded = modules_after(f"from ddq.cli import main; main({arguments})")
+    commands = {f"ddq.cli.{entry.target.partition(':')[0]}" for entry in COMMANDS.values()}
+    assert loaded & commands == expected
+
+
+@pytest.mark.slow
+def test_no_command_and_no_library_imports_prometheus_before_it_runs():
+    code = "import ddq.app, ddq.cli.work_process; ddq.cli.main(['--help'])"
+    assert "prometheus_client" not in modules_after(code)
+
+
+SHOP = """
+import os
+os.environ["PROMETHEUS_MULTIPROC_DIR"] = os.getcwd()
+from ddq.app import App
+from prometheus_client import Counter
+
+Counter("starts", "Starts").inc()
+app = App("loading")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [[], ["--processes", "1"]], ids=["alone", "child"])
+def test_an_application_chooses_the_mode_of_prometheus(flags, live, tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP)
+    command = [DDQ, "work", "shop:app", "--until-idle", "10ms", *flags]
+    subprocess.run(command, cwd=tmp_path, timeout=TIMEOUT_S, check=True)
+    assert len(list(tmp_path.glob("counter_*.db"))) == 1
+
+
+def test_a_command_is_built_once():
+    assert get_command(app).commands["get"] is get_command(app).commands["get"]
+
+
+def test_a_mistyped_command_gets_a_suggestion(cli):
+    assert "Did you mean 'enqueue'" in cli("enqeue").err
+
+
+def test_another_program_can_embed_the_commands_and_keeps_its_garbage_collection():
+    outer = typer.Typer()
+    outer.add_typer(app, name="queue")
+    result = CliRunner().invoke(outer, ["queue", "topics", "create", "--help"])
+    assert "--shards" in result.output
+    assert gc.get_freeze_count() == 0
