@@ -39,7 +39,8 @@ def source(commit, tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    ("commit", "cold"), [("f39a168", False), ("522d390d", True), ("6a04e9e2", True)]
+    ("commit", "cold"),
+    [("f39a168", False), ("522d390d", True), ("6a04e9e2", True), ("0d9d3b04", True)],
 )
 async def test_nodes_are_upgraded_one_at_a_time(source, cold, tmp_path):
     store = Mixed(

@@ -1,9 +1,13 @@
-"""The previous release's own tests of the public libraries pass with this checkout."""
+"""The previous release's own tests of the libraries and the CLI pass with this checkout."""
+
+import os
+import shutil
 
 import pytest
 
 from tests.compat.old_tests import runners, tree
 from tests.compat.old_tests.selection import CHANGES, LEFT_OUT, PYTHON_TESTS, RELEASE, Change
+from tests.compat.old_tests.unchanged import without_unchanged
 from tests.compat.old_tests.verdict import is_selected, problems
 
 pytestmark = pytest.mark.timeout(2 * runners.TIMEOUT_S)
@@ -19,8 +23,53 @@ def folder(tmp_path):
 
 @pytest.mark.parametrize("language", SUITES)
 def test_the_old_tests_pass(folder, language):
-    found = problems(folder, SUITES[language], CHANGES)
+    targets = SUITES[language]
+    if os.environ.get("OLD_TESTS") == "changed":
+        targets = [each for each in without_unchanged(folder, targets) if each not in LEFT_OUT]
+        if not targets:
+            pytest.skip(f"the {language} tests of {RELEASE} are the same as today's")
+    found = problems(folder, targets, CHANGES)
     assert not found, "\n".join(found)
+
+
+FILES = {
+    "tests/a/conftest.py": "",
+    "tests/a/test_imports.py": "from tests.support.cases import CASES",
+    "tests/a/test_reads.py": 'read("PAGE.md"), read("tasks.py")',
+    "tests/a/tasks.py": "",
+    "tests/a/unused.py": "",
+    "tests/support/cases.py": "from tests.support import (\n    values,\n)",
+    "tests/support/values.py": "",
+    "docs/PAGE.md": "",
+    "clients/go/a_test.go": "",
+    "clients/typescript/test/fake.ts": "",
+}
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize(
+    ("file", "expected"),
+    [
+        ("tests/a/unused.py", []),
+        ("tests/a/test_reads.py", ["tests/a/test_reads.py"]),
+        ("tests/a/tasks.py", ["tests/a/test_reads.py"]),
+        ("docs/PAGE.md", ["tests/a/test_reads.py"]),
+        ("tests/support/values.py", ["tests/a/test_imports.py"]),
+        ("tests/a/conftest.py", ["tests/a/test_imports.py", "tests/a/test_reads.py"]),
+        ("clients/go/a_test.go", ["go"]),
+        ("clients/typescript/test/fake.ts", ["typescript"]),
+    ],
+)
+def test_an_old_test_runs_if_it_or_an_input_has_changed(file, expected, is_deleted, tmp_path):
+    old, today = tmp_path / "old", tmp_path / "today"
+    for name, text in FILES.items():
+        (old / name).parent.mkdir(parents=True, exist_ok=True)
+        (old / name).write_text(text)
+    shutil.copytree(old, today)
+    (today / file).write_text("changed")
+    if is_deleted:
+        (today / file).unlink()
+    assert without_unchanged(old, ["tests/a", "go", "typescript"], today) == expected
 
 
 def test_every_exception_belongs_to_a_suite_and_has_a_reason():

@@ -1,1 +1,1 @@
-"""Runs the previous release's own tests of the public libraries against this checkout."""
+"""Runs the previous release's own tests of the libraries and the CLI against this checkout."""

@@ -38,7 +38,9 @@ def _python(folder: Path, paths: Sequence[str]) -> Results:
     command = [sys.executable, "-m", "pytest", "-p", _PLUGIN, "-q", "--tb=short", "--no-showlocals"]
     command += ["--continue-on-collection-errors", "--timeout=600", "-p", "tests.stalls.fixtures"]
     command += [f"--ignore={path}" for path in LEFT_OUT]
-    if any((folder / path).is_dir() for path in paths if "::" not in path):
+    if os.geteuid() != 0:
+        command += ["-m", "not root"]
+    if len(paths) > 1 or (folder / paths[0].partition("::")[0]).is_dir():
         command += ["-n", "2", "--dist", "worksteal"]
     status, _ = _call([*command, *paths], folder, PYTHONPATH=str(folder))
     assert status in {0, 1}, f"pytest stopped with status {status}; see its output"

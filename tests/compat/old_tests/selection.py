@@ -2,11 +2,12 @@
 
 from dataclasses import dataclass
 
-RELEASE = "6a04e9e2"
+RELEASE = "0d9d3b04"
 
 # tests/app also covers ddq.testing, and tests/client the worker.
 PYTHON_TESTS = (
     "tests/app",
+    "tests/cli",
     "tests/client",
     "tests/worker",
     "tests/service/test_address_list.py",
@@ -43,19 +44,4 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
-CHANGES = (
-    Change(
-        "tests/app/test_library_values.py"
-        "::test_what_0_3_delivered_equal_arrives_with_the_same_class_and_bytes",
-        "A QueryDict with a repeated key is rejected under Any. In 0.5.0 the task reads a list "
-        "where a direct call reads a string, which is a wrong result.",
-        (("tests/app/library_values.py", '"QueryDict": (QueryDict("a=1&a=2"), [Any]),', ""),),
-    ),
-    Change(
-        "tests/worker/test_default_prefetch.py"
-        "::test_a_last_attempt_that_arrives_for_old_credit_does_not_wait",
-        "The test expects the release of prefetched last attempts. The server does not lease them "
-        "for a prefetch, because a crash before the release kills them.",
-        (("tests/worker/test_default_prefetch.py", "0 < max(waits_s) < 0.05", "not waits_s"),),
-    ),
-)
+CHANGES: tuple[Change, ...] = ()
