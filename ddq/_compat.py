@@ -226,7 +226,8 @@ NAMES: dict[str, dict[str, str]] = {
         "Standing": "StreamWaiter",
         "MISSING_MAX_COUNT": "server.delivery.shard_health.TOPICS_MAX_COUNT",
     }
-    | _moved("server.delivery.leasing", "LATENCY_FACTOR WOKEN_MAX_COUNT"),
+    | _moved("server.delivery.leasing", "LATENCY_FACTOR WOKEN_MAX_COUNT")
+    | _moved("server.delivery.rounds", "ONE_BY_ONE_MAX_COUNT RECALL_PAUSE_S STREAM_REPLY_ID"),
     "server.delivery.shard_query": {
         "AskedShard": "TopicShard",
         "Found": "server.delivery.fetch.QueryResults",

@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import math
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from ddq.config import MS_PER_SECOND
 from ddq.errors import Unavailable
-from ddq.server.delivery.circuit_breaker import State
-from ddq.server.delivery.claim import Claim, witnesses
+from ddq.server.delivery.claim import Claim
 from ddq.server.delivery.fetch import Attempt, CancelToken, Fetch, QueryResults, Wanted
 from ddq.server.delivery.leasing import Leasing
 from ddq.server.delivery.liveness import Liveness
 from ddq.server.delivery.notifier import ReadyNotifier, Waiter
 from ddq.server.delivery.offers import Offers, Withdrawals
-from ddq.server.delivery.recall import recall, recallable
+from ddq.server.delivery.rounds import Round
 from ddq.server.delivery.shard_health import ShardHealth, Shards
-from ddq.server.delivery.shard_query import RECALL_PAUSE_S, SHARE_S, WAIT_MARGIN_S
+from ddq.server.delivery.shard_query import SHARE_S, WAIT_MARGIN_S
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call
 from ddq.store.registry.topics import TopicRegistry
@@ -28,12 +25,8 @@ from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Leased
 from ddq.store.topology import Node
 
-ONE_BY_ONE_MAX_COUNT = 8
-"""With more shards than this, a round first reads all at once to find those with tasks."""
 SAFETY_S = 30.0
 """A Retrieve whose "ready" hint was lost queries its shards again after this long."""
-STREAM_REPLY_ID = re.compile(r"/[0-9]+$")
-"""The request_id of a stream's reply ends like this. Streams write no claims."""
 
 
 @dataclass(slots=True)
@@ -183,77 +176,17 @@ class Retrieval:
     async def _round(
         self, fetch: Fetch, position: StreamWaiter, only: frozenset[ShardId], *, first: bool = False
     ) -> QueryResults:
-        """Find the shards with tasks, rule out a retry, and lease."""
+        """Run one round for the call's kind of attempt; raise if no shard answers."""
         shards = await self._health.reachable(fetch.wanted.topics, fetch.call)
-        if fetch.wanted.attempt is Attempt.RETRY and shards.all and not shards.is_single:
-            found = await self._recover(fetch, shards)
+        this_round = Round(self._health, self._leasing, fetch, shards, only, first)
+        if fetch.wanted.attempt is Attempt.FIRST:
+            found = await this_round.first_attempt()
+        elif fetch.wanted.attempt is Attempt.RETRY:
+            found = await this_round.retried_attempt()
         else:
-            slow = self._leasing.slow_turn(shards, fetch)
-            found = QueryResults(with_tasks=slow, error=shards.error)
-            found = found.then(await self._find(fetch, shards, only, first=first))
-            if not (found.is_retry or await self._may_lease(fetch, shards, found, first=first)):
-                await asyncio.sleep(0 if found.error else RECALL_PAUSE_S)  # let the winner lease
-                found = await self._recover(fetch, shards)
-        if not found.is_retry:
-            found = found.then(await self._leasing.lease(found.with_tasks, fetch, shards))
+            found = await this_round.undeclared_attempt()
         has_tried_all = shards.is_single or not (only or found.is_cut_short)
         if found.error and has_tried_all and not (found.answered or found.is_final):
             raise found.error
         position.note(found, shards, only)
         return found
-
-    async def _find(
-        self, fetch: Fetch, shards: Shards, only: frozenset[ShardId], *, first: bool
-    ) -> QueryResults:
-        """Return the shards that may have tasks, or the reply of an earlier attempt."""
-        health, wanted, found = self._health, fetch.wanted, QueryResults()
-        may_be_retry = fetch.call.request_id and wanted.attempt is Attempt.UNKNOWN
-        if first and may_be_retry and len(shards.all) > 1:
-            return await recall(health, recallable(health, shards), fetch)
-        # If all shards are absent, the call loses nothing by querying them.
-        asked = shards.present or shards.all
-        if only:
-            state = health.breaker.state
-            asked = [s for s in asked if s.id in only and state(s.name) is State.PRESENT]
-        if first or len(only) > ONE_BY_ONE_MAX_COUNT:
-            few = self._leasing.shortlist(asked, wanted, first=first)
-            if few is not None and len(few) < len(asked):
-                rest = {shard.id for shard in {*asked} - {*few} if only or shard.ready}
-                asked, found = few, QueryResults(postponed=rest, is_cut_short=True)
-        # Unlike a read, a request for tasks cannot be abandoned if its master is silent.
-        is_spread = len(asked) > 1 and len(set(map(health.route, asked))) > 1
-        if len(asked) > ONE_BY_ONE_MAX_COUNT or (is_spread and (found.is_cut_short or not only)):
-            return found.then(await recall(health, asked, fetch))
-        return found._replace(with_tasks=asked)
-
-    async def _may_lease(
-        self, fetch: Fetch, shards: Shards, found: QueryResults, *, first: bool
-    ) -> bool:
-        """Return whether no other attempt of the request has leased, or will (G13)."""
-        claim, wanted = fetch.claim, fetch.wanted
-        if claim is None or claim.is_held:
-            return True
-        if shards.lacks_topic and shards.error:
-            # That topic may have both the leases and the witnesses.
-            raise shards.error
-        is_in_doubt = first and found.error and found.answered
-        if shards.is_single or not (found.with_tasks or is_in_doubt):
-            return True
-        if found.error and STREAM_REPLY_ID.search(fetch.call.request_id):
-            return False
-        lease_ms = wanted.lease_ms or max(shard.topic.settings.lease_ms for shard in shards.all)
-        keep_ms = lease_ms + round(wanted.wait_s * MS_PER_SECOND)
-        return await claim.acquire(witnesses(shards.all, self._health.node_of), keep_ms)
-
-    async def _recover(self, fetch: Fetch, shards: Shards) -> QueryResults:
-        """Return the leases of another attempt. An empty reply lets the caller move on."""
-        asked = recallable(self._health, shards)
-        found = await recall(self._health, asked, fetch, may_skip=False)
-        is_partial = shards.lacks_topic or len(asked) < len(shards.all)
-        error = found.error or (shards.error if is_partial else None)
-        if not error or found.is_retry or found.with_tasks:
-            return found._replace(is_retry=True)
-        # No other task is ready, and a later round or retry may reach the leases.
-        if fetch.claim:
-            raise error
-        return found._replace(error=error)
