@@ -17,14 +17,35 @@ from ddq.server.delivery.round_robin import RoundRobin
 from ddq.server.delivery.shard_health import Route, ShardHealth, Shards
 from ddq.server.delivery.shard_query import RECALL_PAUSE_S, ShardQuery, TopicShard
 from ddq.store.schema.codec import reply_bytes
+from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import ENVELOPES_MAX_BYTES, Leased, PrefetchRefused, Retrieved
 
 WOKEN_MAX_COUNT = 2
 """A Retrieve that leaves tasks behind wakes this many others. The hint has woken the rest."""
 LATENCY_FACTOR = 3
-"""A reply that has tasks is sent unless the next shard gets this multiple of the slowest query."""
+"""A partly filled reply waits for another shard only if that query's timeout exceeds this multiple
+of the slowest query so far. A query that times out may lease tasks that no caller receives."""
 FILLING_MAX_S = 2.0
 """After this long, a reply that has tasks is sent. A stopping worker does not wait much longer."""
+
+
+@dataclass(slots=True)
+class _Progress:
+    """The state of a reply that is being filled, shard by shard.
+
+    Attributes:
+        filling: the time limit for adding to a reply that already has tasks.
+        silent: the routes on which a query has timed out. Their other shards are skipped.
+        slowest_s: the duration of the slowest successful query.
+    """
+
+    filling: ShardQuery
+    leases: list[Leased] = field(default_factory=list)
+    answered: set[ShardId] = field(default_factory=set)
+    postponed: set[ShardId] = field(default_factory=set)
+    silent: set[Route] = field(default_factory=set)
+    error: DdqError | None = None
+    slowest_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,52 +92,87 @@ class Leasing:
         return self.turns.order(shards, lambda shard: shard.id)
 
     async def lease(self, shards: Sequence[TopicShard], fetch: Fetch, of: Shards) -> QueryResults:
-        """Lease from some ``of`` a call's shards. A call's only shard gets all of its time."""
-        wanted, call, health, is_alone = fetch.wanted, fetch.call, self.health, len(of.all) == 1
-        leases: list[Leased] = []
-        silent: set[Route] = set()
-        answered, postponed, failure, slowest_s = set(), set(), None, 0.0
-        filling = ShardQuery.of(call, FILLING_MAX_S)
+        """Lease from one shard after another, until the reply is full or has to be sent.
+
+        Args:
+            shards: the shards that may have tasks.
+            of: all shards of the call. If there are several, they share the call's time.
+        """
+        progress = _Progress(ShardQuery.of(fetch.call, FILLING_MAX_S))
+        leases, is_alone = progress.leases, len(of.all) == 1
         for shard in self._in_turn(shards):
-            query = ShardQuery.of(call) if is_alone else ShardQuery.of_write(call)
-            if fetch.claim and not (is_alone or leases) and query.given_s < FILLING_MAX_S:
-                # After the recall and the claim, half of the rest may be too little for any shard.
-                query = ShardQuery.of(call, FILLING_MAX_S)
             if fetch.cancel_token.cancelled:
                 return QueryResults(leases, postponed={s.id for s in shards}, is_cut_short=True)
-            is_late = filling.left_s <= 0 or health.breaker.lag_s(shard.name)
-            if leases and (is_late or _must_reply(fetch, leases, query, slowest_s)):
+            query = ShardQuery.of(fetch.call) if is_alone else _query_with_share(fetch, leases)
+            if leases and self._must_reply(shard, fetch, query, progress):
                 break
-            if silent and health.route(shard) in silent:
-                health.note_silent(shard)
+            if progress.silent and self.health.route(shard) in progress.silent:
+                self.health.note_silent(shard)
                 continue
-            self.turns.ask(shard.id)
-            if len(wanted.topics) > 1:
-                # Workers of one topic do not use up its turns with the workers that have a choice.
-                self.turns.ask(shard.topic.name)
+            self._use_turn(shard, fetch.wanted)
             try:
                 reply = await self._lease_at(shard, fetch, query, leases)
             except DdqError as error:
-                failure = error
-                if is_shard_failure(error) and not is_alone and query.trips_breaker(error):
-                    health.note_silent(shard, error)
-                    silent |= {health.route(shard)} if query.left_s <= 0 else set()
-                if is_shard_failure(error) and not isinstance(error, WriteOutcomeUnknown):
-                    postponed |= {shard.id} if query.timed_out_early else set()
+                self._note_failure(shard, query, error, progress, is_alone=is_alone)
+                if _may_try_next_shard(error):
                     continue
-                # The shard may have leased all that was wanted, so no further shard may lease.
                 if leases:
                     break
                 raise
-            slowest_s = max(slowest_s, query.given_s - query.left_s)
-            leases += reply.leases
+            leases.extend(reply.leases)
             if reply.is_retry:
                 return QueryResults(leases, is_retry=True)
             if isinstance(reply, PrefetchRefused):
                 fetch.cancel_token.cancel()
-            answered.add(shard.id)
-            self.notifier.notify(shard.id, min(reply.ready, WOKEN_MAX_COUNT))
-        return QueryResults(leases, answered=answered, postponed=postponed, error=failure)
+            self._note_reply(shard, query, reply, progress)
+        return QueryResults(
+            leases, answered=progress.answered, postponed=progress.postponed, error=progress.error
+        )
+
+    def _must_reply(
+        self, shard: TopicShard, fetch: Fetch, query: ShardQuery, progress: _Progress
+    ) -> bool:
+        """Return whether the reply is full, or querying the shard could delay it for too long."""
+        return (
+            len(progress.leases) >= fetch.wanted.max_tasks
+            or progress.filling.left_s <= 0
+            or self.health.breaker.lag_s(shard.name) > 0
+            or reply_bytes(progress.leases)[0] >= fetch.wanted.max_bytes
+            or fetch.offers.left_s <= progress.slowest_s
+            or query.given_s <= LATENCY_FACTOR * progress.slowest_s
+        )
+
+    def _use_turn(self, shard: TopicShard, wanted: Wanted) -> None:
+        self.turns.ask(shard.id)
+        if len(wanted.topics) > 1:
+            # Workers of one topic do not use up its turns with the workers that have a choice.
+            self.turns.ask(shard.topic.name)
+
+    def _note_reply(
+        self, shard: TopicShard, query: ShardQuery, reply: Retrieved, progress: _Progress
+    ) -> None:
+        """Record a successful query, and wake other calls for the shard's remaining tasks."""
+        progress.slowest_s = max(progress.slowest_s, query.given_s - query.left_s)
+        progress.answered.add(shard.id)
+        self.notifier.notify(shard.id, min(reply.ready, WOKEN_MAX_COUNT))
+
+    def _note_failure(
+        self,
+        shard: TopicShard,
+        query: ShardQuery,
+        error: DdqError,
+        progress: _Progress,
+        *,
+        is_alone: bool,
+    ) -> None:
+        """Record a failed query, and trip the circuit breaker if the shard is at fault."""
+        progress.error = error
+        if is_shard_failure(error) and not is_alone and query.trips_breaker(error):
+            self.health.note_silent(shard, error)
+            if query.left_s <= 0:
+                progress.silent.add(self.health.route(shard))
+        if _may_try_next_shard(error) and query.timed_out_early:
+            progress.postponed.add(shard.id)
 
     async def _lease_at(
         self, shard: TopicShard, fetch: Fetch, query: ShardQuery, leases: Sequence[Leased]
@@ -143,11 +199,17 @@ class Leasing:
             raise
 
 
-def _must_reply(fetch: Fetch, leases: list[Leased], query: ShardQuery, slowest_s: float) -> bool:
-    """Return whether the reply is full, or another query could outlast the leases or the call."""
-    return (
-        len(leases) >= fetch.wanted.max_tasks
-        or reply_bytes(leases)[0] >= fetch.wanted.max_bytes
-        or fetch.offers.left_s <= slowest_s
-        or query.given_s <= LATENCY_FACTOR * slowest_s
-    )
+def _query_with_share(fetch: Fetch, leases: Sequence[Leased]) -> ShardQuery:
+    """Return the query for one of several shards, normally with half of the remaining time."""
+    query = ShardQuery.of_write(fetch.call)
+    if fetch.claim and not leases and query.given_s < FILLING_MAX_S:
+        # An undeclared attempt has already spent time on reading the shards and on its claim. On a
+        # slow store, halving the remainder could make every query time out, so allow more.
+        return ShardQuery.of(fetch.call, FILLING_MAX_S)
+    return query
+
+
+def _may_try_next_shard(error: DdqError) -> bool:
+    """Return whether the error affects only one shard, which has certainly leased nothing."""
+    # After an unknown outcome, the shard may have leased as many tasks as the caller wanted.
+    return is_shard_failure(error) and not isinstance(error, WriteOutcomeUnknown)

@@ -172,7 +172,8 @@ class ShardHealth:
             if state is not State.SUSPECT or loop.time() - began_s >= SHARE_S:
                 return reply.ready
             self._latencies_s[self.route(shard)] = loop.time() - began_s
-            # Calls drop their wake-ups for a suspect, so one call has to query it again.
+            # Calls discard the hints of a SUSPECT shard, so a task that became ready after this
+            # read would go unnoticed. Report at least one task, which wakes a call to check.
             return max(reply.ready, 1)
 
         is_wanted = partial(notifier.has_waiters, shard.topic.name)
