@@ -184,7 +184,6 @@ NAMES: dict[str, dict[str, str]] = {
     "cli": _moved("cli.work.child", "ParentLink"),
     "client": {},
     "console": {},
-    "processes": {},
     "server": {},
     "store": {},
     "worker": {},
@@ -215,7 +214,12 @@ NAMES: dict[str, dict[str, str]] = {
     "telemetry.metrics": {"figure": "metric", "unseen": "null_metrics"},
     "node": {"View": "node.decision.SentinelAnswer"},
     "node.decision": {"View": "SentinelAnswer"},
-    "processes.metrics": {"lasting": "without_gauges", "merged": "merge"},
+    "processes": _moved("processes.child_agent", "membership")
+    | {"Supervisor": "processes.monitoring.MonitoredSupervisor"},
+    "processes.metrics": _moved("processes.protocol", "Sample")
+    | {"lasting": "without_gauges", "merged": "merge"},
+    "processes.supervisor": _moved("processes.monitoring", "HEALTH_MAX_AGE_S SHOW_TIMEOUT_S")
+    | {"Supervisor": "processes.monitoring.MonitoredSupervisor"},
     "server.delivery.circuit_breaker": {
         "Absences": "CircuitBreaker",
         "Watch": "Probe",

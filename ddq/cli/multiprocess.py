@@ -17,7 +17,8 @@ from ddq.cli.exits import CommandError, ExitCode, UsageError
 from ddq.cli.running import LogFormat, LogLevel, log_implementation, run_until_stopped
 from ddq.cli.signals import on_hangup
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.processes import ChildFailedError, ChildKilledError, Supervised, Supervisor, reserved_port
+from ddq.processes import ChildFailedError, ChildKilledError, Supervised, reserved_port
+from ddq.processes.monitoring import MonitoredSupervisor
 from ddq.store.runtime.lifecycle import check_options
 from ddq.telemetry.http import served_registry
 
@@ -63,7 +64,7 @@ def run_several(
             }
             if listen is not None:
                 options["listen"] = stack.enter_context(reserved_port(listen))
-            supervisor = Supervisor(
+            supervisor = MonitoredSupervisor(
                 Supervised(
                     # Without -P the folder in which it is started would come before the library.
                     (sys.executable, "-P", "-m", "ddq.cli.process", kind),

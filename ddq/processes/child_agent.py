@@ -17,9 +17,8 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from ddq.processes.metrics import snapshot
+from ddq.processes.protocol import LINE_MAX_BYTES
 from ddq.telemetry.health import Reporting
-
-LINE_MAX_BYTES = 64 * 1024 * 1024
 
 
 class Member:

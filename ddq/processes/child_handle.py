@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from ddq.child import launched, send_signal
-from ddq.processes.child_agent import LINE_MAX_BYTES
-from ddq.processes.metrics import Family, Snapshot
+from ddq.processes.protocol import LINE_MAX_BYTES, Family, Snapshot
 
 log = logging.getLogger(__name__)
 

@@ -2,34 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
+from ddq.processes.protocol import Family, Snapshot
 from ddq.telemetry.metrics import SEVERAL
-
-Sample = tuple[str, Mapping[str, str], float]
-
-
-@dataclass(frozen=True, slots=True)
-class Family:
-    """A metric and its samples.
-
-    Attributes:
-        kind: counter, gauge or histogram.
-        samples: name, labels and value of each.
-    """
-
-    name: str
-    kind: str
-    doc: str
-    samples: Sequence[Sample] = field(default_factory=list)
-
-
-Snapshot = Sequence[Family]
-"""The metrics of one process at one moment."""
 
 
 def snapshot(registry: CollectorRegistry) -> Snapshot:

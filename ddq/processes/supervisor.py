@@ -10,16 +10,9 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import Metric
-from prometheus_client.registry import Collector
-
 from ddq.child import reap_orphans
 from ddq.processes.child_handle import Child
-from ddq.processes.metrics import Snapshot, merge, metrics_of, snapshot, without_gauges
 from ddq.processes.policy import Exit, Policy
-from ddq.telemetry.health import STOPPING, Readiness
-from ddq.telemetry.metrics import ParentMetrics
 
 log = logging.getLogger(__name__)
 
@@ -27,11 +20,6 @@ BACKOFF_MIN_S = 0.1
 BACKOFF_MAX_S = 10.0
 STABLE_S = 10.0
 """A process that worked for so long is replaced without the delay of those before it."""
-SHOW_TIMEOUT_S = 2.0
-"""Longest wait for the metrics of a process; then those that it sent last count."""
-HEALTH_MAX_AGE_S = 1.0
-"""How long the health of the processes is shown as it was. Any client may ask for it, and each
-process spends 25 ms on its answer, which has its metrics too."""
 HURRY_S = 5.0
 """From the second signal to SIGKILL."""
 
@@ -73,12 +61,8 @@ class Supervised:
     dies_with_parent: bool = False
 
 
-class Supervisor(Collector):
-    """Keeps a number of processes running until it is stopped.
-
-    Attributes:
-        registry: the metrics of all of them, read in a thread of its own.
-    """
+class ProcessSupervisor:
+    """Keeps a number of processes running. MonitoredSupervisor adds metrics and health."""
 
     def __init__(self, supervised: Supervised, policy: Policy | None = None) -> None:
         self._policy = policy or Policy()
@@ -87,23 +71,16 @@ class Supervisor(Collector):
         self._unfinished_count = supervised.count
         self._stop = asyncio.Event()
         self._supervised = supervised
-        self._metrics = ParentMetrics()
         self._alive: set[Child] = set()
         self._places: dict[int, Child] = {}
         self._locks = {number: asyncio.Lock() for number in range(1, supervised.count + 1)}
         self._failures = dict.fromkeys(self._locks, 0)
-        self._counted: Snapshot = ()
         self._reload = asyncio.Event()
         self._ending = False
         self._collecting: set[asyncio.Task[Exit]] = set()
         self._keeping: set[asyncio.Task[None]] = set()
         self._group: asyncio.TaskGroup | None = None
-        self._health: asyncio.Task[None] | None = None
-        self._health_s = float("-inf")
         self._loop = asyncio.get_running_loop()
-        self._metrics.processes.set_function(lambda: len(self._working()))
-        self.registry = CollectorRegistry(auto_describe=False)
-        self.registry.register(self)
 
     def reload(self) -> None:
         """Replaces each process by a new one, which works before the old one drains."""
@@ -133,6 +110,12 @@ class Supervisor(Collector):
             raise
         finally:
             await self._end_all(hurry=hurry)
+
+    def _on_exit(self, child: Child) -> None:
+        """Let a subclass record that a process has exited, for any reason."""
+
+    def _on_restart(self) -> None:
+        """Let a subclass record that a process is replaced because it has exited."""
 
     # Starting ------------------------------------------------------------------------------
 
@@ -187,10 +170,10 @@ class Supervisor(Collector):
         return child
 
     async def _collect(self, child: Child) -> Exit:
-        """Wait for a process to exit, keep its counters, and return what the exit means."""
+        """Wait for a process to exit, and return what the exit means."""
         await child.ended()
         self._alive.discard(child)
-        self._counted = merge([self._counted, without_gauges(child.figures)])
+        self._on_exit(child)
         reap_orphans({each.pid for each in self._alive})
         kind = self._policy.exited(child)
         self._unfinished_count -= kind is Exit.FINISHED
@@ -230,7 +213,7 @@ class Supervisor(Collector):
             worked_s = self._loop.time() - child.ready_s if child.info is not None else 0.0
             if worked_s >= STABLE_S or kind is Exit.RETIRED:
                 self._failures[child.number] = 0
-            self._metrics.ended.inc()
+            self._on_restart()
             why = None if kind is Exit.RETIRED else f"{_name(child)} {_end(status)}"
             await self._start_again(child.number, why)
 
@@ -375,62 +358,6 @@ class Supervisor(Collector):
             )
             child.signal(signal.SIGKILL)
             await child.ended()
-
-    # Metrics -------------------------------------------------------------------------------
-
-    def _working(self) -> list[Child]:
-        return [child for child in self._alive if child.info is not None]
-
-    def collect(self) -> list[Metric]:
-        """For Prometheus, in a thread of its own."""
-        reading = asyncio.run_coroutine_threadsafe(self._figures(), self._loop)
-        return metrics_of(reading.result(2 * SHOW_TIMEOUT_S))
-
-    def readiness(self) -> Readiness:
-        """Ready if one of the processes is; in a thread of its own. See Reporting."""
-        asking = asyncio.run_coroutine_threadsafe(self._ask_for_health(), self._loop)
-        try:
-            asking.result(2 * SHOW_TIMEOUT_S)
-        except TimeoutError:
-            return Readiness(
-                ready=False, reasons={"parent": "the supervisor process does not respond"}
-            )
-        working = self._working()
-        reasons = {
-            f"process {child.number} (pid {child.pid}): {part}": reason
-            for child in working
-            for part, reason in child.reasons.items()
-        }
-        if len(working) < self._supervised.count:
-            reasons["processes"] = (
-                f"{len(working)} of {self._supervised.count} processes are running"
-            )
-        if self._ending:
-            reasons["stop"] = STOPPING
-        ready = not self._ending and any(not child.reasons for child in working)
-        return Readiness(ready, reasons)
-
-    async def _figures(self) -> Snapshot:
-        await self._ask()
-        # Without a pause in between: a process that ends is in one of the two.
-        now = [child.figures for child in self._alive]
-        return merge([snapshot(self._metrics.registry), self._counted, *now])
-
-    async def _ask_for_health(self) -> None:
-        """The same, unless they have just done so; requests at the same time share the answer."""
-        now_s = self._loop.time()
-        if self._health is None or now_s >= self._health_s + HEALTH_MAX_AGE_S:
-            self._health_s = now_s
-            self._health = asyncio.create_task(self._ask(), name="ddq health of the processes")
-        await asyncio.shield(self._health)
-
-    async def _ask(self) -> None:
-        """Has each process send its metrics and its health, if it does so in time."""
-        shows = [asyncio.create_task(child.show()) for child in self._working()]
-        if shows:
-            _, late = await asyncio.wait(shows, timeout=SHOW_TIMEOUT_S)
-            for task in late:
-                task.cancel()
 
 
 def _name(child: Child) -> str:

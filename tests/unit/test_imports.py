@@ -37,3 +37,11 @@ def test_old_names_resolve_and_others_do_not():
 
 def test_a_pickle_may_name_an_old_path():
     assert pickle.loads(b"cddq.client.values\nTopicSettings\n.") is TopicSettings  # noqa: S301
+
+
+def test_the_supervisor_does_not_import_metrics():
+    program = (
+        "import sys, ddq.processes.supervisor;"
+        "print({'prometheus_client', 'ddq.telemetry.metrics'} & {*sys.modules})"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"
