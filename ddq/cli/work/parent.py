@@ -13,7 +13,7 @@ from ddq.cli.exits import CommandError, ExitCode
 from ddq.cli.signals import stopping
 from ddq.cli.work.child import Assignment
 from ddq.cli.work.watchdog import EXIT_MAX_S
-from ddq.processes import ChildFailedError, ChildKilledError, Supervised, Supervisor
+from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
 from ddq.processes.child_handle import Child
 from ddq.processes.policy import Exit, Policy
 from ddq.worker import Verdict, WorkerStats
@@ -121,7 +121,7 @@ async def supervise(
     supervised = Supervised(_COMMAND, b"", processes, None, EXIT_MAX_S, dies_with_parent=True)
     try:
         with stopping(stop.set, ignores_echo=True):
-            await Supervisor(supervised, policy).run(stop, lambda _: None)
+            await ProcessSupervisor(supervised, policy).run(stop, lambda _: None)
     except ChildFailedError as error:
         return error.status
     except ChildKilledError as error:
