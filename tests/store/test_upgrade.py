@@ -14,10 +14,11 @@ from typing import Any
 import pytest
 
 from ddq.config import Settings
+from ddq.errors import RequestExpired
 from ddq.store.schema.keys import TOPICS, ShardId, shard_of
 from ddq.store.schema.records import FORMAT
 from ddq.store.schema.types import Settlement
-from ddq.task import Durability, OnConflict, TaskState
+from ddq.task import Durability, OnConflict, TaskState, TopicSettings
 from tests.support.conservation import assert_all_conserved
 from tests.support.fixtures import OpenStoreHere
 from tests.support.queue import Queue, call, error_of, errors
@@ -169,3 +170,13 @@ async def test_a_store_of_a_newer_format_is_refused_with_the_remedy(
     assert f"format {FORMAT + 1}" in error.message
     assert "use a newer ddq" in error.message
     assert before == {key: store_server.sync.dump(key) for key in before}
+
+
+async def test_a_new_store_gets_the_latest_format_although_its_first_request_expired(
+    controlled_store,
+):
+    queue = Queue(controlled_store)
+    with pytest.raises(RequestExpired):
+        await queue.store.topics.create("late", 1, TopicSettings(), call(not_after_ms=1))
+    await queue.create()
+    assert queue.store.topics.store_format == FORMAT

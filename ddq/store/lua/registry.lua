@@ -165,10 +165,14 @@ end
 -- revisions. A recreated topic therefore has a greater uid than its predecessor, so a shard can tell which
 -- caller is outdated. The two also never share a revision; otherwise a stalled deletion of the old topic could
 -- remove the new topic.
-changes = ordinal + 1
+local is_expired = not_after_ms > 0 and now_ms() > not_after_ms
+local creates = action == 'create' or action == 'reserve'
+-- The counter stays 0 until the first topic exists. Otherwise a rejected request would make a new store look
+-- like a store of format 1.
+if ordinal > 0 or record ~= '' or (creates and not is_expired) then changes = ordinal + 1 end
 redis.call('HSET', key, '#', changes)
-if not_after_ms > 0 and now_ms() > not_after_ms then return reply('EXPIRED', record) end
-if action == 'create' or action == 'reserve' then
+if is_expired then return reply('EXPIRED', record) end
+if creates then
   if record ~= '' then return reply('EXISTS', record) end
   -- The store's first topic sets the storage format. No older ddq can be using a store that never had a topic.
   if ordinal == 0 and not known[2] then
