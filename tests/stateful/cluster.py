@@ -10,6 +10,7 @@ write of *this connection*.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,7 +22,7 @@ from ddq.store.schema.scripts import Script
 from tests.stateful.real import CLOCK_KEY
 
 HINT_KEY = "test:hints"
-_CHANGES = "rdb_changes_since_last_save"
+_CHANGES = re.compile(rb"rdb_changes_since_last_save:(\d+)")
 _BOOKKEEPING = (CLOCK_KEY.encode(), HINT_KEY.encode())
 
 
@@ -56,6 +57,9 @@ class Cluster:
             redis.Redis(unix_socket_path=socket, db=number, single_connection_client=True)
             for number in range(3)
         ]
+        for client in self._clients:
+            # Parsing every field, twice for each script, takes a tenth of a simulation's time.
+            client.set_response_callback("INFO", lambda text, **_: _CHANGES.search(text)[1])
         self._clients[0].flushall()
         # A script cache that is warm from the last simulation would change this one.
         self._clients[0].script_flush()
@@ -90,7 +94,7 @@ class Cluster:
         pipe.delete(HINT_KEY)
         _, before, reply, after, hints, _ = pipe.execute(raise_on_error=False)
         # What wrote nothing is not replicated, and a WAIT behind it speaks of an older write.
-        if after[_CHANGES] != before[_CHANGES]:
+        if after != before:
             node.log.append((command, now_ms))
             node.applied += 1
         return reply, hints
