@@ -62,8 +62,9 @@ def test_make_alone_lists_the_targets() -> None:
 
 @pytest.mark.parametrize("path", ["tests/slow.txt", "tests/stalls/steady.txt"])
 def test_a_list_of_tests_names_tests_that_exist(path):
-    for line in (ROOT / path).read_text().splitlines():
+    current = (ROOT / path).read_text().partition("in the previous release")[0]
+    for line in current.splitlines():
         if line.startswith("tests/"):
             file, *names = line.split("::")
-            source = (ROOT / file).read_text()
+            source = "" if (ROOT / file).is_dir() else (ROOT / file).read_text()
             assert all(re.search(rf"(def|class) {name}\b", source) for name in names), line

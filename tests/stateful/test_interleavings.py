@@ -58,11 +58,22 @@ def simulations(socket: str, scenario: Scenario, share: float) -> Counter[str]:
     return races
 
 
+@pytest.mark.parametrize(
+    "scenario", [ONE_NODE, ANY_FAILOVERS, HOST_FAILOVERS], ids=["one node", "all", "quorum"]
+)
+def test_promises_hold_in_a_short_search(stateful_socket, scenario):
+    """The share of the searches below that `make test` runs."""
+    races = simulations(stateful_socket, scenario, 0.06)
+    assert bool(races["failover"]) == bool(scenario.failovers_max_count)
+
+
+@pytest.mark.slow
 def test_promises_hold_on_one_node(stateful_socket: str) -> None:
     """Lost replies, broken connections, lost hints, two schedulers: nothing breaks a promise."""
     print(simulations(stateful_socket, ONE_NODE, 1.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [ANY_FAILOVERS, HOST_FAILOVERS], ids=lambda p: p.durability)
 def test_promises_hold_through_failovers(stateful_socket: str, scenario: Scenario) -> None:
     """The store forks, under a barrier that waits for every replica, or for a majority while
@@ -71,11 +82,13 @@ def test_promises_hold_through_failovers(stateful_socket: str, scenario: Scenari
     assert races["failover"] > races["simulations"] / 4
 
 
+@pytest.mark.slow
 def test_a_store_that_lost_what_it_confirmed_is_not_served(stateful_socket: str) -> None:
     """All nodes come back without the end of what they had: a server notices the loss."""
     simulations(stateful_socket, ROLLBACK, 0.4)
 
 
+@pytest.mark.slow
 def test_both_sides_of_each_race_are_reached(stateful_socket: str) -> None:
     """A race of which only one side is ever run proves nothing."""
     scripts = simulated_scripts()
@@ -88,6 +101,7 @@ def test_both_sides_of_each_race_are_reached(stateful_socket: str) -> None:
     assert {side: races[side] for side in _BOTH_SIDES if races[side] < RACES_MIN_COUNT} == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promise", ["G2", "G3", "G4"])
 def test_without_the_barrier_the_promise_breaks(stateful_socket: str, promise: str) -> None:
     """A lost enqueue (G2), a double promotion (G3), a delivery after a cancel (G4): the fork that
@@ -114,6 +128,7 @@ for seed in range(12):
 """
 
 
+@pytest.mark.slow
 def test_same_choices_same_trace(stateful_socket: str) -> None:
     """Two processes whose sets and dicts are ordered differently run the same simulations."""
     traces = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
@@ -11,6 +12,13 @@ from tests.stateful.machine import QueueMachine
 pytestmark = LONG
 
 
+def test_a_short_search_finds_no_difference(stateful_socket):
+    """The share of the search below that `make test` runs."""
+    QueueMachine.socket = stateful_socket
+    run_state_machine_as_test(QueueMachine, settings=settings(max_examples=25))
+
+
+@pytest.mark.slow
 def test_store_does_what_the_specification_says(stateful_socket: str) -> None:
     """Every operation, in any order, at any time: equal answers and equal state."""
     QueueMachine.socket = stateful_socket

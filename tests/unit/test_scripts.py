@@ -189,3 +189,13 @@ def test_scripts_reach_tasks_only_through_what_knows_the_changes_to_come(name: s
 def test_a_header_that_lacks_a_line_is_refused(line: str) -> None:
     with pytest.raises(ValueError, match=r"lua/a\.lua needs a header"):
         parse_script("a", GOOD.replace(line + "\n", ""), PARTS)
+
+
+def test_only_a_changed_text_is_assembled_again(monkeypatch):
+    shipped = load_scripts()
+    assert (
+        "return 12345"
+        in load_scripts({"clock": "local function now_ms() return 12345 end\n"})["ack"].source
+    )
+    monkeypatch.setattr("ddq.store.schema.scripts._words", lambda _: pytest.fail("assembled again"))
+    assert load_scripts() == shipped

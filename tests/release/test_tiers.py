@@ -1,0 +1,53 @@
+"""The division between `make test` and `make test-slow`."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+from tests.tiers import QUICK
+from tools.repo import ROOT
+
+SAMPLE = """
+import subprocess, sys
+import pytest
+from ddq.child import launched
+
+PYTHON = [sys.executable, "-c", ""]
+
+@pytest.fixture(scope="session")
+def shared(): subprocess.run(PYTHON)
+@pytest.fixture
+def own(): subprocess.run(PYTHON)
+
+def test_shared(shared): pass
+def test_other_program(): subprocess.run(launched(["/bin/true", "ddq"]))
+def test_fixture(own): pass
+def test_launched(): subprocess.run(launched(PYTHON))
+def test_sentinel(): subprocess.run(["true", "--sentinel"])
+@pytest.mark.parametrize("case", ["a/b"])
+def test_direct(case): subprocess.run(PYTHON)
+"""
+
+
+def test_a_quick_test_that_starts_a_process_fails_until_it_is_listed(tmp_path):
+    tests = tmp_path / "tests"
+    (tests / "a").mkdir(parents=True)
+    (tests / "a/test_sample.py").write_text(SAMPLE)
+    shutil.copy(ROOT / "tests/tiers.py", tests)
+
+    def run(tier, *slow):
+        (tests / "slow.txt").write_text("\n".join(slow))
+        command = [sys.executable, "-m", "pytest", "-p", "tiers", "-rN", "-m", tier]
+        env = os.environ | {"PYTHONPATH": str(tests), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        return subprocess.run(
+            command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False
+        ).stdout
+
+    lines = re.findall(r"add this line to tests/slow.txt: (\S+)", run(QUICK))
+    names = [line.partition("::test_")[2] for line in lines]
+    assert names == ["fixture", "launched", "sentinel", "direct"]
+    assert "= 2 passed, 4 deselected" in run(QUICK, *lines)
+    assert "= 6 passed" in run("slow", "tests/a/")
+    assert "try `make test-slow`" in run(QUICK, "tests/a")

@@ -1,0 +1,99 @@
+"""A pytest plugin that divides the tests between `make test` and `make test-slow`.
+
+A test is slow if it is marked so, or listed in slow.txt. A quick test fails if it starts a Python
+program, such as ddq, or a Sentinel or Cluster node. Fixtures of the whole session may start them.
+"""
+
+import os
+import re
+import sys
+from pathlib import Path, PurePosixPath
+
+import pytest
+
+SLOW = frozenset(
+    line.strip().rstrip("/")
+    for line in Path(__file__).with_name("slow.txt").read_text().splitlines()
+    if line.strip() and not line.startswith("#")
+)
+QUICK = "not slow and not root"
+"""The selection of `make test`."""
+_COSTLY = re.compile(r"python[\d.]*|ddq|\w+-sentinel|--sentinel|--cluster-enabled|node\.conf")
+
+_started: list[str] = []
+"""The costly programs that the current test has started."""
+
+
+def selectors(nodeid):
+    """Return each line that would list a test: its function, its file, and its folders."""
+    file = PurePosixPath(nodeid.partition("::")[0])
+    return {nodeid.partition("[")[0], str(file), *map(str, file.parents)}
+
+
+def pytest_configure():
+    sys.addaudithook(_note_start)
+
+
+def _note_start(event, arguments):
+    if event != "subprocess.Popen":
+        return
+    words = [os.fsdecode(word) for word in arguments[1]]
+    # Without site-packages, Python is only the launcher of another program.
+    words = words[1:] if "-S" in words[1:3] else words
+    programs = [w for w in words if w == words[0] or re.search(r"/bin/|^--|\.conf$", w)]
+    _started.extend([w for w in programs if _COSTLY.fullmatch(w.rpartition("/")[2])][:1])
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Spare `make test` the import of files and folders that have only slow tests."""
+    if config.option.markexpr != QUICK:
+        return None
+    return os.path.relpath(collection_path, config.rootpath) in SLOW or None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """Mark the tests that slow.txt lists, and skip those that need root without it."""
+    for item in items:
+        if SLOW & selectors(item.nodeid):
+            item.add_marker(pytest.mark.slow)
+        if item.get_closest_marker("root") and os.geteuid() != 0:
+            item.add_marker(pytest.mark.skip(reason="needs root: make test-root"))
+
+
+def pytest_terminal_summary(terminalreporter, exitstatus, config):
+    if config.option.markexpr == QUICK and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.write_line(
+            "No quick test matches; try `make test-slow` with the same ARGS."
+        )
+
+
+def pytest_runtest_logstart():
+    _started.clear()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef):
+    count = len(_started)
+    try:
+        return (yield)
+    finally:
+        if fixturedef.scope == "session":
+            del _started[count:]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item):
+    result = yield
+    if _started and _is_quick(item):
+        pytest.fail(
+            f"a quick test started its own processes ({len(_started)}, such as {_started[0]}); "
+            f"add this line to tests/slow.txt: {item.nodeid.partition('[')[0]}",
+            pytrace=False,
+        )
+    return result
+
+
+def _is_quick(item):
+    has_own_target = set(item.nodeid.split("/")[1:2]) & set(item.config.getini("norecursedirs"))
+    return not (has_own_target or any(map(item.get_closest_marker, ("slow", "root"))))
