@@ -83,7 +83,7 @@ test: $(READY) ## run the quick tests; ARGS='-k cancel' selects some
 	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'not slow and not root' $(ARGS)
 
 .PHONY: test-slow
-test-slow: $(READY) ## run the slow tests, which start real processes or long simulations
+test-slow: $(READY) ## run the slow tests: own processes and clusters, long searches, the chaos harness
 	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'slow and not root' $(ARGS)
 
 # Only pytest runs under sudo, and writes no caches, so that the checkout stays its owner's.
@@ -93,10 +93,17 @@ SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
 test-root: $(READY) ## run the tests that need mounts, namespaces or packet filters (as root, or with sudo)
 	@$(SUDO) $(BIN)/python -B -m pytest -n $(JOBS) -p no:cacheprovider -m root tests/chaos tests/app/test_frozen_worker.py $(ARGS)
 
+PURE = DDQ_NATIVE=0 $(BIN)/python -m pytest -n $(JOBS) tests/unit/test_{entropy,ids,new_tasks,records,encode}.py
+
 .PHONY: test-pure
-test-pure: $(READY) ## run the codec, client and service tests without the compiled modules
-	@DDQ_NATIVE=0 $(BIN)/python -m pytest -n $(JOBS) -m 'not slow and not root' tests/client tests/service \
-		tests/unit/test_{entropy,ids,new_tasks,records,encode}.py $(ARGS)
+test-pure: $(READY) ## run the codec, client, worker and service tests without the compiled modules
+	@$(PURE) tests/{client,service,worker} tests/docs/test_python_page.py \
+		--ignore tests/worker/test_model.py --ignore tests/service/test_bench.py $(ARGS)
+
+.PHONY: test-pure-codecs
+test-pure-codecs: $(READY) #+ run only the codec and RPC tests of make test-pure
+	@$(PURE) tests/client/test_{batch,convert,foreign_replies,lease}.py \
+		tests/service/test_{rpcs,stream_client,task_options}.py $(ARGS)
 
 NODE_READY := clients/typescript/node_modules/.package-lock.json
 $(NODE_READY): clients/typescript/package.json clients/typescript/package-lock.json
@@ -160,15 +167,19 @@ nightly-jobs: $(READY) ## run the nightly CI jobs within MINUTES=60; ARGS='chaos
 # What only a few targets need is not in the lock, and installed when they are called.
 ADD := $(BIN)/uv pip install --quiet --python $(BIN)/python
 
+# CHART_TESTS=no leaves out the tests of the Helm chart, whose tools take minutes to compile.
+CHART_TESTS ?= yes
+CHART_TOOLS = $(if $(filter no,$(CHART_TESTS)),,helm kubernetes)
+
 # Built before and not inside a test, whose time is limited.
 .PHONY: e2e-tools
 e2e-tools:
-	@for tool in git-chglog grpcurl server linearizability helm kubernetes; do tools/gotool.sh $$tool >/dev/null; done
+	@for tool in git-chglog grpcurl server linearizability $(CHART_TOOLS); do tools/gotool.sh $$tool >/dev/null; done
 
 .PHONY: e2e
 e2e: $(READY) e2e-tools ## run the end-to-end tests, which need Go, Node, PostgreSQL, Prometheus and Chromium with its driver
 	@$(BIN)/python -c 'import kubernetes_validate' 2>/dev/null || $(ADD) 'kubernetes-validate>=1.37'
-	@$(BIN)/python -m pytest tests/e2e $(ARGS)
+	@$(BIN)/python -m pytest tests/e2e $(if $(CHART_TOOLS),,--ignore tests/e2e/test_helm.py) $(ARGS)
 
 .PHONY: conformance
 conformance: $(READY) ## check the Python, Go and TypeScript clients, or DRIVER='command', under faults
@@ -195,8 +206,8 @@ $(COMPOSE): | $(READY)
 .PHONY: test-docker
 test-docker: $(READY) image ## test the cluster and the deployments in containers (needs Docker)
 	@docker compose version >/dev/null 2>&1 || $(MAKE) --no-print-directory --silent $(COMPOSE)
-	@tools/gotool.sh helm >/dev/null
-	@$(BIN)/python -m pytest tests/docker $(ARGS)
+	@$(if $(CHART_TOOLS),tools/gotool.sh helm >/dev/null)
+	@$(BIN)/python -m pytest tests/docker $(if $(CHART_TOOLS),,--ignore tests/docker/test_chart.py) $(ARGS)
 
 .PHONY: test-kubernetes
 test-kubernetes: $(READY) ## test the Helm chart under faults in a temporary cluster (needs Docker, and Go or root)

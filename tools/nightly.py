@@ -43,6 +43,16 @@ GRACE_S = 30 * 60
 _PYTHON = (sys.executable, "-m")
 _MAKE = ("make", "ARGS=")
 """Without the empty value, a step would inherit the job names of `make nightly-jobs ARGS=...`."""
+_FULL_CI = (
+    "env",
+    *(
+        f"--unset={name}"
+        for name in ("MAKEFLAGS", "MAKELEVEL", "ARGS", "CLUSTER", "MINUTES", "SEED")
+    ),
+    ".ci/run",
+    "full",
+)
+"""The Make targets of CI must not inherit the variables of `make nightly-jobs`."""
 _T = TypeVar("_T")
 
 
@@ -180,6 +190,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "outbox": (1.5, _outbox),
     "outbox-control": (1, _outbox_control),
     "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
+    "full": (60, lambda _: [Step(_FULL_CI, r"^(FAILED|ERROR) tests/|^FAIL |^INVALID ")]),
     "tests": (8, _tests),
     "barrier": (3, _barrier),
     "histories": (3, _histories),
@@ -190,8 +201,8 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "chaos": (20, _chaos),
 }
 """The weight and the steps of each job."""
-_ON_REQUEST = ("audit", "kubernetes")
-"""These jobs need the internet or a cluster, and run only when they are named."""
+_ON_REQUEST = ("audit", "kubernetes", "full")
+"""These jobs need the internet, a cluster or an hour, and run only when they are named."""
 
 
 def run_step(step: Step, log: Path, timeout_s: float) -> str:
@@ -240,7 +251,7 @@ def run_job(name: str, steps: Iterable[Step], budget: Budget) -> list[str]:
 def main(arguments: list[str] | None = None) -> int:
     """Run the jobs and return the exit status."""
     parser = argparse.ArgumentParser(prog="make nightly-jobs", description=__doc__)
-    about = f"{', '.join(JOBS)}; by default all but {' and '.join(_ON_REQUEST)}"
+    about = f"{', '.join(JOBS)}; by default all but {', '.join(_ON_REQUEST)}"
     parser.add_argument("jobs", nargs="*", help=about)
     parser.add_argument("--minutes", type=float, default=60.0, help="for all jobs together")
     parser.add_argument("--seed", type=int, default=int(time.time()))

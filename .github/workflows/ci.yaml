@@ -19,7 +19,7 @@ jobs:
   check:
     name: format, lint, types, protos, documents
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -39,7 +39,7 @@ jobs:
       - run: make lint
       - run: make types
       - run: make check-commits
-      - run: make compat
+      - run: make compat OLD_TESTS=changed
 
   pull-request:
     name: the pull request names its ADR

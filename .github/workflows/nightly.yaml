@@ -53,6 +53,7 @@ jobs:
           - { job: outbox, minutes: 15 }
           - { job: outbox-control, minutes: 5 }
           - { job: kubernetes, minutes: 30 }
+          - { job: full, minutes: 120 }
           - { job: tests, minutes: 120, python: "3.11" }
           - { job: tests, minutes: 120, python: "3.14" }
           - { job: barrier, minutes: 120 }
@@ -98,8 +99,13 @@ jobs:
         with:
           go-version-file: tools/go/kind/go.mod
           cache-dependency-path: tools/go/kind/go.sum
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        if: matrix.job == 'full'
+        with:
+          go-version-file: tools/go/helm/go.mod
+          cache-dependency-path: tools/go/helm/go.sum
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
-        if: matrix.job == 'compare'
+        if: matrix.job == 'compare' || matrix.job == 'full'
         with:
           node-version: "20"
       - id: run

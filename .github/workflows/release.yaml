@@ -30,9 +30,30 @@ jobs:
           path: dist/*.whl
           if-no-files-found: error
 
+  full:
+    name: all checks
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with:
+          go-version-file: tools/go/helm/go.mod
+          cache-dependency-path: tools/go/helm/go.sum
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: "20"
+      - run: .ci/run full
+
   build:
-    name: check and build
-    needs: wheels
+    name: check the tag and build
+    needs: [wheels, full]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
@@ -49,10 +70,6 @@ jobs:
         with:
           python-version: "3.11"
       - run: make check-tag TAG="$GITHUB_REF_NAME"
-      - run: make test
-      - run: sudo apt-get update
-      - run: sudo apt-get install --yes --no-install-recommends postgresql
-      - run: make test-slow
       # The sdist, and the pure wheel for every other platform.
       - run: make wheel
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
