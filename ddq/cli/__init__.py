@@ -22,7 +22,6 @@ if sys.argv[1:2] != ["work"]:
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 import typer
-from typer.main import get_command
 
 from ddq.cli.app import app
 from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain
@@ -52,7 +51,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
         at = given.index("--")
         given, behind_dashes = given[:at], given[at + 1 :]
     try:
-        status = get_command(app).main(
+        status = app.parser_for(given).main(
             given,
             prog_name="ddq",
             standalone_mode=False,

@@ -9,13 +9,14 @@ import typer
 
 from ddq import __version__
 from ddq.cli.command_line import is_ddq_program
-from ddq.cli.commands import RootGroup
+from ddq.cli.commands import LazyTyper
 from ddq.cli.exits import MEANINGS
+from ddq.cli.help import HelpGroup
 
 _EXITS = "Exit status:\n\n" + "\n".join(f"- {code.value} {text}" for code, text in MEANINGS.items())
 
-app = typer.Typer(
-    cls=RootGroup,
+app = LazyTyper(
+    cls=HelpGroup,
     add_completion=True,
     pretty_exceptions_enable=False,
     rich_markup_mode="markdown",

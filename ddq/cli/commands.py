@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import ChainMap
-from collections.abc import Iterator, Mapping
-from functools import cache
+import threading
+from collections.abc import Iterable, Iterator, Sequence
 from pkgutil import resolve_name
 from typing import Any, NamedTuple
 
 import typer
-from typer.main import get_group
+from typer.main import get_command
 
 from ddq.cli.help import HelpCommand, HelpGroup
 from ddq.cli.settings_flags import configured
@@ -54,40 +53,66 @@ COMMANDS = {
 }
 
 
-class RootGroup(HelpGroup):
-    """A group that has all of COMMANDS, beside any commands that are registered with its Typer."""
+class LazyTyper(typer.Typer):
+    """A Typer that registers all of COMMANDS when its commands are first read or extended."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self.commands = ChainMap(self.commands, _LazyCommands())  # type: ignore[arg-type]  # writes go to the first map
+        del self.registered_commands, self.registered_groups
+        self._loaded = typer.Typer(**options)
+        self._pending = dict(COMMANDS)
+        self._built: tuple[list[object], Any] = ([], None)
+        self._lock = threading.Lock()
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in {"registered_commands", "registered_groups"}:
+            raise AttributeError(name)
+        self._load(COMMANDS)
+        return getattr(self._loaded, name)
+
+    def parser_for(self, arguments: Sequence[str]) -> Any:
+        """Return a parser that has the command which the arguments name, or else all commands."""
+        if arguments and arguments[0] in COMMANDS:
+            self._load(arguments[:1])
+        elif list(arguments) != ["--version"]:
+            self._load(COMMANDS)
+        with self._lock:
+            self._loaded.info, self._loaded.registered_callback = (
+                self.info,
+                self.registered_callback,
+            )
+            if (current := list(_registrations(self._loaded))) != self._built[0]:
+                self._built = current, get_command(self._loaded)
+            return self._built[1]
+
+    def _load(self, names: Iterable[str]) -> None:
+        with self._lock:
+            for name in names:
+                if name in self._pending:
+                    _register(self._loaded, name, self._pending[name])
+                    del self._pending[name]
 
 
-class _LazyCommands(Mapping[str, Any]):
-    def __getitem__(self, name: str) -> Any:
-        return _build(name)
-
-    def __contains__(self, name: object) -> bool:
-        return name in COMMANDS
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(COMMANDS)
-
-    def __len__(self) -> int:
-        return len(COMMANDS)
-
-
-@cache
-def _build(name: str) -> Any:
-    entry = COMMANDS[name]
+def _register(app: typer.Typer, name: str, entry: Entry) -> None:
     target = resolve_name(f"ddq.cli.{entry.target}")
-    parent = typer.Typer(rich_markup_mode="markdown")
     if isinstance(target, typer.Typer):
-        parent.add_typer(target, name=name, rich_help_panel=entry.panel)
+        app.add_typer(target, name=name, rich_help_panel=entry.panel)
     else:
         function = configured(target, flag=entry.config_flag) if entry.config_flag else target
-        parent.command(name, rich_help_panel=entry.panel)(function)
-    _use_short_help(parent)
-    return get_group(parent).commands[name]
+        app.command(name, rich_help_panel=entry.panel)(function)
+    _use_short_help(app)
+    # The help has the order of the table, whichever command ran first.
+    for registered in (app.registered_commands, app.registered_groups):
+        registered.sort(key=lambda each: list(COMMANDS).index(str(each.name)))
+
+
+def _registrations(group: typer.Typer) -> Iterator[object]:
+    """Yield the callbacks and commands of a group, including those that a program has added."""
+    yield group.registered_callback
+    yield from group.registered_commands
+    for inner in group.registered_groups:
+        assert inner.typer_instance is not None
+        yield from _registrations(inner.typer_instance)
 
 
 def _use_short_help(group: typer.Typer) -> None:

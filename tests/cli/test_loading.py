@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 import typer
-from typer.main import get_command
+from typer.core import TyperGroup
 from typer.testing import CliRunner
 
-from ddq.cli import app
-from ddq.cli.commands import COMMANDS
+from ddq.cli import app, topics
+from ddq.cli.commands import COMMANDS, LazyTyper
 from tests.cli.conftest import TIMEOUT_S
 
 DDQ = Path(sys.executable).with_name("ddq")
@@ -60,7 +60,22 @@ def test_an_application_chooses_the_mode_of_prometheus(flags, live, tmp_path):
 
 
 def test_a_command_is_built_once():
-    assert get_command(app).commands["get"] is get_command(app).commands["get"]
+    assert app.parser_for(["get"]) is app.parser_for(["get"])
+
+
+def test_the_typer_is_complete_and_in_order_after_one_command_was_loaded():
+    fresh = LazyTyper()
+    fresh.parser_for(["stats"])
+    assert [each.name for each in fresh.registered_commands + fresh.registered_groups] == [
+        *COMMANDS
+    ]
+
+
+def test_a_program_can_add_a_command_after_a_first_run(cli, monkeypatch):
+    cli.ok("topics", "--help")
+    monkeypatch.setattr(topics.app, "registered_commands", [*topics.app.registered_commands])
+    topics.app.command("own")(lambda: print("ran"))
+    assert cli.ok("topics", "own").out == "ran\n"
 
 
 def test_a_mistyped_command_gets_a_suggestion(cli):
@@ -69,7 +84,7 @@ def test_a_mistyped_command_gets_a_suggestion(cli):
 
 def test_another_program_can_embed_the_commands_and_keeps_its_garbage_collection():
     outer = typer.Typer()
-    outer.add_typer(app, name="queue")
+    outer.add_typer(app, name="queue", cls=TyperGroup)
     result = CliRunner().invoke(outer, ["queue", "topics", "create", "--help"])
     assert "--shards" in result.output
     assert gc.get_freeze_count() == 0
