@@ -24,7 +24,7 @@ if sys.argv[1:2] != ["work"]:
 import typer
 
 from ddq.cli.app import app
-from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain
+from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain, flush_or_discard_stdout
 
 if TYPE_CHECKING:
     from ddq.cli.work.child import ParentLink
@@ -71,6 +71,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
         close_stdout()
         return ExitCode.BROKEN_PIPE
     except OSError as error:
+        flush_or_discard_stdout()
         complain(str(error))
         return ExitCode.FAILED
     except Exception as error:

@@ -137,6 +137,7 @@ def guarded(work: Coroutine[Any, Any, R]) -> R:
     except KeyboardInterrupt:
         raise typer.Exit(ExitCode.INTERRUPTED) from None
     except OSError as error:
+        flush_or_discard_stdout()
         complain(str(error))
         raise typer.Exit(ExitCode.FAILED) from None
 
@@ -153,6 +154,14 @@ def sure(question: str, *, yes: bool) -> None:
         raise CommandError(f"{question} Add --yes to confirm without a terminal.", ExitCode.USAGE)
     if not typer.confirm(question, err=True):
         raise CommandError("not confirmed; nothing was changed", ExitCode.FAILED)
+
+
+def flush_or_discard_stdout() -> None:
+    """Drop output that cannot be written, or Python would retry at its exit and use status 120."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        close_stdout()
 
 
 def close_stdout() -> None:
