@@ -11,6 +11,8 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
+from ddq.child import launched
+
 SLOW = frozenset(
     line.strip().rstrip("/")
     for line in Path(__file__).with_name("slow.txt").read_text().splitlines()
@@ -18,7 +20,9 @@ SLOW = frozenset(
 )
 QUICK = "not slow and not root"
 """The selection of `make test`."""
-_COSTLY = re.compile(r"python[\d.]*|ddq|\w+-sentinel|--sentinel|--cluster-enabled|node\.conf")
+_PYTHON = re.compile(r"python[\d.]*|ddq")
+_NODE = re.compile(r"\w+-sentinel|--sentinel|--cluster-enabled|node\.conf")
+_WRAPPERS = frozenset({"env", "exec", "nice", "setpriv", "timeout", "unshare"})
 
 _started: list[str] = []
 """The costly programs that the current test has started."""
@@ -35,13 +39,22 @@ def pytest_configure():
 
 
 def _note_start(event, arguments):
-    if event != "subprocess.Popen":
+    if event == "os.system":
+        words = os.fsdecode(arguments[0]).split()
+    elif event == "subprocess.Popen":
+        words = [os.fsdecode(word) for word in arguments[1]]
+    else:
         return
-    words = [os.fsdecode(word) for word in arguments[1]]
-    # Without site-packages, Python is only the launcher of another program.
-    words = words[1:] if "-S" in words[1:3] else words
-    programs = [w for w in words if w == words[0] or re.search(r"/bin/|^--|\.conf$", w)]
-    _started.extend([w for w in programs if _COSTLY.fullmatch(w.rpartition("/")[2])][:1])
+    if words[1:4] == launched([])[1:4]:
+        words = words[len(launched([])) :]
+    if words[:2] == ["/bin/sh", "-c"]:
+        words = words[2].split()
+    names = [word.rpartition("/")[2] for word in words]
+    programs = names if _WRAPPERS.intersection(names[:1]) else names[:1]
+    # Without site-packages, Python cannot load ddq, and starts quickly.
+    is_python = any(map(_PYTHON.fullmatch, programs)) and "-S" not in names
+    if is_python or any(map(_NODE.fullmatch, names)):
+        _started.append(words[0])
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -88,7 +101,8 @@ def pytest_runtest_call(item):
     if _started and _is_quick(item):
         pytest.fail(
             f"a quick test started its own processes ({len(_started)}, such as {_started[0]}); "
-            f"add this line to tests/slow.txt: {item.nodeid.partition('[')[0]}",
+            f"add this line to tests/slow.txt: {item.nodeid.partition('[')[0]}\n"
+            "If a fixture of the module starts them, list the whole file instead.",
             pytrace=False,
         )
     return result

@@ -22,9 +22,10 @@ def shared(): subprocess.run(PYTHON)
 def own(): subprocess.run(PYTHON)
 
 def test_shared(shared): pass
-def test_other_program(): subprocess.run(launched(["/bin/true", "ddq"]))
+def test_other_program(): subprocess.run(launched(["/bin/true", "/bin/ddq"]))
 def test_fixture(own): pass
 def test_launched(): subprocess.run(launched(PYTHON))
+def test_shell(): subprocess.run(f"timeout 60 {sys.executable} -V", shell=True)
 def test_sentinel(): subprocess.run(["true", "--sentinel"])
 @pytest.mark.parametrize("case", ["a/b"])
 def test_direct(case): subprocess.run(PYTHON)
@@ -47,7 +48,7 @@ def test_a_quick_test_that_starts_a_process_fails_until_it_is_listed(tmp_path):
 
     lines = re.findall(r"add this line to tests/slow.txt: (\S+)", run(QUICK))
     names = [line.partition("::test_")[2] for line in lines]
-    assert names == ["fixture", "launched", "sentinel", "direct"]
-    assert "= 2 passed, 4 deselected" in run(QUICK, *lines)
-    assert "= 6 passed" in run("slow", "tests/a/")
+    assert names == ["fixture", "launched", "shell", "sentinel", "direct"]
+    assert "= 2 passed, 5 deselected" in run(QUICK, *lines)
+    assert "= 7 passed" in run("slow", "tests/a/")
     assert "try `make test-slow`" in run(QUICK, "tests/a")
