@@ -11,7 +11,9 @@ stage() {
     local log user system started=$SECONDS result=passed TIMEFORMAT='%0U %0S'
     log=$(mktemp "$scratch/log.XXXX")
     say "started: $*"
-    { time "$@" >"$log" 2>&1 || result=FAILED; } 2>"$log.cpu"
+    echo "$*" >"$log.running"
+    { time ("$@" >"$log" 2>&1) || result=FAILED; } 2>"$log.cpu"
+    rm "$log.running"
     # The shell's report of a fatal signal comes before the times.
     read -r user system < <(tail -n 1 "$log.cpu")
     {
@@ -60,4 +62,14 @@ report() {
     sort --stable --field-separator=: --key=1,1n --key=2,2n "$scratch/rows"
     row "" "$(minutes "$SECONDS")" "" "$result" "the whole run"
     [ "$result" = passed ]
+}
+
+# Report a run that a signal has stopped, with the last output of the stages that were running.
+report_stop() {
+    local mark
+    for mark in "$scratch"/log.*.running; do
+        [ ! -e "$mark" ] || { echo "ci: stopped during: $(cat "$mark")"; tail -n 25 "${mark%.running}"; } >>"$scratch/endings"
+    done
+    echo "stopped by a signal" >>"$scratch/failed"
+    report || true
 }

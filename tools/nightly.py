@@ -190,7 +190,10 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "outbox": (1.5, _outbox),
     "outbox-control": (1, _outbox_control),
     "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
-    "full": (60, lambda _: [Step(_FULL_CI, r"^(FAILED|ERROR) tests/|^FAIL |^INVALID ")]),
+    "full": (
+        60,
+        lambda _: [Step(_FULL_CI, r"^((FAILED|ERROR) tests/|FAIL\s|not ok |✖ |INVALID )")],
+    ),
     "tests": (8, _tests),
     "barrier": (3, _barrier),
     "histories": (3, _histories),

@@ -13,7 +13,8 @@ from tools import nightly
 from tools.repo import ROOT
 
 PROGRAMS = {
-    "make": '[ "$1" != "$BROKEN" ] || { echo "$1 is broken"; exit 2; }; echo "3 passed"',
+    "make": '[ "stop $1" != "$BROKEN" ] || { echo "$1 hangs"; kill 0; }; '
+    '[ "$1" != "$BROKEN" ] || { echo "$1 is broken"; exit 2; }; echo "3 passed"',
     "id": "echo 1000",
     "sudo": "",
     "python3": "",
@@ -33,7 +34,9 @@ def ci(tmp_path):
     def run(*arguments, broken=""):
         env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "BROKEN": broken}
         command = [tmp_path / ".ci/run", *arguments]
-        return subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+        return subprocess.run(
+            command, env=env, capture_output=True, text=True, check=False, start_new_session=True
+        )
 
     return run
 
@@ -76,6 +79,14 @@ def test_a_failed_stage_fails_the_run_and_stops_no_other_stage(broken, ci):
     assert done.stdout.count(f"{broken} is broken") == 2
 
 
+@pytest.mark.parametrize("stage", ["test-slow", "conformance"])
+def test_a_stopped_run_shows_the_running_stage_and_the_table(stage, ci):
+    done = ci(broken=f"stop {stage}")
+    assert done.returncode == 143
+    assert f"{stage} hangs" in done.stdout
+    assert done.stdout.endswith("FAILED  the whole run\n")
+
+
 def test_an_unknown_step_is_rejected_before_any_stage_runs(ci):
     done = ci("quick_tests", "ful")
     assert (done.returncode, done.stdout) == (2, "")
@@ -86,6 +97,8 @@ def test_an_unknown_step_is_rejected_before_any_stage_runs(ci):
 def test_each_night_and_each_release_has_a_full_run():
     (step,) = nightly.JOBS["full"][1](None)
     assert step.command[-2:] == (".ci/run", "full")
+    for line in ("FAILED tests/a.py", "FAIL\tpackage", "not ok 1 - a"):
+        assert re.search(step.defect, line)
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
     assert jobs["full"]["steps"][-1] == {"run": ".ci/run full"}
     assert "full" in jobs["build"]["needs"]
