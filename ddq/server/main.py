@@ -148,7 +148,7 @@ async def _serve(
     on_ready: Callable[[str], None],
 ) -> None:
     service = QueueService(store, ReadyNotifier(store.hints))
-    health_servicer = health.aio.HealthServicer()  # type: ignore[attr-defined]
+    health_servicer = health.aio.HealthServicer()
     registrar = _make_server(store, service, health_servicer, guard, options)
     server, admission = registrar.server, registrar.admission
     host, _ = split_address(options.listen)
@@ -254,7 +254,7 @@ def _make_server(
             reflection.SERVICE_NAME: True,
         }
         names = [name for name, is_served in served.items() if is_served]
-        described = reflection.aio.ReflectionServicer(names, SymbolPool())  # type: ignore[attr-defined]
+        described = reflection.aio.ReflectionServicer(names, SymbolPool())
         # The stubs lack its types.
         reflection_pb2_grpc.add_ServerReflectionServicer_to_server(  # type: ignore[no-untyped-call]
             described, registrar

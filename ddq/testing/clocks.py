@@ -67,7 +67,7 @@ def use_real_time(monkeypatch: Patcher, address: str) -> None:
     monkeypatch.setattr(grpc.aio, "insecure_channel", insecure_channel)
 
 
-class _LoopTimeout(grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[type-arg]
+class _LoopTimeout(grpc.aio.UnaryUnaryClientInterceptor):
     """Times a call in the event loop: gRPC would add the timeout to the frozen ``time.time()``."""
 
     async def intercept_unary_unary(

@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import grpc.aio
 from google.protobuf.duration_pb2 import Duration
-from grpc.aio import EOF  # type: ignore[attr-defined]
+from grpc.aio import EOF
 
 from ddq.client.rpc.items import BODY_MAX_BYTES
 from ddq.client.rpc.status import (

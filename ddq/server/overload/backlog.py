@@ -64,7 +64,7 @@ class _RaisingContext:
 def _query(method: str, **fields: int) -> Any:
     """Call the channelz service within this process; raise ValueError if it fails."""
     request = getattr(channelz_pb2, f"{method}Request")(**fields)
-    service = channelz.ChannelzServicer  # type: ignore[attr-defined]
+    service = channelz.ChannelzServicer
     return getattr(service, method)(request, _RaisingContext())
 
 

@@ -11,7 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -29,14 +29,8 @@ NEW_WORK = frozenset(SERVICE.methods_by_name) - FINISHING - DELIVERING
 REFUSALS_MAX_COUNT = 16
 """Calls of one RPC that are being rejected at a time."""
 
-if TYPE_CHECKING:
-    # It has no parameters at run time.
-    _GenericHandler = grpc.GenericRpcHandler[Any, Any]
-else:
-    _GenericHandler = grpc.GenericRpcHandler
 
-
-class AdmissionHandler(_GenericHandler):
+class AdmissionHandler(grpc.GenericRpcHandler):
     """Looks up the methods of one service, subject to admission control.
 
     Args:
@@ -61,7 +55,7 @@ class AdmissionHandler(_GenericHandler):
         return handler if error is None else rejecting_handler(error)
 
 
-class UnknownMethods(_GenericHandler):
+class UnknownMethods(grpc.GenericRpcHandler):
     """Handles the methods that no service has.
 
     It has none either, and counts their calls as handed over. Each would otherwise pass for one
@@ -137,7 +131,7 @@ class Shedding:
 
 
 def enable_shedding(
-    server: grpc.aio.Server, handler: grpc.GenericRpcHandler[Any, Any], admission: Admission
+    server: grpc.aio.Server, handler: grpc.GenericRpcHandler, admission: Admission
 ) -> None:
     """Let a server that has not started shed load; log a warning if grpcio does not allow it."""
     if queues := open_queues(server, handler, SERVICE.full_name, NEW_WORK):

@@ -15,7 +15,7 @@ import grpc
 import grpc.aio
 from google.protobuf.descriptor_pool import Default
 from google.protobuf.message import DecodeError
-from grpc.aio import EOF  # type: ignore[attr-defined]
+from grpc.aio import EOF
 
 from ddq.access import Caller, Guard, Waiting, rule_of
 from ddq.errors import DdqError, InvalidArgument
@@ -182,8 +182,8 @@ class Method:
         finally:
             admission.leave(peer, reserved_bytes)
 
-    def _accept(self, context: Any, caller: Caller | None, data: bytes) -> Any:
-        """Parse and authorize a request."""
+    def _accept(self, context: Any, caller: Caller | None, data: Any) -> Any:
+        """Parse and authorize a request, given its bytes or EOF."""
         self._transfers.received()
         try:
             if data is EOF or (len(data) >= LARGE_BYTES and not self._maps.are_fine(data)):
