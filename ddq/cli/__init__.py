@@ -24,6 +24,7 @@ if sys.argv[1:2] != ["work"]:
 import typer
 
 from ddq.cli.app import app
+from ddq.cli.commands import get_command
 from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain, flush_or_discard_stdout
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
         at = given.index("--")
         given, behind_dashes = given[:at], given[at + 1 :]
     try:
-        status = app.parser_for(given).main(
+        status = get_command(app.loaded_for(given)).main(
             given,
             prog_name="ddq",
             standalone_mode=False,

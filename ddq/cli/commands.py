@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from pkgutil import resolve_name
 from typing import Any, NamedTuple
 
 import typer
-from typer.main import get_command
+import typer.main
 
 from ddq.cli.help import HelpCommand, HelpGroup
 from ddq.cli.settings_flags import configured
@@ -51,6 +52,8 @@ COMMANDS = {
     "cold-start": Entry("cold_start:app", "Operators"),
     "config": Entry("config:app", "Operators"),
 }
+_LOCK = threading.RLock()
+"""A program may call ``main`` in several threads."""
 
 
 class LazyTyper(typer.Typer):
@@ -61,8 +64,6 @@ class LazyTyper(typer.Typer):
         del self.registered_commands, self.registered_groups
         self._loaded = typer.Typer(**options)
         self._pending = dict(COMMANDS)
-        self._built: tuple[list[object], Any] = ([], None)
-        self._lock = threading.Lock()
 
     def __getattr__(self, name: str) -> Any:
         if name not in {"registered_commands", "registered_groups"}:
@@ -70,27 +71,33 @@ class LazyTyper(typer.Typer):
         self._load(COMMANDS)
         return getattr(self._loaded, name)
 
-    def parser_for(self, arguments: Sequence[str]) -> Any:
-        """Return a parser that has the command which the arguments name, or else all commands."""
+    def loaded_for(self, arguments: Sequence[str]) -> typer.Typer:
+        """Return a Typer that has the command which the arguments name, or else all commands."""
         if arguments and arguments[0] in COMMANDS:
             self._load(arguments[:1])
         elif list(arguments) != ["--version"]:
             self._load(COMMANDS)
-        with self._lock:
-            self._loaded.info, self._loaded.registered_callback = (
-                self.info,
-                self.registered_callback,
-            )
-            if (current := list(_registrations(self._loaded))) != self._built[0]:
-                self._built = current, get_command(self._loaded)
-            return self._built[1]
+        self._loaded.info = self.info
+        self._loaded.registered_callback = self.registered_callback
+        return self._loaded
 
     def _load(self, names: Iterable[str]) -> None:
-        with self._lock:
+        with _LOCK:
             for name in names:
                 if name in self._pending:
                     _register(self._loaded, name, self._pending[name])
                     del self._pending[name]
+
+
+def get_command(app: typer.Typer) -> Any:
+    """Return the parser of a Typer. Build it again only if the Typer's commands have changed."""
+    with _LOCK:
+        return _build(app, tuple(_registrations(app)))
+
+
+@lru_cache(maxsize=1)
+def _build(app: typer.Typer, _cache_key: tuple[object, ...]) -> Any:
+    return typer.main.get_command(app)
 
 
 def _register(app: typer.Typer, name: str, entry: Entry) -> None:

@@ -11,7 +11,7 @@ from typer.core import TyperGroup
 from typer.testing import CliRunner
 
 from ddq.cli import app, topics
-from ddq.cli.commands import COMMANDS, LazyTyper
+from ddq.cli.commands import COMMANDS, LazyTyper, get_command
 from tests.cli.conftest import TIMEOUT_S
 
 DDQ = Path(sys.executable).with_name("ddq")
@@ -60,12 +60,12 @@ def test_an_application_chooses_the_mode_of_prometheus(flags, live, tmp_path):
 
 
 def test_a_command_is_built_once():
-    assert app.parser_for(["get"]) is app.parser_for(["get"])
+    assert get_command(app.loaded_for(["get"])) is get_command(app.loaded_for(["get"]))
 
 
 def test_the_typer_is_complete_and_in_order_after_one_command_was_loaded():
     fresh = LazyTyper()
-    fresh.parser_for(["stats"])
+    fresh.loaded_for(["stats"])
     assert [each.name for each in fresh.registered_commands + fresh.registered_groups] == [
         *COMMANDS
     ]
