@@ -46,7 +46,9 @@ class _Link:
 
     def reset(self) -> None:
         for writer in filter(None, (self.client, self.server)):
-            writer.transport.abort()
+            # Python 3.11.2, as in Debian 12, raises this for a TLS transport that was closed twice.
+            with contextlib.suppress(AttributeError):
+                writer.transport.abort()
 
 
 class Proxy:
