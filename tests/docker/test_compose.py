@@ -32,7 +32,14 @@ def deliver(deployment: Composed, token: Path, topic: str, server: int = 1) -> N
 
 def seen_in_console(deployment: Composed, scope: str) -> str:
     """The first page that a person with this scope sees."""
+
+    def reloads_count() -> int:
+        return deployment.compose("logs", "server").count("reloaded the access file")
+
+    # A new token works within a second, and the console may ask any of the servers.
+    expected_count = reloads_count() + len(deployment.compose("ps", "--quiet", "server").split())
     token = deployment.create_token("viewer", scope).read_text().strip()
+    wait_until(lambda: reloads_count() >= expected_count)
     _, _, port = deployment.compose("port", "console", "50080").strip().rpartition(":")
     trust = ssl.create_default_context(cafile=deployment.folder / "secrets/ca.pem")
     browser = urllib.request.build_opener(
