@@ -199,6 +199,8 @@ class Cut:
     """Packets from one address to another are dropped; the other way is another cut.
 
     Attributes:
+        source_ip, target_ip: one of them may be empty, for any address.
+        source_port, target_port: 0 for any port.
         share: of the packets that are dropped, each by chance; 1: all of them.
         lets_connect: SYN packets pass, so a new connection opens and then stays silent.
     """
@@ -207,6 +209,8 @@ class Cut:
     target_ip: str
     share: float = 1.0
     lets_connect: bool = False
+    source_port: int = 0
+    target_port: int = 0
 
 
 class Partition(Protocol):

@@ -20,7 +20,8 @@ from chaos.faults.disks import (
 )
 from chaos.faults.elections import PauseThenStrikeFault
 from chaos.faults.hosts import SilentHostFault
-from chaos.faults.model import ALL, EVERY, NO_MODE, QUORUM, FaultRow, Kind, Topology
+from chaos.faults.leaders import DeposeFault
+from chaos.faults.model import ALL, EVERY, LEADER_LINK, NO_MODE, QUORUM, FaultRow, Kind, Topology
 from chaos.faults.network import CutLinkFault, toxic
 from chaos.faults.operator.catalogue import OPERATOR_KINDS
 from chaos.faults.orders import (
@@ -29,8 +30,9 @@ from chaos.faults.orders import (
     ScriptFlushFault,
     SentinelCrashFault,
 )
-from chaos.faults.partitions import partition
+from chaos.faults.partitions import SIDES, partition
 from chaos.faults.power import PowerLossFault
+from chaos.faults.promotions import LaggingFailoverFault, ManualPromotionFault
 from chaos.faults.replies import LostRepliesFault
 from chaos.faults.settings import PriorityFault, UnconfiguredReplicaFault, WritesRejectedFault
 from chaos.faults.signals import (
@@ -55,7 +57,6 @@ _LINK_TARGETS = {"api-store": EVERY, "scheduler-store": EVERY, "client-api": EVE
 _HOSTS = frozenset({"master-host", "replica-host"})
 _WITH_SENTINELS = frozenset({Topology.SENTINEL, Topology.ENDPOINT})
 _WITHOUT_ENDPOINT = frozenset({Topology.SENTINEL, Topology.CLUSTER})
-_SIDES = ("both", "inside", "outside")
 _STREAMS = ("upstream", "downstream")
 
 KINDS: tuple[Kind, ...] = (
@@ -158,7 +159,7 @@ KINDS: tuple[Kind, ...] = (
         {"master-host": QUORUM, "replica-host": EVERY},
         partition(partitions.around),
         needs=frozenset({Ability.PARTITION}),
-        strengths={"direction": ("both", "in", "out"), "clients": _SIDES},
+        strengths={"direction": ("both", "in", "out"), "clients": SIDES},
         hold=(1.0, 12.0),
         topologies=_WITHOUT_ENDPOINT,
     ),
@@ -180,7 +181,7 @@ KINDS: tuple[Kind, ...] = (
         {"master-host": QUORUM},
         partition(partitions.around),
         needs=frozenset({Ability.PARTITION}),
-        strengths={"clients": _SIDES},
+        strengths={"clients": SIDES},
         hold=(1.0, 3.0),
         topologies=_WITHOUT_ENDPOINT,
     ),
@@ -191,7 +192,7 @@ KINDS: tuple[Kind, ...] = (
         {"master": ALL, "replica": EVERY, "sentinel": EVERY},
         partition(partitions.around),
         needs=frozenset({Ability.PARTITION}),
-        strengths={"direction": ("both", "in", "out"), "clients": _SIDES},
+        strengths={"direction": ("both", "in", "out"), "clients": SIDES},
         hold=(1.0, 12.0),
         topologies=_WITHOUT_ENDPOINT,
     ),
@@ -215,6 +216,17 @@ KINDS: tuple[Kind, ...] = (
         needs=frozenset({Ability.PARTITION}),
         hold=(1.0, 12.0),
         topologies=_WITHOUT_ENDPOINT,
+    ),
+    Kind(
+        "partition-any",
+        FaultRow.PARTITION,
+        "the data nodes and Sentinels are split into two random groups",
+        {"all-hosts": NO_MODE},
+        partition(partitions.anyhow),
+        needs=frozenset({Ability.PARTITION}),
+        strengths={"direction": ("both", "in"), "clients": SIDES, "seed": range(1_000)},
+        hold=(1.0, 6.0),
+        topologies=frozenset(),
     ),
     Kind(
         "partition-clients",
@@ -286,6 +298,15 @@ KINDS: tuple[Kind, ...] = (
         CutLinkFault,
     ),
     Kind(
+        "depose",
+        FaultRow.CONNECTIONS,
+        "only the leading scheduler is cut off; its requests arrive after a standby has taken over",
+        {LEADER_LINK: EVERY},
+        DeposeFault,
+        hold=(0.0, 0.3),
+        topologies=frozenset(),
+    ),
+    Kind(
         "lost-replies",
         FaultRow.CONNECTIONS,
         "all servers or all schedulers lose replies of scripts and RPCs that have taken effect",
@@ -344,6 +365,26 @@ KINDS: tuple[Kind, ...] = (
         strengths={"coordinated": (False,)},
         hold=(0.0, 1.0),
         topologies=frozenset(Topology),
+    ),
+    Kind(
+        "failover-lagging",
+        FaultRow.ORDER,
+        "a forced failover to a replica that has been cut off from the master",
+        {"replica": ALL},
+        LaggingFailoverFault,
+        needs=frozenset({Ability.PARTITION}),
+        hold=(1.8, 2.5),
+        topologies=frozenset(),
+    ),
+    Kind(
+        "promote",
+        FaultRow.ORDER,
+        "REPLICAOF NO ONE on a replica, without the Sentinels",
+        {"replica": ALL},
+        ManualPromotionFault,
+        strengths={"followed": (False, True)},
+        hold=(0.0, 1.0),
+        topologies=frozenset(),
     ),
     Kind(
         "sentinel-crash",

@@ -1,7 +1,8 @@
 """Connections that go through Toxiproxy, so that they can be made bad.
 
-One Toxiproxy a run. A link is one kind of connection, as from the schedulers to the store: one
-proxy for each address at its far end, all of them bad together.
+A run has one Toxiproxy. A *link* is a set of proxies that a fault hits together. Each server and
+scheduler has its own link to the store, such as "api2-store", with one proxy for each node. The
+links "api-store", "scheduler-store" and "client-api" join those of all processes of a kind.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _SETTINGS_ACK = b"\x00\x00\x00\x04\x01\x00\x00\x00\x00"
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """One kind of connection.
+    """A set of proxies that a fault hits together.
 
     Attributes:
         address_map: for each far address, the one to connect to instead.
@@ -104,6 +105,15 @@ class Link:
         except (OSError, asyncio.IncompleteReadError):
             return None
         return time.monotonic() - begin_s if answer else None
+
+
+def joined(name: str, links: Sequence[Link]) -> Link:
+    """Return a link with all the proxies of these links. Its addresses begin with their names."""
+    addresses = {
+        f"{link.name} {far}": near for link in links for far, near in link.address_map.items()
+    }
+    proxies = tuple(proxy for link in links for proxy in link.proxies)
+    return Link(name, addresses, links[0].hello, proxies)
 
 
 class Toxiproxy:

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
 
 from chaos.clusters import Ability, Cluster, ClusterError
 
@@ -52,7 +52,7 @@ class Topology(StrEnum):
 
 
 class FaultRow(StrEnum):
-    """The classes of faults; a gate of `make chaos` requires that a campaign injects each."""
+    """The classes of faults; a gate of `make chaos-full` requires that a campaign injects each."""
 
     SIGNALS = "kill, stop and continue"
     ELECTION = "two hosts in turn, on a Sentinel's own events"
@@ -128,6 +128,13 @@ class Failing(Protocol):
         """Return whether the process has reported ready since its last start."""
 
 
+class Leaderships(NamedTuple):
+    """How many shards a scheduler leads, and how often the store has rejected it as deposed."""
+
+    led_count: float
+    rejected_count: float
+
+
 class Operated(Protocol):
     """ddq as its operator uses it: commands, restarts and the API.
 
@@ -140,6 +147,9 @@ class Operated(Protocol):
     @property
     def process_names(self) -> tuple[list[str], list[str]]:
         """Return the names of the servers, and of the schedulers."""
+
+    async def leaderships(self) -> Mapping[str, Leaderships]:
+        """Return the counts of each scheduler that responds, by its name."""
 
     async def restart_gracefully(self, name: str) -> None:
         """Stop a process with SIGTERM, and start it with the store's current addresses."""
@@ -175,6 +185,7 @@ class FaultContext:
         ddq: None if the run has only a store, or another queue.
         endpoint: None unless ddq reaches the store through a primary endpoint.
         mode: the durability of the run's topics.
+        confirmed_write: returns when ddq next confirms a write; None if the run sends no probes.
     """
 
     cluster: Cluster
@@ -185,6 +196,7 @@ class FaultContext:
     ddq: Operated | None = None
     endpoint: PrimaryEndpoint | None = None
     mode: Mode = Mode.QUORUM
+    confirmed_write: Callable[[], Awaitable[None]] | None = None
 
 
 class Fault(Protocol):
@@ -222,7 +234,8 @@ class Kind:
         hold: the shortest and longest duration, as multiples of Sentinel's down-after.
         hold_min_ms: generated schedules hold it at least this long, whatever down-after is.
         fsync: whether the promise applies only to topics whose replies also wait for the disks.
-        topologies: where generated runs inject it into the store.
+        topologies: where generated runs inject it into the store. If there is none, only storms
+            and named scenarios inject the fault.
         stays: targets at which generated runs may leave it in place during the calm phase.
         last: it destroys data, so a run injects it only after collecting its history's evidence. It
             needs a schedule of its own, and ``verify`` returns the fields of a ``Loss``.
@@ -249,10 +262,13 @@ class Kind:
                 return f"{ability}: {why}"
         if target in PROCESS_TARGETS and target not in context.processes:
             return f"{target}: this run starts no such process"
-        if target in LINK_TARGETS and target not in context.links:
+        link = "scheduler-store" if target == LEADER_LINK else target
+        if target in LINK_TARGETS and link not in context.links:
             return f"{target}: this run has no Toxiproxy between the two"
         return None
 
 
 PROCESS_TARGETS = frozenset({"api", "scheduler", "scheduler-leader", "worker"})
-LINK_TARGETS = frozenset({"api-store", "scheduler-store", "client-api"})
+LEADER_LINK = "leader-store"
+"""The link of the scheduler that leads the most shards when the fault is injected."""
+LINK_TARGETS = frozenset({"api-store", "scheduler-store", LEADER_LINK, "client-api"})

@@ -9,19 +9,24 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
-from chaos.clusters import ClusterError, NotAvailableError
+from chaos.clusters import ClusterError, NodeKind, NotAvailableError
 from chaos.clusters.resp import ReplyError
+from chaos.eventually import eventually
 from chaos.faults.catalogue import KINDS, kind
+from chaos.faults.events import Event, replicates, sleep_until
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Kind, Mode, Value
+from chaos.faults.targets import nodes, picked
 
 SETTLE_TIMEOUT_S = 90.0
 _FORMAT = 1
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +40,12 @@ class Step:
         settle: wait until the store is in sync again before the track continues. Without, the next
             fault comes while the last one is still being repaired.
         stays: the fault is left in place after its hold, until the run's calm phase is over.
+        on, until: an event that ends the wait or the hold early; see chaos/faults/events.py.
+        pick: selects one of the target's nodes, processes or links. None means the first node or
+            process once the store has a master, and the links of all processes.
+        limit_ms: if not 0, the fault is given up when its injection or verification takes longer.
+        rejoin: the fault lasts until the data nodes that it restarted have synchronized. Until
+            then they may lack data, so a fault of another host would be a second failure.
     """
 
     kind: str
@@ -44,6 +55,11 @@ class Step:
     hold_ms: int = 0
     settle: bool = True
     stays: bool = False
+    on: str = ""
+    until: str = ""
+    pick: int | None = None
+    limit_ms: int = 0
+    rejoin: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +67,8 @@ class Schedule:
     """Which faults come when.
 
     Attributes:
-        seed: what it was drawn from; None if it was written by hand.
+        seed: what it was drawn from; None if it was written by hand, or is the played part of a
+            storm.
         down_after_ms: Sentinel's, which the times are relative to.
     """
 
@@ -93,6 +110,8 @@ class Schedule:
             for step in (step for steps in tracks for step in steps):
                 if step.target not in kind(step.kind).targets:
                     raise ValueError(f"{step.kind} cannot hit {step.target}")
+                if unknown := {step.on, step.until} - {"", *Event}:
+                    raise ValueError(f"{unknown.pop()!r} is no event; there are {', '.join(Event)}")
             return cls(tracks=tracks, **document)
         except (AttributeError, KeyError, NotAvailableError, TypeError, ValueError) as error:
             raise ValueError(f"not a schedule: {error}") from None
@@ -200,35 +219,32 @@ async def play(
     context: FaultContext,
     tell: Callable[[FaultEvent], None],
     staying: AsyncExitStack | None = None,
-) -> None:
-    """Plays a schedule to its end; every fault is healed when it returns, however it does.
+    is_over: Callable[[], bool] = lambda: False,
+) -> Schedule:
+    """Play a schedule, and return the part that was played. Heal every fault, even on an error.
 
     Faults that cannot be had here, and those that did not happen, are reported and skipped.
 
     Args:
         staying: if given, a step that stays is healed only when this stack is closed.
+        is_over: no further step begins once this returns True.
     """
 
-    async def play_tracks() -> None:
+    async def play_track(number: int, steps: tuple[Step, ...]) -> tuple[Step, ...]:
+        for position, step in enumerate(steps):
+            if is_over():
+                return steps[:position]
+            await _play_step(f"{number}.{position}", step, context, tell, staying)
+        return steps
+
+    async def play_tracks() -> Schedule:
         async with asyncio.TaskGroup() as group:
-            for number, steps in enumerate(schedule.tracks):
-                group.create_task(_play_track(number, steps, context, tell, staying))
+            tracks = [group.create_task(play_track(*each)) for each in enumerate(schedule.tracks)]
+        return replace(schedule, tracks=tuple(track.result() for track in tracks))
 
     # In Python 3.11 a TaskGroup that fails leaves its task marked as cancelled. In 3.11.2, which
     # Debian 12 has, the caller's next time-out would then end the whole run without an error.
-    await asyncio.create_task(play_tracks(), name="chaos nemesis")
-
-
-async def _play_track(
-    number: int,
-    steps: Sequence[Step],
-    context: FaultContext,
-    tell: Callable[[FaultEvent], None],
-    staying: AsyncExitStack | None,
-) -> None:
-    for position, step in enumerate(steps):
-        await asyncio.sleep(step.wait_ms / 1_000)
-        await _play_step(f"{number}.{position}", step, context, tell, staying)
+    return await asyncio.create_task(play_tracks(), name="chaos nemesis")
 
 
 async def _play_step(
@@ -241,20 +257,24 @@ async def _play_step(
     def say(phase: FaultPhase, evidence: Evidence | None = None) -> None:
         tell(FaultEvent(number, phase, step, evidence or {}))
 
+    is_on_event = await sleep_until(context, step.on, step.wait_ms)
     each = kind(step.kind)
     if why := each.unavailable(context, step.target):
         say(FaultPhase.NOT_AVAILABLE, {"why": why})
         return
-    before = await _master(context)
-    fault = each.make(context, step.target, step.strength)
+    before = await _master(context) if step.settle else ""
+    target = step.target if step.pick is None else await picked(context, step.target, step.pick)
+    restarted = await nodes(context.cluster, target) if step.rejoin else []
+    fault = each.make(context, target, step.strength)
     # An ordered failover has effects from its order on, and is there only seconds later.
-    say(FaultPhase.BEGUN)
+    say(FaultPhase.BEGUN, {"on": step.on} if is_on_event else {})
     async with AsyncExitStack() as healing:
         healing.push_async_callback(fault.heal)
         try:
-            say(FaultPhase.INJECTED, await fault.inject())
-            await asyncio.sleep(step.hold_ms / 1_000)
-            say(FaultPhase.VERIFIED, await fault.verify())
+            say(FaultPhase.INJECTED, await _within_limit(step, fault.inject()))
+            is_ended = await sleep_until(context, step.until, step.hold_ms)
+            evidence = await _within_limit(step, fault.verify())
+            say(FaultPhase.VERIFIED, {**evidence, "until": step.until} if is_ended else evidence)
         except NotAvailableError as error:
             say(FaultPhase.NOT_AVAILABLE, {"why": str(error)})
             return
@@ -266,11 +286,27 @@ async def _play_step(
                 staying.push_async_exit(healing.pop_all())
                 say(FaultPhase.STAYS)
                 return
+    for node in (node for node in restarted if node.kind is NodeKind.DATA):
+        has_rejoined = partial(replicates, context.cluster, node)
+        problem = f"{node.name} did not rejoin the store"
+        await eventually(has_rejoined, SETTLE_TIMEOUT_S, problem, error=ClusterError)
     say(FaultPhase.HEALED)
     if step.settle:
         await context.cluster.wait_until_in_sync(SETTLE_TIMEOUT_S)
         after = await context.cluster.wait_for_master(None, SETTLE_TIMEOUT_S)
         say(FaultPhase.SETTLED, {"old_master": before, "new_master": after.name})
+
+
+async def _within_limit(step: Step, action: Awaitable[_T]) -> _T:
+    """Await a part of a fault. A step with a limit may find the store in any state, and give up."""
+    if not step.limit_ms:
+        return await action
+    try:
+        return await asyncio.wait_for(action, step.limit_ms / 1_000)
+    except NotAvailableError:
+        raise
+    except (ClusterError, TimeoutError) as error:
+        raise DidNotHappenError(str(error) or "it timed out") from None
 
 
 async def _master(context: FaultContext) -> str:

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
+import random
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Protocol, cast
 
 from chaos.clusters import Cut, NodeKind, Partition, StoreNode
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
-from chaos.faults.targets import nodes, on_host, replicas
+from chaos.faults.network import find
+from chaos.faults.operator.runbook import operated
+from chaos.faults.targets import nodes, on_host
+
+SIDES = ("both", "inside", "outside")
+SPLIT = "split"
+"""A value of the strength ``clients``: each server and scheduler gets one of ``SIDES``."""
 
 
 class Shape(Protocol):
@@ -45,8 +53,13 @@ class PartitionFault:
         # Toxiproxy connects upstream within its accept loop, without a timeout. A dropped SYN would
         # block the proxy until TCP's next retry, which can be 30 s after the partition is healed.
         proxies = set(self._context.client_ips if self._context.links else ())
+
+        def is_upstream(cut: Cut) -> bool:
+            ends = {cut.source_ip, cut.target_ip}
+            return all(ends) and bool(proxies & ends)
+
         cuts = [
-            replace(cut, share=share, lets_connect=bool(proxies & {cut.source_ip, cut.target_ip}))
+            replace(cut, share=share, lets_connect=is_upstream(cut))
             for cut in await self._shape(self._context, self._target, self._strength)
         ]
         self._name = await self._cluster.cut(cuts)
@@ -54,8 +67,9 @@ class PartitionFault:
         named = [
             f"{by_ip.get(cut.source_ip, cut.source_ip)}>{by_ip.get(cut.target_ip, cut.target_ip)}"
             for cut in cuts
+            if cut.source_ip and cut.target_ip
         ]
-        return {"cut": named}
+        return {"cut": named, **sides(self._context, self._strength)}
 
     async def verify(self) -> Evidence:
         """Packets were dropped."""
@@ -88,6 +102,8 @@ async def around(context: FaultContext, target: str, strength: Strength) -> list
         direction: both, in (nothing reaches the target) or out (nothing leaves it).
         clients: what they reach. ``both`` sides is the default and the dangerous one: clients of
             the old master stay connected to it. ``inside`` and ``outside`` leave them one side.
+            ``split`` gives each of ddq's processes a side of its own.
+        seed: decides the sides for ``split``.
     """
     inside = await nodes(context.cluster, target)
     return _cuts(context, inside, strength)
@@ -101,7 +117,7 @@ async def through(context: FaultContext, target: str, strength: Strength) -> lis
         clients: see ``around``.
     """
     (master,) = await nodes(context.cluster, target)
-    inside = [master, (await replicas(context.cluster))[0]]
+    inside = [master, _beside(context, master)]
     beside = [
         node
         for member in inside
@@ -114,9 +130,20 @@ async def through(context: FaultContext, target: str, strength: Strength) -> lis
 async def ring(context: FaultContext, target: str, strength: Strength) -> list[Cut]:  # noqa: ARG001
     """Two hosts lose each other, and each of them keeps the third: every host sees a majority."""
     (master,) = await nodes(context.cluster, target)
-    other = (await replicas(context.cluster))[0]
+    other = _beside(context, master)
     ours, theirs = on_host(context.cluster, master.host), on_host(context.cluster, other.host)
     return [*_between(_ips(ours), _ips(theirs)), *_between(_ips(theirs), _ips(ours))]
+
+
+async def anyhow(context: FaultContext, target: str, strength: Strength) -> list[Cut]:
+    """Split the target's nodes into two random groups, regardless of their hosts and roles.
+
+    Strength:
+        seed: decides the groups.
+        direction, clients: see ``around``.
+    """
+    rng, members = random.Random(strength.get("seed", 0)), await nodes(context.cluster, target)
+    return _cuts(context, rng.sample(members, rng.randrange(1, len(members))), strength)
 
 
 async def clients(context: FaultContext, target: str, strength: Strength) -> list[Cut]:
@@ -128,6 +155,25 @@ async def clients(context: FaultContext, target: str, strength: Strength) -> lis
     return _directed(_ips(await nodes(context.cluster, target)), context.client_ips, strength)
 
 
+def sides(context: FaultContext, strength: Strength) -> dict[str, str]:
+    """Return the side of each of ddq's processes, if the partition splits them.
+
+    Of three servers, one is inside, one is outside and one reaches both; likewise the schedulers.
+    """
+    if strength.get("clients") != SPLIT:
+        return {}
+    rng = random.Random(strength.get("seed", 0))
+    return {
+        name: side
+        for names in operated(context).process_names
+        for name, side in zip(rng.sample(names, len(names)), itertools.cycle(SIDES))
+    }
+
+
+def _beside(context: FaultContext, master: StoreNode) -> StoreNode:
+    return next(node for node in context.cluster.group(master) if node != master)
+
+
 def _cuts(context: FaultContext, inside: list[StoreNode], strength: Strength) -> list[Cut]:
     outside = [node for node in context.cluster.nodes if node not in inside]
     cuts = _directed(_ips(inside), _ips(outside), strength)
@@ -136,6 +182,12 @@ def _cuts(context: FaultContext, inside: list[StoreNode], strength: Strength) ->
             cuts += _directed(_ips(outside), context.client_ips, {})
         case "outside":
             cuts += _directed(_ips(inside), context.client_ips, {})
+    # The store sees only Toxiproxy's address, so a single process is cut off from its own proxies.
+    for name, side in sides(context, strength).items():
+        for node in {"inside": outside, "outside": inside}.get(side, []):
+            if proxy := find(context, f"{name}-store").address_map.get(node.address):
+                ip, _, port = proxy.rpartition(":")
+                cuts += [Cut("", ip, target_port=int(port)), Cut(ip, "", source_port=int(port))]
     return cuts
 
 

@@ -16,6 +16,7 @@ from chaos.clusters import (
     Pause,
     StoreNode,
 )
+from chaos.eventually import eventually
 from chaos.faults.model import FAILOVER_TIMEOUT_S, FaultContext, Target
 
 
@@ -104,6 +105,41 @@ async def nodes(cluster: Cluster, target: str) -> list[StoreNode]:
             if not named:
                 raise NotAvailableError(f"{target}: this run has no such node or process")
             return named
+
+
+async def picked(context: FaultContext, target: str, pick: int) -> str:
+    """Return the name of one of the nodes, hosts, processes or links that a target allows.
+
+    This does not wait for a failover to end. A target that leaves no choice is returned as it is.
+
+    Args:
+        pick: selects among the candidates, modulo their number.
+    """
+    cluster, role = context.cluster, target.removesuffix("-host")
+    servers, schedulers = context.ddq.process_names if context.ddq else ([], [])
+    names = []
+    if role in {"master", "replica"}:
+        master = await named_master(cluster)
+        found = [node for node in cluster.group(master) if (node == master) == (role == "master")]
+        names = [node.name if role == target else node.host for node in found]
+    elif target == "sentinel":
+        names = [node.name for node in _sentinels(cluster)]
+    elif target in {"api", "api-store", "client-api"}:
+        names = [target.replace("api", name) for name in servers]
+    elif target in {"scheduler", "scheduler-store"}:
+        names = [target.replace("scheduler", name) for name in schedulers]
+    return names[pick % len(names)] if names else target
+
+
+async def named_master(cluster: Cluster) -> StoreNode:
+    """Return the node that a majority of the Sentinels names, even if that node is down."""
+    return await eventually(
+        cluster.master,
+        FAILOVER_TIMEOUT_S,
+        "the Sentinels name no master",
+        error=ClusterError,
+        ignoring=(ClusterError,),
+    )
 
 
 async def _master(cluster: Cluster) -> StoreNode:

@@ -18,6 +18,7 @@ class Needs:
         previous: the earlier release of ddq to start, for an upgrade; empty for this version.
         endpoint: ddq reaches the store through one address that follows the master, like the
             primary endpoint of a managed service, instead of asking the Sentinels.
+        hosts_count: the hosts of a Sentinel deployment, each with a data node and a Sentinel.
     """
 
     abilities: frozenset[Ability] = frozenset()
@@ -25,3 +26,4 @@ class Needs:
     sharded: bool = False
     previous: str = ""
     endpoint: bool = False
+    hosts_count: int = 3

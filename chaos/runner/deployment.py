@@ -14,7 +14,7 @@ from chaos.clusters.process import SentinelCluster, ShardedCluster
 from chaos.clusters.process.launch import Child, launch
 from chaos.faults import FaultContext
 from chaos.faults.endpoint import primary_endpoint
-from chaos.faults.links import GRPC_HELLO, STORE_HELLO, TOXIPROXY, Link, Toxiproxy
+from chaos.faults.links import GRPC_HELLO, STORE_HELLO, TOXIPROXY, Link, Toxiproxy, joined
 from chaos.mutants import LAUNCH_MODULE
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
@@ -180,8 +180,8 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
                 toxiproxy = backend.toxiproxy(cluster, folder)
                 stack.push_async_callback(toxiproxy.stop)
                 await toxiproxy.start()
-                apis = backend.system(cluster, folder / "ddq", options).addresses
-                links = await _links(toxiproxy, cluster, list(apis))
+                planned = backend.system(cluster, folder / "ddq", options)
+                links = await _links(toxiproxy, cluster, planned)
         endpoint = None
         if needs.endpoint:
             ip = cluster.net.ip(_ENDPOINT_LAST)
@@ -244,6 +244,7 @@ def _cluster(
         "disk_bytes": DISK_BYTES if Ability.FULL_DISK in needs.abilities else None,
     }
     if not needs.sharded:
+        options |= {"data_nodes": needs.hosts_count, "sentinels": needs.hosts_count}
         if plan.setup:
             options |= {"store_lines": plan.setup.store, "sentinel_settings": plan.setup.sentinel}
         return backend.cluster(
@@ -252,13 +253,23 @@ def _cluster(
     return backend.sharded(**options, node_timeout_ms=plan.down_after_ms)
 
 
-async def _links(toxiproxy: Toxiproxy, cluster: _Cluster, apis: list[str]) -> dict[str, Link]:
+async def _links(toxiproxy: Toxiproxy, cluster: _Cluster, system: ProcessSystem) -> dict[str, Link]:
+    """Create the links of each process, and return them and their groups by name."""
     nodes = [node.address for node in cluster.nodes]
-    return {
-        "api-store": await toxiproxy.link("api-store", nodes, STORE_HELLO),
-        "scheduler-store": await toxiproxy.link("scheduler-store", nodes, STORE_HELLO),
-        "client-api": await toxiproxy.link("client-api", apis, GRPC_HELLO),
+    servers, schedulers = system.process_names
+
+    async def to_the_store(names: list[str]) -> list[Link]:
+        return [await toxiproxy.link(f"{name}-store", nodes, STORE_HELLO) for name in names]
+
+    groups = {
+        "api-store": await to_the_store(servers),
+        "scheduler-store": await to_the_store(schedulers),
+        "client-api": [
+            await toxiproxy.link(f"client-{name}", [address], GRPC_HELLO)
+            for name, address in zip(servers, system.addresses, strict=True)
+        ],
     }
+    return {link.name: link for name, own in groups.items() for link in (*own, joined(name, own))}
 
 
 __all__ = ["Deployment", "choose_backend", "docker_missing", "open_deployment"]

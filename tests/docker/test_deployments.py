@@ -115,7 +115,7 @@ async def test_clients_lose_a_node_that_is_well(tmp_path: Path) -> None:
 
 async def test_a_partition_does_not_block_the_proxy(tmp_path):
     async with open_deployment(PLAN, tmp_path, Needs()) as deployment:
-        link = deployment.context.links["api-store"]
+        link = deployment.context.links["api1-store"]
         fault = kind("partition-clients").make(deployment.context, "master", {})
         await fault.inject()
         assert (await link.answer_s(2.0)).count(None) == 1
@@ -125,6 +125,31 @@ async def test_a_partition_does_not_block_the_proxy(tmp_path):
         await fault.verify()
         await fault.heal()
         assert None not in await link.answer_s(10.0)
+
+
+async def test_overlapping_partitions_give_each_process_its_own_side(tmp_path):
+    async with open_deployment(PLAN, tmp_path, Needs()) as deployment:
+        context = deployment.context
+        first, second, third = (
+            kind("partition-host").make(context, "h3", {"clients": clients, "seed": 1})
+            for clients in ("both", "split", "both")
+        )
+        await first.inject()
+        sides = await second.inject()
+        await first.heal()
+        await third.inject()
+        await third.heal()
+
+        async def reached(name):
+            answers = await context.links[f"{name}-store"].answer_s(3.0)
+            return {n.host for n, s in zip(context.cluster.nodes, answers, strict=True) if s}
+
+        hosts = {"inside": {"h3"}, "outside": {"h1", "h2"}, "both": {"h1", "h2", "h3"}}
+        for names in context.ddq.process_names:
+            assert {sides[name] for name in names} == set(hosts)
+            assert await asyncio.gather(*map(reached, names)) == [hosts[sides[n]] for n in names]
+        await second.heal()
+        assert None not in await context.links["scheduler-store"].answer_s(10.0)
 
 
 async def test_ddq_starts_with_a_seeded_mutation(tmp_path: Path) -> None:

@@ -52,6 +52,7 @@ class Hosts:
         self._holders: dict[str, Any] = {}
         self._ips: dict[str, Sequence[str]] = {}
         self._cuts: dict[str, set[str]] = {}
+        self._cut_numbers = itertools.count(1)
         self._unplugged: set[str] = set()
 
     def __contains__(self, host: str) -> bool:
@@ -112,7 +113,7 @@ class Hosts:
 
     async def drop(self, cuts: Sequence[Cut]) -> str:
         """Drops what goes from here to there, on all hosts at about the same moment."""
-        name = f"ddq-chaos-{len(self._cuts) + 1}"
+        name = f"ddq-chaos-{next(self._cut_numbers)}"
         rules: dict[str, list[str]] = {}
         for cut in cuts:
             host, chain = self._where(cut)

@@ -33,11 +33,13 @@ def drop_rule(chain: str, cut: Cut, name: str) -> str:
         name: stands in the rule's comment, so that it can be found again.
     """
     some = f"-m statistic --mode random --probability {cut.share:.3f} " if cut.share < 1 else ""
-    not_syn = "-p tcp --tcp-flags SYN NONE " if cut.lets_connect else ""
-    return (
-        f"-I {chain} 1 -s {cut.source_ip}/32 -d {cut.target_ip}/32 {not_syn}{some}"
-        f"-m comment --comment {name} -j DROP"
-    )
+    ips = {"-s": cut.source_ip, "-d": cut.target_ip}
+    ports = {"--sport": cut.source_port, "--dport": cut.target_port}
+    ends = "".join(f"{flag} {ip}/32 " for flag, ip in ips.items() if ip)
+    tcp = "".join(f"{flag} {port} " for flag, port in ports.items() if port)
+    tcp += "--tcp-flags SYN NONE " if cut.lets_connect else ""
+    protocol = "-p tcp " if tcp else ""
+    return f"-I {chain} 1 {ends}{protocol}{tcp}{some}-m comment --comment {name} -j DROP"
 
 
 class Firewall:

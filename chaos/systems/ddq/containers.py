@@ -23,6 +23,7 @@ from chaos.systems.ddq.processes import ProcessSystem
 
 _TOXIPROXY = Path("/usr/local/bin/toxiproxy-server")
 _TOXIPROXY_LAST = 190
+_TOXIPROXY_HOST = "proxies"
 
 
 class DockerSystem(ProcessSystem):
@@ -74,7 +75,7 @@ class DockerSystem(ProcessSystem):
 
 
 class DockerToxiproxy(Toxiproxy):
-    """A Toxiproxy in a container with an address of its own."""
+    """A Toxiproxy on a host of its own, whose firewall can cut off single proxies."""
 
     def __init__(self, cluster: ContainerCluster, folder: Path) -> None:
         self.ip = cluster.net.ip(_TOXIPROXY_LAST)
@@ -82,12 +83,13 @@ class DockerToxiproxy(Toxiproxy):
         super().__init__(_TOXIPROXY, self.ip, folder.absolute())
 
     async def _launch(self, command: Sequence[str], log: Path) -> Child:
+        await self._containers.hosts.add(_TOXIPROXY_HOST, [self.ip], {})
         return await self._containers.launch_in(
             "toxiproxy",
             command,
             log=log,
             folder=log.parent,
-            **at(self._containers.engine, self._containers.prefix, self.ip),
+            network_mode=self._containers.hosts.network_of(_TOXIPROXY_HOST),
         )
 
 

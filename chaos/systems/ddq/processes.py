@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
@@ -17,6 +18,7 @@ from chaos.clusters.process.sentinel import SentinelCluster
 from chaos.clusters.process.sharded import ShardedCluster
 from chaos.clusters.resp import as_list, as_text
 from chaos.eventually import eventually
+from chaos.faults.model import Leaderships
 from chaos.systems.ddq.commands import run_command
 from chaos.systems.ddq.credentials import client_env, server_flags, write_credentials
 from chaos.systems.ddq.http import ask_http
@@ -32,6 +34,7 @@ from ddq.store.schema.keys import ShardId, unpack_id
 
 API_PORT = 50_051
 _FIRST_API, _FIRST_SCHEDULER = 101, 121
+_STAND_IN = "scheduler-temporary"
 _START_TIMEOUT_S = 120.0
 """Six containers have taken more than 30 s to start beside other runs. Nothing is judged by it."""
 _CHECK_TIMEOUT_S = 60.0
@@ -41,7 +44,8 @@ _EQUAL_TIMEOUT_S = 15.0
 """How long replicas may take to hold what their master does, once no request is under way."""
 _READ_TIMEOUT_S = 10.0
 _SHARDS_LED = "ddq_scheduler_shards_led"
-_COUNTERS = {"ddq_scheduler_deposed_total": "deposed_batches_refused"}
+_DEPOSED = "ddq_scheduler_deposed_total"
+_COUNTERS = {_DEPOSED: "deposed_batches_refused"}
 """Counters of the processes that gates are measured on, by their name in a history."""
 _STORE_ERRORS = "name[]=ddq_store_errors_total"
 _OBSERVED = "&".join(f"name[]={name}" for name in (_SHARDS_LED, *_COUNTERS))
@@ -56,7 +60,7 @@ class ProcessSystem:
 
     Args:
         folder: where logs go.
-        maps: by the name of a link (api-store, scheduler-store, client-api): address → the address
+        maps: by the name of a link (such as api1-store or client-api1): address → the address
             of the proxy in front of it.
     """
 
@@ -98,7 +102,7 @@ class ProcessSystem:
 
     def _command(self, name: str, ip: str, failpoint: Path | None) -> list[str]:
         serves = name.startswith("api")
-        link = "api-store" if serves else "scheduler-store"
+        link = "scheduler1-store" if name == _STAND_IN else f"{name}-store"
         reached = ",".join(f"{a}={b}" for a, b in self._maps.get(link, {}).items())
         command = [
             *self._program(name, failpoint),
@@ -153,8 +157,10 @@ class ProcessSystem:
     @property
     def reached_addresses(self) -> Sequence[str]:
         """Where clients reach the APIs: through proxies where there are any."""
-        proxies = self._maps.get("client-api", {})
-        return [proxies.get(address, address) for address in self.addresses]
+        return [
+            self._maps.get(f"client-{api.name}", {}).get(address, address)
+            for api, address in zip(self._apis, self.addresses, strict=True)
+        ]
 
     @property
     def client_env(self) -> Mapping[str, str]:
@@ -184,7 +190,12 @@ class ProcessSystem:
     @property
     def targets(self) -> Mapping[str, FindTarget]:
         """By target; of the APIs and schedulers one that is up, so that each fault has one."""
-        return {"api": self._api, "scheduler": self._scheduler, "scheduler-leader": self.leader}
+        return {
+            "api": self._api,
+            "scheduler": self._scheduler,
+            "scheduler-leader": self.leader,
+            **{each.name: partial(_itself, each) for each in (*self._apis, *self._schedulers)},
+        }
 
     async def _api(self) -> DdqProcess:
         up = (api for api in self._apis if api.alive() and not api.paused())
@@ -241,7 +252,7 @@ class ProcessSystem:
         (process,) = (each for each in (*self._apis, *self._schedulers) if each.name == name)
         async with AsyncExitStack() as stack:
             if self._schedulers == [process]:
-                stand_in = self._process("scheduler-temporary", _FIRST_SCHEDULER + 1)
+                stand_in = self._process(_STAND_IN, _FIRST_SCHEDULER + 1)
                 stack.push_async_callback(stand_in.terminate)
                 await stand_in.restart()
                 await _wait_until_ready(stand_in)
@@ -295,6 +306,15 @@ class ProcessSystem:
             )
             for process, metrics in zip(self._schedulers, found, strict=True)
         ]
+
+    async def leaderships(self) -> Mapping[str, Leaderships]:
+        """Return the counts of each scheduler that responds, by its name."""
+        found = await asyncio.gather(*map(self._metrics, self._schedulers))
+        return {
+            process.name: Leaderships(metrics.get(_SHARDS_LED, 0.0), metrics.get(_DEPOSED, 0.0))
+            for process, metrics in zip(self._schedulers, found, strict=True)
+            if metrics
+        }
 
     async def rollback_errors(self) -> Mapping[str, float]:
         """Return the count of ROLLBACK_DETECTED of each server that responds."""
@@ -360,6 +380,10 @@ class ProcessSystem:
         """The journals of these topics, from the surviving masters."""
         async with open_store(self._cluster) as store:
             return await write_journal(path, store, shards)
+
+
+async def _itself(process: DdqProcess) -> DdqProcess:
+    return process
 
 
 async def _samples(process: DdqProcess, query: str) -> list[Sample]:
