@@ -363,7 +363,7 @@ $(CHAOS_LOCAL:%=chaos-%): chaos-%: $(READY)
 
 # Local processes too, with Toxiproxy.
 .PHONY: chaos-coverage
-chaos-coverage: $(READY) ## list the functions and Lua scripts that the runs of make chaos never execute
+chaos-coverage: $(READY) ## list the functions and Lua scripts that the runs of make chaos-full never execute
 	@tools/gotool.sh server >/dev/null || true
 	@$(CHAOS) coverage $(if $(SCENARIO),--scenario $(SCENARIO)) $(CHAOS_FLAGS)
 

@@ -149,6 +149,21 @@ def _chaos(budget: Budget) -> Iterator[Step]:
         yield _campaign(own, "--skip=planned-failover")
 
 
+def _full_set(budget: Budget) -> Iterator[Step]:
+    yield Step(_chaos_command(budget, "full"), r"\bINVALID\b")
+
+
+def _storms(*flags: str) -> Callable[[Budget], Iterable[Step]]:
+    """Return a job of storms with consecutive seeds, at QUORUM and ALL in turn."""
+
+    def steps(budget: Budget) -> Iterator[Step]:
+        for seed, mode in enumerate(itertools.cycle(("quorum", "all")), budget.seed):
+            words = ("run", "storm", f"--durability={mode}", *flags)
+            yield Step(_chaos_command(replace(budget, seed=seed), *words), r"\bINVALID\b")
+
+    return steps
+
+
 def _procedure(name: str) -> Callable[[Budget], Iterable[Step]]:
     """Return a job of one step, so that the procedure runs whatever the budget is."""
     broken = r"\bINVALID\b|requests failed$"
@@ -201,11 +216,15 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "cluster-mutations": (6, _cluster_mutations),
     "power": (3, _power),
     "compare": (3, _compare),
+    "storm": (5, _storms()),
+    "storm-five-hosts": (5, _storms("--variant=five-hosts")),
+    "chaos-full": (20, _full_set),
     "chaos": (20, _chaos),
 }
 """The weight and the steps of each job."""
-_ON_REQUEST = ("audit", "kubernetes", "full")
-"""These jobs need the internet, a cluster or an hour, and run only when they are named."""
+_ON_REQUEST = ("audit", "kubernetes", "full", "chaos-full")
+"""These jobs need the internet, a cluster or much time, and run only when they are named."""
+_IN_CONTAINERS = {"chaos", "chaos-full", "cluster-mutations", "storm", "storm-five-hosts"}
 
 
 def run_step(step: Step, log: Path, timeout_s: float) -> str:
@@ -272,7 +291,7 @@ def main(arguments: list[str] | None = None) -> int:
     deadline_s = time.monotonic() + 60 * options.minutes
     outcomes: dict[str, list[str]] = {}
     commands: dict[str, str] = {}
-    if {"chaos", "cluster-mutations"} & set(names):
+    if _IN_CONTAINERS & set(names):
         build = Step((*_MAKE, "chaos-image", f"CLUSTER={options.cluster}"))
         outcomes["image"] = [run_step(build, folder / "image.log", GRACE_S)]
         commands["image"] = _make_command("chaos-image", CLUSTER=options.cluster)

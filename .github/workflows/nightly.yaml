@@ -62,6 +62,10 @@ jobs:
           - { job: cluster-mutations, minutes: 90 }
           - { job: power, minutes: 20 }
           - { job: compare, minutes: 40, root: "1" }
+          - { job: storm, minutes: 40, store: valkey-9 }
+          - { job: storm, minutes: 40, store: "redis:7.0-bookworm" }
+          - { job: storm-five-hosts, minutes: 40 }
+          - { job: chaos-full, minutes: 30 }
           - { job: chaos, minutes: 60, store: valkey-9 }
           - { job: chaos, minutes: 60, store: valkey-8 }
           - { job: chaos, minutes: 60, store: "redis:8-bookworm" }

@@ -17,7 +17,8 @@ from chaos.runner.folders import RUNS
 
 def coverage(
     scenario: Annotated[
-        str, typer.Option(help="Scenarios, separated by commas. Default: the runs of `make chaos`.")
+        str,
+        typer.Option(help="Scenarios, separated by commas. Default: those of `make chaos-full`."),
     ] = "",
     folder: Annotated[
         Path | None,

@@ -1,4 +1,4 @@
-"""The commands that run something: run, smoke, drills, all, nightly, replay."""
+"""The commands that run something: run, smoke, drills, full, nightly, replay."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from chaos.cli.options import (
 from chaos.drills.catalogue import DRILL_PAIRS
 from chaos.faults import Mode
 from chaos.history.run_folder import Run
-from chaos.plan.features import FEATURES, GENERATED_FEATURES
+from chaos.plan.features import FEATURES, GENERATED_FEATURES, STORM_FEATURES
 from chaos.plan.generator import ROUND, complete, generate, round_seeds, with_quick_cluster
 from chaos.plan.plan import RunPlan, read_plan
 from chaos.plan.preflight import untestable
@@ -53,12 +53,13 @@ Durability = Annotated[
     ),
 ]
 Fsync = Annotated[bool, typer.Option("--fsync", help="Confirm writes only once they are on disk.")]
+FailFast = Annotated[bool, typer.Option("--fail-fast", help="Stop after the first INVALID run.")]
 Variant = Annotated[
     str | None,
     typer.Option(
         help=f"Features to enable: plain for none, or some of {', '.join(FEATURES)}. Default: "
         "chosen by the seed. The scenario exploratory also accepts "
-        f"{', '.join(GENERATED_FEATURES)}."
+        f"{', '.join(GENERATED_FEATURES)}, and storm {', '.join(STORM_FEATURES)}."
     ),
 ]
 
@@ -106,15 +107,17 @@ def _round(template: RunPlan, number: int, durability: Mode | None) -> list[RunP
 def default_plans(
     template: RunPlan, durability: Mode | None, out: Console, *, quick_cluster: bool = True
 ) -> list[RunPlan]:
-    """Return the runs of `make chaos`: one generated round, and the default scenarios."""
+    """Return the runs of `make chaos-full`: one generated round, and the default scenarios."""
     named = [with_variant(plan) for plan in _plans(CORE, durability, template, out)]
     generated = _round(template, template.seed, durability)
     return [*(map(with_quick_cluster, generated) if quick_cluster else generated), *named]
 
 
-def named_plans(names: list[str], template: RunPlan, out: Console) -> list[RunPlan]:
+def named_plans(
+    names: list[str], template: RunPlan, out: Console, durability: Mode | None = None
+) -> list[RunPlan]:
     """Return one run of each of these scenarios."""
-    return [complete(plan) for plan in _plans(names, None, template, out)]
+    return [complete(plan, durability) for plan in _plans(names, durability, template, out)]
 
 
 def _warn_untestable(plans: list[RunPlan], consequence: str, out: Console) -> None:
@@ -275,9 +278,7 @@ def every(  # noqa: PLR0917 - typer calls it by name
     sentinel_config: SentinelConfig = None,
     verbose: Verbose = False,
     mutation: MutationName = "",
-    fail_fast: Annotated[
-        bool, typer.Option("--fail-fast", help="Stop after the first INVALID run.")
-    ] = False,
+    fail_fast: FailFast = False,
 ) -> None:
     """Run the drills, six random fault schedules and the default scenarios, in about 15 minutes."""
     out = Console()
@@ -417,7 +418,8 @@ def register(app: typer.Typer, epilog: str) -> None:
     app.command(epilog=epilog)(run)
     app.command(epilog=epilog)(smoke)
     app.command(epilog=epilog)(drills)
-    app.command(name="all", epilog=epilog)(every)
+    app.command(name="full", epilog=epilog)(every)
+    app.command(name="all", epilog=epilog, help="The same as `full`.")(every)
     app.command(epilog=epilog)(nightly)
     app.command(epilog=epilog)(replay)
     app.command(epilog="Exit status: 0 every bug was detected, 1 a bug went undetected.")(mutations)

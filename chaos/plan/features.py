@@ -21,6 +21,10 @@ GENERATED_FEATURES = (
     SIGNALS_ONLY,
 )
 """These features rule out some faults, so only runs with generated faults can have them."""
+BEYOND = "beyond"
+"""A storm also draws faults that its durability does not promise to survive."""
+FIVE_HOSTS = "five-hosts"
+STORM_FEATURES = (BEYOND, FIVE_HOSTS)
 REQUEST_AGE_MS = 16_000
 """The servers' ``max_request_age_ms`` under the short-retention feature: just above the client's
 default timeout. The ids of finished tasks must be kept for at least this long plus twice

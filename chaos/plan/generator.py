@@ -14,12 +14,14 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from chaos.faults import KINDS, FaultRow, Kind, Mode
 from chaos.faults import kind as kind_named
 from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS, Topology
 from chaos.faults.nemesis import Schedule, Step, draw
 from chaos.plan.features import (
+    BEYOND,
     ONE_SCHEDULER,
     SIGNALS_ONLY,
     STRONGER_DEFAULT,
@@ -28,14 +30,14 @@ from chaos.plan.features import (
 )
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import can_inject
-from chaos.plan.scenarios.catalogue import EXPLORATORY
+from chaos.plan.scenarios.catalogue import EXPLORATORY, STORM
 from chaos.plan.scenarios.scenario import Possible, works_despite
 from chaos.plan.variants import PLAIN, with_variant
 from chaos.workloads import OPERATORS, REMINDERS, RETRIES, WORKLOADS
 
 ROUND = 6
 HOLD_MAX = 3.0
-"""Limits how long a fault lasts, in multiples of down-after, to keep `make chaos` short."""
+"""Limits how long a fault lasts, in multiples of down-after, to keep a round short."""
 BESIDE = 5.0
 """How long random faults hit ddq's processes and connections, in multiples of down-after. They
 follow the run's first fault of a ddq process, and run in parallel with the store's faults."""
@@ -195,10 +197,18 @@ def _short(kind: Kind) -> Kind:
 def complete(plan: RunPlan, mode: Mode | None = None, variant: str | None = None) -> RunPlan:
     """Return the plan with its seed's choices filled in.
 
-    A scripted scenario gets only its variant. For the generated scenario, see ``generate``.
+    A scripted scenario gets only its variant, and a storm also its schedule. For the generated
+    scenario, see ``generate``.
     """
     if plan.scenario == EXPLORATORY.name:
         return generate(plan, mode, variant)
+    if plan.scenario == STORM.name:
+        is_beyond = BEYOND in (variant or "").split(",")
+        storm = replace(STORM, duration_s=plan.duration_s, beyond=is_beyond)
+        drawn = storm.schedule(
+            plan.seed, plan.down_after_ms, plan.mode, partial(_is_playable, plan)
+        )
+        plan = replace(plan, schedules=(drawn,))
     return with_variant(plan, variant)
 
 
@@ -219,8 +229,8 @@ def playable(plan: RunPlan) -> RunPlan:
     A run saves only the schedules that it has started, so the saved plan of a run that failed
     before its first fault has none.
     """
-    if plan.scenario == EXPLORATORY.name and not plan.schedules:
-        return generate(plan, plan.mode, ",".join(plan.variant) or PLAIN)
+    if plan.scenario in {EXPLORATORY.name, STORM.name} and not plan.schedules:
+        return complete(plan, plan.mode, ",".join(plan.variant) or PLAIN)
     return plan
 
 
@@ -338,12 +348,16 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
     yield from (each for each in (*middle, *end) if any(each.tracks))
 
 
+def _is_playable(plan: RunPlan, kind: Kind, target: str) -> bool:
+    return (plan.fsync or not kind.fsync) and can_inject(plan.cluster, kind, target)
+
+
 def _possible(plan: RunPlan) -> Possible:
     """Return a predicate: can this machine inject a fault, and must the deployment survive it?"""
     deployed = topology(plan)
 
     def possible(kind: Kind, target: str) -> bool:
-        if (kind.fsync and not plan.fsync) or not can_inject(plan.cluster, kind, target):
+        if not (kind.topologies and _is_playable(plan, kind, target)):
             return False
         if target in PROCESS_TARGETS:
             return not (ONE_SCHEDULER in plan.variant and target.startswith("scheduler"))

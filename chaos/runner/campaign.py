@@ -56,7 +56,7 @@ WHOLE_GATES = {
     "unknowns later proved applied": 1.0,
     "unknowns later proved absent": 1.0,
 }
-"""The minimum count of each event, summed over all runs of `make chaos`."""
+"""The minimum count of each event, summed over all runs of `make chaos-full`."""
 
 
 class RunOutcome(msgspec.Struct):

@@ -5,6 +5,7 @@ As in Jepsen, that function is called the *nemesis*. It plays *schedules*, timed
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Iterable
 from dataclasses import replace
@@ -17,13 +18,14 @@ from chaos.faults import kind
 from chaos.faults.nemesis import Schedule, Step, play
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import LEFT_OUT
-from chaos.plan.scenarios.catalogue import scenario
+from chaos.plan.scenarios.catalogue import STORM, scenario
 from chaos.plan.scenarios.scenario import SCHEDULES_FOR_FAILOVERS_MAX_COUNT, Scenario
 from chaos.runner.application import application_gates
 from chaos.runner.errors import leaves
 from chaos.runner.lifecycle import Driver, Timing
 from chaos.runner.sentinel_rest import rest_sentinels
 from chaos.runner.session import Experiment, RecordedSession
+from chaos.runner.storm import play_storm
 from chaos.workloads import find_workload
 
 TIMING = Timing(before_s=1.0, after_s=1.0)
@@ -89,7 +91,10 @@ def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
                 if chosen.rests_sentinels and session.played[1:]:
                     await rest_sentinels(session)
                 context = session.deployment.context
-                await play(schedule, context, session.faults.record, session.staying)
+                if chosen is STORM:
+                    await play_storm(session, schedule)
+                else:
+                    await play(schedule, context, session.faults.record, session.staying)
             except* (ClusterError, ReplyError, OSError) as errors:
                 early = [f"the faults ended early: {error}" for error in leaves(errors)]
             session.problems += early
@@ -118,19 +123,20 @@ async def _schedules(
     cluster = deployment.cluster
     coordinates = not isinstance(cluster, SentinelCluster) or await cluster.can_coordinate()
 
-    def possible(step: Step) -> bool:
-        why = kind(step.kind).unavailable(deployment.context, step.target)
-        if step.kind == "failover" and not coordinates:
+    @functools.cache
+    def possible(name: str, target: str) -> bool:
+        why = kind(name).unavailable(deployment.context, target)
+        if name == "failover" and not coordinates:
             why = "a coordinated failover needs Valkey 9"
         if why is not None:
-            line = f"{LEFT_OUT}{step.kind} {step.target} in {plan.name} ({why})"
+            line = f"{LEFT_OUT}{name} {target} in {plan.name} ({why})"
             session.console.print(line, highlight=False, soft_wrap=True, markup=False)
         return why is None
 
-    kept = (
-        replace(each, tracks=tuple(tuple(filter(possible, track)) for track in each.tracks))
-        for each in plan.schedules
-    )
+    def available(track: tuple[Step, ...]) -> tuple[Step, ...]:
+        return tuple(step for step in track if possible(step.kind, step.target))
+
+    kept = (replace(each, tracks=tuple(map(available, each.tracks))) for each in plan.schedules)
     return [each for each in kept if each.steps]
 
 

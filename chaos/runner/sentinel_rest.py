@@ -29,9 +29,14 @@ async def rest_sentinels(session: RecordedSession) -> None:
                 async with session.faults.step("restart", f"Sentinel {sentinel.name}"):
                     await cluster.kill(sentinel)
                     await cluster.restart(sentinel)
-        await cluster.until(lambda: _are_at_rest(cluster), 60.0, "an election does not end")
+        await until_elections_end(cluster)
         await session.check_health()
     await session.faults.probe()
+
+
+async def until_elections_end(cluster: SentinelCluster) -> None:
+    """Wait until all Sentinels name one master and run no election; ClusterError on timeout."""
+    await cluster.until(lambda: _are_at_rest(cluster), 60.0, "an election does not end")
 
 
 async def _is_in_tilt(cluster: SentinelCluster, sentinel: StoreNode) -> bool:

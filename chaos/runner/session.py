@@ -158,7 +158,9 @@ class RecordedSession:
         if experiment.end_to_end:
             self._application = ddq_application(plan, self.ddq, self._run)
             targets = {**deployment.context.processes, "worker": self._application.busy_worker}
-            context = replace(deployment.context, processes=targets)
+            context = replace(
+                deployment.context, processes=targets, confirmed_write=self.faults.probe
+            )
             self.deployment = replace(deployment, context=context)
             if (design := generated_design(plan)) is not None:
                 self._stops = CalmStops(plan, design, self.ddq, self._application, writer)
@@ -400,6 +402,11 @@ class RecordedSession:
             return
         await self.deployment.cluster.wait_until_in_sync(self._experiment.health_timeout_s)
         await self.deployment.system.wait_until_serving(self._experiment.health_timeout_s)
+
+    @property
+    def failovers_count(self) -> int:
+        """Return the number of failovers so far, counting those without a write between as one."""
+        return self._progress.failovers
 
     async def sees_failovers(self, count: int, timeout_s: float) -> bool:
         """Wait until the run has recorded ``count`` failovers; return False on timeout."""

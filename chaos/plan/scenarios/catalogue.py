@@ -14,6 +14,7 @@ from chaos.plan.scenarios.connections import CONNECTIONS
 from chaos.plan.scenarios.generated import GeneratedScenario
 from chaos.plan.scenarios.hosts import HOSTS
 from chaos.plan.scenarios.scenario import Scenario, ScriptedScenario, step, times
+from chaos.plan.scenarios.storm import StormScenario
 from chaos.workloads import WORKLOADS
 
 REGRESSION: tuple[ScriptedScenario, ...] = (
@@ -179,6 +180,18 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
         failovers=2,
     ),
     ScriptedScenario(
+        "forced-promotions",
+        "ALL loses no confirmed write when an operator promotes a lagging replica, or promotes a "
+        "replica without the Sentinels",
+        lambda _: [
+            [
+                step("failover-lagging", "replica", 2.5),
+                step("promote", "replica", 1.0, wait=2.0, followed=True),
+            ]
+        ],
+        failovers=1,
+    ),
+    ScriptedScenario(
         "endpoint-moves",
         "ALL loses no confirmed write behind a redis:// primary endpoint that switches to each new "
         "master after a delay",
@@ -244,6 +257,18 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
         ],
         workload="cancel-race",
         gates={"cancels that beat the promotion": 20, "cancels that the promotion beat": 20},
+    ),
+    ScriptedScenario(
+        "scheduler-leader-cut-off",
+        "a promote that reaches the store after a standby has taken over moves no task",
+        lambda rng: [
+            [
+                step("depose", "leader-store", hold, wait=2.0, settle=False)
+                for hold in times(rng, 3, 0.0, 0.3)
+            ]
+        ],
+        workload="cancel-race",
+        duration_s=20.0,
     ),
     ScriptedScenario(
         "scheduler-leader-killed",
@@ -448,6 +473,15 @@ EXPLORATORY = GeneratedScenario(
     "ddq keeps its promises in whatever application, faults and maintenance the seed generates",
 )
 
+STORM = StormScenario(
+    "storm",
+    "ddq keeps its promises when faults follow each other without time to recover",
+    workload="reminders",
+    duration_s=90.0,
+    failovers=12,
+    gates={"faults verified": 30},
+)
+
 FAILOVER = ScriptedScenario(
     "failover",
     "repeated kills of the master lose no more than the durability mode allows",
@@ -458,7 +492,7 @@ FAILOVER = ScriptedScenario(
 
 SMOKE = ("master-killed", "scheduler-leader-stopped")
 SCENARIOS: Mapping[str, Scenario] = {
-    each.name: each for each in (*REGRESSION, EXPLORATORY, FAILOVER)
+    each.name: each for each in (*REGRESSION, EXPLORATORY, STORM, FAILOVER)
 }
 CORE = tuple(each.name for each in REGRESSION if each.core)
 

@@ -1,6 +1,6 @@
 """Scenarios of ddq's processes, and of the connections between them and the store.
 
-These run in the nightly campaign, not in `make chaos`.
+These run in the nightly campaign, not in `make chaos-full`.
 """
 
 from __future__ import annotations

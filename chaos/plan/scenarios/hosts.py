@@ -1,6 +1,6 @@
 """Scenarios of whole hosts: their power, disks, clocks and network, and their operator's work.
 
-These run in the nightly campaign, not in `make chaos`.
+These run in the nightly campaign, not in `make chaos-full`.
 """
 
 from __future__ import annotations

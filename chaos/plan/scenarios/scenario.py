@@ -45,7 +45,7 @@ class Scenario(ABC):
         failovers: how many failovers the run needs, each with writes before and after it.
         gates: minimum counts for a VALID verdict, which add to or override those of every run;
             see chaos/checker/gates.py.
-        core: whether the scenario is part of `make chaos`.
+        core: whether the scenario is part of `make chaos-full`.
         features: the names that ``--variant`` accepts.
         rate_share: the fraction of the plan's rate at which the recorded workload runs.
         allows_child_processes: whether the feature ``processes`` may be used, which gives the

@@ -42,7 +42,9 @@ class FaultRecorder:
             ``staying``.
         staying: faults that are deliberately left in place; ddq must work despite them.
         not_available: maps each fault that this deployment cannot inject to the reason.
-        did_not_happen: maps each fault whose effect could not be verified to the reason.
+        did_not_happen: maps each fault whose effect could not be verified to the reason, except for
+            steps that may be given up. The history records those as not verified.
+        verified: how many faults of each kind have had their effect.
         unserved: an error message for each call of ``probe`` that timed out.
     """
 
@@ -64,6 +66,7 @@ class FaultRecorder:
         self.staying: set[str] = set()
         self.not_available: dict[str, str] = {}
         self.did_not_happen: dict[str, str] = {}
+        self.verified: Counter[str] = Counter()
         self.unserved: list[str] = []
 
     @asynccontextmanager
@@ -109,11 +112,12 @@ class FaultRecorder:
                 self.staying.add(event.number)
             case FaultPhase.VERIFIED:
                 self._happened[event.number] = True
+                self.verified[event.step.kind] += 1
             case FaultPhase.NOT_AVAILABLE:
                 self.not_available[name] = str(event.evidence.get("why", ""))
                 if event.number in self._happened:
                     self._end(event)
-            case FaultPhase.DID_NOT_HAPPEN:
+            case FaultPhase.DID_NOT_HAPPEN if not event.step.limit_ms:
                 self.did_not_happen[f"{event.number} {name}"] = str(event.evidence.get("why", ""))
             case FaultPhase.HEALED | FaultPhase.STAYS if event.number in self._happened:
                 assert self._group is not None
