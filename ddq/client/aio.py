@@ -17,6 +17,9 @@ class Client(StreamCalls, TopicCalls, WorkerCalls):
         async with Client("127.0.0.1:50051") as client:
             await client.enqueue("mail", b"hello", delay=timedelta(seconds=90))
 
+    Close the client before its event loop ends. Otherwise gRPC may log "Event loop is closed" in
+    another loop of the process.
+
     The client retries a request until it succeeds, fails permanently or times out. Retries use the
     same ids, so they have no second effect. A write raises OutcomeUnknown if it may or may not have
     taken effect; after any other DdqError it has had no effect. An argument of the wrong type

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 
 from ddq import errors
 from ddq.client import Client, SyncClient
+from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import serving
 
 ROUNDS = 50
@@ -19,14 +22,16 @@ ROUNDS = 50
 @pytest.fixture
 async def hanging():
     """A server that answers no Retrieve; it releases ``arrived`` for each."""
-    async with serving() as server:
+    async with contextlib.AsyncExitStack() as stack:
+        server = await stack.enter_async_context(serving())
+        server.stop = stack.aclose
         server.arrived = asyncio.Semaphore(0)
 
         async def hang(_):
             server.arrived.release()
             await asyncio.Event().wait()
 
-        server.script["Retrieve"] = [hang]
+        server.script["Retrieve"] = server.script["StreamRetrieve"] = [hang]
         yield server
 
 
@@ -60,6 +65,84 @@ async def test_closing_with_a_call_in_flight_is_quiet(hanging, caplog, kind, lat
     logged = [record for record in caplog.records if record.name == "asyncio"]
     assert len(logged) <= late_reports_max, caplog.text
     assert all(str(record.exc_info[1]) == "Event loop is closed" for record in logged), caplog.text
+
+
+async def unread_stream(client, server):
+    stream = await client.open_stream()
+    await server.arrived.acquire()
+    return stream
+
+
+async def failed_stream(client, server):
+    stream = await unread_stream(client, server)
+    await server.stop()
+    with pytest.raises(errors.TransportError) as raised:
+        await stream.read()
+    return raised
+
+
+async def multiplexed_calls(client, server):
+    server.script["GetTask"] = [pb.GetTaskResponse()]
+    while not server._streams:
+        with contextlib.suppress(errors.DdqError):
+            await client.get_task("mail", "a")
+
+
+async def cancelled_call(client, server):
+    call = asyncio.create_task(client.retrieve("mail"))
+    await server.arrived.acquire()
+    call.cancel()
+    await asyncio.wait([call])
+    return call
+
+
+@pytest.mark.parametrize("use", [unread_stream, failed_stream, multiplexed_calls, cancelled_call])
+async def test_closing_in_an_outage_ends_the_connectivity_watch(hanging, use, monkeypatch, request):
+    """gRPC would report to a pending watch later, when its event loop may be closed."""
+    monkeypatch.setattr("ddq.client.rpc.channel.WATCH_END_S", 10.0)
+    monkeypatch.setattr("ddq.client.rpc.multiplex.BUSY_S", 60.0)
+    gc.disable()
+    request.addfinalizer(gc.enable)
+    async with Client(hanging.address) as client:
+        _kept_by_the_application = await use(client, hanging)
+        await hanging.stop()
+        channel, failing = client._connection._channel, grpc.ChannelConnectivity.TRANSIENT_FAILURE
+        while (state := channel.raw.get_state(try_to_connect=True)) is not failing:
+            await channel.changed(state)
+        watch = channel.changed(failing)
+        await asyncio.sleep(0)
+    await asyncio.wait([watch])
+    assert not watch.cancelled()
+
+
+async def test_a_stream_keeps_its_error_after_the_close(hanging):
+    hanging.script["StreamRetrieve"] = [grpc.StatusCode.UNAVAILABLE]
+    async with Client(hanging.address) as client:
+        stream = await client.open_stream()
+        with pytest.raises(errors.TransportError, match="the transport failed"):
+            await stream.read()
+    assert not await stream.has_begun()
+    await stream.write(pb.StreamRetrieveRequest())
+    await stream.close_requests()
+    stream.cancel()
+    with pytest.raises(errors.TransportError, match="the transport failed"):
+        await stream.read()
+
+
+async def test_a_cancelled_close_still_waits_for_grpc(hanging, monkeypatch):
+    flushed = []
+
+    async def flush(address):
+        await asyncio.sleep(0)
+        flushed.append(address)
+
+    monkeypatch.setattr("ddq.client.rpc.channel._flush_completions", flush)
+    closing = asyncio.create_task(Client(hanging.address).close())
+    await asyncio.sleep(0)
+    closing.cancel()
+    await asyncio.wait([closing])
+    assert closing.cancelled()
+    assert flushed
 
 
 def test_closed_clients_are_freed_and_leave_no_event_loops():

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+import weakref
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import grpc
@@ -14,6 +15,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from ddq.client.rpc.multiplex import Multiplexer
 from ddq.client.rpc.status import Failure
+from ddq.client.rpc.stream_handle import StreamHandle, drop_frames
 from ddq.v1.delay_queue_admin_service_pb2_grpc import DelayQueueAdminServiceStub
 from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceStub
 
@@ -44,6 +46,9 @@ class Channel:
             else grpc.aio.secure_channel(address, credentials, options=options)
         )
         self.queue = DelayQueueServiceStub(self.raw)
+        self._streams: weakref.WeakSet[StreamHandle] = weakref.WeakSet()
+        for name in ("StreamCalls", "StreamRetrieve"):
+            setattr(self.queue, name, _with_handles(getattr(self.queue, name), self._streams))
         self.admin = DelayQueueAdminServiceStub(self.raw)
         self.health: Any = HealthStub(self.raw)
         self.responses_count = 0
@@ -67,9 +72,11 @@ class Channel:
         try:
             await self.health.Check(HealthCheckRequest(), timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
-            # In Python 3.12 the traceback forms a cycle with the caller's frame. It would keep the
-            # call alive, and gRPC does not finish closing a channel that still has one.
-            return error.with_traceback(None)
+            drop_frames(error)
+            return error
+        except asyncio.CancelledError as error:
+            drop_frames(error)
+            raise
         return None
 
     async def responds(self, timeout_s: float) -> bool:
@@ -107,12 +114,27 @@ class Channel:
         if self._probe is not None:
             self._probe.cancel()
         await self.raw.close(grace=grace_s)
+        for stream in tuple(self._streams):
+            await stream.release()
         if self._watch is not None:
             # gRPC reports the close to the watch, even a cancelled one. If this event loop were
             # closed by then, another loop of the process would log a traceback.
             await asyncio.wait([self._watch], timeout=WATCH_END_S)
             self._watch.cancel()
         await _flush_completions(self._address)
+
+
+def _with_handles(
+    method: Callable[..., Any], handles: weakref.WeakSet[StreamHandle]
+) -> Callable[..., StreamHandle]:
+    """Make a stub's streaming method return handles, and add each handle to ``handles``."""
+
+    def open_stream(**options: Any) -> StreamHandle:
+        handle = StreamHandle(method(**options))
+        handles.add(handle)
+        return handle
+
+    return open_stream
 
 
 async def _flush_completions(address: str) -> None:

@@ -26,6 +26,7 @@ from ddq.client.rpc.status import (
     not_connected,
     transport_failure,
 )
+from ddq.client.rpc.stream_handle import drop_frames
 from ddq.config import MIB
 from ddq.errors import DdqError, PermissionDenied, Unauthenticated
 
@@ -153,6 +154,14 @@ class Connection:
             return
         for task in self._tasks:
             task.cancel()
+        try:
+            await self._close_channels()
+        except asyncio.CancelledError:
+            # The event loop may be about to close, and gRPC has yet to report the cancelled calls.
+            await self._close_channels()
+            raise
+
+    async def _close_channels(self) -> None:
         for channel in (self._channel, *self._draining):
             await channel.close(_CLOSED)
 
@@ -251,6 +260,7 @@ class Connection:
             async with move:
                 response = await method(request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
+            drop_frames(error)
             failure = failure_of_rpc_error(error)
         except AttemptFailedError as failed:
             failure = failed.failure
@@ -258,7 +268,8 @@ class Connection:
             failure = _unanswered() if channel is self._channel else _replaced()
             channel.leave_streams()
             self.limits.exceeded(request, min(limit_s, loop.time() - sent_s), timeout_s)
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as error:
+            drop_frames(error)
             # A channel that is closed cancels its calls, which looks the same as the caller's own
             # cancellation; that one must pass through.
             task = asyncio.current_task()
