@@ -1,51 +1,67 @@
-"""Drills the loops of the replication barrier. Each drill makes a single request."""
+"""Drills the loops of the replication barrier. No request helps a loop to resume."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import math
 
-from chaos.drills.stage import Stage, script
+from chaos.drills.servers import DATA, SENTINELS
+from chaos.drills.stage import Stage, script, until
 from chaos.drills.wire import command
 from ddq.errors import DdqError
 from ddq.store.barrier import Barrier
+from ddq.store.pipeline.router import Router
 from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.lifecycle import store_call
 from ddq.store.schema.keys import TOPICS, heartbeat_key
 from ddq.store.schema.scripts import default_scripts
-from ddq.task import Durability
+from ddq.store.topology import Node
+from ddq.task import Durability, TopicSettings
 
 _BEATS_COUNT = 3
 """More barriers than one request sends, even if the store has to be sent the script's source."""
 _REQUEST_TIMEOUT_S = 600.0
+_SETTLED_S = 3.0
+"""A new chain has ruled out an election after this long, if all Sentinels respond."""
+_KEY = heartbeat_key(TOPICS)
 
 
 async def heartbeat(stage: Stage) -> None:
     """Fail the heartbeats of an idle chain."""
-    await _open_chain(stage)
+    router = await _open_chain(stage)
     await _fail_heartbeats(stage)
+    await _write_without_a_host(stage, router)
 
 
 async def chain_start(stage: Stage) -> None:
     """Break an idle chain, and fail the heartbeats that are to start the next chain."""
-    await _open_chain(stage)
+    router = await _open_chain(stage)
     stage.wire.disconnect()
     await _fail_heartbeats(stage)
+    await _write_without_a_host(stage, router)
 
 
 async def held_reply(stage: Stage) -> None:
-    """Fail the heartbeats for a held reply. They must continue, or the request must fail."""
-    request = stage.start(_request(stage, Durability.ALL, data_nodes="5"))
+    """Fail the heartbeats for a held reply. The request must fail, or be confirmed later."""
+    request = stage.start(_request(stage.open(data_nodes="5").router, Durability.ALL))
     await stage.wire.sent(command("WAIT"), _BEATS_COUNT)
     beats = stage.start(_fail_heartbeats(stage))
     await asyncio.wait([request, beats], return_when=asyncio.FIRST_COMPLETED)
+    if request.done():
+        assert not request.result(), "a write was confirmed at ALL without two replicas"
+        return
+    master = stage.servers.data[DATA[0].port]
+    master.attached += [Node(DATA[0].host, port) for port in (7004, 7005)]
+    master.acked_count = len(master.attached)
+    assert await request, "the write failed although all replicas confirmed it"
 
 
 async def elections(stage: Stage) -> None:
     """Fail the queries with which a new chain rules out an election."""
     stage.wire.fail(command("SENTINEL", "IS-MASTER-DOWN-BY-ADDR"))
-    await _open_chain(stage)
+    router = await _open_chain(stage)
     await stage.wire.retried()
+    await _write_without_a_host(stage, router)
 
 
 async def chain_keeper(stage: Stage) -> None:
@@ -55,34 +71,63 @@ async def chain_keeper(stage: Stage) -> None:
     await store.topics.probe(store_call(store))
     stage.wire.fail(script("heartbeat"))
     stage.start(keep_chains(store.router, store.settings))
-    await stage.wire.retried()
+    await _until_heartbeat_is_stored(stage)
 
 
 async def chain_topics(stage: Stage) -> None:
-    """Fail the search for QUORUM topics, on a server with another default."""
+    """Fail the search for QUORUM topics on a server with another default. A chain must start."""
+    creator, settings = stage.open(), TopicSettings(durability=Durability.QUORUM)
+    await creator.topics.create("drill", 1, settings, store_call(creator))
+    await creator.close()
+    record = stage.servers.store.hget(TOPICS, "drill")
+    stage.servers.data[DATA[0].port].replies["HSCAN"] = ["0", ["drill", record]]
     store = stage.open()
     stage.wire.fail(command("HSCAN"))
     stage.start(keep_chains(store.router, store.settings))
-    await stage.wire.retried()
+    await _until_heartbeat_is_stored(stage)
 
 
-async def _request(stage: Stage, durability: Durability, **settings: str) -> None:
+async def _request(router: Router, durability: Durability) -> bool:
+    """Write once, and return whether the write was confirmed."""
     deadline_s = asyncio.get_running_loop().time() + _REQUEST_TIMEOUT_S
-    router, keys = stage.open(**settings).router, [heartbeat_key(TOPICS)]
-    with contextlib.suppress(DdqError):
-        await router.run(default_scripts()["heartbeat"], keys, [], deadline_s, Barrier(durability))
+    try:
+        await router.run(
+            default_scripts()["heartbeat"], [_KEY], [], deadline_s, Barrier(durability)
+        )
+    except DdqError:
+        return False
+    return True
 
 
-async def _open_chain(stage: Stage) -> None:
-    request = asyncio.create_task(_request(stage, Durability.QUORUM))
+async def _open_chain(stage: Stage) -> Router:
+    router = stage.open().router
+    request = asyncio.create_task(_request(router, Durability.QUORUM))
     try:
         await stage.wire.sent(command("WAIT"), _BEATS_COUNT)
     finally:
         # Abandon the request: while a host is down, a new chain confirms nothing for 17.8 s.
         request.cancel()
+    return router
 
 
 async def _fail_heartbeats(stage: Stage) -> None:
     stage.wire.fail(script("heartbeat"))
-    await stage.wire.retried()
+    await _until_heartbeat_is_stored(stage)
     await stage.wire.sent(command("WAIT"), _BEATS_COUNT)
+
+
+async def _until_heartbeat_is_stored(stage: Stage) -> None:
+    """Wait for a write after the errors. Without a write, WAIT shows nothing about the replicas."""
+    await stage.wire.failed()
+    stage.servers.store.delete(_KEY)
+    await stage.wire.retried()
+    await until(lambda: stage.servers.store.exists(_KEY))
+
+
+async def _write_without_a_host(stage: Stage, router: Router) -> None:
+    """Lose a host, and write. Without a chain, the write would wait longer than the drill may."""
+    await asyncio.sleep(_SETTLED_S)
+    master = stage.servers.data[DATA[0].port]
+    master.attached, master.acked_count = [DATA[1]], 1
+    stage.servers.sentinels[SENTINELS[2].port].silent_until_s = math.inf
+    assert await _request(router, Durability.QUORUM), "a write failed after the loss of one host"

@@ -8,7 +8,7 @@ from itertools import product
 import msgspec
 
 SILENCE_MAX_S = 10.0
-"""A loop has stopped if it does not resume this long after its last error. The longest pause of a
+"""A loop has stopped if it has had no effect this long after its last error. The longest pause of a
 correct loop is 7 s: a timeout of 2 s, and then the 5 s between two checks of an endpoint."""
 LONG_SERIES_COUNT = 12
 """This many errors in a row reveal a retry that gives up, or whose backoff has no limit."""
@@ -106,21 +106,6 @@ class Loop(Enum):
         """Return the number of errors in each series that the loop gets."""
         is_periodic = self.silence_max_s > SILENCE_MAX_S
         return (self.errors_count,) if is_periodic else (self.errors_count, LONG_SERIES_COUNT)
-
-
-WITH_TASKS = (
-    Loop.REGISTRY,
-    Loop.TOPIC_LOOKUP,
-    Loop.SCAN,
-    Loop.LEADERSHIP,
-    Loop.TAKEOVER,
-    Loop.PROMOTION,
-    Loop.REAPING,
-    Loop.RESCAN,
-    Loop.EXPIRY,
-    Loop.CLEANUP,
-)
-"""The drills that store a task, and therefore need a database each."""
 
 
 DOWN_AFTER_S = 2.0

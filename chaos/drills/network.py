@@ -28,7 +28,6 @@ from chaos.drills.servers import (
 from chaos.drills.stage import Drill, Outcome, Stage, script
 from chaos.drills.virtual_time import VirtualLoop
 from chaos.drills.wire import ERROR_SCRIPT, Command, Wire, parse_commands
-from ddq.store.schema.keys import WORKERS
 from ddq.store.topology.url import parse_store_url
 
 LATENCY_S = 0.001
@@ -60,6 +59,12 @@ class Network:
         self.own_server = OwnServer()
         self._transports: list[_Transport] = []
 
+    @property
+    def store(self) -> redis.Redis:
+        """Return the real store that runs the scripts."""
+        assert self._store is not None, "this drill needs a real store"
+        return self._store
+
     def publish(self, server: Server, channel: str, message: str) -> None:
         """Send a message to the subscribers of one server's channel."""
         for transport in self._transports:
@@ -90,7 +95,7 @@ class Network:
             return await wire.connect(port or host, opened)
 
         async def played() -> Outcome:
-            stage = Stage(parse_store_url(URLS[topology]), wire)
+            stage = Stage(parse_store_url(URLS[topology]), wire, self)
             outcome = await stage.play(drill, silence_max_s)
             # Let the node's check of its addresses finish.
             await asyncio.sleep(SILENCE_MAX_S)
@@ -105,6 +110,7 @@ class Network:
             mock.patch.multiple(loop, create_connection=connect, create_unix_connection=connect),
             mock.patch("ddq.store.worker_directory.monotonic", loop.time),
             mock.patch("ddq.server.workers.tracker.monotonic", loop.time),
+            mock.patch("ddq.scheduler.worker_gauges.time", SimpleNamespace(monotonic=loop.time)),
             asyncio.Runner(loop_factory=lambda: loop) as runner,
         ):
             return runner.run(played())
@@ -169,7 +175,5 @@ class _Transport(asyncio.Transport):
                 return ReplyError("NOSCRIPT the script is not cached")
         if _IS_REGISTRY(sent):
             return ["OK", [0, "", 0], [0, 0, 1, 0, 0, 0]]
-        if WORKERS in words:
-            return [["0", "0"], []]
         common = {"CLIENT": "OK", "PING": ["pong", ""], "SUBSCRIBE": ["subscribe", words[-1], 1]}
         return common.get(words[0]) or self._server.answer(words)

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
+import json
 from pathlib import Path
 from typing import Any
 
-from chaos.drills.servers import DATA
-from chaos.drills.stage import Drill, Stage
+from chaos.drills.servers import DATA, Status
+from chaos.drills.stage import Drill, Stage, until
 from chaos.drills.wire import Matcher, command
 from ddq.node.config import DEFAULTS, Directives
 from ddq.node.decision import Follow
 from ddq.node.hidden import HiddenServer
-from ddq.node.position import Position
+from ddq.node.position import Position, State
 from ddq.node.run import NodeOptions, wait_for_role
 from ddq.node.sentinels import Sentinels
 from ddq.node.startup import Startup
 
 ASKS_SENTINEL = command("SENTINEL", "MASTER")
+_MASTER = str(DATA[0])
 _IP, _PORT = "127.0.0.1", 1
 """The node's own address, to which nothing connects."""
 
@@ -26,7 +27,7 @@ class _LoadedServer(HiddenServer):
     """Stands for a server that has loaded its data."""
 
     def __init__(self, *, empty: bool) -> None:
-        self.follows = asyncio.Event()
+        self.follows: str | None = None
         self._empty = empty
 
     async def info(self) -> dict[str, Any]:
@@ -42,21 +43,26 @@ class _LoadedServer(HiddenServer):
         return False
 
     async def follow(self, master: str | None) -> None:
-        if master:
-            self.follows.set()
+        self.follows = master
 
 
 async def role_wait(stage: Stage) -> None:
     """Fail the queries to the Sentinels that precede the start of the server."""
     stage.wire.fail(ASKS_SENTINEL)
-    await wait_for_role(NodeOptions(Path(), _IP, _PORT, _sentinels(stage), Path()))
+    role = await wait_for_role(NodeOptions(Path(), _IP, _PORT, _sentinels(stage), Path()))
+    assert role == Follow(_MASTER), f"the node chose {role}"
 
 
 async def announcement(stage: Stage) -> None:
-    """Fail the queries to the Sentinels while the server loads its data."""
+    """Fail a loading node's queries to new Sentinels. The waiting master must hear of the node."""
+    master = stage.servers.data[DATA[0].port]
+    master.replies["DDQ-POSITION"] = Status(json.dumps({"state": State.LOADING.name}))
+    for sentinel in stage.servers.sentinels.values():
+        sentinel.replicas_count = 0
     stage.wire.fail(ASKS_SENTINEL)
     stage.start(startup(stage, _LoadedServer(empty=True)).announce_while_loading())
     await stage.wire.retried()
+    await until(lambda: f"{_IP}:{_PORT}" in master.heard)
 
 
 def following(request: Matcher) -> Drill:
@@ -66,7 +72,7 @@ def following(request: Matcher) -> Drill:
         server = _LoadedServer(empty=True)
         stage.wire.fail(request)
         stage.start(startup(stage, server).until_chosen())
-        await server.follows.wait()
+        await until(lambda: server.follows == _MASTER)
 
     return drill
 
@@ -74,8 +80,10 @@ def following(request: Matcher) -> Drill:
 async def comparison(stage: Stage) -> None:
     """Fail the read with which a node checks the master's data before it gives up its own."""
     stage.wire.fail(command("GET"))
-    stage.start(startup(stage, _LoadedServer(empty=False)).until_chosen())
+    server = _LoadedServer(empty=False)
+    stage.start(startup(stage, server).until_chosen())
     await stage.wire.retried()
+    await until(lambda: server.follows == _MASTER)
 
 
 def synchronizing(request: Matcher, after: Matcher | None = None) -> Drill:
@@ -91,7 +99,9 @@ def synchronizing(request: Matcher, after: Matcher | None = None) -> Drill:
             await stage.wire.sent(after)
         stage.wire.fail(request)
         role = await node.until_synchronized()
-        assert role == Follow(str(DATA[0])), f"the node chose {role}"
+        assert role == Follow(_MASTER), f"the node chose {role}"
+        follows = stage.servers.own_server.follows
+        assert follows == _MASTER, f"the server follows {follows or 'no master'}"
 
     return drill
 

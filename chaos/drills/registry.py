@@ -15,7 +15,6 @@ from chaos.drills.catalogue import (
     LONG_SERIES_COUNT,
     LOOP_PAIRS,
     PAUSE_MIN_S,
-    WITH_TASKS,
     Loop,
     Result,
 )
@@ -36,15 +35,15 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.CHAIN_TOPICS: barrier.chain_topics,
     Loop.MASTER_LOOKUP: topologies.watching(command("SENTINEL", "MASTER")),
     Loop.MASTER_PROBE: topologies.watching(topologies.asks_role),
-    Loop.SENTINEL_EVENTS: topologies.watching(command("SUBSCRIBE", "+switch-master")),
+    Loop.SENTINEL_EVENTS: topologies.sentinel_events,
     Loop.HINTS: topologies.hints,
     Loop.STANDBY_HINTS: topologies.standby_hints,
     Loop.HEALTH: topologies.health,
-    Loop.REPLICA_CHECK: topologies.checking(command("INFO", "replication")),
-    Loop.SENTINEL_CHECK: topologies.checking(command("SENTINEL", "MASTER")),
-    Loop.SETTINGS_CHECK: topologies.checking(command("CONFIG")),
+    Loop.REPLICA_CHECK: topologies.replica_check,
+    Loop.SENTINEL_CHECK: topologies.sentinel_check,
+    Loop.SETTINGS_CHECK: topologies.settings_check,
     Loop.WORKER_REPORTS: topologies.worker_reports,
-    Loop.ENDPOINT: topologies.watching(command("ROLE")),
+    Loop.ENDPOINT: topologies.endpoint,
     Loop.SLOTS: topologies.watching(command("CLUSTER", "SLOTS")),
     Loop.LINKS: topologies.links,
     Loop.ROLE_WAIT: node.role_wait,
@@ -87,19 +86,21 @@ def play_loop(pair: str, store: redis.Redis) -> Result:
     """Give a loop each series of one error, until the loop fails to resume.
 
     Args:
-        store: runs the scripts of the drills that store a task. It is emptied.
+        store: runs the scripts. It is emptied.
     """
     loop, error = LOOP_PAIRS[pair]
     if loop not in DRILLS:
         return Result(pair, is_reached=False, problem="it has no row in chaos/drills/registry.py")
     for count in loop.series:
         store.flushall()
-        network = Network(store if loop in WITH_TASKS else None)
+        network = Network(store)
         outcome = network.play(DRILLS[loop], error, count, loop.topology, loop.silence_max_s)
         if not outcome.errors_count:
             return Result(pair, is_reached=False, problem=outcome.crash)
         if not outcome.resumed:
             end = f"did not resume for {outcome.silence_s:g} s"
+            if outcome.has_retried:
+                end = f"retried, but had no effect for {outcome.silence_s:g} s"
             end = f"ended with {outcome.crash}" if outcome.crash else end
             return Result(pair, problem=f"the loop {end} after {outcome.errors_count} error(s)")
         if count == LONG_SERIES_COUNT and outcome.pause_s < PAUSE_MIN_S:

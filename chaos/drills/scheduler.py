@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import asyncio
 
-from chaos.drills.stage import Drill, Stage, script
+from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, script, until
 from chaos.drills.wire import command
 from ddq.scheduler import Scheduler
+from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.hints import DueHint, TopicHint
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.open import Store
 from ddq.store.scheduler_api import NONCE_BYTES
-from ddq.store.schema.keys import ShardId
+from ddq.store.schema.keys import WORKERS, ShardId
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import CancelItem
 from ddq.task import NO_OVERRIDES, Durability, NewTask, Schedule, Topic, TopicSettings
 from ddq.task_options import EXPIRE_AFTER
+from ddq.telemetry.metrics import Metrics
 
 _TOPIC = "drill"
 _TASK = NewTask("task", b"", {}, Schedule(1), NO_OVERRIDES, bytes(16))
 _SETTINGS = TopicSettings(durability=Durability.FAST, tombstone_retention_ms=1)
 _TIMEOUT_S = 5.0
-_POLL_S = 0.05
+_SHARD = ShardId(_TOPIC, 0)
+_INDEXES = ("tasks", "ready", "leases", "dead", "finished")
 _DEAD_LEADERS_LEASE_MS = 3_000
 
 
@@ -34,7 +37,7 @@ def promoting(name: str) -> Drill:
         stage.wire.fail(script(name))
         _start(stage, store)
         await stage.wire.retried()
-        await stage.wire.sent(script("promote"))
+        await _until_only_in(stage, "ready")
 
     return drill
 
@@ -48,22 +51,23 @@ async def topic_lookup(stage: Stage) -> None:
     await _enqueue(store)
     stage.wire.fail(script("registry"))
     scheduler.on_hint(TopicHint(_TOPIC))
-    await stage.wire.sent(script("promote"))
+    await stage.wire.retried()
+    await _until_only_in(stage, "ready")
 
 
 async def takeover(stage: Stage) -> None:
-    """Fail a standby's requests to lead. Once rejected, it must ask again when the lease ends."""
+    """Fail a standby's requests to lead. Once rejected, it must take over when the lease ends."""
     leader = stage.open(leader_lease_ms=_DEAD_LEADERS_LEASE_MS)
-    topic, shard = await _enqueue(leader), ShardId(_TOPIC, 0)
+    topic = await _enqueue(leader)
     await leader.scheduler_api.acquire(
-        topic, shard, None, _call(), nonce=bytes(NONCE_BYTES), rank=0, challenge=False
+        topic, _SHARD, None, _call(), nonce=bytes(NONCE_BYTES), rank=0, challenge=False
     )
-    acquires, promotes = script("acquire"), script("promote")
-    stage.wire.fail(acquires)
+    stage.wire.fail(script("acquire"))
     _start(stage, stage.open())
-    await stage.wire.failed()
-    # The lease runs in real time, so a stall of this process lets the first request succeed.
-    await stage.wire.sent(lambda sent: acquires(sent) or promotes(sent), 2)
+    await stage.wire.retried()
+    # The store's clock is real, so the lease would outlast the standby's wait in virtual time.
+    stage.servers.store.hset(_SHARD.key("control"), "leader_until_ms", "0")
+    await _until_only_in(stage, "ready")
 
 
 async def rescan(stage: Stage) -> None:
@@ -75,7 +79,8 @@ async def rescan(stage: Stage) -> None:
     await _enqueue(store)
     stage.wire.fail(command("SUBSCRIBE"))
     stage.start(store.hints.run())
-    await stage.wire.sent(script("promote"))
+    await stage.wire.retried()
+    await _until_only_in(stage, "ready")
 
 
 async def reaping(stage: Stage) -> None:
@@ -89,10 +94,11 @@ async def reaping(stage: Stage) -> None:
         )
         if leased:
             break
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(POLL_S)
     stage.wire.fail(script("reap"))
-    scheduler.on_hint(DueHint(ShardId(_TOPIC, 0), leased[0].expiry_ms))
+    scheduler.on_hint(DueHint(_SHARD, leased[0].expiry_ms))
     await stage.wire.retried()
+    await _until_only_in(stage, "tasks", "ready")
 
 
 async def expiry(stage: Stage) -> None:
@@ -102,26 +108,47 @@ async def expiry(stage: Stage) -> None:
     stage.wire.fail(script("expire_tasks"))
     _start(stage, store)
     await stage.wire.retried()
+    await _until_only_in(stage, "dead")
 
 
 async def cleanup(stage: Stage) -> None:
     """Fail the script that deletes an old tombstone."""
     store = stage.open()
-    topic, shard = await _enqueue(store), ShardId(_TOPIC, 0)
+    topic = await _enqueue(store)
     await store.jobs.remove(_TOPIC, [CancelItem(_TASK.id)], _call())
     survey = store.scheduler_api.survey
-    while not (await survey(topic, shard, _call())).next_wake_up.collectable:  # noqa: ASYNC110
-        await asyncio.sleep(_POLL_S)
+    while not (await survey(topic, _SHARD, _call())).next_wake_up.collectable:  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
     stage.wire.fail(script("collect"))
     _start(stage, store)
     await stage.wire.retried()
+    await until(lambda: not stage.servers.store.exists(*map(_SHARD.key, ("states", *_INDEXES))))
 
 
 async def worker_count(stage: Stage) -> None:
-    """Fail the read of the workers' directory, and its immediate retry."""
-    stage.wire.fail(command("EVAL"))
-    stage.start(Scheduler(stage.open(sweep_interval_ms=250)).worker_gauges.run())
-    await stage.wire.retried()
+    """Fail the read of the workers' directory, and its retry. The gauge must show a worker."""
+    store = stage.open(Metrics(), sweep_interval_ms=250)
+    await store.topics.create(_TOPIC, 1, _SETTINGS, _call())
+    tracker = WorkerTracker(store)
+    with tracker.leasing("", [_TOPIC]):
+        stage.start(tracker.run())
+        # Only the read has no argument after its key.
+        stage.wire.fail(lambda sent: sent[-1] == WORKERS.encode())
+        scheduler = Scheduler(store)
+        stage.start(scheduler.worker_gauges.run())
+        await stage.wire.retried()
+        # The gauge has only the topics that the scheduler has scanned.
+        stage.start(scheduler.run(asyncio.Event()))
+        await until(lambda: gauge_value(store.metrics.topic_workers, _TOPIC) == 1)
+
+
+async def _until_only_in(stage: Stage, *indexes: str) -> None:
+    """Wait until the store has the task in one of these indexes, and in no other index."""
+
+    def count(names: tuple[str, ...]) -> object:
+        return stage.servers.store.exists(*map(_SHARD.key, names))
+
+    await until(lambda: count(indexes) == 1 and count(_INDEXES) == 1)
 
 
 def _start(stage: Stage, store: Store) -> Scheduler:

@@ -17,6 +17,12 @@ MASTER_NAME = "main"
 Words = tuple[str, ...]
 
 
+class Status(str):
+    """A reply of one line, as a waiting data node sends it."""
+
+    __slots__ = ()
+
+
 class Server(ABC):
     """A fake server.
 
@@ -44,6 +50,8 @@ class DataNode(Server):
         acked_count: how many of them confirm writes.
         rejects_writes: whether scripts get NOREPLICAS. Otherwise they return the node's port.
         is_demoted: whether it has become a replica.
+        links: the reply to CLUSTER LINKS.
+        heard: the addresses of the nodes that have introduced themselves.
         replies: the replies to other commands, by their first word.
     """
 
@@ -52,6 +60,8 @@ class DataNode(Server):
         self.attached = [each for each in DATA if each != node]
         self.acked_count = 2
         self.rejects_writes = self.is_demoted = False
+        self.links: list[object] = []
+        self.heard: set[str] = set()
         self._digests: set[str] = set()
         self.replies: dict[str, object] = {
             "GET": None,
@@ -80,7 +90,9 @@ class DataNode(Server):
                 first, second = ([n.host, n.port, f"id-{n.port}", []] for n in DATA[:2])
                 return [[0, 99, first], [100, 16_383, second]]
             case ("CLUSTER", "LINKS"):
-                return []
+                return self.links
+            case ("DDQ-HELLO", *_, address):
+                self.heard.add(address)
             case ("CLUSTER", "INFO"):
                 return "cluster_state:ok\r\ncluster_current_epoch:1\r\n"
             case ("CLUSTER", "NODES"):
@@ -112,6 +124,7 @@ class Sentinel(Server):
         master, epoch: the node that it names as master, and the epoch of that node's promotion.
         vote: the candidate and the epoch of its newest vote.
         considers_down, leads: whether it considers the master down, and runs a failover.
+        replicas_count: the number of replicas that it knows.
     """
 
     def __init__(self, node: Node) -> None:
@@ -119,6 +132,7 @@ class Sentinel(Server):
         self.master, self.epoch = DATA[0], 0
         self.vote = ("*", 0)
         self.considers_down = self.leads = False
+        self.replicas_count = 2
 
     def answer(self, words: Words) -> object:
         """See ``Server``."""
@@ -133,7 +147,7 @@ class Sentinel(Server):
             "failover-timeout": "10000",
             "quorum": "2",
             "num-other-sentinels": str(len(others)),
-            "num-slaves": "2",
+            "num-slaves": str(self.replicas_count),
         }
         replies = {
             "MYID": f"id-{self._node.port}",
@@ -152,16 +166,17 @@ class OwnServer(Server):
 
     Attributes:
         link: the status of its link to a master, once it follows one.
+        follows: the address of that master; empty if there is none.
     """
 
     def __init__(self) -> None:
         self.link = "up"
-        self.follows = False
+        self.follows = ""
 
     def answer(self, words: Words) -> object:
         """See ``Server``."""
         if words[0] == "REPLICAOF":
-            self.follows = words[1] != "NO"
+            self.follows = "" if words[1] == "NO" else ":".join(words[1:])
         info = {
             "loading": 0,
             "aof_rewrite_in_progress": 0,
@@ -191,6 +206,8 @@ def encode(reply: object) -> bytes:
             return b"$-1\r\n"
         case ReplyError():
             return f"-{reply}\r\n".encode()
+        case Status():
+            return f"+{reply}\r\n".encode()
         case int():
             return b":%d\r\n" % reply
         case str():

@@ -8,16 +8,21 @@ import traceback
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
+
+import redis
+from prometheus_client import Gauge
 
 import ddq
 from chaos.drills.catalogue import DOWN_AFTER_S, SILENCE_MAX_S
+from chaos.drills.servers import DataNode, OwnServer, Sentinel, Server
 from chaos.drills.wire import Matcher, Wire
 from ddq.config import Settings
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import open_topology
 from ddq.store.topology.url import StoreUrl
+from ddq.telemetry.metrics import Metrics
 
 _SETTINGS = Settings(
     data_nodes="3",
@@ -28,6 +33,9 @@ _SETTINGS = Settings(
     sweep_interval_ms=3_600_000,
 )
 _TICK_S = 0.5
+POLL_S = 0.05
+_FUTILE_COMMANDS_COUNT = 1_500
+"""A loop whose script does nothing may repeat it without a pause, which costs much real time."""
 _DDQ = Path(ddq.__file__).parent
 
 
@@ -38,6 +46,34 @@ def script(name: str) -> Matcher:
     return lambda sent: sent[:2] in calls
 
 
+async def until(has_effect: Callable[[], object]) -> None:
+    """Wait for an effect. ``Stage.play`` limits the wait."""
+    while not has_effect():  # noqa: ASYNC110 - the store signals nothing
+        await asyncio.sleep(POLL_S)
+
+
+def gauge_value(gauge: Gauge, label: str) -> float | None:
+    """Return a gauge's value for one label, or None if the gauge lacks the label."""
+    samples = (sample for family in gauge.collect() for sample in family.samples)
+    return next((each.value for each in samples if label in each.labels.values()), None)
+
+
+class Servers(Protocol):
+    """The servers that a drill changes and inspects, bypassing the wire. See ``Network``."""
+
+    data: dict[int, DataNode]
+    sentinels: dict[int, Sentinel]
+    routes: dict[int, Server]
+    own_server: OwnServer
+
+    @property
+    def store(self) -> redis.Redis:
+        """Return the real store that runs the scripts."""
+
+    def publish(self, server: Server, channel: str, message: str) -> None:
+        """Send a message to the subscribers of one server's channel."""
+
+
 class Outcome(NamedTuple):
     """How a drill ended.
 
@@ -45,7 +81,7 @@ class Outcome(NamedTuple):
         errors_count: the number of injected errors; 0 if the loop never sent its request.
         silence_s: the time from the last error to the end of the drill.
         crash: the exception that ended the drill, if any, and where it was raised.
-        pause_s: see ``Wire``.
+        pause_s, has_retried: see ``Wire``.
     """
 
     errors_count: int
@@ -53,6 +89,7 @@ class Outcome(NamedTuple):
     silence_s: float
     crash: str = ""
     pause_s: float = math.inf
+    has_retried: bool = False
 
 
 @dataclass(slots=True)
@@ -61,12 +98,14 @@ class Stage:
 
     url: StoreUrl
     wire: Wire
+    servers: Servers
     _stores: list[Store] = field(default_factory=list)
     _tasks: list[asyncio.Task[object]] = field(default_factory=list)
 
-    def open(self, **settings: Any) -> Store:
+    def open(self, metrics: Metrics | None = None, **settings: Any) -> Store:
         """Return a store of which no loop is running yet."""
-        self._stores.append(open_store(open_topology(self.url), replace(_SETTINGS, **settings)))
+        topology = open_topology(self.url)
+        self._stores.append(open_store(topology, replace(_SETTINGS, **settings), metrics=metrics))
         return self._stores[-1]
 
     def start(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
@@ -85,8 +124,12 @@ class Stage:
                 silence_s = silence_s + _TICK_S if errors_count == self.wire.injected_count else 0.0
                 errors_count = self.wire.injected_count
                 crash = next(filter(None, map(_crash, self._tasks)), "")
+                if self.wire.passed_count > _FUTILE_COMMANDS_COUNT and self.wire.has_retried:
+                    break
             resumed = playing.done() and not crash
-            return Outcome(errors_count, resumed, silence_s, crash, self.wire.pause_s)
+            return Outcome(
+                errors_count, resumed, silence_s, crash, self.wire.pause_s, self.wire.has_retried
+            )
         finally:
             await self._close()
 
@@ -100,7 +143,7 @@ class Stage:
 
 
 Drill = Callable[[Stage], Coroutine[Any, Any, None]]
-"""Starts a loop, chooses the command that fails, and returns once the loop has resumed."""
+"""Starts a loop, chooses the command that fails, and returns once the loop has had its effect."""
 
 
 def _crash(task: asyncio.Task[object]) -> str:

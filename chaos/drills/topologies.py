@@ -3,22 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+import math
+from itertools import pairwise
 
-from chaos.drills.stage import Drill, Stage, script
+from chaos.drills.servers import DATA, MASTER_NAME, SENTINELS
+from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, script, until
 from chaos.drills.wire import Command, Matcher, command
 from ddq.server.workers.tracker import WorkerTracker
-from ddq.store.hints import Reset
+from ddq.store.hints import Hint, Reset, TopicHint
 from ddq.store.runtime.health import watch_store
+from ddq.store.runtime.open import Store
+from ddq.store.schema.keys import HINTS
+from ddq.store.topology import Node
 from ddq.telemetry.health import Health
+from ddq.telemetry.metrics import Metrics
+
+_FIRST_ROUND_S = 1.0
+_SWITCH_S = 0.3
+"""The time to follow an announced failover; far less than the interval of the routine check."""
 
 
 def watching(request: Matcher) -> Drill:
-    """Return a drill that fails one of the requests with which a topology watches the store."""
+    """Return a drill that fails a request of a new topology, which must then know the master."""
 
     async def drill(stage: Stage) -> None:
+        topology = stage.open().router.topology
         stage.wire.fail(request)
-        stage.start(stage.open().router.topology.run())
+        stage.start(topology.run())
         await stage.wire.retried()
+        await until(lambda: topology.known_node("") == DATA[0])
 
     return drill
 
@@ -28,60 +41,143 @@ def asks_role(sent: Command) -> bool:
     return sent in {(b"ROLE",), (b"INFO", b"replication")}
 
 
+async def sentinel_events(stage: Stage) -> None:
+    """Fail the subscriptions to the Sentinels. The topology must then follow their events."""
+    topology = stage.open().router.topology
+    stage.wire.fail(command("SUBSCRIBE", "+switch-master"))
+    stage.start(topology.run())
+    await stage.wire.retried()
+    await asyncio.sleep(POLL_S)
+    # A routine check could find one of the two failovers by chance.
+    for epoch, (old, new) in enumerate(pairwise(DATA), 1):
+        message = f"{MASTER_NAME} {old.host} {old.port} {new.host} {new.port}"
+        for sentinel in stage.servers.sentinels.values():
+            sentinel.master, sentinel.epoch = new, epoch
+            stage.servers.publish(sentinel, "+switch-master", message)
+        await asyncio.sleep(_SWITCH_S)
+        assert topology.known_node("") == new, "the topology missed an announced failover"
+
+
+async def endpoint(stage: Stage) -> None:
+    """Move an endpoint, and fail its check. The topology must report the move."""
+    topology = stage.open().router.topology
+    stage.start(topology.run())
+    await asyncio.sleep(_FIRST_ROUND_S)
+    stage.wire.fail(command("ROLE"))
+    stage.servers.routes[DATA[0].port] = stage.servers.data[DATA[1].port]
+    await stage.wire.retried()
+    await topology.watch_hints(lambda: None)
+
+
 async def hints(stage: Stage) -> None:
-    """Fail an open subscription. The feed must resubscribe, and report that hints were lost."""
-    feed, reset = stage.open().hints, asyncio.Event()
+    """Fail an open subscription. The feed must report that hints were lost, and deliver again."""
     stage.wire.fail(command("PING"))
-    stage.start(feed.run())
+    heard = _listen(stage)
     await stage.wire.failed()
-    feed.listen(lambda hint: reset.set() if isinstance(hint, Reset) else None)
-    await reset.wait()
+    heard.clear()
+    await until(lambda: Reset() in heard)
+    await _until_heard(stage, heard, DATA[0])
 
 
 async def standby_hints(stage: Stage) -> None:
-    """Fail the subscription to a Cluster's second master."""
-    stage.start(stage.open().hints.run())
+    """Fail the subscription to a Cluster's second master. Hints of both masters must arrive."""
+    heard = _listen(stage)
     await stage.wire.sent(command("SUBSCRIBE"))
     stage.wire.fail(command("SUBSCRIBE"))
     await stage.wire.retried()
+    await asyncio.sleep(POLL_S)
+    for master in DATA[:2]:
+        await _until_heard(stage, heard, master)
 
 
 async def links(stage: Stage) -> None:
-    """Fail the query that detects hints lost between the nodes of a Cluster."""
+    """Fail the query for a Cluster's links. A new link must then be reported as lost hints."""
     stage.wire.fail(command("CLUSTER", "LINKS"))
-    stage.start(stage.open().hints.run())
+    _link_nodes(stage, created_ms=1)
+    heard = _listen(stage)
     await stage.wire.retried()
+    heard.clear()
+    _link_nodes(stage, created_ms=2)
+    await until(lambda: Reset() in heard)
 
 
 async def health(stage: Stage) -> None:
     """Fail the health check. The process must become ready again."""
-    ready = asyncio.Event()
+    serving, process = asyncio.Event(), Health()
+    process.started()
+    process.report("store", "not checked yet")
 
     async def on_look(is_serving: bool) -> None:
         if is_serving:
-            ready.set()
+            serving.set()
 
     stage.wire.fail(script("registry"))
-    stage.start(watch_store(stage.open(), Health(), on_look))
-    await ready.wait()
+    stage.start(watch_store(stage.open(), process, on_look))
+    await serving.wait()
+    await until(lambda: not process.readiness().reasons)
 
 
-def checking(request: Matcher) -> Drill:
-    """Return a drill that fails a request of the periodic checks, after their first round."""
+async def replica_check(stage: Stage) -> None:
+    """Fail a check of the replicas, and detach a replica. The gauge must count the replica."""
+    store = stage.open(Metrics())
+    await _fail_check(stage, store, command("INFO", "replication"))
+    stage.servers.data[DATA[0].port].attached.pop()
+    await stage.wire.retried()
+    await until(lambda: gauge_value(store.metrics.nodes_missing, "replica") == 1)
 
-    async def drill(stage: Stage) -> None:
-        stage.start(watch_store(stage.open(), Health()))
-        await asyncio.sleep(1)
-        stage.wire.fail(request)
-        await stage.wire.retried()
 
-    return drill
+async def sentinel_check(stage: Stage) -> None:
+    """Fail a check of the Sentinels, and silence a Sentinel. The gauge must count the Sentinel."""
+    store = stage.open(Metrics())
+    await _fail_check(stage, store, command("SENTINEL", "MASTER"))
+    stage.servers.sentinels[SENTINELS[2].port].silent_until_s = math.inf
+    await stage.wire.retried()
+    await until(lambda: gauge_value(store.metrics.nodes_missing, "sentinel") == 1)
+
+
+async def settings_check(stage: Stage) -> None:
+    """Fail a check of the settings, and allow evictions. The process must stop being ready."""
+    store = stage.open(durability="quorum", barrier_keep_ms=0)
+    process = await _fail_check(stage, store, command("CONFIG"))
+    stage.servers.data[DATA[0].port].replies["CONFIG"] = ["maxmemory-policy", "allkeys-lru"]
+    await stage.wire.retried()
+    await until(lambda: "allkeys-lru" in process.readiness().reasons.get("store settings", ""))
 
 
 async def worker_reports(stage: Stage) -> None:
-    """Fail the write that tells other servers about a waiting worker."""
-    tracker = WorkerTracker(stage.open())
+    """Fail the write that reports a waiting worker. Another server must then list the worker."""
+    tracker, other = WorkerTracker(stage.open()), WorkerTracker(stage.open())
     stage.wire.fail(command("EVAL"))
     with tracker.leasing("", ["drill"]):
         stage.start(tracker.run())
         await stage.wire.retried()
+        assert await other.topics() == ["drill"], "another server does not list the worker"
+
+
+def _listen(stage: Stage) -> list[Hint]:
+    """Start a feed, and return the list that collects its hints."""
+    feed, heard = stage.open().hints, list[Hint]()
+    feed.listen(heard.append)
+    stage.start(feed.run())
+    return heard
+
+
+async def _until_heard(stage: Stage, heard: list[Hint], node: Node) -> None:
+    hint = TopicHint(f"of-{node.port}")
+    stage.servers.publish(stage.servers.data[node.port], HINTS, f"topic {hint.topic} 1")
+    await until(lambda: hint in heard)
+
+
+def _link_nodes(stage: Stage, created_ms: int) -> None:
+    for node in stage.servers.data.values():
+        node.links = [["direction", "from", "node", "peer", "create-time", created_ms]]
+
+
+async def _fail_check(stage: Stage, store: Store, request: Matcher) -> Health:
+    """Start the periodic checks, and fail a request after their first round."""
+    process = Health()
+    stage.start(watch_store(store, process))
+    await asyncio.sleep(_FIRST_ROUND_S)
+    stage.wire.fail(request)
+    await stage.wire.failed()
+    return process

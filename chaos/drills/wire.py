@@ -84,11 +84,19 @@ class Wire:
         """Wait until ``count`` matching commands have passed since the last error, if any."""
         await self._until(lambda: sum(matcher(each) for _, each in self._passed) >= count)
 
+    @property
+    def has_retried(self) -> bool:
+        """Return whether the failing command has passed to an address at which it had failed."""
+        return any(self._fails(each) for at, each in self._passed if self._failed[at])
+
+    @property
+    def passed_count(self) -> int:
+        """Return the number of commands that have passed since the last error."""
+        return len(self._passed)
+
     async def retried(self) -> None:
-        """Wait until the failing command has passed to an address at which it had failed."""
-        await self._until(
-            lambda: any(self._fails(each) for at, each in self._passed if self._failed[at])
-        )
+        """Wait until ``has_retried`` is true."""
+        await self._until(lambda: self.has_retried)
 
     async def _until(self, holds: Callable[[], bool]) -> None:
         while not holds():
