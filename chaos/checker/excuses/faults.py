@@ -4,12 +4,17 @@ For example, a stopped scheduler delays promotions but no client's write. A stan
 shards when its leadership expires, so a fault that can hit a scheduler excuses only the takeover
 time. A task that is already ready needs no scheduler, so such a fault does not excuse a late
 delivery.
+
+A partition or a fault of the leader's links excuses more than the takeover only if a standby cannot
+help: the leader is slow but keeps its leadership, the master is being replaced, or the overlapping
+faults may have left no standby.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from enum import Enum, auto
+from itertools import pairwise
 
 from chaos.checker.bounds import Bounds
 from chaos.checker.excuses.intervals import Cause, ExcusedInterval, RunFacts, Stage, with_cause
@@ -21,6 +26,9 @@ SERVER_TARGETS = frozenset({"api", "client-api", "api-store"})
 """Targets at which a fault stops a server or its traffic."""
 _NO_SCHEDULER = frozenset({"api", "client-api", "sentinel", "sentinels", "worker"})
 """Targets at which a fault cannot stop a scheduler."""
+_LEADER_LINKS = "leader-store"
+_SLOWING = frozenset({"slow", "sliced", "throttled", "reset", "packet-loss"})
+"""Faults of a link through which a leader may still renew its leadership."""
 
 
 class Effect(Enum):
@@ -107,22 +115,61 @@ def has_wrong_clock(timeline: Timeline) -> bool:
 
 def delaying_faults(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
     """Return the intervals that faults excuse in all shards, minus the time in ``recovered``."""
+    promotions = [*_without_standby(run), *_until_failovers(run)]
+    deliveries: list[Interval] = []
+    for fault in run.timeline.windows:
+        promotions += _of_promotions(fault, run.bounds)
+        deliveries += _of_deliveries(fault, run.bounds)
     found = []
-    for stage, delays in ((Stage.PROMOTION, _of_promotions), (Stage.DELIVERY, _of_deliveries)):
-        spans = Spans(each for fault in run.timeline.windows for each in delays(fault, run.bounds))
-        found += with_cause(Cause.FAULT, stage, spans.without(recovered).intervals)
+    for stage, delays in ((Stage.PROMOTION, promotions), (Stage.DELIVERY, deliveries)):
+        found += with_cause(Cause.FAULT, stage, Spans(delays).without(recovered).intervals)
     return found
+
+
+def _is_partition(fault: Window) -> bool:
+    """Return whether a fault divides the store, and may leave schedulers on either side."""
+    divides = fault.kind.startswith("partition-") or fault.kind == "pause-then-isolate"
+    return divides and fault.target not in _NO_SCHEDULER
+
+
+def _until_failovers(run: RunFacts) -> Iterator[Interval]:
+    """Yield the time from each partition to the recovery from its first failover.
+
+    At FAST, a server beside the old master keeps confirming writes, so clients see no outage.
+    """
+    for fault in filter(_is_partition, run.timeline.windows):
+        during_ns = [at for at in run.timeline.failovers_ns if fault.begin_ns <= at <= fault.end_ns]
+        if during_ns:
+            yield fault.begin_ns, during_ns[0] + run.bounds.recovery_ms * MS
+
+
+def _without_standby(run: RunFacts) -> Iterator[Interval]:
+    """Yield when a scheduler may have been cut off while no other scheduler could take over.
+
+    If a run has several schedulers, a partition must leave at least one on the master's side.
+    """
+    count = len({n.process for n in run.history.notes if n.process.startswith("scheduler")})
+    faults = run.timeline.windows if count else []
+    changes_ns = sorted({at for fault in faults for at in (fault.begin_ns, fault.end_ns)})
+    for begin_ns, end_ns in pairwise(changes_ns):
+        active = [fault for fault in faults if fault.begin_ns <= begin_ns < fault.end_ns]
+        cut_off = sum(fault.target == _LEADER_LINKS for fault in active)
+        cut_off += max(1, count - 1) * sum(map(_is_partition, active))
+        stopped = sum(fault.target.startswith("scheduler") for fault in active)
+        if cut_off and cut_off + stopped >= count:
+            yield begin_ns, end_ns + run.bounds.takeover_ms * MS
 
 
 def _of_promotions(fault: Window, bounds: Bounds) -> Iterator[Interval]:
     effect, takeover_ns = effect_of(fault), bounds.takeover_ms * MS
+    slows_leader = fault.target == _LEADER_LINKS and fault.kind in _SLOWING
     if effect is Effect.WRONG_CLOCK:
         yield fault.begin_ns, fault.end_ns + bounds.recovery_ms * MS
     elif fault.target in _NO_SCHEDULER:
         return
-    elif effect is Effect.STUTTER or fault.target == "scheduler-store":
-        # Excuse the whole fault, because a takeover does not help: all schedulers share the store
-        # and the link to it, and a stuttering leader keeps its leadership.
+    elif effect is Effect.STUTTER or slows_leader or fault.target == "scheduler-store":
+        # Excuse the whole fault, because a takeover does not help: the fault hits the links of all
+        # schedulers, or the slow leader keeps its leadership.
         yield fault.begin_ns, fault.end_ns + takeover_ns
     else:
         yield fault.begin_ns, fault.begin_ns + takeover_ns
