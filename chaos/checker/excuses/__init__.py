@@ -7,7 +7,7 @@ excuses.py collects these intervals, which have five causes:
     faults.py   a fault delayed tasks although writes succeeded (in the calm phase: takeovers.py)
     pauses.py   the topic was paused
     limits.py   the shard was at a delivery limit
-    workers.py  no worker asked for a task
+    workers.py  no worker asked for a task, except at a server with an outage (servers.py)
 
 A sixth cause yields a duration, which is added to the lateness limit of each affected task:
 

@@ -15,8 +15,9 @@ from chaos.checker.excuses.intervals import (
 )
 from chaos.checker.excuses.pauses import paused_topics
 from chaos.checker.excuses.recovery import recovered_spans
+from chaos.checker.excuses.servers import ServerOutages
 from chaos.checker.excuses.takeovers import takeovers
-from chaos.checker.excuses.workers import full_workers
+from chaos.checker.excuses.workers import full_workers, waiting_workers
 from chaos.checker.excuses.writes import failing_writes
 from chaos.checker.facts.spans import Spans
 from chaos.checker.facts.timeline import MS
@@ -36,6 +37,9 @@ class Excuses:
     The G14 checker adds the intervals of delivery limits later. Finding them
     (chaos/checker/rules/limits.py) needs the ``RunView``, which is incomplete until this object
     exists.
+
+    Attributes:
+        server_outages: the excuses that apply only to the workers of one server.
     """
 
     def __init__(self, run: RunFacts) -> None:
@@ -49,7 +53,9 @@ class Excuses:
         late = [(begin_ns, end_ns + catch_up_ns) for begin_ns, end_ns in takeovers(run.history)]
         self.add(with_cause(Cause.FAULT, Stage.PROMOTION, late))
         self.add(paused_topics(run, of_writes))
-        self.add(full_workers(run))
+        self.server_outages = ServerOutages(run, recovered)
+        self._waiting = waiting_workers(run, self.server_outages)
+        self.add(full_workers(self._waiting))
 
     def add(self, intervals: Iterable[ExcusedInterval]) -> None:
         """Add intervals to the list."""
@@ -87,6 +93,14 @@ class Excuses:
         """Return when a ready task of the shard did not have to be delivered."""
         intervals = self.select(Stage.DELIVERY, topic, shard, causes)
         return Spans((each.begin_ns, each.end_ns) for each in intervals)
+
+    def workers_waiting(self, topic: str, during: Spans) -> list[str]:
+        """Return the workers that waited for a topic's tasks at those times, longest wait first."""
+        waited_ns = {
+            worker: sum(spans.covered(*each) for each in during.intervals)
+            for worker, spans in self._waiting.get(topic, {}).items()
+        }
+        return sorted(filter(waited_ns.get, waited_ns), key=lambda worker: -waited_ns[worker])
 
     def share(self, topic: str, shard: int) -> float:
         """Return the share of the run in which late promotions of the shard were excused."""

@@ -10,18 +10,21 @@ that the worker has asked the server for more tasks:
   if it overlaps neither a fault nor the recovery time after one.
 - An idle stream sends nothing, so it looks the same as a stream of a stopped server. Streams
   therefore do not count during and shortly after faults of servers.
+- A worker does not count while its own server cannot confirm writes (servers.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
 from chaos.checker.excuses.faults import SERVER_TARGETS
 from chaos.checker.excuses.intervals import Cause, ExcusedInterval, RunFacts, Stage, with_cause
+from chaos.checker.excuses.servers import ServerOutages
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.facts.timeline import MS
+from chaos.history.callers import caller_of
 from chaos.history.notes import TopicSettings
 from chaos.history.operations import CUT_OFF
 from chaos.history.reader import FOREVER_NS, Note, Op
@@ -30,13 +33,36 @@ STREAM = "/"
 """In the request_id of a stream's reply, this separates the stream's id from the reply's number."""
 
 
-def full_workers(run: RunFacts) -> Iterator[ExcusedInterval]:
-    """Yield when no worker waited, for each topic that is in the journal."""
+def waiting_workers(run: RunFacts, outages: ServerOutages) -> dict[str, dict[str, Spans]]:
+    """Return when each worker waited, by topic and worker, for each topic in the journal."""
     if not run.clock.known:
-        return  # G14 cannot measure waits without the store's clock
-    always = Spans([(-FOREVER_NS, FOREVER_NS)])
+        return {}  # G14 cannot measure waits without the store's clock
+    credit_notes: dict[str, list[Note]] = {}
+    for note in run.history.notes:
+        if note.op == "credit":
+            credit_notes.setdefault(note.process, []).append(note)
+    waiting: dict[str, dict[str, Spans]] = {}
     for topic in sorted({case.topic for case in run.grouped.cases.values() if case.entries}):
-        waiting = Spans([*_waiting_retrieves(run, topic), *_waiting_streams(run, topic)])
+        retrieves: dict[str, list[Op]] = {}
+        owners: dict[str, str] = {}
+        for op in run.grouped.retrieves_of(topic):
+            worker = caller_of(op.process)
+            stream, is_stream, _ = op.request.request_id.partition(STREAM)
+            if is_stream:
+                worker = owners.setdefault(stream, worker)
+            retrieves.setdefault(worker, []).append(op)
+        waiting[topic] = {}
+        for worker, ops in retrieves.items():
+            waits = [*_waiting_retrieves(run, ops), *_waiting_streams(run, ops, credit_notes)]
+            waiting[topic][worker] = Spans(waits).without(outages.of_worker(worker))
+    return waiting
+
+
+def full_workers(by_topic: Mapping[str, Mapping[str, Spans]]) -> Iterator[ExcusedInterval]:
+    """Yield when no worker waited, given the result of ``waiting_workers``."""
+    always = Spans([(-FOREVER_NS, FOREVER_NS)])
+    for topic, workers in by_topic.items():
+        waiting = Spans(each for spans in workers.values() for each in spans.intervals)
         yield from with_cause(
             Cause.FULL_WORKERS, Stage.DELIVERY, always.without(waiting).intervals, topic
         )
@@ -54,10 +80,10 @@ def granted_ns(run: RunFacts, op: Op) -> int:
     )
 
 
-def _waiting_retrieves(run: RunFacts, topic: str) -> Iterator[Interval]:
+def _waiting_retrieves(run: RunFacts, retrieves: list[Op]) -> Iterator[Interval]:
     recovery_ns = run.bounds.recovery_ms * MS
     near_faults = Spans((w.begin_ns, w.end_ns + recovery_ns) for w in run.timeline.windows)
-    for op in run.grouped.retrieves_of(topic):
+    for op in retrieves:
         if STREAM in op.request.request_id or op.outcome == "fail" or op.error == CUT_OFF:
             continue
         prompt = op.ok and op.end_ns - op.begin_ns <= op.request.wait_ms * MS + SLOW_NS
@@ -70,20 +96,20 @@ def _waiting_retrieves(run: RunFacts, topic: str) -> Iterator[Interval]:
             yield op.begin_ns, until_ns
 
 
-def _waiting_streams(run: RunFacts, topic: str) -> list[Interval]:
+def _waiting_streams(
+    run: RunFacts, retrieves: list[Op], credit_notes: Mapping[str, list[Note]]
+) -> list[Interval]:
     replies: dict[str, list[Op]] = {}
-    for op in run.grouped.retrieves_of(topic):
+    for op in retrieves:
         stream, is_stream, _ = op.request.request_id.partition(STREAM)
         if is_stream:
             replies.setdefault(stream, [])
             if op.ok and op.reply.leases:
                 replies[stream].append(op)
-    credit_notes: dict[str, list[Note]] = {stream: [] for stream in replies}
-    for note in run.history.notes:
-        if note.op == "credit" and note.process in credit_notes:
-            credit_notes[note.process].append(note)
     waiting = Spans(
-        gap for stream, ops in replies.items() for gap in _gaps(run, credit_notes[stream], ops)
+        gap
+        for stream, ops in replies.items()
+        for gap in _gaps(run, credit_notes.get(stream, []), ops)
     )
     near_server_faults = Spans(
         (window.begin_ns, window.end_ns + run.bounds.recovery_ms * MS)

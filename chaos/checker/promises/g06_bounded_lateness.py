@@ -34,6 +34,7 @@ from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.successors import broken_successions
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
+from chaos.history.callers import describe_caller
 from chaos.history.journal import Entry
 from chaos.history.reader import Op
 
@@ -153,7 +154,8 @@ def _judge_stalls(
         if took_ms > limit_ms + waited_ms:
             summary = (
                 f"{name} confirmed no write from {seconds(begin_ns)} to "
-                f"{seconds(end_ns)}, although the store was usable; the limit is {limit_ms} ms"
+                f"{seconds(end_ns)}, although the store was usable; the limit is {limit_ms} ms; "
+                f"waiting: {describe_caller(op.process)}"
             )
             found.anomalies.append(Anomaly("G6", summary, op.request.topic, events=(op.index,)))
     return {"longest": longest_ms, "limit": limit_ms}

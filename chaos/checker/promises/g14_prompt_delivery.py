@@ -33,6 +33,7 @@ from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.limits import kept_back
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
+from chaos.history.callers import describe_caller
 from chaos.history.journal import Entry
 from chaos.history.reader import Op
 
@@ -48,6 +49,7 @@ class Wait(NamedTuple):
         counted_ms: the part of ``asked_ms`` outside any outage, pause or delivery limit. If that
             exceeds ``bounds.lateness_ms``, the server's and store's CPU waits are subtracted too.
         denied: a Retrieve in this interval that returned nothing and has no excuse.
+        workers: the workers that waited, longest wait first; empty if the wait was short.
     """
 
     asked_ms: float
@@ -55,6 +57,7 @@ class Wait(NamedTuple):
     case: Case
     witnesses: tuple[tuple[int, Entry], ...]
     denied: Op | None
+    workers: list[str]
 
 
 def check(view: RunView) -> Found:
@@ -90,14 +93,15 @@ def check(view: RunView) -> Found:
         ended = "to the end" if last is entry else f"until it was {PAST.get(last.op, last.op)}"
         summary = (
             f"was ready from {entry.at_ms} ms {ended}, and for {wait.counted_ms:.0f} ms of that a "
-            f"worker waited for it; the limit is {bound_ms} ms, exceeded in {len(late)} case(s)"
+            f"worker waited for it; the limit is {bound_ms} ms, exceeded in {len(late)} case(s); "
+            f"waiting: {', '.join(map(describe_caller, wait.workers))}"
         )
         found.anomalies.append(view.of_entries("G14", summary, *wait.witnesses))
     for wait in [each for each in waits if each.denied and each not in late][:WORST]:
         assert wait.denied is not None
         summary = (
             f"was ready since {wait.witnesses[0][1].at_ms} ms, and the Retrieve at "
-            f"{view.at(wait.denied)} got nothing"
+            f"{view.at(wait.denied)} got nothing; waiting: {describe_caller(wait.denied.process)}"
         )
         found.anomalies.append(view.anomaly("G14", summary, wait.case, wait.denied))
     found.anomalies += _over(view)
@@ -125,8 +129,11 @@ def _over(view: RunView) -> Iterator[Anomaly]:
                 and not healthy.troubled(leased_ns, delivery.end_ns)
                 and not excused.covered(leased_ns, delivery.end_ns)
             ):
-                summary = f"was delivered at {view.at(op)} with a lease until {lease.expire_ms} ms"
-                yield view.anomaly("G14", f"{summary}, which had already expired", case, op)
+                summary = (
+                    f"was delivered at {view.at(op)} with a lease until {lease.expire_ms} ms, "
+                    f"which had already expired; waiting: {describe_caller(op.process)}"
+                )
+                yield view.anomaly("G14", summary, case, op)
 
 
 def _may_be_late(view: RunView) -> bool:
@@ -168,11 +175,14 @@ def _waits(view: RunView) -> Iterator[Wait]:
                 end_ns = max(begin_ns, min(end_ns, view.store_span_ns(entry.deadline_ms)[0]))
             ready_ns = max(0, end_ns - begin_ns)
             counted_ms = (ready_ns - excused.covered(begin_ns, end_ns)) / MS
+            workers = []
             if counted_ms > view.bounds.lateness_ms:
+                counted = Spans([(begin_ns, end_ns)]).without(excused)
+                workers = view.excuses.workers_waiting(topic, counted)
                 counted_ms = max(0.0, counted_ms - view.waits.delivery_ms(begin_ns, end_ns))
             asked_ms = (ready_ns - no_worker.covered(begin_ns, end_ns)) / MS
             denied = _denied(view, empty[topic], hindered, (begin_ns, end_ns))
-            yield Wait(asked_ms, counted_ms, case, witnesses, denied)
+            yield Wait(asked_ms, counted_ms, case, witnesses, denied, workers)
 
 
 def _empty(view: RunView, topic: str) -> list[Op]:
@@ -196,7 +206,7 @@ def _denied(view: RunView, empty: list[Op], hindered: Spans, ready: Interval) ->
 
     Such a Retrieve began after the task had been ready for longer than ``bounds.lateness_ms``,
     finished while the task was still ready, and overlaps none of the intervals in ``hindered``,
-    which are the outages and other excuses for not delivering.
+    which are the outages and other excuses for not delivering, nor an outage of its own server.
     """
     begin_ns = ready[0] + view.bounds.lateness_ms * MS + near_ns(view)
     end_ns = ready[1] - near_ns(view)
@@ -205,6 +215,7 @@ def _denied(view: RunView, empty: list[Op], hindered: Spans, ready: Interval) ->
     for op in empty[bisect_left(empty, begin_ns, key=lambda op: op.begin_ns) :]:
         if op.begin_ns > end_ns:
             break
-        if op.end_ns < end_ns and not hindered.covered(op.begin_ns, op.end_ns + 1):
+        excuses = hindered, view.excuses.server_outages.of_worker(op.process)
+        if op.end_ns < end_ns and not any(e.covered(op.begin_ns, op.end_ns + 1) for e in excuses):
             return op
     return None
