@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain
@@ -189,14 +189,19 @@ def _calm_of_application(view: RunView) -> end_to_end.Calm | None:
     if begin_ns == end_ns:
         return None
 
-    def waited_ms(begin_ms: float, end_ms: float) -> float:
-        return view.waits.start_ms(round((begin_ms - wall_ms) * MS), round((end_ms - wall_ms) * MS))
+    def waits_of(
+        begin_ms: float, end_ms: float, kinds: Sequence[str], workers: Collection[str]
+    ) -> float:
+        since_ns, until_ns = round((begin_ms - wall_ms) * MS), round((end_ms - wall_ms) * MS)
+        return view.waits.start_ms(since_ns, until_ns, kinds, workers)
 
     begin_ms, end_ms = wall_ms + begin_ns / MS, wall_ms + end_ns / MS
     excused = [
         (wall_ms + since // MS, wall_ms + till // MS) for since, till in takeovers(view.history)
     ]
-    return end_to_end.Calm(begin_ms, end_ms, view.bounds.lateness_ms, waited_ms, excused)
+    return end_to_end.Calm(
+        begin_ms, end_ms, view.bounds.lateness_ms, takeovers_ms=excused, waits_of=waits_of
+    )
 
 
 def judge_journal(path: Path, max_attempts: int | None = None) -> Judgement:

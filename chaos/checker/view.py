@@ -10,6 +10,7 @@ import msgspec
 
 from chaos.checker.bounds import Bounds
 from chaos.checker.end_to_end import Findings
+from chaos.checker.excuses.bystanders import Bystanders
 from chaos.checker.excuses.calm import calm_span
 from chaos.checker.excuses.excuses import Excuses
 from chaos.checker.excuses.faults import LOST_REPLIES
@@ -76,7 +77,8 @@ class RunView:
         self.timeline: Timeline = timeline(history)
         self.calm = calm_span(history, self.timeline)
         self.clock = StoreClock(history)
-        self.waits = ProcessorWaits.of_run(list(waits), self.run.wall_ms, self.calm)
+        bystanders = Bystanders(history, self.timeline)
+        self.waits = ProcessorWaits.of_run(list(waits), self.run.wall_ms, self.calm, bystanders)
         self.facts = RunFacts(history, self.grouped, self.timeline, self.bounds, self.clock)
         self.excuses = Excuses(self.facts)
         self.application: Findings | None = None

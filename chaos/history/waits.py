@@ -22,6 +22,7 @@ class WaitSample(Value):
         waited_ms: how long the process has been runnable but not running, since its start. For the
             kind ``timer``, the sum of the delays of the probe's own timer.
         ran_ms: how long the process has been running; None if that was not measured.
+        name: the harness's name for the process, such as ``api1``; "" if it is unknown.
     """
 
     at_ms: int
@@ -29,6 +30,7 @@ class WaitSample(Value):
     process: str
     waited_ms: int
     ran_ms: int | None = None
+    name: str = ""
 
 
 _SAMPLE = msgspec.json.Decoder(WaitSample)

@@ -1,7 +1,7 @@
 """Checks the calm phase: tasks start on time, keep their leases, run once, and respect limits.
 
 A run of a handler is checked only if it started in the calm phase. Time in which the processes
-involved waited for a CPU does not count.
+that the task needed waited for a CPU does not count.
 """
 
 from __future__ import annotations
@@ -10,7 +10,14 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checker.end_to_end.findings import Calm, Kind, Violation
+from chaos.checker.end_to_end.findings import (
+    BEFORE_LEASE,
+    IN_WORKER,
+    WITH_LEASE,
+    Calm,
+    Kind,
+    Violation,
+)
 from chaos.checker.end_to_end.holdups import Holdups
 from chaos.checker.end_to_end.log import REVOKING, Log, Run, Task
 from chaos.checker.facts.spans import Spans
@@ -27,6 +34,8 @@ HEARTBEAT_SHARE = 0.4
 SLOW_SHARE = 0.4
 """CPU waits excuse a lost lease only if a request at about that time was visibly slow: a delivery
 or a result was in flight for at least ``SLOW_SHARE * HEARTBEAT_SHARE`` of the lease duration."""
+STARVED_SHARE = 0.75
+"""The share of a heartbeat's time that must be CPU waits. Even a starved process runs at times."""
 
 Judged = tuple[Task, Run]
 
@@ -39,7 +48,7 @@ def violations(log: Log, calm: Calm) -> Iterator[Violation]:
     for task in log.tasks.values():
         if log.may_return(task):
             continue
-        yield from _late(log, calm, task, holdups.of_task(task))
+        yield from _late(log, calm, task, holdups)
         for run in task.runs:
             if run.prefetched_ms:
                 log.counts[PREFETCHED] += 1
@@ -60,8 +69,8 @@ def violations(log: Log, calm: Calm) -> Iterator[Violation]:
         yield from _too_long(calm, topic, runs)
 
 
-def _late(log: Log, calm: Calm, task: Task, holdups: Spans) -> Iterator[Violation]:
-    limit_ms = 2 * calm.lateness_ms
+def _late(log: Log, calm: Calm, task: Task, of_run: Holdups) -> Iterator[Violation]:
+    limit_ms, holdups = 2 * calm.lateness_ms, of_run.of_task(task)
     for due_ms, until_ms in _waits(log, calm, task):
         begin_ms, end_ms = int(max(due_ms, calm.begin_ms)), int(min(until_ms, calm.end_ms))
         if due_ms in calm and until_ms in calm and not holdups.covered(begin_ms, begin_ms + 1):
@@ -72,14 +81,25 @@ def _late(log: Log, calm: Calm, task: Task, holdups: Spans) -> Iterator[Violatio
         # full), not to the sum of the gaps. In a backlog, a worker's slot is briefly free during
         # the delivery of each earlier task, and those harmless gaps add up.
         for since_ms, till_ms in Spans([(begin_ms, end_ms)]).without(holdups).intervals:
-            waited_ms = calm.waited_ms(since_ms, till_ms)
+            workers = of_run.needed_workers(task, since_ms, till_ms)
+            leased_ms = _leased_ms(task, since_ms, till_ms)
+            waited_ms = calm.cpu_waits_ms(since_ms, leased_ms, BEFORE_LEASE, workers)
+            if leased_ms < till_ms:
+                waited_ms += calm.cpu_waits_ms(leased_ms, till_ms, WITH_LEASE, workers)
             if till_ms - since_ms > limit_ms + waited_ms:
                 detail = (
                     f"was due and did not start for {till_ms - since_ms} ms, although a worker was "
-                    f"free; the limit is {limit_ms:.0f} ms, plus {waited_ms:.0f} ms of CPU waits"
+                    f"free; the limit is {limit_ms:.0f} ms, plus {waited_ms:.0f} ms of CPU waits; "
+                    f"waiting: {', '.join(sorted(workers))}"
                 )
                 yield Violation(since_ms, Kind.LATE, task.name, detail)
                 return
+
+
+def _leased_ms(task: Task, since_ms: int, till_ms: int) -> float:
+    """Return the time within a wait from which the task was leased, or else the wait's end."""
+    leases_ms = (run.start.leased_ms for run in task.runs if run.start.at_ms >= till_ms)
+    return min(max(next(leases_ms, 0) or till_ms, since_ms), till_ms)
 
 
 def _waits(log: Log, calm: Calm, task: Task) -> Iterator[tuple[float, float]]:
@@ -152,7 +172,8 @@ def _was_starved(log: Log, calm: Calm, run: Run, until_ms: float) -> bool:
         for begin_ms, end_ms in other.transfers_ms
     )
     return is_slow and any(
-        calm.waited_ms(at_ms, at_ms + span_ms) >= span_ms
+        calm.cpu_waits_ms(at_ms, at_ms + span_ms, WITH_LEASE, [run.start.process])
+        >= STARVED_SHARE * span_ms
         for at_ms in range(first_ms, int(until_ms), 100)
     )
 
@@ -186,6 +207,7 @@ def _too_fast(calm: Calm, topic: Topic, runs: list[Judged]) -> Iterator[Violatio
 def _too_long(calm: Calm, topic: Topic, runs: list[Judged]) -> Iterator[Violation]:
     for task, run in runs if topic.max_run_ms else ():
         due_ms, until_ms = run.start.at_ms + topic.max_run_ms, min(run.ended_ms, calm.end_ms)
-        if until_ms - due_ms > 2 * calm.lateness_ms + calm.waited_ms(due_ms, until_ms):
+        waited_ms = calm.cpu_waits_ms(due_ms, until_ms, IN_WORKER, [run.start.process])
+        if until_ms - due_ms > 2 * calm.lateness_ms + waited_ms:
             detail = f"was not stopped after the max_run of {topic.name}, {topic.max_run_ms} ms"
             yield Violation(due_ms, Kind.BEYOND_LIMIT, task.name, detail)

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
+
+IN_WORKER = ("driver",)
+WITH_LEASE = ("server", "store", *IN_WORKER)
+BEFORE_LEASE = ("scheduler", *WITH_LEASE)
+"""The kinds of process that a task needs at each step; see chaos/history/waits.py."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +22,7 @@ class Calm:
         lateness_ms: the time limit for a promotion, and separately for a delivery.
         waited_ms: returns how much of an interval the processes involved waited for a CPU.
         takeovers_ms: the intervals in which a killed scheduler may still have led its shards.
+        waits_of: replaces ``waited_ms`` if the waits are known by process; see ``cpu_waits_ms``.
     """
 
     begin_ms: float
@@ -24,6 +30,15 @@ class Calm:
     lateness_ms: float
     waited_ms: Callable[[float, float], float] = lambda _begin_ms, _end_ms: 0.0
     takeovers_ms: Sequence[tuple[int, int]] = ()
+    waits_of: Callable[[float, float, Sequence[str], Collection[str]], float] | None = None
+
+    def cpu_waits_ms(
+        self, begin_ms: float, end_ms: float, kinds: Sequence[str], workers: Collection[str]
+    ) -> float:
+        """Return the CPU waits of these kinds of process; of the drivers, only of ``workers``."""
+        if self.waits_of is None:
+            return self.waited_ms(begin_ms, end_ms)
+        return self.waits_of(begin_ms, end_ms, kinds, workers)
 
     def __contains__(self, at_ms: float) -> bool:
         return self.begin_ms <= at_ms <= self.end_ms

@@ -45,6 +45,22 @@ class Holdups:
         own = [*self._prefetched[task], *self._waits_for_predecessor(task)]
         return Spans([*shared.intervals, *own]) if own else shared
 
+    def needed_workers(self, task: Task, begin_ms: int, end_ms: int) -> set[str]:
+        """Return the workers on which a task's start depended during an interval.
+
+        If the worker that started the task was free throughout, other free workers do not count.
+        """
+        free_ms = {name: free.covered(begin_ms, end_ms) for name, free in self._free_in.items()}
+        starters = [run.start.process for run in task.runs if run.start.at_ms >= end_ms][:1]
+        holders = {*starters, *(each.process for each in task.unstarted)}
+        topic = self._log.topics.get(task.topic)
+        if topic is not None and topic.max_leased:
+            # A lease counts against the limit while it is in flight to any worker.
+            return holders | set(free_ms)
+        if starters and free_ms.get(starters[0]) == end_ms - begin_ms:
+            return holders
+        return holders | {name for name, length_ms in free_ms.items() if length_ms}
+
     def _waits_for_predecessor(self, task: Task) -> Iterator[Interval]:
         """Yield when a successor waited for the lease of an earlier task with its id to end."""
         if (own := task.request) is None or not own.may_follow:

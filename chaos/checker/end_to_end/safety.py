@@ -7,7 +7,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator
 
-from chaos.checker.end_to_end.findings import Calm, Kind, Violation
+from chaos.checker.end_to_end.findings import WITH_LEASE, Calm, Kind, Violation
 from chaos.checker.end_to_end.log import REVOKING, Log, Request, Task
 from chaos.history.application import Signalled
 
@@ -67,7 +67,8 @@ def unstopped_handlers(log: Log, calm: Calm) -> Iterator[Violation]:
     """
     for end in (end for task in log.tasks.values() for end in task.ends if end.unleased_ms):
         lost_ms = end.at_ms - end.unleased_ms
-        if end.unleased_ms > 2 * calm.lateness_ms + calm.waited_ms(lost_ms, end.at_ms):
+        waited_ms = calm.cpu_waits_ms(lost_ms, end.at_ms, WITH_LEASE, [end.process])
+        if end.unleased_ms > 2 * calm.lateness_ms + waited_ms:
             detail = f"was not asked to stop for {end.unleased_ms} ms after its lease was lost"
             yield Violation(lost_ms, Kind.NOT_STOPPED, end.id, detail)
 

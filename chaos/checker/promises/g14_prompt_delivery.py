@@ -4,7 +4,7 @@ The journal shows how long a task was ready: until its next transition, such as 
 or until its deadline. The check counts the part of this time in which a worker was waiting and
 there was no outage, pause or delivery limit (chaos/checker/excuses/). The time is summed over all
 Retrieves: one empty reply proves little, but a task that several calls in a row missed has been
-forgotten. CPU waits of the server and the store are subtracted.
+forgotten. CPU waits of the server and the store in that time are subtracted.
 
 Retrieves with little or no wait time add almost nothing to that sum, so they have a rule of their
 own: an empty reply is wrong if a task had been ready for longer than the limit before the request,
@@ -121,7 +121,7 @@ def _over(view: RunView) -> Iterator[Anomaly]:
             if not case.entries or delivery.end_ns <= over_ns:
                 continue
             leased_ns = granted_ns(view.facts, op)
-            waited_ns = view.waits.delivery_ms(leased_ns, delivery.end_ns) * MS
+            waited_ns = view.waits.delivery_ms(leased_ns, delivery.end_ns, [op.process]) * MS
             shard = case.entries[0][1].shard
             excused = view.excuses.delivery_excuses(case.topic, shard, OUTAGES_AND_PAUSES)
             if (
@@ -179,10 +179,18 @@ def _waits(view: RunView) -> Iterator[Wait]:
             if counted_ms > view.bounds.lateness_ms:
                 counted = Spans([(begin_ns, end_ns)]).without(excused)
                 workers = view.excuses.workers_waiting(topic, counted)
-                counted_ms = max(0.0, counted_ms - view.waits.delivery_ms(begin_ns, end_ns))
+                counted_ms = max(
+                    0.0, counted_ms - _cpu_waits_ms(view, counted, (begin_ns, end_ns), workers)
+                )
             asked_ms = (ready_ns - no_worker.covered(begin_ns, end_ns)) / MS
             denied = _denied(view, empty[topic], hindered, (begin_ns, end_ns))
             yield Wait(asked_ms, counted_ms, case, witnesses, denied, workers)
+
+
+def _cpu_waits_ms(view: RunView, counted: Spans, ready: Interval, workers: list[str]) -> int:
+    """Return the CPU waits in the counted time; if the run is overloaded, in all of ``ready``."""
+    intervals = [ready] if view.waits.is_overloaded else counted.intervals
+    return sum(view.waits.delivery_ms(*each, workers) for each in intervals)
 
 
 def _empty(view: RunView, topic: str) -> list[Op]:

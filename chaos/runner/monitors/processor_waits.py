@@ -6,7 +6,8 @@ so the measuring process (the *probe*) also records how late its own timer fires
 kind ``timer``. The checker subtracts these delays, so that it does not blame ddq for them.
 
 The probe finds local schedulers, servers and data nodes by their working directory in the run's
-folder, and the application's producer and workers as children of the same harness process.
+folder, and the application's producer and workers as children of the same harness process. It
+names each process after the log file to which its stderr goes.
 """
 
 from __future__ import annotations
@@ -48,12 +49,16 @@ def kind_of(pid):
     is_sentinel = "--sentinel" in command or "[sentinel]" in " ".join(command)
     return "store" if is_store and not is_sentinel else ""
 
+def name_of(pid):
+    name, extension = os.path.splitext(os.path.basename(os.readlink(f"/proc/{pid}/fd/2")))
+    return name if extension == ".log" else ""
+
 def write(kind, process, waited_ms, **more):
     sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": process,
               "waited_ms": int(waited_ms), **more}
     print(json.dumps(sample), file=out)
 
-kinds, seen_s, looked_s = {}, {}, 0.0
+kinds, names, seen_s, looked_s = {}, {}, {}, 0.0
 began_s, slept_s = time.monotonic() - time.process_time(), 0.0
 while True:
     # Whatever time the probe spent neither computing nor in its requested sleeps.
@@ -69,6 +74,8 @@ while True:
                 kinds[pid] = kind_of(pid)
                 if kinds[pid] is None:
                     seen_s[pid] = looked_s
+                elif kinds[pid]:
+                    names[pid] = name_of(pid)
             except (OSError, ValueError):
                 pass
     for pid, kind in kinds.items():
@@ -78,7 +85,8 @@ while True:
                     ran_ns, waited_ns = map(int, file.read().split()[:2])
             except OSError:
                 continue
-            write(kind, pid, waited_ns // 1_000_000, ran_ms=ran_ns // 1_000_000)
+            write(kind, pid, waited_ns // 1_000_000, ran_ms=ran_ns // 1_000_000,
+                  name=names.get(pid, ""))
     time.sleep(PERIOD_S)
     slept_s += PERIOD_S
 """

@@ -173,7 +173,9 @@ def test_a_lease_that_no_server_sent_costs_no_attempt(tmp_path, sent, withdrawn,
 def test_a_server_that_waits_for_a_cpu_gets_that_much_longer_to_withdraw_a_lease(tmp_path):
     run = unsent_lease(tmp_path, sent=False, withdrawn=False, fault=None)
     waits = [WaitSample(WALL_MS + 55 * n, "server", "1", 55 * min(n, 19)) for n in range(60)]
-    waits += [WaitSample(WALL_MS + 55 * n, "store", "2", 55 * min(n, 9)) for n in range(60)]
+    waits += [
+        WaitSample(WALL_MS + 55 * n, "store", "2", 55 * min(max(n - 19, 0), 9)) for n in range(60)
+    ]
     run.waits.write_bytes(msgspec.json.Encoder().encode_lines(waits))
     assert not broken(judge(run).results)
 

@@ -66,6 +66,7 @@ async def test_a_scheduler_that_shares_its_processor_waits_for_it(
         ("scheduler", str(children[0].pid)),
         ("timer", "probe"),
     }
+    assert {sample.name for sample in read_waits(path)} == {"scheduler", ""}
 
 
 async def test_a_stall_of_the_probe_is_recorded_as_a_late_timer(tmp_path, monkeypatch):
@@ -134,7 +135,7 @@ def write_waits(run: Run, spent: Spent, since_ms: int = 900) -> None:
 
 @pytest.mark.parametrize(
     ("scheduler_ms", "store_ms", "late"),
-    [(0, 0, True), (100, 100, True), (400, 0, False), (200, 200, False)],
+    [(0, 0, True), (100, 100, True), (400, 0, False), (200, 200, True)],
 )
 def test_time_waited_for_a_processor_does_not_count_as_lateness(
     tmp_path: Path, scheduler_ms: int, store_ms: int, *, late: bool
@@ -147,7 +148,7 @@ def test_time_waited_for_a_processor_does_not_count_as_lateness(
 
 @pytest.mark.parametrize(
     ("server_ms", "store_ms", "late"),
-    [(0, 0, True), (200, 200, True), (700, 0, False), (350, 350, False)],
+    [(0, 0, True), (200, 200, True), (700, 0, False), (350, 350, True)],
 )
 def test_time_waited_for_a_processor_does_not_count_as_a_delivery_that_is_late(
     tmp_path: Path, server_ms: int, store_ms: int, *, late: bool
