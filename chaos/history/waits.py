@@ -23,6 +23,8 @@ class WaitSample(Value):
             kind ``timer``, the sum of the delays of the probe's own timer.
         ran_ms: how long the process has been running; None if that was not measured.
         name: the harness's name for the process, such as ``api1``; "" if it is unknown.
+        spare_cores: in some ``timer`` samples, the number of cores that programs outside the run
+            and other virtual machines have left unused since the previous such sample.
     """
 
     at_ms: int
@@ -31,6 +33,7 @@ class WaitSample(Value):
     waited_ms: int
     ran_ms: int | None = None
     name: str = ""
+    spare_cores: float | None = None
 
 
 _SAMPLE = msgspec.json.Decoder(WaitSample)

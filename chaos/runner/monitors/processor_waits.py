@@ -8,6 +8,9 @@ kind ``timer``. The checker subtracts these delays, so that it does not blame dd
 The probe finds local schedulers, servers and data nodes by their working directory in the run's
 folder, and the application's producer and workers as children of the same harness process. It
 names each process after the log file to which its stderr goes.
+
+For chaos/runner/calm_pace.py, the probe also records how many cores are available to the run: all
+cores, minus the machine's CPU time that no process of the run has used.
 """
 
 from __future__ import annotations
@@ -53,16 +56,46 @@ def name_of(pid):
     name, extension = os.path.splitext(os.path.basename(os.readlink(f"/proc/{pid}/fd/2")))
     return name if extension == ".log" else ""
 
+def is_of_run(pid):
+    ancestor = int(pid)
+    while ancestor and ancestor != os.getppid():
+        ancestor = parent_of(ancestor)
+    # A container does not descend from the harness.
+    return bool(ancestor) or (os.readlink(f"/proc/{pid}/cwd") + "/").startswith(folder + "/")
+
+def cpu_ticks():
+    # Returns the time, the CPU ticks of the machine, and those of each process of the run.
+    with open("/proc/stat") as file:
+        rows = [row for row in map(str.split, file) if row and row[0] in cores]
+    # The columns are user, nice, system and steal. Interrupts may be the run's own traffic.
+    now_s, busy, own = time.monotonic(), sum(int(row[n]) for row in rows for n in (1, 2, 3, 8)), {}
+    for pid in of_run:
+        try:
+            with open(f"/proc/{pid}/stat") as file:
+                own[pid] = sum(map(int, file.read().rpartition(")")[2].split()[11:13]))
+        except OSError:
+            pass
+    return now_s, busy, own
+
+def spare_cores(before, after):
+    own = sum(count - before[2].get(pid, 0) for pid, count in after[2].items())
+    outside_s = max(0, after[1] - before[1] - own) / os.sysconf("SC_CLK_TCK")
+    return round(max(0, len(cores) - outside_s / (after[0] - before[0])), 2)
+
 def write(kind, process, waited_ms, **more):
     sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": process,
               "waited_ms": int(waited_ms), **more}
     print(json.dumps(sample), file=out)
 
 kinds, names, seen_s, looked_s = {}, {}, {}, 0.0
+cores = {f"cpu{n}" for n in os.sched_getaffinity(0)} if os.path.isdir("/proc") else set()
+of_run, ticks, spare = set(), None, {}
 began_s, slept_s = time.monotonic() - time.process_time(), 0.0
 while True:
     # Whatever time the probe spent neither computing nor in its requested sleeps.
-    write("timer", "probe", (time.monotonic() - began_s - time.process_time() - slept_s) * 1_000)
+    late_s = time.monotonic() - began_s - time.process_time() - slept_s
+    write("timer", "probe", late_s * 1_000, **spare)
+    spare = {}
     if time.monotonic() - looked_s > 0.5 and os.path.isdir("/proc"):
         looked_s = time.monotonic()
         pids = {pid for pid in os.listdir("/proc") if pid.isdigit()}
@@ -71,6 +104,8 @@ while True:
         # Look more than once: a container's process runs the engine's code for its first seconds.
         for pid in [pid for pid in pids if looked_s - seen_s[pid] < 10 and not kinds.get(pid)]:
             try:
+                if pid not in of_run and is_of_run(pid):
+                    of_run.add(pid)
                 kinds[pid] = kind_of(pid)
                 if kinds[pid] is None:
                     seen_s[pid] = looked_s
@@ -78,6 +113,10 @@ while True:
                     names[pid] = name_of(pid)
             except (OSError, ValueError):
                 pass
+        of_run &= pids
+        before, ticks = ticks, cpu_ticks()
+        if before:
+            spare = {"spare_cores": spare_cores(before, ticks)}
     for pid, kind in kinds.items():
         if kind:
             try:

@@ -1,4 +1,4 @@
-"""A machine that is short of CPU just before the calm phase gets a longer and slower calm."""
+"""Only load from outside the run makes the calm phase longer and slower."""
 
 import msgspec
 import pytest
@@ -7,15 +7,17 @@ from chaos.history.waits import WaitSample
 from chaos.runner.calm_pace import needed_stretch
 
 
+@pytest.mark.parametrize("ddq_waits", [False, True])
 @pytest.mark.parametrize(
-    ("waiting_from_s", "waiting_to_s", "stretch"), [(0, 5, 1), (7.5, 10, 2), (0, 10, 3)]
+    ("earlier", "recent", "stretch"), [(0.2, 1.9, 1), (2, 1.2, 2), (2, 0.5, 3), (None, None, 1)]
 )
-def test_only_the_recent_cpu_waits_stretch_the_calm(
-    waiting_from_s, waiting_to_s, stretch, tmp_path
+def test_only_the_recent_outside_load_stretches_the_calm(
+    earlier, recent, stretch, ddq_waits, tmp_path
 ):
-    def waited_ms(at_ms):
-        return int(min(max(at_ms / 1_000, waiting_from_s), waiting_to_s) * 1_000)
-
-    samples = [WaitSample(at, "server", "1", waited_ms(at), 0) for at in range(0, 10_000, 50)]
+    samples = []
+    for at in range(0, 10_000, 50):
+        spare = earlier if at < 5_000 else recent
+        samples.append(WaitSample(at, "timer", "probe", at * ddq_waits, spare_cores=spare))
+        samples.append(WaitSample(at, "server", "1", at * ddq_waits, 0))
     (path := tmp_path / "waits").write_bytes(msgspec.json.Encoder().encode_lines(samples))
     assert needed_stretch(path, 10_000) == stretch
