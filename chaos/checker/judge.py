@@ -59,6 +59,7 @@ class PromiseResult(msgspec.Struct):
             counts as one task.
         lost_lineage_count, broken_in_lost_lineage_count: the same two counts, but only for the
             anomalies that involve a write which a failover lost (``Anomaly.lost_lineage``).
+        late_count: the number of anomalies in which ddq only took too long.
     """
 
     id: str
@@ -72,6 +73,7 @@ class PromiseResult(msgspec.Struct):
     figures: dict[str, Any] = msgspec.field(default_factory=dict)
     broken_count: int = 0
     broken_in_lost_lineage_count: int = 0
+    late_count: int = 0
 
 
 class Results(msgspec.Struct):
@@ -96,6 +98,24 @@ class Results(msgspec.Struct):
     def exit_code(self) -> int:
         """Return the exit code for the verdict."""
         return Verdict[self.verdict].exit_code
+
+    @property
+    def late(self) -> list[str]:
+        """Return the ids of the promises that ddq broke by taking too long."""
+        return [each.id for each in self.promises if each.late_count]
+
+    @property
+    def lost_or_wrong(self) -> list[str]:
+        """Return the ids of the promises that have an anomaly other than lateness."""
+        return [each.id for each in self.promises if each.anomaly_count > each.late_count]
+
+    @property
+    def harm(self) -> str:
+        """Summarize the anomalies, as in ``lost or wrong: G2; late: G6``; "" if there are none."""
+        late, wrong = ", ".join(self.late), ", ".join(self.lost_or_wrong)
+        if not wrong:
+            return f"only late: {late}" if late else ""
+        return f"lost or wrong: {wrong}" + (f"; late: {late}" if late else "")
 
 
 def write_results(run: Run, results: Results) -> None:
@@ -368,6 +388,7 @@ def _promise(promise: str, found: Found) -> PromiseResult:
         figures=found.figures,
         broken_count=_broken_count(found.anomalies),
         broken_in_lost_lineage_count=_broken_count(a for a in found.anomalies if a.lost_lineage),
+        late_count=sum(anomaly.is_late for anomaly in found.anomalies),
     )
 
 
@@ -399,6 +420,7 @@ def _end_to_end(view: RunView, found: end_to_end.Findings, step: ClockStep) -> P
         verdict="INVALID" if anomalies else "UNKNOWN" if unknown else "VALID",
         judged=found.counts["tasks acknowledged"],
         anomaly_count=len(violations),
+        late_count=kinds[end_to_end.Kind.LATE],
         broken_count=len({violation.task for violation in violations}),
         anomalies=anomalies[:MAX_LISTED_ANOMALIES],
         unknown=unknown,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Any
 
@@ -37,6 +37,7 @@ class Anomaly:
         lost_lineage: whether one of these events was confirmed in a lineage (history of writes)
             that the surviving store does not have, for example by a master that was then replaced.
         at_ns: the time of the violation if no event or entry gives that time; otherwise 0.
+        is_late: whether ddq only took too long. A wrong due time, for example, is not lateness.
     """
 
     promise: str
@@ -47,6 +48,11 @@ class Anomaly:
     entries: tuple[int, ...] = ()
     lost_lineage: bool = False
     at_ns: int = 0
+    is_late: bool = False
+
+    def as_late(self) -> Anomaly:
+        """Return a copy that is marked as lateness."""
+        return replace(self, is_late=True)
 
 
 @dataclass(slots=True)

@@ -66,6 +66,7 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
     return {
         "results": results,
         "labels": LABELS,
+        "harm": judgement.results.harm,
         "first": first_anomaly(judgement),
         "anomalies": anomalies,
         "run": plain(view.run),

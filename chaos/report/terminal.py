@@ -58,6 +58,8 @@ def show(results: Results, console: Console) -> None:
             "no coverage gates were declared, so the verdict does not show that the run tested "
             "enough"
         )
+    if results.harm:
+        console.print(results.harm, style="red", soft_wrap=True)
     console.print(f"verdict: {_coloured(results.verdict)}")
 
 

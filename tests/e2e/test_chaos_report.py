@@ -80,6 +80,8 @@ def test_the_first_anomaly_opens_its_task(browser: Browser, tmp_path: Path) -> N
     (verdict,) = browser.texts("h1")
     assert verdict.startswith("INVALID\nBroken: ")
     assert "G4 cancel is final" in verdict
+    assert browser.texts("main > section")[0].startswith("Anomalies")
+    assert browser.texts("#subtitle")[0].startswith("lost or wrong: ")
     assert browser.texts("#timeline li") == []
     browser.click(browser.find(".anomaly")[0])
     assert browser.texts("#timeline h3") == ["Task work/</script><b>a"]

@@ -157,7 +157,9 @@ def _judge_stalls(
                 f"{seconds(end_ns)}, although the store was usable; the limit is {limit_ms} ms; "
                 f"waiting: {describe_caller(op.process)}"
             )
-            found.anomalies.append(Anomaly("G6", summary, op.request.topic, events=(op.index,)))
+            found.anomalies.append(
+                Anomaly("G6", summary, op.request.topic, events=(op.index,), is_late=True)
+            )
     return {"longest": longest_ms, "limit": limit_ms}
 
 
@@ -236,7 +238,7 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
             f"{was_due} {sample.due_ms} ms and {became} {sample.late_ms:.0f} ms later{excuse}; "
             f"the limit is {bound_ms} ms, exceeded in {len(late)} case(s)"
         )
-        found.anomalies.append(view.of_entries("G6", summary, sample.witness))
+        found.anomalies.append(view.of_entries("G6", summary, sample.witness).as_late())
 
 
 def _wait(entry: Entry) -> tuple[str, str]:

@@ -104,7 +104,7 @@ def check(view: RunView) -> Found:
             f"{view.at(wait.denied)} got nothing; waiting: {describe_caller(wait.denied.process)}"
         )
         found.anomalies.append(view.anomaly("G14", summary, wait.case, wait.denied))
-    found.anomalies += _over(view)
+    found.anomalies = [each.as_late() for each in (*found.anomalies, *_over(view))]
     return found
 
 

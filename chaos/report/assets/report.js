@@ -54,6 +54,7 @@
   document.title = `${results.verdict}: ddq chaos run`;
   const run = data.run;
   $("subtitle").textContent = [
+    data.harm,
     run.scenario && `scenario ${run.scenario}`,
     run.durability && `durability ${run.durability}`,
     run.seed && `seed ${run.seed}`,

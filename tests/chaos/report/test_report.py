@@ -184,3 +184,16 @@ def test_a_gate_is_shown_by_its_label_and_saved_by_its_name(tmp_path, capsys):
     assert [gate["name"] for gate in json.loads(run.results.read_text())["gates"]] == [name]
     write_junit(tmp_path / "junit.xml", "run", judge(run).results)
     assert f'name="gate {name}"' in (tmp_path / "junit.xml").read_text()
+
+
+@pytest.mark.parametrize(
+    ("late_s", "wrong", "harm"),
+    [(0, False, ""), (1, False, "only late: G6"), (1, True, "lost or wrong: G1; late: G6")],
+)
+def test_the_summary_tells_late_from_lost_or_wrong(tmp_path, capsys, late_s, wrong, harm):
+    history = late_by(late_s)
+    for event in history.events if wrong else ():
+        for lease in (event.get("reply") or {}).get("leases", ()):
+            lease["payload"] = "another"
+    assert page(tmp_path, history)["harm"] == harm
+    assert f"{harm}\nverdict: " in capsys.readouterr().out
