@@ -1,8 +1,8 @@
 """Chooses how much the traffic of the calm phase is thinned out.
 
-A calm phase that is half spent waiting for a CPU makes the run UNKNOWN. If the machine has few cores
-to spare, the calm phase therefore spreads the same traffic over a longer time. The run's own CPU
-use and waits play no part, or a less efficient ddq would get an easier test.
+A calm phase that is half spent waiting for a CPU makes the run UNKNOWN. If the machine has few
+cores to spare, the calm phase therefore spreads the same traffic over a longer time. The run's own
+CPU use and waits play no part, or a less efficient ddq would get an easier test.
 """
 
 from __future__ import annotations
