@@ -94,11 +94,11 @@ def _outages(run: RunFacts, idle: Spans, ops: list[Op]) -> list[Interval]:
         at = bisect_left(hindered, (until_ns, 0))
         if any(closed_ns > begin_ns for _, closed_ns in hindered[:at]):
             busy = Spans([(begin_ns, until_ns)]).without(idle)
-            outages += [with_catch_up(run, *interval) for interval in busy.intervals]
+            outages += [_with_catch_up(run, *interval) for interval in busy.intervals]
     return outages
 
 
-def with_catch_up(run: RunFacts, begin_ns: int, end_ns: int) -> Interval:
+def _with_catch_up(run: RunFacts, begin_ns: int, end_ns: int) -> Interval:
     """Extend a long outage or a failover by the recovery time, and a short one by its length."""
     replaced = any(begin_ns <= at_ns <= end_ns + LONG_NS for at_ns in run.timeline.failovers_ns)
     if end_ns - begin_ns > LONG_NS or replaced:

@@ -65,3 +65,17 @@ def test_the_name_of_a_process_gives_its_caller_and_server():
     assert describe_caller("w4x92d1ecs1.2") == "w4 (first server: api2)"
     assert describe_caller("p0api3.1") == "p0api3 (first server: api3)"
     assert describe_caller("v.1") == "v"
+
+
+@pytest.mark.parametrize(
+    ("takes_s", "count", "until_s"), [(0.3, 9, []), (2, 1, [4]), (20, 1, [32])]
+)
+def test_a_stall_excuses_at_most_twice_its_length(tmp_path, takes_s, count, until_s):
+    history = SyntheticHistory()
+    history.fault("partition-host", "replica-host", "inject")
+    for n in range(count):
+        history.enqueue(f"slow{n}", process="p0", delay_ms=HOUR_MS)
+        history.wait(takes_s)
+        history.events[-1]["time_ns"] = history.now_ns
+    outages = judge(write_run(tmp_path, history, drained=False)).view.excuses.server_outages
+    assert [round(end_ns / 1e9) for _, end_ns in outages.of_worker("w0").intervals] == until_s
