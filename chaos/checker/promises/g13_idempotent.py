@@ -120,7 +120,7 @@ def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
     """Report a retry that omits a lease which, according to the journal, was still active.
 
     A reply rightly leaves out the leases of a shard that cannot be reached. So a retry is not
-    checked if it overlaps an outage of that shard, or a time in which its topic was paused.
+    checked if it overlaps an outage of that shard or of its server, or a pause of its topic.
     """
     if not view.clock.known or op.request.topics != first.request.topics:
         return False
@@ -136,7 +136,8 @@ def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
         ended_ms = next((entry.at_ms for entry in behind[1:] if entry.op != "extend"), 1 << 62)
         until_ns = view.store_span_ns(min(ended_ms, lease.expire_ms))[0] - NEAR_NS
         excused = view.excuses.delivery_excuses(lease.topic, behind[0].shard, OUTAGES_AND_PAUSES)
-        if op.end_ns < until_ns and not excused.covered(op.begin_ns, op.end_ns):
+        outages = excused, view.excuses.server_outages.of_worker(op.process)
+        if op.end_ns < until_ns and not any(e.covered(op.begin_ns, op.end_ns) for e in outages):
             summary = (
                 f"was delivered at {view.at(first)}, and is not in the reply to a repeat of "
                 f"request {op.request.request_id} at {view.at(op)}, while the lease held"

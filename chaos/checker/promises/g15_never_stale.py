@@ -154,7 +154,7 @@ def _expired_late(view: RunView) -> Iterator[Anomaly]:
             f"of which {sample.excused_ms:.0f} ms are excused; the limit is {bound_ms} ms, "
             f"exceeded in {len(late)} case(s)"
         )
-        yield view.of_entries("G15", summary, sample.witness)
+        yield view.of_entries("G15", summary, sample.witness).as_late()
 
 
 def _overdue(view: RunView, case: Case) -> Iterator[tuple[tuple[int, Entry], tuple[int, int]]]:

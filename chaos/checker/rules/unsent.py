@@ -20,6 +20,7 @@ WITHDRAWAL_MS = 1_000
 store that it never sent the lease to a client, so that the attempt is refunded."""
 _BESIDE_THE_PATH = frozenset(
     {
+        "leader-store",
         "replica",
         "replica-host",
         "sentinel",
