@@ -7,8 +7,10 @@ healthy": 0.95}}``. A run that misses a gate is UNKNOWN at best.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 import msgspec
@@ -20,6 +22,7 @@ from chaos.checker.facts.timeline import MS, Quiet
 from chaos.checker.gate_counts import USES
 from chaos.checker.inference.resolve import Resolution
 from chaos.checker.promises.g06_bounded_lateness import waits_in_calm
+from chaos.checker.race_counts import STORM_GATES, count_races
 from chaos.checker.view import RunView
 from chaos.history.notes import WRITE_PROBE
 from chaos.history.operations import (
@@ -48,7 +51,7 @@ class _Schedule(msgspec.Struct):
     gates: dict[str, float] = msgspec.field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Material:
     """The input from which gates are measured."""
 
@@ -59,6 +62,11 @@ class Material:
     def ops(self) -> list[Op]:
         """Return all operations of the history."""
         return self.view.history.ops
+
+    @cached_property
+    def races(self) -> Counter[str]:
+        """Return the counts of the requests that raced with a change of state."""
+        return count_races(self.view)
 
 
 def _failovers(given: Material) -> float:
@@ -158,6 +166,10 @@ def _healthy_share(given: Material) -> float:
     return round(served_share(asked), 4) if asked else 0.0
 
 
+def _of_races(name: str) -> Callable[[Material], float]:
+    return lambda given: given.races[name]
+
+
 def _of_application(name: str) -> Callable[[Material], float]:
     return lambda given: given.view.application.counts[name] if given.view.application else 0
 
@@ -195,6 +207,7 @@ GATES: dict[str, Callable[[Material], float]] = {
     "cancels that the promotion beat": lambda given: _lost(given, "cancel"),
     "reschedules that beat the promotion": lambda given: _won(given, "reschedule"),
     "reschedules that the promotion beat": lambda given: _lost(given, "reschedule"),
+    **{name: _of_races(name) for name in STORM_GATES},
     "late acks accepted": lambda given: sum(_expired_acks(given)),
     "late acks refused": lambda given: sum(not accepted for accepted in _expired_acks(given)),
     "stale tokens refused": _stale_tokens,
