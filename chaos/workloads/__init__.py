@@ -15,6 +15,7 @@ from chaos.workloads.one_worker import ONE_WORKER
 from chaos.workloads.operators import OPERATORS
 from chaos.workloads.reminders import REMINDERS
 from chaos.workloads.retries import RETRIES
+from chaos.workloads.storm import STORM
 
 WORKLOADS = {
     each.name: each
@@ -31,6 +32,7 @@ WORKLOADS = {
         LONG_TIMEOUTS,
         REMINDERS,
         RETRIES,
+        STORM,
     )
 }
 RETIRED_NAMES = {"patient": LONG_TIMEOUTS.name}
@@ -48,6 +50,7 @@ __all__ = [
     "REMINDERS",
     "RETIRED_NAMES",
     "RETRIES",
+    "STORM",
     "WORKLOADS",
     "Actor",
     "Load",

@@ -14,13 +14,15 @@ from typing import TypeVar
 
 from chaos.history.recorder import Recorder
 from chaos.history.streams import RecordedStreams
-from ddq.client import Client
+from ddq.client import Client, Lease
 from ddq.errors import DdqError
 
 Choice = TypeVar("Choice")
 
 TIMEOUTS_S = (1.5, 4.0, 10.0)
 """How long callers wait: the short ones see unknown outcomes, the long ones repeat through it."""
+PACE_STEP_S = 0.5
+"""How often a waiting producer checks whether the drain has begun."""
 
 
 @dataclass(eq=False, slots=True)
@@ -36,6 +38,9 @@ class Load:
         stopped: set when workers have nothing left to do.
         recent: topic and id of tasks that were acknowledged last, by any producer: who asks for
             them does so through another API than who enqueued them.
+        crew_topic: a further topic that only the workload's crews use; empty without crews.
+        awaited: task id in ``crew_topic`` → the future in which an actor awaits the task's lease.
+        round_trip_s: how long the latest confirmed enqueue of an aimed task took.
     """
 
     topics: Sequence[str]
@@ -45,6 +50,9 @@ class Load:
     draining: bool = False
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
     recent: deque[tuple[str, str]] = field(default_factory=lambda: deque(maxlen=50))
+    crew_topic: str = ""
+    awaited: dict[str, asyncio.Future[Lease]] = field(default_factory=dict)
+    round_trip_s: float = 0.0
 
 
 @dataclass(eq=False, slots=True)
@@ -105,8 +113,16 @@ class Actor:
         # What was missed while a request hung is not caught up: the load would come in one lump.
         self._next_s = max(self._next_s, now_s - 1.0)
         self._next_s += operations / (self.load.rate * self.share) * self.rng.uniform(0.5, 1.5)
-        if self._next_s > now_s:
-            await asyncio.sleep(self._next_s - now_s)
+        await self.rest(self._next_s - now_s)
+
+    async def rest(self, duration_s: float) -> None:
+        """Sleep, but return early once the drain has begun, which waits for every producer."""
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + duration_s
+        while (left_s := until_s - loop.time()) > 0:
+            await asyncio.sleep(min(left_s, PACE_STEP_S))
+            if left_s <= PACE_STEP_S or not self.load.producing:
+                return
 
 
 @contextlib.contextmanager
@@ -125,6 +141,27 @@ Part = Callable[[Actor], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
+class Crew:
+    """Further actors of a workload, on a topic that its workers and operators leave alone.
+
+    Attributes:
+        name: the prefix of the actors' names.
+        part: one round of an actor.
+        count: the number of actors for each server.
+        share: the fraction of the load's rate that the crew takes from the producers.
+        drains: the actors stay until the drain is over, like workers.
+        pinned: an actor's ``recorder`` never switches to another server.
+    """
+
+    name: str
+    part: Part
+    count: int
+    share: float = 0.0
+    drains: bool = False
+    pinned: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Workload:
     """What the clients of a run do.
 
@@ -138,6 +175,7 @@ class Workload:
         dead_retention_ms: of its last topic; the others keep their dead tasks.
         calm_rate_min: the lowest rate to which the calm phase slows the producers. It must leave
             enough tasks for the gate "waits judged in the calm".
+        crews: further actors, which share one further topic.
     """
 
     name: str
@@ -153,6 +191,7 @@ class Workload:
     pauses: bool = False
     dead_retention_ms: int = 0
     calm_rate_min: float = 15.0
+    crews: Sequence[Crew] = ()
 
 
-__all__ = ["Actor", "Load", "Workload", "ms", "refused"]
+__all__ = ["Actor", "Crew", "Load", "Workload", "ms", "refused"]

@@ -16,7 +16,7 @@ from chaos.history.recorder import Recorder
 from chaos.history.streams import RecordedStreams
 from chaos.history.writer import HistoryWriter
 from chaos.workloads import Actor, Load, Workload
-from chaos.workloads.actor import Part
+from chaos.workloads.actor import Crew, Part
 from chaos.workloads.write_probe import keep_writing
 from ddq.client import Access, Backoff, Client
 from ddq.errors import DdqError, RollbackDetected
@@ -51,8 +51,9 @@ class ClientPool:
         access: Access | None = None,
         all_retry: bool = True,
     ) -> None:
-        self.topics = [f"{workload.name}{n + 1}" for n in range(workload.topics)]
-        self.load = Load(self.topics, rate)
+        topics = [f"{workload.name}{n + 1}" for n in range(workload.topics)]
+        self.load = Load(topics, rate, crew_topic=f"{workload.name}0" if workload.crews else "")
+        self.topics = [self.load.crew_topic, *topics] if workload.crews else topics
         self._workload = workload
         self._numbers = itertools.count(1)
         self._blocking = [BlockingClient(each, access) for each in clients if workload.blocking]
@@ -76,6 +77,16 @@ class ClientPool:
             self._actor(f"{WRITE_PROBE}{n}", n, writer, clients, seed)
             for n in range(workload.topics if workload.pauses else 0)
         ]
+        # A client stays with the server to which it has switched, which can leave a server idle.
+        pins = any(crew.pinned for crew in workload.crews)
+        self._pinned = [
+            Client(each.address.partition(",")[0], access=access) for each in clients if pins
+        ]
+        self._crews = [
+            (crew, self._actor(f"{crew.name}{n}", n, writer, clients, seed, crew=crew))
+            for crew in workload.crews
+            for n in range(crew.count * len(clients))
+        ]
         self._clients = clients
         self._observers = [
             self._actor(f"observer{n}", n, writer, clients, seed) for n in range(len(clients))
@@ -83,9 +94,21 @@ class ClientPool:
         self._producing: list[asyncio.Task[None]] = []
 
     def _actor(
-        self, name: str, number: int, writer: HistoryWriter, clients: Sequence[Client], seed: str
+        self,
+        name: str,
+        number: int,
+        writer: HistoryWriter,
+        clients: Sequence[Client],
+        seed: str,
+        *,
+        crew: Crew | None = None,
     ) -> Actor:
-        client = clients[number % len(clients)]
+        client = (self._pinned if crew and crew.pinned else clients)[number % len(clients)]
+        if crew is None:
+            taken = sum(each.share for each in self._workload.crews)
+            share = (1 - taken) / self._workload.producers
+        else:
+            share = crew.share / (crew.count * len(clients))
 
         def workers_client() -> Client:
             """Stands in for one; each has processes of other names."""
@@ -99,7 +122,7 @@ class ClientPool:
             workers_client,
             random.Random(f"{seed}/{name}"),
             number,
-            1 / self._workload.producers,
+            share,
             server_recorders=[
                 Recorder(writer, each, f"{name}api{n}") for n, each in enumerate(clients, 1)
             ],
@@ -122,6 +145,7 @@ class ClientPool:
                 *self._operators,
                 *self._probes,
                 *self._observers,
+                *(actor for _, actor in self._crews),
             )
         )
 
@@ -136,27 +160,35 @@ class ClientPool:
         async with contextlib.AsyncExitStack() as stack, asyncio.TaskGroup() as group:
             for client in self._blocking:
                 stack.push_async_callback(client.close)
-            for impatient in self._impatient:
-                stack.push_async_callback(impatient.close)
+            for own in (*self._impatient, *self._pinned):
+                stack.push_async_callback(own.close)
             workers = [
-                group.create_task(self._work(actor), name=f"chaos {actor.name}")
+                group.create_task(
+                    self._work(actor, self._workload.work), name=f"chaos {actor.name}"
+                )
                 for actor in self._workers
             ]
             self._producing = [
-                group.create_task(self._produce(actor), name=f"chaos {actor.name}")
+                group.create_task(
+                    self._produce(actor, self._workload.produce), name=f"chaos {actor.name}"
+                )
                 for actor in self._producers
             ]
             if self._workload.operate is not None:
                 self._producing += [
                     group.create_task(
-                        self._operate(actor, self._workload.operate), name=f"chaos {actor.name}"
+                        self._produce(actor, self._workload.operate), name=f"chaos {actor.name}"
                     )
                     for actor in self._operators
                 ]
             self._producing += [
                 group.create_task(keep_writing(actor, topic), name=f"chaos {actor.name}")
-                for actor, topic in zip(self._probes, self.topics, strict=False)
+                for actor, topic in zip(self._probes, self.load.topics, strict=False)
             ]
+            for crew, actor in self._crews:
+                rounds = (self._work if crew.drains else self._produce)(actor, crew.part)
+                running = workers if crew.drains else self._producing
+                running.append(group.create_task(rounds, name=f"chaos {actor.name}"))
             try:
                 yield
             finally:
@@ -165,17 +197,13 @@ class ClientPool:
                 for task in (*workers, *self._producing):
                     task.cancel()
 
-    async def _produce(self, actor: Actor) -> None:
+    async def _produce(self, actor: Actor, part: Part) -> None:
         while self.load.producing:
-            await self._workload.produce(actor)
+            await part(actor)
 
-    async def _operate(self, actor: Actor, operate: Part) -> None:
-        while self.load.producing:
-            await operate(actor)
-
-    async def _work(self, actor: Actor) -> None:
+    async def _work(self, actor: Actor, part: Part) -> None:
         while not self.load.stopped.is_set():
-            await self._workload.work(actor)
+            await part(actor)
 
     def slow_down(self, factor: float, stretch: float = 1.0) -> None:
         """Divide the producers' rate by ``factor``, but not to below the workload's minimum.
