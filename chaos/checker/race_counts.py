@@ -42,6 +42,8 @@ TOO_LATE = frozenset({"TASK_LEASED", "TASK_FINISHED", SUCCESSOR_REMOVED})
 
 STORM_GATES: Mapping[str, float] = {
     **{f"{action} at {change}": 3 for action in ACTIONS for change in CHANGES},
+    # Most requests at a deadline are rejected, and a slow rejection does not count.
+    **{f"{action} at {DEADLINE}": 1 for action in ACTIONS},
     AFTER_EXPIRY["cancel"]: 3,
     AFTER_EXPIRY["reschedule"]: 1,
     CANCEL_RACES: 40,
