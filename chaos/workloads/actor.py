@@ -113,16 +113,19 @@ class Actor:
         # What was missed while a request hung is not caught up: the load would come in one lump.
         self._next_s = max(self._next_s, now_s - 1.0)
         self._next_s += operations / (self.load.rate * self.share) * self.rng.uniform(0.5, 1.5)
-        await self.rest(self._next_s - now_s)
+        if self._next_s > now_s:
+            await self.rest(self._next_s - now_s)
 
     async def rest(self, duration_s: float) -> None:
         """Sleep, but return early once the drain has begun, which waits for every producer."""
-        loop = asyncio.get_running_loop()
-        until_s = loop.time() + duration_s
-        while (left_s := until_s - loop.time()) > 0:
-            await asyncio.sleep(min(left_s, PACE_STEP_S))
-            if left_s <= PACE_STEP_S or not self.load.producing:
-                return
+        sleeping = asyncio.create_task(asyncio.sleep(duration_s), name="chaos rest")
+        try:
+            while True:
+                await asyncio.wait([sleeping], timeout=PACE_STEP_S)
+                if sleeping.done() or not self.load.producing:
+                    return
+        finally:
+            sleeping.cancel()
 
 
 @contextlib.contextmanager
