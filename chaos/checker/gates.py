@@ -191,6 +191,9 @@ _APPLICATION_COUNTS = (
     LONG_HANDLERS,
 )
 
+DEPOSED = "deposed schedulers"
+"""Counts leaders that were cut off alone, replaced by a standby, and then rejected by the store."""
+
 GATES: dict[str, Callable[[Material], float]] = {
     "operations": lambda given: sum(
         served(op) is not None and not op.process.startswith(WRITE_PROBE) for op in given.ops
@@ -211,6 +214,7 @@ GATES: dict[str, Callable[[Material], float]] = {
     "late acks accepted": lambda given: sum(_expired_acks(given)),
     "late acks refused": lambda given: sum(not accepted for accepted in _expired_acks(given)),
     "stale tokens refused": _stale_tokens,
+    DEPOSED: lambda given: sum(w.kind == "depose" for w in given.view.timeline.faults),
     "deposed batches refused": lambda given: _metric(given, "deposed_batches_refused"),
     **{
         name: (lambda given, of=of: of(given.view))  # type: ignore[misc]

@@ -36,11 +36,11 @@ from chaos.plan.features import FEATURES, GENERATED_FEATURES, STORM_FEATURES
 from chaos.plan.generator import ROUND, complete, generate, round_seeds, with_quick_cluster
 from chaos.plan.plan import RunPlan, read_plan
 from chaos.plan.preflight import untestable
-from chaos.plan.scenarios.catalogue import CORE, EXPLORATORY, REGRESSION, SMOKE, scenario
+from chaos.plan.scenarios.catalogue import CORE, EXPLORATORY, REGRESSION, SMOKE, STORM, scenario
 from chaos.plan.scenarios.scenario import DEFAULT_MODE
 from chaos.plan.user_config import Setup, read_setup
 from chaos.plan.variants import with_variant
-from chaos.runner.campaign import exit_code, run_all, show_unreached, show_whole
+from chaos.runner.campaign import exit_code, run_all, show_counts, show_unreached, show_whole
 from chaos.runner.deployment import choose_backend
 from chaos.runner.drills import run_drills
 from chaos.runner.folders import RUNS
@@ -220,7 +220,10 @@ def run(  # noqa: PLR0917 - typer calls it by name
         for n in range(seeds)
         for plan in plans
     ]
-    raise typer.Exit(exit_code(run_all(every, out, verbose=verbose)))
+    outcomes = run_all(every, out, verbose=verbose)
+    if STORM.name in scenarios:
+        show_counts(outcomes, out)
+    raise typer.Exit(exit_code(outcomes))
 
 
 def smoke(  # noqa: PLR0917 - typer calls it by name

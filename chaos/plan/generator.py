@@ -120,7 +120,8 @@ def deal(number: int) -> list[Hand]:
         Hand(Topology.ENDPOINT, Mode.ALL),
     ]
     defaults = [*[WEAKER_DEFAULT] * 3, STRONGER_DEFAULT, "", ""]
-    workloads = rng.sample(sorted(WORKLOADS.keys() - {REMINDERS.name, RETRIES.name}), ROUND - 1)
+    drawn = WORKLOADS.keys() - {REMINDERS.name, RETRIES.name, STORM.workload}
+    workloads = rng.sample(sorted(drawn), ROUND - 1)
     # Only the reminders workload uses task deadlines and keys. To test those across a failover,
     # give it to one of the first two runs, which always have a failover. In the other of the two,
     # clients are disconnected during the failover (``idle``).

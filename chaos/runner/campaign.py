@@ -15,9 +15,10 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from chaos.checker.gates import GATES, Gate, measure
+from chaos.checker.gates import DEPOSED, GATES, Gate, measure
 from chaos.checker.inference.resolve import resolve
 from chaos.checker.judge import Judgement
+from chaos.checker.race_counts import CANCEL_RACES
 from chaos.checker.situations import PAIRS, reached_pairs
 from chaos.checker.verdict import HARNESS_FAILED
 from chaos.clusters import ClusterError
@@ -72,6 +73,7 @@ class RunOutcome(msgspec.Struct):
         recovery_ms: the longest time from the store becoming usable to the next confirmed write.
         pairs: which application features met which rare situations, such as a snooze whose reply
             was lost; see chaos/checker/situations.py.
+        harm: which promises were only late, and which lost something or gave a wrong result.
     """
 
     name: str
@@ -87,6 +89,7 @@ class RunOutcome(msgspec.Struct):
     excused_share: float = 0.0
     recovery_ms: int = 0
     pairs: list[str] = []
+    harm: str = ""
 
     @property
     def exit_code(self) -> int:
@@ -169,6 +172,7 @@ def _line(one: RunOutcome) -> str:
         f"lateness excused {one.excused_share:.0%} of the time, "
         f"recovery {one.recovery_ms / 1_000:.1f} s"
         + (f"; broke {' '.join(one.broken)}" if one.broken else "")
+        + (f" ({one.harm})" if one.harm else "")
     )
 
 
@@ -199,6 +203,7 @@ def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
         sum(results.operations.values()),
         results.failovers,
         problem="; ".join(results.problems),
+        harm=results.harm,
         excused_share=results.excused_share,
         recovery_ms=results.recovery_ms,
         measured={gate.name: gate.measured for gate in gates},
@@ -297,6 +302,15 @@ def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: boo
         if verbose or not gate.met:
             console.print(f"all runs: {describe_gate(gate)}", highlight=False, soft_wrap=True)
     return all(gate.met for gate in gates)
+
+
+def show_counts(outcomes: Sequence[RunOutcome], console: Console) -> None:
+    """Print how hard the runs hit ddq, as totals of their most important events."""
+    totals = (
+        f"{sum(outcome.measured.get(name, 0.0) for outcome in outcomes):,.0f} {name}"
+        for name in ("faults verified", "failovers", DEPOSED, CANCEL_RACES)
+    )
+    console.print(", ".join(totals), highlight=False, soft_wrap=True)
 
 
 def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from chaos.checker.gates import DEPOSED
 from chaos.faults.nemesis import Schedule, play
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.runner.sentinel_rest import until_elections_end
@@ -27,8 +28,10 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
         took_s = time.monotonic() - began_s
         if schedule.seed is None or took_s < max(plan.duration_s, STORM.duration_s):
             return False
+        # The last failover may not have a confirmed write after it yet, so one more is needed.
         return took_s > LONGEST * plan.down_after_ms / 1_000 or (
-            session.failovers_count > STORM.failovers and session.faults.verified["depose"] >= 5
+            session.failovers_count > STORM.failovers
+            and session.faults.verified["depose"] >= STORM.gates[DEPOSED]
         )
 
     context = session.deployment.context

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from chaos.checker.gates import DEPOSED
+from chaos.checker.race_counts import STORM_GATES
 from chaos.clusters import NotAvailableError
 from chaos.plan.scenarios.connections import CONNECTIONS
 from chaos.plan.scenarios.generated import GeneratedScenario
@@ -476,10 +478,10 @@ EXPLORATORY = GeneratedScenario(
 STORM = StormScenario(
     "storm",
     "ddq keeps its promises when faults follow each other without time to recover",
-    workload="reminders",
+    workload="storm",
     duration_s=90.0,
     failovers=12,
-    gates={"faults verified": 30},
+    gates={"faults verified": 30, DEPOSED: 5, **STORM_GATES},
 )
 
 FAILOVER = ScriptedScenario(
