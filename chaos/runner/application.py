@@ -146,7 +146,8 @@ def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Applicati
         return generated_application(design, run.application, producer, workers, large=large)
     traffic = bursts(f"{plan.scenario}/{plan.seed}", large_payloads=large)
     declarations = list(_declared(_topics(plan)))
-    return Application(run.application, producer, workers, traffic, RATE, declarations=declarations)
+    rate = RATE * scenario(plan.scenario).rate_share
+    return Application(run.application, producer, workers, traffic, rate, declarations=declarations)
 
 
 def save_design(design: Design, path: Path) -> list[str]:

@@ -12,9 +12,9 @@ from chaos.workloads.actor import Actor, Crew, ms, refused
 from chaos.workloads.ticks import TIMEOUT_S, next_tick_s, sleep_until
 from ddq.client import NewTask
 
-PERIOD_S = 0.15
+PERIOD_S = 0.3
 """The time between two enqueues through one server until the faults are over, at any rate."""
-TURNS_COUNT = 8
+TURNS_COUNT = 4
 DELAY_MAX_MS = 12_000
 """Longer than most outages, so that tasks keep becoming due while no enqueue succeeds."""
 HEALED_DELAY_MAX_MS = 1_000

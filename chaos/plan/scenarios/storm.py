@@ -21,8 +21,7 @@ from chaos.faults.partitions import SPLIT
 from chaos.plan.features import FEATURES, FIVE_HOSTS, STORM_FEATURES
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
-from chaos.plan.scenarios.generated import GeneratedScenario
-from chaos.plan.scenarios.scenario import Possible
+from chaos.plan.scenarios.scenario import Possible, Scenario
 
 Choice = tuple[str, str]
 """The kind and the target of a fault."""
@@ -63,8 +62,8 @@ _FAILOVER_EVENTS = (Event.ELECTION, Event.SELECTION, Event.SWITCH)
 
 
 @dataclass(frozen=True, slots=True)
-class StormScenario(GeneratedScenario):
-    """A generated scenario with one long schedule; chaos/runner/storm.py decides when it ends.
+class StormScenario(Scenario):
+    """A scenario with one long schedule; chaos/runner/storm.py decides when it ends.
 
     Attributes:
         beyond: whether to add a second track of store faults, which no durability has to survive.
@@ -73,8 +72,11 @@ class StormScenario(GeneratedScenario):
     beyond: bool = False
 
     features = FEATURES + STORM_FEATURES
-    rate_share = 0.5
+    # Restarts and retries need CPU time too, and an overloaded server confirms nothing.
+    rate_share = 0.3
+    allows_child_processes = False
     rests_sentinels = False
+    skips_unavailable_faults = True
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
         """Draw the tracks. FAST gets the faults of QUORUM, which show what FAST loses."""
@@ -111,11 +113,17 @@ class StormScenario(GeneratedScenario):
 
     def needs(self, plan: RunPlan) -> Needs:
         """Return the requirements of the plan's faults, and the number of hosts."""
-        needs = GeneratedScenario.needs(self, plan)
-        # A partition that splits ddq's processes uses their links, even if no other fault does.
-        return replace(
-            needs, links=LINK_TARGETS, hosts_count=5 if FIVE_HOSTS in plan.variant else 3
+        steps = (step for schedule in plan.schedules for step in schedule.steps)
+        return Needs(
+            frozenset(need for step in steps for need in kind(step.kind).needs),
+            # A partition that splits ddq's processes uses their links, even if no other fault does.
+            LINK_TARGETS,
+            hosts_count=5 if FIVE_HOSTS in plan.variant else 3,
         )
+
+    def application(self, plan: RunPlan) -> None:  # noqa: ARG002
+        """Return None: beside a storm, a generated application would overload two cores."""
+        return
 
     def required_steps(self) -> list[Step]:
         """Return the faults without which a storm cannot be VALID."""

@@ -56,6 +56,8 @@ class FaultRecorder:
         self._clients = itertools.cycle(clients)
         self._group: asyncio.TaskGroup | None = None
         self._numbers = itertools.count()
+        self._probing = asyncio.Lock()
+        self._confirmed_sent_s = float("-inf")
         self._steps = itertools.count(1)
         self._begun: Counter[str] = Counter()
         self._renamed: dict[str, str] = {}
@@ -169,7 +171,8 @@ class FaultRecorder:
     async def probe(self) -> None:
         """Wait until a write is confirmed; the timeout runs only while no fault is active."""
         left_s, last_s = SERVED_TIMEOUT_S, time.monotonic()
-        while not await self._served():
+        since_s = last_s
+        while not await self._served_since(since_s):
             now_s = time.monotonic()
             if not self.active:
                 left_s -= now_s - last_s
@@ -178,6 +181,14 @@ class FaultRecorder:
                 self.unserved.append(f"no write was confirmed within {SERVED_TIMEOUT_S:g} s")
                 return
             await asyncio.sleep(PROBE_PAUSE_S)
+
+    async def _served_since(self, since_s: float) -> bool:
+        """Send a probe, unless another caller's probe from after that time has been confirmed."""
+        async with self._probing:
+            sent_s = time.monotonic()
+            if self._confirmed_sent_s < since_s and await self._served():
+                self._confirmed_sent_s = sent_s
+        return self._confirmed_sent_s >= since_s
 
     async def _served(self) -> bool:
         try:
