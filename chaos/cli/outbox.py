@@ -36,9 +36,20 @@ def outbox(
     sqlite: Annotated[
         bool, typer.Option("--sqlite", help="Use SQLite even if PostgreSQL is installed.")
     ] = False,
+    brief: Annotated[
+        bool, typer.Option("--brief", help="Inject each kind of fault once, in about 30 s.")
+    ] = False,
     _cluster: LocalCluster = None,
 ) -> None:
     """Test a Django application's outbox while producers, relays and the master are killed."""
+    verdict = play_outbox_run(seed, control=control, sqlite=sqlite, brief=brief)
+    raise typer.Exit(verdict.exit_code)
+
+
+def play_outbox_run(
+    seed: int | None, *, control: bool = False, sqlite: bool = False, brief: bool = False
+) -> Verdict:
+    """Carry out, save and check an outbox run, and print the findings."""
     seed = random.randrange(1_000_000) if seed is None else seed
     plan = RunPlan("outbox-control" if control else "outbox", seed, Mode.QUORUM)
     folder = new_folder(plan).absolute()
@@ -52,9 +63,9 @@ def outbox(
         else:
             typer.echo("database: PostgreSQL")
             database = stack.enter_context(postgres_database())
-        run = run_outbox(plan, folder, database, typer.echo, has_outbox=not control)
+        run = run_outbox(plan, folder, database, typer.echo, has_outbox=not control, is_brief=brief)
         (folder / EVIDENCE_FILE).write_bytes(msgspec.json.encode(asyncio.run(run)))
-    raise typer.Exit(check_outbox_run(folder).exit_code)
+    return check_outbox_run(folder)
 
 
 def check_outbox_run(folder: Path) -> Verdict:

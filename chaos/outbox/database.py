@@ -32,6 +32,11 @@ class Database:
         sql = "SELECT id, state, kind, task_id, task_key, error FROM ddq_outbox ORDER BY id"
         return [" ".join(str(value) for value in row if value) for row in self._query(sql)]
 
+    def waiting(self) -> list[str]:
+        """Return the ids and keys that have a row in the outbox."""
+        rows = self._query("SELECT task_id, task_key FROM ddq_outbox")
+        return sorted({value for row in rows for value in row if value})
+
     def _query(self, sql: str) -> list[Any]:
         with contextlib.closing(self.connect()) as connection:
             return list(connection.execute(sql))

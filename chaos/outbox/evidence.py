@@ -11,6 +11,7 @@ EVIDENCE_FILE = "outbox.json"
 EVENTS_FILE = "events.jsonl"
 TOPIC = "shop"
 REQUEST_HEADER = "request"
+LEASE_MS = 3_000
 FAR_MS = 3_600_000
 """A delay beyond the end of the run, so that no cancel or debounce of the task can be too late."""
 
@@ -42,13 +43,36 @@ class Request(msgspec.Struct, frozen=True, tag=True):
 
 
 class HandlerRun(msgspec.Struct, frozen=True, tag=True):
-    """The start of a handler. ``is_visible`` says whether the handler found its request's row."""
+    """The start of a handler.
+
+    Attributes:
+        is_visible: whether the handler found its request's row.
+        expire_ms: the expiry with which its lease was granted; 0 if that was not recorded.
+    """
 
     request: str
     incarnation: int
     attempt: int
     at_ms: int
     is_visible: bool
+    expire_ms: int = 0
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """A read of the database, followed by a list of the scheduled tasks.
+
+    Attributes:
+        committed: the requests that were committed since the previous sample.
+        waiting: the ids and keys that had a row in the outbox.
+        begin_ms, end_ms: when the list was requested and received.
+        scheduled: the incarnation of each listed task, by the name of its request.
+    """
+
+    committed: list[str]
+    waiting: list[str]
+    begin_ms: int
+    end_ms: int
+    scheduled: dict[str, int]
 
 
 class Evidence(msgspec.Struct):
@@ -61,6 +85,7 @@ class Evidence(msgspec.Struct):
             None if the drain did not finish.
         outbox: a description of each row that is left in the outbox.
         problems: the failures of the run itself.
+        samples: in order; None if the run did not sample.
     """
 
     requests: list[Request] = msgspec.field(default_factory=list)
@@ -70,3 +95,4 @@ class Evidence(msgspec.Struct):
     outbox: list[str] = msgspec.field(default_factory=list)
     faults: list[Fault] = msgspec.field(default_factory=list)
     problems: list[str] = msgspec.field(default_factory=list)
+    samples: list[Sample] | None = None

@@ -35,6 +35,12 @@ class Nemesis:
     seed: int
     has_outbox: bool
     record: Callable[[Fault, str], None]
+    is_brief: bool = False
+
+    @property
+    def worker_count(self) -> int:
+        """Return the number of workers. A brief run pauses two at once, and a third takes over."""
+        return 3 if self.is_brief else 2
 
     async def inject(
         self,
@@ -43,12 +49,21 @@ class Nemesis:
         workers: Sequence[DdqProcess],
     ) -> list[str]:
         """Inject and heal all faults. Return the reasons why any of them failed."""
-        results = await asyncio.gather(
-            self._disturb(producers, 2 * [*_PRODUCER_FAULTS.items()], max_gap_s=8),
-            self._disturb(workers, [*_RELAY_FAULTS.items()], max_gap_s=3),
-            self._kill_master(cluster),
-            return_exceptions=True,
-        )
+        if self.is_brief:
+            *kills, first_pause, second_pause = _RELAY_FAULTS.items()
+            shares = zip(workers, (kills, [first_pause], [second_pause]), strict=True)
+            tracks = [
+                self._disturb(producers, [*_PRODUCER_FAULTS.items()], max_gap_s=4),
+                *(self._disturb([worker], faults, max_gap_s=2) for worker, faults in shares),
+                self._kill_master(cluster, between_s=(3, 4)),
+            ]
+        else:
+            tracks = [
+                self._disturb(producers, 2 * [*_PRODUCER_FAULTS.items()], max_gap_s=8),
+                self._disturb(workers, [*_RELAY_FAULTS.items()], max_gap_s=3),
+                self._kill_master(cluster, between_s=(5, 20)),
+            ]
+        results = await asyncio.gather(*tracks, return_exceptions=True)
         return [f"a fault failed: {each!r}" for each in results if each is not None]
 
     async def _disturb(
@@ -71,8 +86,8 @@ class Nemesis:
             self.record(fault, victim.name)
             await eventually(victim.ready, _TIMEOUT_S, f"{victim.name} did not start again")
 
-    async def _kill_master(self, cluster: SentinelCluster) -> None:
-        await asyncio.sleep(random.Random(self.seed).uniform(5, 20))
+    async def _kill_master(self, cluster: SentinelCluster, between_s: tuple[int, int]) -> None:
+        await asyncio.sleep(random.Random(self.seed).uniform(*between_s))
         master = await cluster.wait_for_master()
         await cluster.kill(master)
         try:

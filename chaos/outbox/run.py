@@ -18,10 +18,12 @@ from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
 from chaos.history.operations import RetrySettings
 from chaos.history.reader import decoded_lines
+from chaos.outbox.checker import has_met_all_situations
 from chaos.outbox.database import Database
 from chaos.outbox.evidence import (
     EVENTS_FILE,
     FAR_MS,
+    LEASE_MS,
     REQUEST_HEADER,
     TOPIC,
     Evidence,
@@ -30,6 +32,7 @@ from chaos.outbox.evidence import (
     Request,
 )
 from chaos.outbox.faults import Nemesis
+from chaos.outbox.observer import observing
 from chaos.plan.plan import RunPlan
 from chaos.runner.topics import create_topic
 from chaos.systems.ddq.options import SystemOptions
@@ -46,9 +49,18 @@ _RETRY = RetrySettings(100, 100, 1_000)
 
 
 async def run_outbox(
-    plan: RunPlan, folder: Path, database: Database, say: Callable[[str], None], *, has_outbox: bool
+    plan: RunPlan,
+    folder: Path,
+    database: Database,
+    say: Callable[[str], None],
+    *,
+    has_outbox: bool,
+    is_brief: bool = False,
 ) -> Evidence:
     """Carry out one run in the folder, whose path must be absolute.
+
+    Args:
+        is_brief: inject each kind of fault once, and let the faults of the relays overlap.
 
     Raises:
         ClusterError: a process did not start.
@@ -69,9 +81,12 @@ async def run_outbox(
         "SHOP_SEED": str(plan.seed),
     }
     ddq = str(Path(sys.executable).parent / "ddq")
-    work = [ddq, "work", f"{_SHOP}.tasks:app", "--concurrency=8", "--lease=3s"]
-    workers = _pair("worker", work, "working on", folder, env)
-    producers = _pair("producer", [sys.executable, "-m", _SHOP], "producing", folder, env)
+    work = [ddq, "work", f"{_SHOP}.tasks:app", "--concurrency=8", f"--lease={LEASE_MS}ms"]
+    nemesis = Nemesis(plan.seed, has_outbox, record, is_brief)
+    names = [f"worker{n + 1}" for n in range(nemesis.worker_count)]
+    workers = _processes(names, work, "working on", folder, env)
+    produce = [sys.executable, "-m", _SHOP]
+    producers = _processes(["producer1", "producer2"], produce, "producing", folder, env)
     (folder / EVENTS_FILE).touch()
     async with contextlib.AsyncExitStack() as stack:
         for part in (cluster, system):
@@ -80,10 +95,13 @@ async def run_outbox(
         await _migrate(folder, env)
         client, _ = await stack.enter_async_context(system.connect())
         await create_topic(client, TOPIC, plan.mode, shards=2, retry=_RETRY, timeout_s=_TIMEOUT_S)
+        if has_outbox:
+            evidence.samples = []
+            await stack.enter_async_context(observing(client, database, evidence.samples))
         async with _running(workers):
             async with _running(producers):
-                nemesis = Nemesis(plan.seed, has_outbox, record)
                 evidence.problems += await nemesis.inject(cluster, producers, workers)
+                await _await_situations(evidence, folder, database)
             # A row that is left is a violation only if ddq could take it.
             await cluster.wait_until_in_sync(_TIMEOUT_S)
             await system.wait_until_serving(_TIMEOUT_S)
@@ -94,14 +112,30 @@ async def run_outbox(
         for each in (*workers, *producers)
         if each.ended_count
     ]
+    return _with_events(evidence, folder)
+
+
+async def _await_situations(evidence: Evidence, folder: Path, database: Database) -> None:
+    """Let the traffic continue until it is enough for a verdict, which takes longer under load."""
+
+    async def is_enough() -> bool:
+        committed = await asyncio.to_thread(database.committed)
+        so_far = Evidence(committed=committed, samples=evidence.samples)
+        return has_met_all_situations(_with_events(so_far, folder))
+
+    with contextlib.suppress(TimeoutError):
+        await eventually(is_enough, _TIMEOUT_S, poll_s=_POLL_S)
+
+
+def _with_events(evidence: Evidence, folder: Path) -> Evidence:
     decoder = msgspec.json.Decoder(Request | HandlerRun)
     for _, event in decoded_lines(folder / EVENTS_FILE, decoder, evidence.problems):
         (evidence.requests if isinstance(event, Request) else evidence.runs).append(event)
     return evidence
 
 
-def _pair(
-    role: str, command: Sequence[str], says: str, folder: Path, env: Mapping[str, str]
+def _processes(
+    names: Sequence[str], command: Sequence[str], says: str, folder: Path, env: Mapping[str, str]
 ) -> list[DdqProcess]:
     return [
         DdqProcess(
@@ -113,7 +147,7 @@ def _pair(
             failpoint=folder / f"{name}.failpoint",
             env={**env, "SHOP_PROCESS": name},
         )
-        for name in (f"{role}1", f"{role}2")
+        for name in names
     ]
 
 

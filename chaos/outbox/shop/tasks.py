@@ -22,7 +22,9 @@ def handle(request: str, duration_s: float) -> None:
     """Log the run, and hold the lease for a while."""
     at_ms, job = int(time.time() * 1_000), current_job()
     is_visible = Change.objects.filter(request=request).exists()
-    log(HandlerRun(request, job.lease.task.incarnation, job.attempt, at_ms, is_visible))
+    expiry = job.lease.expire_time
+    expire_ms = int(expiry.timestamp() * 1_000) if expiry else 0
+    log(HandlerRun(request, job.lease.task.incarnation, job.attempt, at_ms, is_visible, expire_ms))
     time.sleep(duration_s)
 
 
