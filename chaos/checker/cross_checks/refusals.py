@@ -16,17 +16,17 @@ from types import MappingProxyType
 
 import msgspec
 
-from chaos.checker.facts.cases import Case
+from chaos.checker.facts.cases import REMEMBERED_MS, Case
 from chaos.checker.inference.states import (
     are_known,
     entries_during,
     may_be_purged,
-    near_ns,
     states_during,
 )
+from chaos.checker.inference.timing import follows, moment_ns
 from chaos.checker.rules.chain import ENDS
 from chaos.checker.verdict import Anomaly
-from chaos.checker.view import RunView
+from chaos.checker.view import MS, RunView
 from chaos.history.operations import ENDED, LEASE_LOST_ON_RETRY, SNOOZES_MAX_COUNT
 from chaos.history.reader import Op
 
@@ -66,6 +66,7 @@ def false_refusals(view: RunView) -> Iterator[Anomaly]:
             found = (
                 _of_a_token(view, case, op)
                 or _of_a_retried_ack(view, case, op)
+                or _of_a_retry(view, case, op)
                 or _of_a_succession(view, case, op)
                 or _of_a_revision(view, case, op)
                 or _of_a_state(view, case, op)
@@ -124,7 +125,7 @@ def _of_a_token(view: RunView, case: Case, op: Op) -> Finding:
     keeps = _ACK_KEEPS if op.op in {"ack", "run_again"} else _KEEPS
     end = next((each for each in behind[1:] if each.op not in keeps or each.after == "dead"), None)
     held = "G8", "although its lease token was valid", delivery.op
-    if end is None or view.store_span_ns(end.at_ms)[0] > op.end_ns + near_ns(view):
+    if end is None or follows(view, end, op.end_ns):
         return held
     # The times above are too close to tell, but the order of requests may still prove that the
     # token was valid: the journal shows that a request with this token ended the lease, and no such
@@ -153,9 +154,30 @@ def _of_a_retried_ack(view: RunView, case: Case, op: Op) -> Finding:
     if not is_latest or may_be_purged(view, case, end.incarnation, op.end_ns):
         return None
     forgotten_ms = end.at_ms + view.settings(case.topic).retention_ms
-    if view.store_span_ns(forgotten_ms)[0] < op.end_ns + near_ns(view):
+    if moment_ns(view, forgotten_ms)[0] < op.end_ns:
         return None
     return "G13", "although an ack with the same token had finished it", delivery.op
+
+
+def _of_a_retry(view: RunView, case: Case, op: Op) -> Finding:
+    """Find a rejected retry of a nack, release, snooze or run_again that the store must recall."""
+    is_verdict = op.op in {"nack", "release", "snooze", "run_again"}
+    delivery = case.tokens.get(op.request.token) if is_verdict else None
+    if delivery is None or op.error not in {*_OF_TOKENS, LEASE_LOST_ON_RETRY}:
+        return None
+    found = "G13", "although the same request had ended its lease", delivery.op
+    if op.op == "run_again":
+        same = case.with_token(op.request.token, op.op)
+        kept_ms = REMEMBERED_MS - view.bounds.clock_error_ms
+        is_kept = op.closed_ns < same[0].begin_ns + kept_ms * MS
+        return found if is_kept and any(each.ok for each in same) else None
+    behind = [entry for _, entry in case.entries if entry.revision > delivery.lease.revision]
+    changes = [entry for entry in behind if entry.op not in {"extend", "promote", "reschedule"}]
+    if not changes or changes[0].op != op.op:
+        return None
+    is_latest = len(changes) == 1 or follows(view, changes[1], op.closed_ns)
+    is_purged = may_be_purged(view, case, delivery.lease.incarnation, op.closed_ns)
+    return found if is_latest and not is_purged else None
 
 
 def _of_a_succession(view: RunView, case: Case, op: Op) -> Finding:
@@ -169,7 +191,7 @@ def _of_a_succession(view: RunView, case: Case, op: Op) -> Finding:
     if end is None or made is None or end.op != op.op or not 0 < made.follows < end.revision:
         return None
     forgotten_ms = end.at_ms + view.settings(case.topic).retention_ms
-    if view.store_span_ns(forgotten_ms)[0] < op.closed_ns + near_ns(view):
+    if moment_ns(view, forgotten_ms)[0] < op.closed_ns:
         return None
     return "G13", "although the same request had ended its lease", delivery.op
 

@@ -17,6 +17,7 @@ from chaos.checker.inference.options import lives
 from chaos.checker.inference.rejected import rejected_cause
 from chaos.checker.inference.resolve import SLACK_NS
 from chaos.checker.inference.states import is_past_retention, may_be_purged
+from chaos.checker.inference.timing import moment_ns, slack_ns
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
 from chaos.history.journal import Entry
@@ -62,9 +63,11 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
                 continue
             if entry.op not in PROMISES and not _needs_a_deletion(view, case, entry):
                 continue
-            first_ns, last_ns = view.store_span_ns(entry.at_ms)
+            first_ns = view.store_span_ns(entry.at_ms)[0]
+            last_ns = moment_ns(view, entry.at_ms, SLACK_NS)[1]
+            last_ns += slack_ns(view, entry.topic, entry.shard, SLACK_NS)
             if not any(
-                op.begin_ns <= last_ns + SLACK_NS and (clock_set or _latest_ns(op) >= first_ns)
+                op.begin_ns <= last_ns and (clock_set or _latest_ns(op) >= first_ns)
                 for op in _able(view, case, entry)
             ):
                 yield _anomaly(view, case, witness)
@@ -98,7 +101,7 @@ def _needs_a_deletion(view: RunView, case: Case, entry: Entry) -> bool:
     """
     if entry.op != "purge":
         return False
-    until_ns = view.store_span_ns(entry.at_ms)[1] + SLACK_NS
+    until_ns = moment_ns(view, entry.at_ms, SLACK_NS)[1]
     replaced = any(
         each.op == "enqueue" and each.lineage == entry.lineage for _, each in case.entries
     )

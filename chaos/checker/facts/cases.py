@@ -297,19 +297,15 @@ class Grouped:
         self.key_cancels: list[Op] = []
         self.keyed: dict[tuple[str, str], list[Case]] = {}
         self._attempts: dict[str, list[Op]] = {}
+        self._topics = history.run.topics
         began: dict[str, int] = {}
         for op in history.ops:
             _PLACE[op.op](self, op, began)
         self._place_key_cancels()
         self._repeats = self._repeated()
-        self._asked = {
-            request_id: [op.request.lease_ms for op in ops]
-            for request_id, ops in self._repeats.items()
-        }
         for case in self.cases.values():
             for delivery in case.deliveries:
-                request = delivery.op.request
-                delivery.granted(self._asked.get(request.request_id) or [request.lease_ms])
+                delivery.granted([op.request.lease_ms for op in self.attempts(delivery.op)])
             if len(case.deliveries) > 1:
                 case.deliveries.sort(key=lambda delivery: delivery.order)
         for position, entry in enumerate(journal.entries if journal else ()):
@@ -341,12 +337,15 @@ class Grouped:
     def answered_before(self, op: Op) -> Op | None:
         """Return the earlier attempt of a cancel by key whose reply ``op`` must replay, or None.
 
-        If the first attempt was confirmed and the store still remembers it, a retry must get the
-        same reply and have no effect.
+        Once an attempt was confirmed, a retry must get the same reply and have no effect for the
+        topic's tombstone retention.
         """
-        first = self.first_attempt(op)
-        is_remembered = op.end_ns < first.begin_ns + REMEMBERED_MS * 1_000_000
-        return first if first.ok and first.end_ns < op.begin_ns and is_remembered else None
+        attempts = self._attempts[op.request.request_id] if op.request.request_id else ()
+        first = next((each for each in attempts if each.ok and each.end_ns < op.begin_ns), None)
+        topic = self._topics.get(op.request.topic)
+        # Subtracting REMEMBERED_MS allows for a jump of the store's clock.
+        kept_ms = max(REMEMBERED_MS, topic.retention_ms - REMEMBERED_MS if topic else 0)
+        return first if first and op.end_ns < first.begin_ns + kept_ms * 1_000_000 else None
 
     def dead_deletions_of(self, case: Case) -> list[Op]:
         """Return the deletions of several or all dead tasks that may have reached a task."""
@@ -372,15 +371,9 @@ class Grouped:
                 same.setdefault(op.request.request_id, []).append(op)
         return {request_id: ops for request_id, ops in same.items() if len(ops) > 1}
 
-    def asked_ms(self, op: Op, default_ms: int) -> set[int]:
-        """Return the lease lengths that any attempt of this Retrieve asked for."""
-        spans_ms = self._asked.get(op.request.request_id) or [op.request.lease_ms]
-        return {span_ms or default_ms for span_ms in spans_ms}
-
-    def asked_count(self, op: Op) -> int:
-        """Return the largest number of tasks that any attempt of this Retrieve asked for."""
-        same = self._repeats.get(op.request.request_id, (op,))
-        return max(int(each.request.max_tasks) for each in same)
+    def attempts(self, op: Op) -> list[Op]:
+        """Return the Retrieves with the request id of ``op``, including ``op``."""
+        return self._repeats.get(op.request.request_id, [op])
 
     def is_repeated(self, op: Op) -> bool:
         """Return whether another Retrieve has the same request_id."""

@@ -12,6 +12,7 @@ import math
 from bisect import bisect_left
 from itertools import chain
 
+from chaos.checker.facts.timeline import Quiet
 from chaos.history.reader import History
 
 MS = 1_000_000
@@ -55,6 +56,27 @@ def clock_error_ms(history: History, most_ms: int) -> int:
             ahead_ms = max(ahead_ms, late_ms - op.end_ns / MS)
             behind_ms = max(behind_ms, op.begin_ns / MS - late_ms)
     return min(most_ms, math.ceil(behind_ms + ahead_ms) + ERROR_MARGIN_MS)
+
+
+def offset_range_ns(history: History, ignored: Quiet) -> tuple[int, int] | None:
+    """Return the range of controller time minus store time; None if no reply shows it.
+
+    Each reply bounds that offset from both sides. With steady clocks, the offset lies between the
+    tightest two bounds. If a clock moved, those bounds cross, and the range covers the movement.
+
+    Args:
+        ignored: the times whose replies do not count.
+    """
+    bounds = [
+        (op.begin_ns - store_ms * MS, op.end_ns - store_ms * MS)
+        for op in history.ops
+        if (store_ms := getattr(op.reply, "store_ms", 0))
+        and not ignored.troubled(op.begin_ns, op.end_ns)
+    ]
+    if not bounds:
+        return None
+    tightest = max(low for low, _ in bounds), min(high for _, high in bounds)
+    return min(tightest) - ERROR_MARGIN_MS * MS, max(tightest) + ERROR_MARGIN_MS * MS
 
 
 class StoreClock:
@@ -120,4 +142,4 @@ class StoreClock:
         return at
 
 
-__all__ = ["ERROR_MARGIN_MS", "NEAR_NS", "StoreClock", "clock_error_ms"]
+__all__ = ["ERROR_MARGIN_MS", "NEAR_NS", "StoreClock", "clock_error_ms", "offset_range_ns"]

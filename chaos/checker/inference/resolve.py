@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from chaos.checker.facts.cases import Case, is_successor
+from chaos.checker.inference.timing import error_ms
 from chaos.checker.view import MS, RunView
 from chaos.history.journal import Entry
 from chaos.history.operations import (
@@ -258,7 +259,7 @@ def may_have_lapsed(view: RunView, op: Op) -> bool:
         op.request.lease_ms or view.settings(topic).lease_ms for topic in op.request.topics
     )
     wait_ms = op.request.wait_ms if op.request.wait_ms > lease_ms else 0
-    lapse_ns = (wait_ms + lease_ms - view.bounds.clock_error_ms) * MS
+    lapse_ns = (wait_ms + lease_ms - error_ms(view, op.begin_ns, op.closed_ns)) * MS
     return op.closed_ns - op.begin_ns >= lapse_ns
 
 

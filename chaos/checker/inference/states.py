@@ -1,23 +1,18 @@
 """Infers from the journal which states a task had during a request.
 
-The result is only as exact as the agreement between the clocks of the run. A state that ended just
-before the request, or began just after it, is therefore included.
+A state is included unless chaos/checker/inference/timing.py proves that it ended before the request
+or began after the reply.
 """
 
 from __future__ import annotations
 
 from chaos.checker.facts.cases import Case
-from chaos.checker.facts.store_clock import NEAR_NS
 from chaos.checker.inference.resolve import SLACK_NS
-from chaos.checker.view import MS, RunView
+from chaos.checker.inference.timing import follows, moment_ns, near_ns, precedes
+from chaos.checker.view import RunView
 from chaos.history.journal import Entry
 from chaos.history.operations import ENDED
 from chaos.history.reader import Op
-
-
-def near_ns(view: RunView) -> int:
-    """Return the possible error of a journal time after conversion to the controller's clock."""
-    return max(NEAR_NS, view.bounds.clock_error_ms * MS)
 
 
 def are_known(view: RunView, topic: str) -> bool:
@@ -34,12 +29,10 @@ def entries_during(view: RunView, case: Case, op: Op) -> list[Entry | None]:
     """Return each entry that was the task's latest during a request; None means no entry yet."""
     found: list[Entry | None] = []
     latest: Entry | None = None
-    error_ns = near_ns(view)
     for _, entry in case.entries:
-        first_ns, last_ns = view.store_span_ns(entry.at_ms)
-        if first_ns - error_ns > op.end_ns:
+        if follows(view, entry, op.end_ns):
             break
-        if last_ns + error_ns >= op.begin_ns:
+        if not precedes(view, entry, op.begin_ns):
             found.append(latest)
         latest = entry
     return [*found, latest]
@@ -52,7 +45,7 @@ def states_during(view: RunView, case: Case, op: Op) -> set[str]:
     latest = entries[-1]
     if latest is not None and latest.after in ENDED:
         forgotten_ms = latest.at_ms + view.settings(case.topic).retention_ms
-        if view.store_span_ns(forgotten_ms)[0] < op.end_ns + SLACK_NS:
+        if moment_ns(view, forgotten_ms, SLACK_NS)[0] < op.end_ns:
             states.add("none")
     if latest is not None and may_be_purged(view, case, latest.incarnation, op.end_ns):
         states.add("purged")
@@ -68,7 +61,7 @@ def may_be_purged(view: RunView, case: Case, incarnation: int, until_ns: int) ->
     if not purges:
         return False
     made_ms = next((each.at_ms for _, each in case.entries if each.incarnation == incarnation), 0)
-    since_ns = view.store_span_ns(made_ms)[0] - near_ns(view)
+    since_ns = moment_ns(view, made_ms)[0]
     return any(
         purge.may_have_happened
         and purge.begin_ns < until_ns

@@ -10,6 +10,7 @@ early while its topic is paused or at a delivery limit.
 from __future__ import annotations
 
 from chaos.checker.facts.cases import Case, Delivery
+from chaos.checker.inference.timing import error_ms
 from chaos.checker.rules.limits import beyond_limits, check_application_limits
 from chaos.checker.rules.operators import done_while_paused
 from chaos.checker.rules.order import broken_order
@@ -29,7 +30,6 @@ def check(view: RunView) -> Found:
             *broken_successions(view, "G5"),
         ]
     )
-    error_ms = view.bounds.clock_error_ms
     slack: list[float] = []
     for case in view.cases:
         for delivery in case.deliveries:
@@ -40,7 +40,7 @@ def check(view: RunView) -> Found:
                 early_ms = _early_ms(view, case, source, delivery)
                 if early_ms is not None:
                     slack.append(-early_ms)
-                    if early_ms > error_ms:
+                    if early_ms > error_ms(view, _asked_ns(case, source), delivery.end_ns):
                         summary = (
                             f"was due by the request at {view.at(source)} and delivered at "
                             f"{view.at(delivery.op)}, {early_ms:.0f} ms early by the controller's "
@@ -57,7 +57,7 @@ def check(view: RunView) -> Found:
                     f"store's clock"
                 )
                 found.anomalies.append(view.of_entries("G5", summary, witness))
-    found.figures = {"max clock error (ms)": error_ms}
+    found.figures = {"max clock error (ms)": view.bounds.clock_error_ms}
     if slack:
         found.figures["earliest by the controller's clock (ms after due)"] = round(min(slack), 1)
     check_application_limits(view, found)
@@ -125,16 +125,18 @@ def _due_by(case: Case, delivery: Delivery) -> Op | None:
     return max(mine, key=lambda op: op.reply.revision, default=makers[0])
 
 
+def _asked_ns(case: Case, source: Op) -> int:
+    """Return when a request was first sent: an earlier nack or snooze may have taken effect."""
+    same = case.with_token(getattr(source.request, "token", ""), source.op)
+    return min((op.begin_ns for op in same if op.may_have_happened), default=source.begin_ns)
+
+
 def _early_ms(view: RunView, case: Case, source: Op, delivery: Delivery) -> float | None:
     """Return how early a delivery was by the history's timestamps; None if that is unknown.
 
-    ``source`` is the request that set the due time. If it is a nack or snooze that was retried, the
-    first attempt may be the one that took effect, so the delay counts from when that was sent.
+    ``source`` is the request that set the due time.
     """
-    request = source.request
-    token = getattr(request, "token", "")
-    same = [op for op in case.with_token(token, source.op) if op.may_have_happened]
-    asked_ns = min((op.begin_ns for op in same), default=source.begin_ns)
+    request, asked_ns = source.request, _asked_ns(case, source)
     if getattr(request, "debounce_limit_ms", None):
         return None  # the debounce limit may have shortened the delay
     if request.delay_ms is not None:

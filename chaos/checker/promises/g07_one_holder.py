@@ -13,6 +13,7 @@ from itertools import pairwise
 
 from chaos.checker.facts.cases import Case, Delivery
 from chaos.checker.inference.lease_ends import lease_ends_ms
+from chaos.checker.inference.timing import error_ms
 from chaos.checker.rules.chain import illegal_transitions
 from chaos.checker.rules.order import broken_order
 from chaos.checker.rules.successors import broken_successions
@@ -82,7 +83,7 @@ def _judge(view: RunView, found: Found, case: Case, first: Delivery, second: Del
                 held_ns = max(held_ns, op.begin_ns + op.request.lease_ms * MS)
     by_controller = (
         held_ns is not None
-        and second.end_ns < held_ns - view.bounds.clock_error_ms * MS
+        and second.end_ns < held_ns - error_ms(view, first.begin_ns, second.end_ns) * MS
         and second.begin_ns > first.end_ns
     )
     if second.at_ms >= expire_ms and not by_controller:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from chaos.checker.facts.cases import Case, Delivery
 from chaos.checker.facts.store_clock import NEAR_NS
+from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.chain import PAST, illegal_transitions
 from chaos.checker.rules.operators import changed_at_another_revision
 from chaos.checker.rules.order import broken_order
@@ -103,7 +104,7 @@ def _without_its_token(view: RunView, found: Found, case: Case) -> None:
             found.anomalies.append(view.anomaly("G8", summary, case, op, entries=[witness[0]]))
             return
         elif lease.revision in tokens and not any(
-            op.begin_ns <= view.store_span_ns(entry.at_ms)[1] + NEAR_NS
+            op.begin_ns <= moment_ns(view, entry.at_ms, NEAR_NS)[1]
             for op in case.with_token(tokens[lease.revision], *SETTLING[entry.op])
         ):
             summary = (

@@ -16,6 +16,7 @@ import sys
 from itertools import pairwise
 
 from chaos.checker.facts.cases import Case, Delivery
+from chaos.checker.inference.timing import error_ms
 from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.refunds import false_refunds
 from chaos.checker.rules.unsent import unrefunded_leases
@@ -124,7 +125,7 @@ def _backoff(
         expired = first.lease.expire_ms + backoff_ms <= second.at_ms
         if expired and not any(op.ok for op in ended):
             return
-        if early_ms > view.bounds.clock_error_ms or early_by_store > 0:
+        if early_ms > error_ms(view, began_ns, second.end_ns) or early_by_store > 0:
             _too_soon(view, found, case, (first, second, ended[0]), backoff_ms)
     elif (
         # G7 reports a lease that began before the previous one expired.

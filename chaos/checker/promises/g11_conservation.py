@@ -14,6 +14,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 
 from chaos.checker.inference.resolve import SLACK_NS
+from chaos.checker.inference.timing import moment_ns, slack_ns
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import RunView, seconds
 from chaos.history.operations import (
@@ -98,6 +99,10 @@ def _looks(view: RunView, steps: dict[tuple[str, int], list[Step]]) -> Iterator[
 
     FAST topics are skipped: the counts may include writes that a failover then lost.
     """
+
+    def moment(step: Step) -> tuple[int, int]:
+        return moment_ns(view, step[0], SLACK_NS)
+
     named: set[str] = set()
     for op in view.grouped.stats if view.clock.known and view.journal_complete else ():
         topic = op.request.topic
@@ -107,8 +112,9 @@ def _looks(view: RunView, steps: dict[tuple[str, int], list[Step]]) -> Iterator[
             continue
         for shard, counts in enumerate(op.reply.shards):
             of_shard = steps.get((topic, shard), [(0, NOTHING)])
-            first = bisect_left(of_shard, op.begin_ns - SLACK_NS, key=lambda s: view.store_ns(s[0]))
-            last = bisect_left(of_shard, op.end_ns + SLACK_NS, key=lambda s: view.store_ns(s[0]))
+            extra_ns = slack_ns(view, topic, shard, SLACK_NS)
+            first = bisect_left(of_shard, op.begin_ns - extra_ns, key=lambda s: moment(s)[1])
+            last = bisect_left(of_shard, op.end_ns + extra_ns, key=lambda s: moment(s)[0])
 
             # Include the counts that were current when the request began.
             had = {each for _, each in of_shard[max(0, first - 1) : last]}

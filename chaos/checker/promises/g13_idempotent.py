@@ -11,11 +11,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import pairwise
+from itertools import combinations, pairwise
 
 from chaos.checker.excuses.excuses import OUTAGES_AND_PAUSES
 from chaos.checker.facts.cases import REMEMBERED_MS, Case, Delivery
 from chaos.checker.facts.store_clock import NEAR_NS
+from chaos.checker.inference.attempts import allowed_count
+from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.chain import illegal_transitions
 from chaos.checker.rules.successors import broken_successions
 from chaos.checker.verdict import Anomaly, Found
@@ -80,6 +82,7 @@ def _retrieves(view: RunView, found: Found) -> None:
         if len(ops) < 2 or not granting:
             continue
         found.looked_at += 1
+        _leased_twice(view, found, granting)
         first = min(granting, key=lambda op: op.end_ns)
         for op in ops:
             if op.begin_ns > first.end_ns and (
@@ -92,6 +95,33 @@ def _retrieves(view: RunView, found: Found) -> None:
             found.looked_at += 1
             if _granted_again(view, found, (first, entries), op):
                 break
+
+
+def _leased_twice(view: RunView, found: Found, granting: list[Op]) -> None:
+    """Report overlapping attempts that together returned more than one attempt can have leased."""
+    for first, op in combinations(granting, 2):
+        # The id of a stream's reply has no claim (docs/GUARANTEES.md, "Retries of a Retrieve").
+        if op.begin_ns > first.end_ns or "/" in op.request.request_id:
+            continue
+        leases = {each.token: each for each in (*first.reply.leases, *op.reply.leases)}.values()
+        if max(each.store_ms for each in leases) >= min(each.expire_ms for each in leases):
+            continue  # the store may have forgotten the request
+        # An attempt calls each shard once, and the entries of one call share a lineage tag.
+        calls = {
+            (entry.topic, entry.shard, entry.lineage)
+            for lease in leases
+            for _, entry in view.grouped.case(lease.topic, lease.id).entries
+            if entry.op == "lease" and entry.revision == lease.revision
+        }
+        most = max(allowed_count(view, first), allowed_count(view, op))
+        if len(leases) > most or len(calls) > len({call[:2] for call in calls}):
+            case = view.grouped.case(op.reply.leases[0].topic, op.reply.leases[0].id)
+            summary = (
+                f"was delivered at {view.at(op)} to request {op.request.request_id}, of which "
+                f"another attempt leased other tasks at {view.at(first)}"
+            )
+            found.anomalies.append(view.anomaly("G13", summary, case, first, op))
+            return
 
 
 def _granted_others(view: RunView, found: Found, first: Op, op: Op) -> bool:
@@ -134,7 +164,7 @@ def _withheld(view: RunView, found: Found, first: Op, op: Op) -> bool:
         if not behind or behind[0].revision != revision:
             continue
         ended_ms = next((entry.at_ms for entry in behind[1:] if entry.op != "extend"), 1 << 62)
-        until_ns = view.store_span_ns(min(ended_ms, lease.expire_ms))[0] - NEAR_NS
+        until_ns = moment_ns(view, min(ended_ms, lease.expire_ms), NEAR_NS)[0]
         excused = view.excuses.delivery_excuses(lease.topic, behind[0].shard, OUTAGES_AND_PAUSES)
         outages = excused, view.excuses.server_outages.of_worker(op.process)
         if op.end_ns < until_ns and not any(e.covered(op.begin_ns, op.end_ns) for e in outages):
@@ -155,8 +185,9 @@ def _granted_again(view: RunView, found: Found, first: tuple[Op, list[Entry]], o
     """
     unanswered, entries = first
     other = next((each for each in op.reply.leases if _is_another(view, each, entries, op)), None)
-    begun = all(view.store_span_ns(entry.at_ms)[1] + NEAR_NS < op.begin_ns for entry in entries)
-    kept_ms = max(entry.at_ms for entry in entries) + REMEMBERED_MS
+    begun = all(moment_ns(view, entry.at_ms, NEAR_NS)[1] < op.begin_ns for entry in entries)
+    kept_ms = max(entry.at_ms for entry in entries)
+    kept_ms += max(REMEMBERED_MS, unanswered.request.lease_ms or 0)
     if other is None or not begun or other.store_ms >= kept_ms:
         return False
     summary = (

@@ -8,15 +8,14 @@ by chaos/checker/cross_checks/unasked.py.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import accumulate
 
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.store_clock import ERROR_MARGIN_MS
 from chaos.checker.inference.options import lives
-from chaos.checker.inference.states import are_known, may_be_purged, near_ns
+from chaos.checker.inference.states import are_known, may_be_purged
+from chaos.checker.inference.timing import follows, moment_ns, precedes
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
 from chaos.history.journal import Entry
@@ -30,44 +29,12 @@ def broken_key_cancels(view: RunView) -> Iterator[Anomaly]:
     """Yield the tasks that a cancel by key missed, and totals that the journal contradicts."""
     grouped = view.grouped
     calls = [op for op in grouped.key_cancels if op.ok and grouped.answered_before(op) is None]
-    if not calls:
-        return
-    revisions = _Revisions(view)
     for op in calls:
-        call = _Call(view, op, revisions)
+        call = _Call(view, op)
         delivered = {anomaly.task: anomaly for anomaly in call.delivered_afterwards()}
         yield from delivered.values()
         if are_known(view, op.request.topic):
             yield from (each for each in call.against_journal() if each.task not in delivered)
-
-
-class _Revisions:
-    """The revision that each shard had reached at any time, according to the received replies."""
-
-    def __init__(self, view: RunView) -> None:
-        replies: dict[tuple[str, int], list[tuple[int, int]]] = {}
-        for case in view.cases:
-            if not case.entries:
-                continue
-            survived = {entry.revision for _, entry in case.entries}
-            said = [(each.end_ns, each.lease.revision) for each in case.deliveries]
-            said += [
-                (op.end_ns, op.reply.revision)
-                for op in case.all_ops()
-                if op.ok and op.op != "retrieve"
-            ]
-            shard = replies.setdefault((case.topic, case.entries[0][1].shard), [])
-            shard += [each for each in said if each[1] in survived]
-        self._shards: dict[tuple[str, int], tuple[list[int], list[int]]] = {}
-        for name, pairs in replies.items():
-            pairs.sort()
-            greatest = accumulate((revision for _, revision in pairs), max, initial=0)
-            self._shards[name] = [at_ns for at_ns, _ in pairs], list(greatest)
-
-    def precedes(self, entry: Entry, at_ns: int) -> bool:
-        """Return whether a reply received before ``at_ns`` proves that the entry existed then."""
-        times_ns, greatest = self._shards[entry.topic, entry.shard]
-        return entry.revision <= greatest[bisect_left(times_ns, at_ns)]
 
 
 @dataclass(slots=True)
@@ -85,10 +52,9 @@ class _Range:
 class _Call:
     """One confirmed cancel by key. For a retry, the call begins with its first attempt."""
 
-    def __init__(self, view: RunView, op: Op, revisions: _Revisions) -> None:
+    def __init__(self, view: RunView, op: Op) -> None:
         self._view = view
         self._op = op
-        self._revisions = revisions
         self._begin_ns = view.grouped.first_attempt(op).begin_ns
         self._cases = view.grouped.keyed.get((op.request.topic, op.request.key), [])
         self._name = f"the cancel of key {op.request.key!r} at {view.at(op)}"
@@ -177,17 +143,12 @@ class _Call:
         before: list[Entry] = []
         during: list[Entry] = []
         for entry in entries:
-            first_ns, last_ns = view.store_span_ns(entry.at_ms)
             # A shard's receipt says when the cancel finished there. Like entry.at_ms, that is a
             # time of the store's clock, so the two can be compared without conversion.
             done_ms = receipts[entry.shard].store_ms if has_receipts else 0
-            if self._revisions.precedes(entry, self._begin_ns) or (
-                not during and last_ns + near_ns(view) < self._begin_ns
-            ):
+            if not during and precedes(view, entry, self._begin_ns):
                 before.append(entry)
-            elif (
-                0 < done_ms < entry.at_ms - ERROR_MARGIN_MS or first_ns - near_ns(view) > op.end_ns
-            ):
+            elif 0 < done_ms < entry.at_ms - ERROR_MARGIN_MS or follows(view, entry, op.end_ns):
                 break
             else:
                 during.append(entry)
@@ -195,12 +156,11 @@ class _Call:
 
     def _has_rival(self, case: Case, entry: Entry) -> bool:
         """Return whether another request may have cancelled the task."""
-        first_ns, last_ns = self._view.store_span_ns(entry.at_ms)
-        error_ns = near_ns(self._view)
+        first_ns, last_ns = moment_ns(self._view, entry.at_ms)
         return any(
             other is not self._op
             and (other.may_have_happened or (entry.op == "unfollow" and other in case.unfollows))
-            and other.begin_ns <= last_ns + error_ns
-            and first_ns - error_ns <= other.end_ns
+            and other.begin_ns <= last_ns
+            and first_ns <= other.end_ns
             for other in (*case.cancels, *case.key_cancels)
         )

@@ -29,6 +29,7 @@ from chaos.checker.inference.states import (
     is_past_retention,
     may_be_purged,
 )
+from chaos.checker.inference.timing import moment_ns
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.journal import Entry
@@ -68,8 +69,8 @@ def _moved(view: RunView, case: Case, since_ns: int, until_ns: int) -> Iterator[
         entry = witness[1]
         if entry.op not in MOVED:
             continue
-        first_ns, last_ns = view.store_span_ns(entry.at_ms)
-        if since_ns + NEAR_NS < first_ns and last_ns < until_ns - NEAR_NS:
+        first_ns, last_ns = moment_ns(view, entry.at_ms, NEAR_NS)
+        if since_ns < first_ns and last_ns < until_ns:
             yield witness
 
 
@@ -107,7 +108,7 @@ def _alive(view: RunView, case: Case, incarnation: int, end: Op) -> Anomaly | No
     for witness in case.entries:
         entry = witness[1]
         if entry.incarnation == incarnation and (
-            view.store_span_ns(entry.at_ms)[0] > end.end_ns + NEAR_NS
+            moment_ns(view, entry.at_ms, NEAR_NS)[0] > end.end_ns
         ):
             summary = f"{ended}, and the journal has a later {entry.op} at {entry.at_ms} ms"
             return view.of_entries("G4", summary, witness)
@@ -144,7 +145,7 @@ def miscounted(view: RunView) -> Iterator[Anomaly]:
             for change in changes.get((op.request.topic, COUNTED[op.op]), ())
             if (op.op == "purge" or change[0].before == "dead")
             and _concerns(op, {change[0].id})
-            and _is_near(op, *view.store_span_ns(change[0].at_ms))
+            and _is_near(op, *moment_ns(view, change[0].at_ms, NEAR_NS))
         ]
         # If a reply is lost, the client retries, and the count omits the work of the first attempt.
         troubled = healthy.troubled(op.begin_ns, op.end_ns) or op.end_ns - op.begin_ns > SLOW_NS
@@ -165,7 +166,7 @@ COUNTED: Mapping[str, str] = MappingProxyType(
 """Maps each request whose reply counts the changed tasks to the journal transition it causes."""
 
 
-def _is_near(op: Op, begin_ns: int, end_ns: int, apart_ns: int = NEAR_NS) -> bool:
+def _is_near(op: Op, begin_ns: int, end_ns: int, apart_ns: int = 0) -> bool:
     """Return whether a request may have been in flight in an interval, give or take a margin."""
     return begin_ns <= op.end_ns + apart_ns and op.begin_ns <= end_ns + apart_ns
 

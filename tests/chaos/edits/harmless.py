@@ -115,10 +115,11 @@ def a_verdict_that_is_refused(run: Edited) -> None:
     run.insert(ack.end["time_ns"] + MS, "nack", ack.request, reply, type="fail")
 
 
-@legal("Counts that are asked for again, while nothing changes, stay the same.")
+@legal("Counts that are asked for twice at the same time may be the same.")
 def counts_that_stay(run: Edited) -> None:
     for look in [call for call in run.calls() if call.op == "stats"]:
-        run.insert(look.end["time_ns"], "stats", look.request, look.reply, took_ns=1_000)
+        took_ns = look.end["time_ns"] - look.begin["time_ns"]
+        run.insert(look.begin["time_ns"], "stats", look.request, look.reply, took_ns=took_ns)
 
 
 @legal("A Retrieve that finds nothing changes nothing.")

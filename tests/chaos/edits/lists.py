@@ -41,12 +41,13 @@ edit("G2", "The list of dead tasks was empty, and there were five.", "a_list_tha
 def _beside_a_death(run: Edited, *, times: int) -> None:
     nack = next(entry for entry in run.journal if entry["to"] == "dead")
     task = run.tasks[nack["topic"], nack["id"]]
-    died_ns = task.answered("nack")[-1].end["time_ns"]
+    call = task.answered("nack")[-1]
+    begin_ns, end_ns = call.begin["time_ns"], call.end["time_ns"]
     request = {"topic": task.topic, "state": "dead"}
     seen = {"id": task.id, "state": "dead"} | {name: nack[name] for name in SEEN}
-    run.insert(died_ns, "list", request, {"tasks": [seen] * times})
+    run.insert(begin_ns, "list", request, {"tasks": [seen] * times}, took_ns=end_ns - begin_ns)
 
 
 for name, times in (("lacks_it", 0), ("has_it_twice", 2)):
-    legal("A task that died a moment before may be missed, or found twice.",
+    legal("A task that dies during the call may be missed, or found twice.",
           f"a_list_beside_a_death_that_{name}")(partial(_beside_a_death, times=times))  # fmt: skip

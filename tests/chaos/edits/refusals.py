@@ -72,7 +72,9 @@ def _after_the_expiry(run: Edited, *, op: str) -> None:
     revision = task.entries[-3]["revision"]
     lease = next(lease for _, lease in task.leases if lease["revision"] == revision)
     ack = task.answered("ack")[-1]
-    _refused(run, task, ack.begin["time_ns"] - MS, op, token=lease["token"])
+    # The lease expired at about the time at which the ack was sent.
+    at_ns = (ack.begin if op == "ack" else ack.end)["time_ns"] - MS
+    _refused(run, task, at_ns, op, token=lease["token"])
 
 
 edit("G8", "A lease had expired; until the next one its token still acks.", "an_ack_refused_late")(

@@ -13,6 +13,7 @@ from itertools import chain
 
 from chaos.checker.cross_checks.replies.leases import false_leases, leases_of_no_request
 from chaos.checker.cross_checks.replies.receipts import weak_receipts
+from chaos.checker.cross_checks.replies.retries import false_retries
 from chaos.checker.cross_checks.replies.statements import false_statements
 from chaos.checker.cross_checks.replies.topics import false_counts, more_than_asked
 from chaos.checker.verdict import Anomaly
@@ -31,7 +32,8 @@ def false_replies(view: RunView) -> list[Anomaly]:
         *leases_of_no_request(view),
     ]
     for case in view.cases:
-        first = next(chain(false_statements(view, case), false_leases(view, case)), None)
+        rules = (false_statements, false_leases, false_retries)
+        first = next(chain.from_iterable(rule(view, case) for rule in rules), None)
         if first is not None:
             entries = () if first.entry is None else (first.entry[0],)
             found.append(view.anomaly(first.promise, first.said, case, first.op, entries=entries))

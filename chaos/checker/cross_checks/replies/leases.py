@@ -12,8 +12,9 @@ from chaos.checker.cross_checks.replies.statements import (
     differences,
 )
 from chaos.checker.facts.cases import Case
+from chaos.checker.inference.attempts import leasing_attempts
 from chaos.checker.inference.resolve import SLACK_NS, may_have_lapsed
-from chaos.checker.inference.states import near_ns
+from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.order import DONE, UNDONE
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
@@ -80,7 +81,10 @@ def false_leases(view: RunView, case: Case) -> Iterator[FalseReply]:
                 witness,
             )
         length_ms = lease.expire_ms - witness[1].at_ms
-        asked_ms = view.grouped.asked_ms(delivery.op, view.settings(case.topic).lease_ms)
+        asked_ms = {
+            op.request.lease_ms or view.settings(case.topic).lease_ms
+            for op in leasing_attempts(view, case, delivery)
+        }
         if length_ms not in asked_ms:
             yield FalseReply(
                 UNDONE["retrieve"],
@@ -105,13 +109,18 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
     if not view.clock.known or not view.journal_complete:
         return
     able = [
-        (op.begin_ns - SLACK_NS, op.closed_ns + SLACK_NS, op.request.topics, op.request.max_tasks)
+        (
+            op.begin_ns,
+            op.closed_ns + SLACK_NS,
+            op.request.topics,
+            op.request.max_tasks,
+        )
         for op in view.grouped.retrieves
         if op.outcome == "info" or (op.ok and may_have_lapsed(view, op))
     ]
     able += [
         (
-            op.begin_ns - near_ns(view),
+            op.begin_ns,
             op.end_ns,
             op.request.topics,
             op.request.max_tasks - bool(op.reply.leases),  # The most leases that can be missing.
@@ -131,12 +140,14 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
     for case, witness in unreported:
         entry = witness[1]
         at_ns = view.clock.ns_of(entry.at_ms)
+        last_ns = moment_ns(view, entry.at_ms)[1]
         answer = answers.get(entry.lineage)
         if answer is not None and _expired(case, entry):
             said = f"was leased at {entry.at_ms} ms, and is not in the reply at {view.at(answer)}"
             yield view.of_entries("G7", said, witness)
         elif not _revoked_in_flight(view, case, entry) and not any(
-            since_ns <= at_ns <= until_ns
+            since_ns <= last_ns
+            and at_ns <= until_ns
             and case.topic in topics
             and counts[entry.lineage] <= max_count
             for since_ns, until_ns, topics, max_count in able
@@ -183,8 +194,8 @@ def _revoked_in_flight(view: RunView, case: Case, lease: Entry) -> bool:
     after = next((each for _, each in case.entries if each.revision > lease.revision), None)
     if after is None or after.op != "cancel":
         return False
-    leased_ns = view.store_span_ns(lease.at_ms)[1] + near_ns(view)
-    revoked_ns = view.store_span_ns(after.at_ms)[0] - near_ns(view)
+    leased_ns = moment_ns(view, lease.at_ms)[1]
+    revoked_ns = moment_ns(view, after.at_ms)[0]
     return any(
         op.ok and op.begin_ns <= leased_ns and revoked_ns <= op.end_ns
         for op in view.grouped.retrieves_of(case.topic)

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from chaos.checker.facts.cases import Case, is_successor
 from chaos.checker.facts.store_clock import ERROR_MARGIN_MS
 from chaos.checker.inference.lease_ends import lease_ends_ms
-from chaos.checker.inference.states import may_be_purged
+from chaos.checker.inference.states import are_known, entries_during, may_be_purged
 from chaos.checker.inference.successors import successors
+from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.order import DONE, UNDONE
 from chaos.checker.view import RunView
 from chaos.history.journal import Entry
@@ -31,6 +32,9 @@ MADE = {
     "run_again": "enqueue",
 }
 """The transition expected at the revision in each operation's reply. See _made for enqueues."""
+
+_CURRENT_IN_A_RETRY = frozenset({"nack", "release", "snooze", "delete_dead"})
+"""The operations whose retry reports the task's current revision, not that of their own change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,17 +71,7 @@ def false_statements(view: RunView, case: Case) -> Iterator[FalseReply]:
             continue
         made = _made(op)
         if made and witness[1].op != made:
-            # The reply to a retry may have the task's current revision, not that of its own change.
-            # It is then enough that the expected transition has an earlier revision.
-            if not any(each.op == made and each.revision < revision for _, each in case.entries):
-                yield FalseReply(
-                    UNDONE[op.op],
-                    f"was {DONE[op.op]} as revision {revision} at {view.at(op)}, which the journal "
-                    f"has as {witness[1].op}",
-                    case,
-                    op,
-                    witness,
-                )
+            yield from _of_a_later_revision(view, case, op, witness)
             continue
         if made and 0 < op.reply.store_ms < witness[1].at_ms - ERROR_MARGIN_MS:
             yield FalseReply(
@@ -97,8 +91,53 @@ def false_statements(view: RunView, case: Case) -> Iterator[FalseReply]:
             yield from _spared(view, case, op, witness)
         if _COMPARED[type(op.reply)]:
             yield from _another(view, case, op, witness)
-        if witness[1].after == "scheduled" or (op.op == "get" and witness[1].after in HELD):
+        if witness[1].after == "scheduled" or (
+            op.op in {"get", "enqueue"} and not made and witness[1].after in HELD
+        ):
             yield from _another_due_time(view, case, op, witness)
+        yield from _not_current(view, case, op, witness)
+
+
+def _of_a_later_revision(
+    view: RunView, case: Case, op: Op, witness: Witness
+) -> Iterator[FalseReply]:
+    """Yield the false statements of a reply whose revision is not that of its own change."""
+    entry, done = witness[1], f"was {DONE[op.op]}"
+    own = [
+        each for _, each in case.entries if each.op == _made(op) and each.revision < entry.revision
+    ]
+    if (
+        not own
+        or op.op not in _CURRENT_IN_A_RETRY
+        or (op.op != "delete_dead" and entry.after == "leased")
+    ):
+        said = f"as revision {entry.revision} at {view.at(op)}, which the journal has as {entry.op}"
+        yield FalseReply(UNDONE[op.op], f"{done} {said}", case, op, witness)
+        return
+    if op.op == "nack" and op.reply.state != own[-1].after:
+        said = f"as {op.reply.state} at {view.at(op)}, although that nack made it {own[-1].after}"
+        yield FalseReply("G13", f"{done} {said}", case, op, witness)
+    if entry.after in HELD:
+        yield from _another_due_time(view, case, op, witness)
+    yield from _lost_receipt(view, case, op, witness)
+    yield from _not_current(view, case, op, witness)
+
+
+def _not_current(view: RunView, case: Case, op: Op, witness: Witness) -> Iterator[FalseReply]:
+    """Yield a finding if a reply has a revision from after its arrival, or a read is outdated."""
+    if not are_known(view, case.topic):
+        return
+    if _made(op):
+        is_false = moment_ns(view, witness[1].at_ms)[0] > op.end_ns
+    else:
+        current = {entry.revision for entry in entries_during(view, case, op) if entry}
+        is_false = case.own_revision(op.reply.revision) not in current
+    if is_false:
+        said = (
+            f"was {DONE[op.op]} as revision {op.reply.revision} at {view.at(op)}, which it had at "
+            "no moment of that request"
+        )
+        yield FalseReply(UNDONE[op.op], said, case, op, witness)
 
 
 def by_revision(case: Case) -> dict[int, Witness]:
@@ -325,7 +364,7 @@ def _waits_since_ms(case: Case, witness: Witness) -> int:
 def _asked_due_ms(op: Op, entry: Entry) -> int | None:
     """Return the due time that a request implies at the entry's time; None if it implies none."""
     request = op.request
-    if op.op == "enqueue" and not op.reply.created:
+    if entry.op != _made(op):
         return None
     if op.op not in {"enqueue", "reschedule", "snooze", "nack", "run_again"}:
         return None

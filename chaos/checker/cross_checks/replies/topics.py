@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from chaos.checker.inference.attempts import allowed_count
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView, seconds
 from chaos.history.reader import Op
@@ -15,7 +16,7 @@ def more_than_asked(view: RunView) -> Iterator[Anomaly]:
         if not op.ok:
             continue
         leases = op.reply.leases
-        if len(leases) > (asked_count := view.grouped.asked_count(op)):
+        if len(leases) > (asked_count := allowed_count(view, op)):
             yield Anomaly(
                 "G7",
                 f"a Retrieve of {asked_count} tasks got {len(leases)} at {view.at(op)}",
