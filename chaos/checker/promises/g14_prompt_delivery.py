@@ -26,8 +26,9 @@ from chaos.checker.excuses.limits import delivery_limits
 from chaos.checker.excuses.workers import STREAM, granted_ns
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval, Spans
+from chaos.checker.facts.store_clock import NEAR_NS
 from chaos.checker.inference.resolve import may_have_lapsed
-from chaos.checker.inference.states import near_ns
+from chaos.checker.inference.timing import error_ms, moment_ns
 from chaos.checker.promises.g06_bounded_lateness import quantile
 from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.limits import kept_back
@@ -117,7 +118,7 @@ def _over(view: RunView) -> Iterator[Anomaly]:
             took_ns = delivery.end_ns - delivery.begin_ns
             if STREAM in op.request.request_id or took_ns < (delivery.lease_ms or 0) * MS:
                 continue
-            over_ns = view.store_span_ns(lease.expire_ms)[1] + near_ns(view)
+            over_ns = moment_ns(view, lease.expire_ms)[1]
             if not case.entries or delivery.end_ns <= over_ns:
                 continue
             leased_ns = granted_ns(view.facts, op)
@@ -216,8 +217,9 @@ def _denied(view: RunView, empty: list[Op], hindered: Spans, ready: Interval) ->
     finished while the task was still ready, and overlaps none of the intervals in ``hindered``,
     which are the outages and other excuses for not delivering, nor an outage of its own server.
     """
-    begin_ns = ready[0] + view.bounds.lateness_ms * MS + near_ns(view)
-    end_ns = ready[1] - near_ns(view)
+    error_ns = max(NEAR_NS, error_ms(view, *ready) * MS)
+    begin_ns = ready[0] + view.bounds.lateness_ms * MS + error_ns
+    end_ns = ready[1] - error_ns
     if begin_ns >= end_ns:
         return None
     for op in empty[bisect_left(empty, begin_ns, key=lambda op: op.begin_ns) :]:
