@@ -32,7 +32,8 @@ class HistoryWriter:
     Attributes:
         answered: the operations that were answered so far. Like the gate "operations" it leaves out
             those of write probes, and those that their own client has cut off.
-        writes: the acknowledged operations so far that are not reads.
+        writes: the acknowledged operations so far that are not reads. Batches are left out, because
+            a batch is acknowledged even if every item has failed.
     """
 
     def __init__(self, path: Path, *, start_ns: int | None = None) -> None:
@@ -83,7 +84,7 @@ class HistoryWriter:
             self.answered += (
                 kind in ANSWERS and not is_cut_off and not process.startswith(WRITE_PROBE)
             )
-            self.writes += kind == "ok" and op not in READS
+            self.writes += kind == "ok" and op not in READS and not op.endswith("_batch")
             event: dict[str, Any] = {
                 "index": index,
                 "time_ns": time.monotonic_ns() - self._start_ns,
