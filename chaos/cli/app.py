@@ -20,6 +20,7 @@ from chaos.cli import bench, compare, maintenance, matrix, runs, second_opinion
 from chaos.cli.code_coverage import coverage
 from chaos.cli.help import name_values
 from chaos.cli.outbox import check_outbox_run, outbox
+from chaos.cli.short import short
 from chaos.cli.shrink import shrink_run
 from chaos.clusters import ClusterError
 from chaos.history.reader import BadHistoryError
@@ -43,6 +44,7 @@ EXIT_CODES = (
     "Exit status: 0 VALID (every promise held), 1 INVALID (a promise was broken), 2 UNKNOWN (too "
     "little evidence), 3 the harness failed."
 )
+app.command(epilog=EXIT_CODES)(short)
 runs.register(app, EXIT_CODES)
 matrix.register(app, EXIT_CODES)
 maintenance.register(app, EXIT_CODES)

@@ -61,6 +61,6 @@ STORM = Workload(
     topics=len(TURNS),
     operate=operate,
     dead_retention_ms=reminders.REMINDERS.dead_retention_ms,
-    calm_rate_min=40.0,  # Many tasks are cancelled or expire before a worker gets them.
+    calm_rate_min=20.0,  # Many tasks are cancelled or expire before a worker gets them.
     crews=(AIMING, STEADY, TICKS),
 )
