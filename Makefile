@@ -325,7 +325,7 @@ chaos: $(READY) chaos-image ## inject faults into a test cluster and check the g
 
 # The other commands of the harness by their names: make chaos-smoke, chaos-rolling, chaos-upgrade …
 .PHONY: chaos-help
-chaos-help: $(READY) ## list the other chaos commands; run one as make chaos-COMMAND, such as chaos-smoke
+chaos-help: $(READY) ## list the other chaos commands; run one as make chaos-COMMAND, such as chaos-short or chaos-full
 	@$(CHAOS) --help
 
 # These need neither an image nor a cluster.
