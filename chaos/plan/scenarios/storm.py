@@ -29,12 +29,15 @@ Choice = tuple[str, str]
 STEPS_COUNT = 200
 """The least number of steps in a track. A run plays only as many as it needs."""
 HOLD_MAX = 3.0
+PARTITION_MIN = 2.0
+"""Long enough for both sides to act on the partition. An event can still end it earlier."""
 EVENT_WAIT = 3.0
 """A fault is injected after this time even if its event has not happened."""
 LIMIT_MS = 5_000
 """How long an injection or a verification may take, beyond two down-afters."""
 FREQUENT_SHARE = 0.75
 """The share of steps that are drawn from the weighted tables below instead of the catalogue."""
+FOLLOWED_SHARE = 0.8
 _OF_THE_MASTER = {
     ("kill", "master"): 8,
     ("kill", "master-host"): 1,
@@ -149,7 +152,7 @@ class _Dice:
             on = rng.choice((*[Event.WRITE] * 3, Event.RETURN))
             until = rng.choice(("", *_FAILOVER_EVENTS))
             yield replace(first, on=on, wait_ms=self._ms(EVENT_WAIT), until=until)
-            if rng.random() < 0.6:
+            if rng.random() < FOLLOWED_SHARE:
                 yield next(seconds)
 
     def track(
@@ -177,6 +180,9 @@ class _Dice:
         strength = {name: rng.choice(values) for name, values in chosen.strengths.items()}
         if "clients" in strength and self.has_links:
             strength |= {"clients": SPLIT, "seed": rng.randrange(1_000)}
+        if "direction" in strength and rng.random() < FREQUENT_SHARE:
+            strength["direction"] = "both"
+        shortest = PARTITION_MIN if "direction" in strength else chosen.hold[0]
         restarts = bool(chosen.needs & _RESTARTING)
         # A restart takes time of its own.
         longest = min(chosen.hold[1], 0.5 if restarts else HOLD_MAX)
@@ -184,7 +190,7 @@ class _Dice:
             chosen.name,
             target,
             strength,
-            hold_ms=self._ms(rng.uniform(min(chosen.hold[0], longest), longest)),
+            hold_ms=self._ms(rng.uniform(min(shortest, longest), longest)),
             settle=False,
             # All servers, or all schedulers, lose replies together.
             pick=None if Ability.REPLIES in chosen.needs else rng.randrange(60),

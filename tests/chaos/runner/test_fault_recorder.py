@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 
@@ -160,3 +161,22 @@ async def test_a_procedure_counts_only_while_it_is_the_only_fault(tmp_path, kind
     begun = (FaultEvent(name, FaultPhase.BEGUN, Step(name, "all-hosts")) for name in kinds)
     _, recorder = await recorded(tmp_path / "h.jsonl", *begun)
     assert recorder.procedure == procedure
+
+
+async def test_overlapping_faults_share_probes_but_no_probe_from_before_their_end():
+    async def enqueue(*_, **__):
+        await asyncio.sleep(0)
+
+    client = mock.Mock(enqueue=mock.AsyncMock(side_effect=enqueue))
+    recorder = FaultRecorder(mock.Mock(), Progress("x"), [client])
+    await asyncio.gather(*(recorder.probe() for _ in range(10)))
+    assert client.enqueue.await_count == 2
+
+
+@pytest.mark.parametrize(("limit_ms", "problems_count"), [(0, 1), (1_000, 0)])
+async def test_only_a_step_with_a_limit_may_be_given_up(tmp_path, limit_ms, problems_count):
+    step = Step("pause", "master", limit_ms=limit_ms)
+    phases = (FaultPhase.BEGUN, FaultPhase.DID_NOT_HAPPEN, FaultPhase.HEALED)
+    events = [FaultEvent("0.0", phase, step) for phase in phases]
+    found, recorder = await recorded(tmp_path / "history", *events, None)
+    assert (len(recorder.problems), found.faults, recorder.verified) == (problems_count, [], {})
