@@ -188,6 +188,7 @@ class ContainerCluster(ProcessCluster):
         finally:
             # The containers are gone. This releases the addresses and a temporary folder.
             await super().stop()
+            self.hosts.close()
             self.engine.close()
 
     # Processes.

@@ -8,9 +8,8 @@ import contextlib
 import getpass
 import hashlib
 import platform
-import shlex
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
@@ -19,7 +18,6 @@ import docker.errors
 import requests.exceptions
 
 from chaos.clusters import ClusterError, NotAvailableError
-from chaos.eventually import eventually
 
 # The run that a container, network or volume belongs to: the number of its net, whose lock
 # shows whether the run is alive; see net.py.
@@ -31,7 +29,6 @@ SOURCE_LABEL = "ddq.source"
 IMAGE = "ddq-chaos:local"
 _TIMEOUT_S = 60
 _WORKERS = 8
-_POLL_S = 0.01
 _INSTALL = "install Debian's docker.io and iptables and start dockerd as root"
 
 P = ParamSpec("P")
@@ -114,24 +111,6 @@ class Engine:
             raise ClusterError(f"the container engine refuses: {error.explanation}") from None
         except requests.exceptions.RequestException as error:
             raise ClusterError(f"the container engine does not answer: {error}") from None
-
-    async def exec(self, container: Any, command: Sequence[str]) -> int:
-        """Runs a command in a container as root; returns its exit status, when it has ended.
-
-        The command runs detached, and its status is polled. On a busy machine, an attached call
-        can lose the output and the status of a command that exits at once.
-        """
-        api = self.client.api
-        made = await self.call(api.exec_create, container.id, list(command), user="root")
-        await self.call(api.exec_start, made["Id"], detach=True)
-
-        async def ended() -> tuple[int] | None:
-            status = (await self.call(api.exec_inspect, made["Id"]))["ExitCode"]
-            return None if status is None else (int(status),)
-
-        problem = f"{shlex.join(command)} did not finish in {container.name}"
-        (status,) = await eventually(ended, _TIMEOUT_S, problem, error=ClusterError, poll_s=_POLL_S)
-        return status
 
     async def remove_all(self) -> None:
         """Removes whatever this run made."""

@@ -1,4 +1,4 @@
-"""The hosts: for each a container that does nothing but hold a network, which others join.
+"""The hosts: for each a container that holds a shell and a network, which others join.
 
 So a data node and its Sentinel have one network, whose cable can be pulled, and die apart. Each has
 an address of its own there, as everywhere in this harness: that tells their traffic apart.
@@ -16,6 +16,7 @@ from typing import Any
 from chaos.clusters import ClusterError, Cut, NotAvailableError
 from chaos.clusters.docker.container import at
 from chaos.clusters.docker.engine import IMAGE, Engine
+from chaos.clusters.docker.shell import Shell
 from chaos.clusters.process.firewall import drop_rule
 
 _RULE = re.compile(r"^\[(?P<packets>\d+):\d+\] -A \w+ .*--comment \"?(?P<name>[\w-]+)\"? ")
@@ -28,7 +29,6 @@ for address in "$@"; do ip address replace "$address/24" dev "$device"; done
 """
 # One transaction for each host.
 _RESTORE = 'printf "%s\\n" "$@" | iptables-restore --wait 10 --noflush'
-_HOLD = "exec sleep infinity"
 
 
 class Hosts:
@@ -45,7 +45,7 @@ class Hosts:
     ) -> None:
         self._engine = engine
         self._folder = folder
-        self._execs = itertools.count(1)
+        self._shells: dict[str, Shell] = {}
         self._network = network
         self._prefix = prefix
         self._image = image
@@ -65,10 +65,12 @@ class Hosts:
             mounts: volumes that live as long as the host does, by path.
         """
         engine = self._engine
+        self._folder.mkdir(parents=True, exist_ok=True)
+        self._shells[host] = Shell(self._folder / f"{host}-shell")
         holder = await engine.call(
             engine.client.containers.create,
             self._image,
-            ["sh", "-c", _HOLD],
+            self._shells[host].command,
             entrypoint=[],
             name=f"{self._prefix}-{host}",
             labels=engine.labels,
@@ -96,14 +98,15 @@ class Hosts:
         Raises:
             ClusterError: it failed.
         """
-        output = self._folder / f"exec-{next(self._execs)}"
-        command = ["sh", "-c", f'exec >"$0" 2>&1\n{script}', str(output), *arguments]
-        status = await self._engine.exec(self._holders[host], command)
-        text = output.read_text(errors="replace") if output.exists() else ""
-        output.unlink(missing_ok=True)
+        status, text = await self._shells[host].run(script, *arguments)
         if status != 0:
             raise ClusterError(f"on {host}, this failed with {status}: {script}: {text.strip()}")
         return text
+
+    def close(self) -> None:
+        """Close the hosts' shells."""
+        while self._shells:
+            self._shells.popitem()[1].close()
 
     def network_of(self, host: str) -> str:
         """What a container that is to stand on it is given as its network."""
