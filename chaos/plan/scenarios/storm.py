@@ -29,8 +29,8 @@ Choice = tuple[str, str]
 STEPS_COUNT = 200
 """The least number of steps in a track. A run plays only as many as it needs."""
 HOLD_MAX = 3.0
-PARTITION_MIN = 2.0
-"""Long enough for both sides to act on the partition. An event can still end it earlier."""
+PARTITION_HOLD = (1.6, 2.4)
+"""Most partitions are symmetric, and end soon after both sides have begun to act on them."""
 EVENT_WAIT = 3.0
 """A fault is injected after this time even if its event has not happened."""
 LIMIT_MS = 5_000
@@ -180,12 +180,13 @@ class _Dice:
         strength = {name: rng.choice(values) for name, values in chosen.strengths.items()}
         if "clients" in strength and self.has_links:
             strength |= {"clients": SPLIT, "seed": rng.randrange(1_000)}
+        shortest, longest = chosen.hold
         if "direction" in strength and rng.random() < FREQUENT_SHARE:
             strength["direction"] = "both"
-        shortest = PARTITION_MIN if "direction" in strength else chosen.hold[0]
+            shortest, longest = PARTITION_HOLD
         restarts = bool(chosen.needs & _RESTARTING)
         # A restart takes time of its own.
-        longest = min(chosen.hold[1], 0.5 if restarts else HOLD_MAX)
+        longest = min(longest, 0.25 if restarts else HOLD_MAX)
         return Step(
             chosen.name,
             target,
