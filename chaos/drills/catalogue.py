@@ -81,6 +81,8 @@ class Loop(Enum):
     LEADERSHIP = "the scheduler's request to lead", OF_WRITES
     TAKEOVER = "the standby's wait for a dead leader's lease", OF_WRITES
     PROMOTION = "the scheduler's promotion", OF_WRITES
+    MANY_TASKS = "the scheduler's promotion of many tasks", (StoreError.OOM,)
+    LARGE_TASKS = "the scheduler's promotion of large tasks", (StoreError.OOM,)
     REAPING = "the scheduler's reaping of leases", OF_WRITES
     RESCAN = "the scheduler's scan after lost hints", OF_CONNECTIONS, 1
     EXPIRY = "the scheduler's expiry of tasks", OF_WRITES

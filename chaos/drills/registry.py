@@ -62,6 +62,8 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.LEADERSHIP: scheduler.promoting("acquire"),
     Loop.TAKEOVER: scheduler.takeover,
     Loop.PROMOTION: scheduler.promoting("promote"),
+    Loop.MANY_TASKS: scheduler.backlog(600, 0),
+    Loop.LARGE_TASKS: scheduler.backlog(24, 250_000),
     Loop.REAPING: scheduler.reaping,
     Loop.RESCAN: scheduler.rescan,
     Loop.EXPIRY: scheduler.expiry,

@@ -42,6 +42,21 @@ def promoting(name: str) -> Drill:
     return drill
 
 
+def backlog(count: int, payload_bytes: int) -> Drill:
+    """Return a drill whose due tasks exceed one batch. No further hint wakes the scheduler."""
+
+    async def drill(stage: Stage) -> None:
+        store = stage.open()
+        task = _TASK._replace(payload=bytes(payload_bytes))
+        await _enqueue(store, *(task._replace(id=f"task-{n}") for n in range(count)))
+        stage.wire.fail(script("promote"))
+        _start(stage, store)
+        await stage.wire.retried()
+        await _until_only_in(stage, "ready")
+
+    return drill
+
+
 async def topic_lookup(stage: Stage) -> None:
     """Fail the lookup that follows the only hint about a new topic."""
     store = stage.open()
@@ -157,11 +172,11 @@ def _start(stage: Stage, store: Store) -> Scheduler:
     return scheduler
 
 
-async def _enqueue(store: Store, task: NewTask = _TASK) -> Topic:
+async def _enqueue(store: Store, *tasks: NewTask) -> Topic:
     topic, _ = await store.topics.create(_TOPIC, 1, _SETTINGS, _call())
-    (outcome,) = await store.jobs.enqueue(_TOPIC, [task], _call())
-    if outcome.error is not None:
-        raise outcome.error
+    for outcome in await store.jobs.enqueue(_TOPIC, tasks or [_TASK], _call()):
+        if outcome.error is not None:
+            raise outcome.error
     return topic
 
 

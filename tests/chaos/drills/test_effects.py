@@ -58,6 +58,7 @@ EMPTIED_ACTIONS = [
     (Loop.SYNCHRONIZATION, "node.startup.has_synchronized", NOTHING),
     (Loop.WORKER_COUNT, "scheduler.worker_gauges.WorkerGauges._show", NOTHING),
 ]
+BACKLOGS = [Loop.MANY_TASKS, Loop.LARGE_TASKS]
 MISDIRECTED = [Loop.ROLE_WAIT, Loop.FOLLOWING]
 
 
@@ -97,7 +98,10 @@ def assert_fails(loop, store):
 
 
 def test_every_loop_has_a_case():
-    assert {row[0] for row in (*EMPTIED_SCRIPTS, *EMPTIED_ACTIONS)} | {*MISDIRECTED} == set(Loop)
+    assert {row[0] for row in (*EMPTIED_SCRIPTS, *EMPTIED_ACTIONS)} | {
+        *MISDIRECTED,
+        *BACKLOGS,
+    } == set(Loop)
 
 
 @pytest.mark.parametrize(("loop", "name"), EMPTIED_SCRIPTS)
@@ -118,3 +122,17 @@ def test_a_node_that_follows_the_wrong_master_is_found(loop, store, monkeypatch)
     monkeypatch.setattr(HiddenServer, "follow", lambda server, _: follow(server, wrong))
     monkeypatch.setattr("ddq.node.run.decide", lambda *_, **__: Follow(wrong))
     assert_fails(loop, store)
+
+
+@pytest.mark.parametrize("loop", BACKLOGS)
+def test_a_scheduler_that_sleeps_after_its_first_batch_is_found(loop, store):
+    source = default_scripts()["promote"].source
+    sleepy = store.script_load(source.replace("taken = at", "taken = 1000"))
+
+    class Sleepy(Forgetful):
+        def execute_command(self, verb, *words):
+            if self._matches((verb.encode(), *words)):
+                verb, words = "EVALSHA", (sleepy, *words[1:])
+            return self._store.execute_command(verb, *words)
+
+    assert_fails(loop, Sleepy(store, "promote"))
