@@ -144,6 +144,11 @@ class Recorder:
         """The name it has at present."""
         return f"{self._name}.{self._lives}" if self._lives else self._name
 
+    @property
+    def unrecorded(self) -> Client:
+        """Return the client itself, whose requests do not enter the history."""
+        return self._client
+
     def forward(
         self, method: Callable[..., Awaitable[V]], bound: inspect.BoundArguments
     ) -> Awaitable[V]:

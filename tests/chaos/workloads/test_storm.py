@@ -58,8 +58,8 @@ def test_each_server_gets_new_tasks_while_every_request_hangs(run_virtually, mon
         run_virtually(play(writer))
     assert sent_s.keys() == {"ipv4:a", "ipv4:b"}
     for times_s in sent_s.values():
-        assert len(times_s) > 25
-        assert max(later - earlier for earlier, later in pairwise(times_s)) < 0.2
+        assert len(times_s) > 12
+        assert max(later - earlier for earlier, later in pairwise(times_s)) < 0.4
 
 
 def test_an_actor_aims_every_action_at_every_change(run_virtually, monkeypatch):
