@@ -171,8 +171,7 @@ def _line(one: RunOutcome) -> str:
         f"{one.failovers} failover{'' if one.failovers == 1 else 's'}, "
         f"lateness excused {one.excused_share:.0%} of the time, "
         f"recovery {one.recovery_ms / 1_000:.1f} s"
-        + (f"; broke {' '.join(one.broken)}" if one.broken else "")
-        + (f" ({one.harm})" if one.harm else "")
+        + (f"; {one.harm or ' '.join(['broke', *one.broken])}" if one.broken else "")
     )
 
 

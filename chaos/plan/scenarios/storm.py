@@ -103,7 +103,7 @@ class StormScenario(Scenario):
         schedulers = [each for each in choices if each[1] in _SCHEDULER_TARGETS]
         servers = [each for each in choices if each[1] in _OF_DDQ - _SCHEDULER_TARGETS]
         tracks = [
-            dice("store").store_track(store),
+            dice("store").store_track(store, mode),
             dice("schedulers").track(schedulers, _OF_SCHEDULERS, pause=2.0),
             dice("servers").track(servers, _OF_SERVERS, pause=3.0),
         ]
@@ -141,9 +141,11 @@ class _Dice:
     down_after_ms: int
     has_links: bool
 
-    def store_track(self, choices: Sequence[Choice]) -> Iterator[Step]:
+    def store_track(self, choices: Sequence[Choice], mode: Mode) -> Iterator[Step]:
         """Yield faults of the master, most of them followed at once by a fault of another node."""
         rng = self.rng
+        # ALL confirms nothing while any node is away, so its writes need more room between faults.
+        spread = 2 if mode is Mode.ALL else 1
         of_master = [each for each in choices if each[1].startswith("master")]
         firsts = self._steps(of_master, _OF_THE_MASTER)
         seconds = self._steps([each for each in choices if each not in of_master], _OF_OTHER_NODES)
@@ -151,8 +153,9 @@ class _Dice:
             # A failover can lose only what was confirmed, so most of them follow a write.
             on = rng.choice((*[Event.WRITE] * 3, Event.RETURN))
             until = rng.choice(("", *_FAILOVER_EVENTS))
-            yield replace(first, on=on, wait_ms=self._ms(EVENT_WAIT), until=until)
-            if rng.random() < FOLLOWED_SHARE:
+            wait = EVENT_WAIT * (spread if on is Event.WRITE else 1)
+            yield replace(first, on=on, wait_ms=self._ms(wait), until=until)
+            if rng.random() < FOLLOWED_SHARE / spread:
                 yield next(seconds)
 
     def track(
