@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import typer
 from rich.console import Console
 
@@ -58,11 +60,12 @@ def short(
     (storm,) = named_plans([STORM.name], template, out, durability)
     out.print(LEGEND)
     outcomes: list[RunOutcome] = []
-    for part in (
+    parts: tuple[Callable[[], RunOutcome], ...] = (
         lambda: run_drills(out, mutation),
         lambda: run_one(storm, out, verbose=verbose),
         lambda: _outbox_outcome(template.seed, out),
-    ):
+    )
+    for part in parts:
         outcomes.append(part())
         if fail_fast and outcomes[-1].verdict == "INVALID":
             break

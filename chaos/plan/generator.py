@@ -205,7 +205,12 @@ def complete(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
         return generate(plan, mode, variant)
     if plan.scenario == STORM.name:
         is_beyond = BEYOND in (variant or "").split(",")
-        storm = replace(STORM, duration_s=plan.duration_s, beyond=is_beyond)
+        storm = replace(
+            STORM,
+            duration_s=plan.duration_s,
+            beyond=is_beyond,
+            leader_lease_ms=plan.leader_lease_ms,
+        )
         drawn = storm.schedule(
             plan.seed, plan.down_after_ms, plan.mode, partial(_is_playable, plan)
         )

@@ -21,6 +21,8 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
         ClusterError: a node did not rejoin the store, or an election did not end.
     """
     plan, began_s = session.plan, time.monotonic()
+    # Without Toxiproxy, more time would not depose a scheduler.
+    deposed_count = STORM.gates[DEPOSED] if session.deployment.context.links else 0
 
     def is_over() -> bool:
         if session.has_lost_writes:
@@ -31,7 +33,7 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
         # The last failover may not have a confirmed write after it yet, so one more is needed.
         return took_s > LONGEST * plan.down_after_ms / 1_000 or (
             session.failovers_count > STORM.failovers
-            and session.faults.verified["depose"] >= STORM.gates[DEPOSED]
+            and session.faults.verified["depose"] >= deposed_count
         )
 
     context = session.deployment.context

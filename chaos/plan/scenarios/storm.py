@@ -33,8 +33,8 @@ PARTITION_HOLD = (1.6, 2.4)
 """Most partitions are symmetric, and end soon after both sides have begun to act on them."""
 EVENT_WAIT = 3.0
 """A fault is injected after this time even if its event has not happened."""
-LIMIT_MS = 5_000
-"""How long an injection or a verification may take, beyond two down-afters."""
+LIMIT_MS = 3_000
+"""How long an injection or a verification may take, beyond a leader lease and two down-afters."""
 FREQUENT_SHARE = 0.75
 """The share of steps that are drawn from the weighted tables below instead of the catalogue."""
 FOLLOWED_SHARE = 0.8
@@ -70,9 +70,11 @@ class StormScenario(Scenario):
 
     Attributes:
         beyond: whether to add a second track of store faults, which no durability has to survive.
+        leader_lease_ms: the schedulers' setting. Deposing a scheduler takes at least this long.
     """
 
     beyond: bool = False
+    leader_lease_ms: int = 2_000
 
     features = FEATURES + STORM_FEATURES
     # Restarts and retries need CPU time too, and an overloaded server confirms nothing.
@@ -94,10 +96,11 @@ class StormScenario(Scenario):
             if covering in modes or (self.beyond and (each.name, target) in _UNCOVERED)
             if possible(each, target)
         ]
+        limit_ms = LIMIT_MS + self.leader_lease_ms + 2 * down_after_ms
         has_links = any(target in LINK_TARGETS for _, target in choices)
 
         def dice(name: str) -> _Dice:
-            return _Dice(random.Random(f"storm/{seed}/{name}"), down_after_ms, has_links)
+            return _Dice(random.Random(f"storm/{seed}/{name}"), down_after_ms, limit_ms, has_links)
 
         store = [each for each in choices if each[1] not in _OF_DDQ]
         schedulers = [each for each in choices if each[1] in _SCHEDULER_TARGETS]
@@ -129,8 +132,8 @@ class StormScenario(Scenario):
         return
 
     def required_steps(self) -> list[Step]:
-        """Return the faults without which a storm cannot be VALID."""
-        return [Step("partition-host", "master-host"), Step("depose", LEADER_LINK)]
+        """Return the fault without which a storm cannot be VALID."""
+        return [Step("depose", LEADER_LINK)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +142,7 @@ class _Dice:
 
     rng: random.Random
     down_after_ms: int
+    limit_ms: int
     has_links: bool
 
     def store_track(self, choices: Sequence[Choice], mode: Mode) -> Iterator[Step]:
@@ -198,7 +202,7 @@ class _Dice:
             settle=False,
             # All servers, or all schedulers, lose replies together.
             pick=None if Ability.REPLIES in chosen.needs else rng.randrange(60),
-            limit_ms=LIMIT_MS + self._ms(2.0),
+            limit_ms=self.limit_ms,
             rejoin=restarts and target not in _OF_DDQ,
         )
 

@@ -52,6 +52,11 @@ def test_beyond_adds_a_second_failure_that_destroys_no_data():
     assert not any(Ability.KILL in kind(step.kind).needs for step in second)
 
 
+def test_a_deposition_may_outlast_a_long_leader_lease():
+    plan = complete(replace(planned(), leader_lease_ms=10_000))
+    assert min(step.limit_ms for step in plan.schedules[0].steps if step.kind == "depose") > 12_000
+
+
 def test_fast_gets_the_faults_of_quorum():
     assert planned(mode=Mode.FAST).schedules == planned().schedules
 
