@@ -309,7 +309,7 @@ def show_counts(outcomes: Sequence[RunOutcome], console: Console) -> None:
         f"{sum(outcome.measured.get(name, 0.0) for outcome in outcomes):,.0f} {name}"
         for name in ("faults verified", "failovers", DEPOSED, CANCEL_RACES)
     )
-    console.print(", ".join(totals), highlight=False, soft_wrap=True)
+    console.print(f"counted: {', '.join(totals)}", highlight=False, soft_wrap=True)
 
 
 def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:

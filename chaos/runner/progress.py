@@ -52,6 +52,7 @@ class Progress:
             "phase": self.phase,
             "fault": ", ".join(self.faults.values()) or "-",
             "master": self.master,
+            "failovers": str(self.failovers),
             "leader": self.leader,
             "operations": f"{done:,} ({self._rate:.0f}/s)",
             "unknown": f"{self.unknown():,}",

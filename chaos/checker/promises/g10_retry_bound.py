@@ -91,7 +91,8 @@ def _count(
     if beyond is not None:
         number = max(beyond.lease.attempt, len(spent))
         summary = f"was delivered at {view.at(beyond.op)}, attempt {number} of {most}"
-        found.anomalies.append(view.anomaly("G10", summary, case, beyond.op))
+        lost = (each.op for each in spent if view.lost(each.op, case))
+        found.anomalies.append(view.anomaly("G10", summary, case, *lost, beyond.op))
         return
     for first, second in pairwise(leases):
         if second.lease.attempt <= first.lease.attempt and not _given_back(case, first):

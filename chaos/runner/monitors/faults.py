@@ -101,6 +101,7 @@ class FaultRecorder:
         if event.phase in {FaultPhase.HEALED, FaultPhase.NOT_AVAILABLE}:
             self.active.discard(event.number)
             self.staying.discard(event.number)
+            self._progress.faults.pop(event.number, None)
         match event.phase:
             case FaultPhase.BEGUN:
                 self.active.add(event.number)

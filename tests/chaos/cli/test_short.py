@@ -35,4 +35,7 @@ def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, sum
     assert (plan.scenario, plan.seed, plan.mode) == ("storm", 7, Mode.ALL)
     *_, verdicts, counts = capsys.readouterr().out.splitlines()
     assert verdicts.startswith(f"drills VALID, {summary}")
-    assert counts == "40 faults verified, 13 failovers, 6 deposed schedulers, 1,200 cancel races"
+    assert (
+        counts
+        == "counted: 40 faults verified, 13 failovers, 6 deposed schedulers, 1,200 cancel races"
+    )
