@@ -16,17 +16,20 @@ WORKLOAD_SLOWDOWN, APPLICATION_SLOWDOWN = 5.0, 2.0
 """The usual traffic is always this much slower in the calm phase."""
 CLUSTER_STRETCH = 2.0
 """The least stretch of a Cluster, which has three times the data nodes."""
+GENERATED_DEMAND = 1.5
+"""A generated application has about ten topics, and its calm phase also stops processes."""
 _STRETCHES = ((1.5, 1.0), (0.9, 2.0), (0.0, 3.0))
 """The least number of cores that are available to the run, and the stretch that it gets."""
 _MEASURED_MS = 4_000
 
 
-def needed_stretch(waits: Path, now_ms: int) -> float:
+def needed_stretch(waits: Path, now_ms: int, demand: float = 1.0) -> float:
     """Return how many times longer and slower the calm phase must be, by the recent outside load.
 
     Args:
         waits: the run's file of samples, which is still being written.
         now_ms: the wall clock.
+        demand: how many times more cores the run needs than a run of the simple application.
     """
     recent = [
         sample.spare_cores
@@ -35,4 +38,4 @@ def needed_stretch(waits: Path, now_ms: int) -> float:
     ]
     if not recent:
         return 1.0
-    return next(stretch for least, stretch in _STRETCHES if fmean(recent) >= least)
+    return next(stretch for least, stretch in _STRETCHES if fmean(recent) >= least * demand)

@@ -36,6 +36,7 @@ from chaos.runner.background import in_background
 from chaos.runner.calm_pace import (
     APPLICATION_SLOWDOWN,
     CLUSTER_STRETCH,
+    GENERATED_DEMAND,
     WORKLOAD_SLOWDOWN,
     needed_stretch,
 )
@@ -314,7 +315,8 @@ class RecordedSession:
             self._application.slow_down(APPLICATION_SLOWDOWN * least)
         await asyncio.sleep(self.plan.bounds().recovery_limit_ms / 1_000)
         now_ms = time.time_ns() // 1_000_000
-        stretch = max(least, await in_background(needed_stretch, self._run.waits, now_ms))
+        demand = GENERATED_DEMAND if self._stops else 1.0
+        stretch = max(least, await in_background(needed_stretch, self._run.waits, now_ms, demand))
         self._pool.slow_down(1.0, stretch / least)
         if self._application is not None:
             self._application.slow_down(APPLICATION_SLOWDOWN * stretch)

@@ -21,3 +21,4 @@ def test_only_the_recent_outside_load_stretches_the_calm(
         samples.append(WaitSample(at, "server", "1", at * ddq_waits, 0))
     (path := tmp_path / "waits").write_bytes(msgspec.json.Encoder().encode_lines(samples))
     assert needed_stretch(path, 10_000) == stretch
+    assert needed_stretch(path, 10_000, 1.5) == (min(stretch + 1, 3) if recent else 1)
