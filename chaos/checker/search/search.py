@@ -201,9 +201,11 @@ class Search:
         )
         self._ghosts_max_count = len(view.grouped.retrieves)
         is_known = view.journaled(case.topic) and view.journal_complete
-        if is_known and (self._may_expire or self._may_refund or self._may_follow):
-            # Expiries, refunds and successors multiply the orders. To keep the search small, let it
-            # assume only as many ghost leases (leases that no reply reports) as the journal has.
+        may_recur = self._may_refund or self._may_follow or any(not op.ok for op in self._redrives)
+        if is_known and (self._may_expire or may_recur):
+            # Expiries, refunds, successors and redrives without a reply multiply the orders. To
+            # keep the search small, let it assume only as many ghost leases (leases that no reply
+            # reports) as the journal has.
             reported = {delivery.lease.revision for delivery in case.deliveries}
             self._ghosts_max_count = sum(
                 entry.op == "lease" and entry.revision not in reported for _, entry in case.entries
