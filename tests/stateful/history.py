@@ -97,7 +97,8 @@ class Exchanges:
             [Note(0, 0, "harness", "run", run), *self.notes],
             [],
             self._events,
-            self._now_ns,
+            # The drain goes on after the last exchange, and the final reads follow the drain.
+            max(self._now_ns, round(self.clock_s() * 1e9)),
         )
 
 
