@@ -32,6 +32,9 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         a_debounce_that_is_late an_enqueue_ten_seconds_after_its_end
         an_early_end_of_a_lease_that_kills a_lease_that_is_over a_look_with_another_expire_ms
         a_look_with_another_due_ms a_promotion_that_moves_the_due_time
+        a_retry_beyond_the_extended_lease a_retry_with_an_expired_lease
+        a_retry_that_lengthens_the_lease a_late_retry_of_enqueue_with_another_due_time
+        a_late_retry_of_nack_with_another_due_time a_late_retry_of_snooze_with_another_due_time
     """,
     "Linearizability has no bound on how long what the store does by itself may take.": """
         cancelled_while_overdue late_before_trouble_began promoted_late one_task_late_by_far
@@ -56,6 +59,8 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         a_redrive_of_nothing a_purge_that_counts_fewer a_purge_that_counts_more
         stats_of_a_deleted_topic pause_of_a_deleted_topic
         a_cancel_by_key_that_counts_more a_cancel_by_key_that_counts_fewer
+        a_retry_that_raises_max_tasks overlapping_attempts_that_both_lease
+        a_list_that_misses_a_lease counts_from_before_a_backoff
     """,
     "Its model does not know when a topic was purged, or which tasks a redrive changed.": """
         seen_purged_before_the_purge seen_purged_and_then_redriven
@@ -70,6 +75,7 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         a_redrive_that_gives_no_attempts a_nack_that_drops_the_deadline expired_early
         a_promotion_that_drops_the_deadline a_nack_that_moves_the_deadline expired_while_it_ran
         cancelled_by_a_shorter_key
+        a_look_into_the_past a_look_into_the_future a_cancel_before_its_request
     """,
     "A refused request is one that did not happen, unless it is a cancel or a reschedule.": """
         a_ack_refused_with_a_good_token a_extend_refused_with_a_good_token
@@ -82,12 +88,20 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         a_release_that_did_not_find_its_task a_snooze_that_did_not_find_its_task
         a_first_snooze_beyond_the_limit a_replacement_of_a_scheduled_task_that_says_leased
         a_revision_that_was_right a_revision_that_was_not_named a_dead_task_that_is_said_to_live
+        a_rejected_retry_of_nack a_rejected_retry_of_snooze a_rejected_retry_of_run_again
+        a_short_lease_with_TASK_READY a_short_lease_with_TASK_FINISHED
+        a_backoff_with_the_error_of_a_lease
     """,
-    "Receipts, policies, and the number in the reply to a repeat are not part of its states.": """
+    "Receipts, policies, and the fields of the reply to a repeat are not part of its states.": """
         a_receipt_that_waited_for_no_replica a_receipt_that_says_fast
         a_receipt_that_says_all_and_names_one a_lease_with_a_weak_receipt
         a_repeated_ack_with_another_revision a_receipt_of_a_lost_lineage
         a_lease_with_another_number_of_attempts a_lease_with_another_backoff
+        a_late_retry_of_nack_that_says_dead a_retry_of_reschedule_with_a_later_revision
+        a_retried_retrieve_with_another_policy a_retried_retrieve_with_another_incarnation
+        a_retried_retrieve_with_another_promotion a_retried_retrieve_with_another_attempt
+        a_retried_retrieve_with_another_run a_retried_retrieve_with_another_due_ms
+        a_retried_retrieve_with_another_expire_ms a_retried_retrieve_with_another_revision
     """,
 }
 """Why Porcupine finds an order where clients saw an anomaly. The judge is right about each."""
