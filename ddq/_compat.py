@@ -259,6 +259,13 @@ NAMES: dict[str, dict[str, str]] = {
     "server.transport.multiplex": {"CarriedCalls": "Multiplexer"},
     "server.services.queue": _moved("server.services.decode", "view_is_full"),
     "store.pipeline.group_commit": {"LaneClosedError": "ConnectionRetiredError"},
+    "store.barrier": _moved("store.timing_rule", "Chain ElectionAnswer NO_ELECTIONS Policy Timing")
+    | _moved("store.timing_rule", "SENTINEL_ELECTION_S SENTINEL_INFO_PERIOD_S SENTINEL_TICK_S")
+    | _moved("store.timing_rule", "SETTLE_MARGIN WINDOW_SHARE"),
+    "store.pipeline.barrier_sender": _moved(
+        "store.pipeline.sending",
+        "FSYNC_FIRST_STEP_MS FSYNC_STEP_FACTOR fsync_steps_ms wait_problem",
+    ),
     "store.jobstore": _moved("store.schema.types", "envelope_bytes") | _ITEMS,
     "store.schema.types": _ITEMS,
     "store.runtime.lifecycle": _moved("config", "split_address")

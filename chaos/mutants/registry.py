@@ -21,8 +21,9 @@ from chaos.mutants.progress import PROGRESS
 from chaos.mutants.successors import SUCCESSORS
 from ddq.client.codec import tasks as convert
 from ddq.errors import OutcomeUnknown
-from ddq.store.barrier import Answer, Chain, Policy, Timing
+from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, Reply
+from ddq.store.timing_rule import Chain, Policy, Timing
 from ddq.store.topology import Node, SentinelTopology
 from ddq.store.topology.election import Ballot, Elections
 from ddq.task import Durability
@@ -88,7 +89,7 @@ def _no_settling() -> Iterator[None]:
 
 def _settling_skipped() -> AbstractContextManager[Any]:
     """Ask the Sentinels about elections at once, instead of after the settling time."""
-    return mock.patch("ddq.store.barrier.SETTLE_MARGIN", 0.0)
+    return mock.patch("ddq.store.timing_rule.SETTLE_MARGIN", 0.0)
 
 
 def _wait_left_out() -> AbstractContextManager[Any]:

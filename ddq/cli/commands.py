@@ -49,6 +49,7 @@ COMMANDS = {
     "outbox": Entry("outbox:app", "Operators"),
     "token": Entry("token:app", "Operators"),
     "store": Entry("store:app", "Operators"),
+    "terms": Entry("terms:app", "Operators"),
     "cold-start": Entry("cold_start:app", "Operators"),
     "config": Entry("config:app", "Operators"),
 }

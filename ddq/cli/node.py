@@ -33,8 +33,8 @@ PeersOption = Annotated[
         "--peers",
         envvar="DDQ_NODE_PEERS",
         metavar="IP:PORT,…",
-        help="Addresses of all data nodes, as in their --announce. The nodes then compare their "
-        "data even if the Sentinels have lost their files.",
+        help="Addresses of all data nodes, as in their --announce. Terms need this list, and so "
+        "does a cold start after the Sentinels have lost their files.",
     ),
 ]
 MasterNameOption = Annotated[
@@ -50,6 +50,22 @@ PasswordOption = Annotated[
         show_envvar=True,
         help="Password of the data nodes, used by clients and for replication. Prefer the "
         "environment variable.",
+    ),
+]
+GuardUsernameOption = Annotated[
+    str | None,
+    typer.Option(
+        envvar="DDQ_NODE_GUARD_USERNAME",
+        help="User with administrative rights on all data nodes, for terms. Default: the default "
+        "user, or else the replication user.",
+    ),
+]
+GuardPasswordOption = Annotated[
+    str | None,
+    typer.Option(
+        envvar="DDQ_NODE_GUARD_PASSWORD",
+        show_envvar=True,
+        help="Password of --guard-username. Prefer the environment variable.",
     ),
 ]
 SentinelUsernameOption = Annotated[
@@ -200,14 +216,26 @@ def node(
     sentinel_ca: SentinelCaOption = None,
     log_format: Format = LogFormat.CONSOLE,
     peers: PeersOption = None,
+    terms: Annotated[
+        bool,
+        typer.Option(
+            "--terms/--no-terms",
+            envvar="DDQ_NODE_TERMS",
+            help="Whether a new store that --bootstrap starts uses terms. For an existing store, "
+            "see `ddq terms`.",
+        ),
+    ] = True,
+    guard_username: GuardUsernameOption = None,
+    guard_password: GuardPasswordOption = None,
 ) -> None:
     """Start a Valkey or Redis data node under Sentinel, without risking stale data.
 
-    The node starts as a replica of the master that a majority of the Sentinels reports, and opens
-    its port once it is in sync. If that master lacks this node's writes and was not elected after
-    it, the node keeps its data and stays down. If all data nodes were down, they compare their data
-    and the store restarts from the newest; `ddq cold-start status` shows the comparison. Valkey or
-    Redis replaces this process.
+    Valkey or Redis replaces this process. In a store with terms, a child process guards the node,
+    so that it copies only a master that has every confirmed write; see `ddq terms status`.
+
+    Without terms, the node starts as a replica of the master that a majority of the Sentinels
+    reports, and opens its port once it is in sync. If all data nodes were down, the store restarts
+    from the newest data; `ddq cold-start status` shows the comparison.
     """
     # Process 1 of a container ignores a signal that has no handler. Nothing needs saving yet.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(ExitCode.OK))
@@ -237,6 +265,8 @@ def node(
         bootstrap=bootstrap,
         force_master=force_master,
         peers=parse_peers(peers),
+        terms=terms,
+        guard_login=(guard_username, guard_password),
     )
 
     async def asked() -> Follow | Lead:

@@ -81,9 +81,9 @@ def write_config(
     kept = [line for line in template.splitlines() if _directive(line) not in _OURS]
     announced = [f"replica-announce-ip {ip}", f"replica-announce-port {port}"]
     ports = ["port 0", f"tls-port {port}"] if tls else [f"port {port}"]
-    lines = [*kept, *ports, f"dir {_quoted(str(data))}", *announced]
+    lines = [*kept, *ports, f"dir {quoted(str(data))}", *announced]
     if password:
-        lines += [f"{name} {_quoted(password)}" for name in ("requirepass", "masterauth")]
+        lines += [f"{name} {quoted(password)}" for name in ("requirepass", "masterauth")]
     if isinstance(role, Follow):
         ip, _, master_port = role.master.rpartition(":")
         lines.append(f"replicaof {ip} {master_port}")
@@ -187,6 +187,11 @@ class Directives:
         return list(dict.fromkeys([replication, (None, self.default_password)]))
 
     @property
+    def renamed(self) -> dict[str, str]:
+        """Return the new name of each renamed command, which is empty for a disabled command."""
+        return {words[0].upper(): words[-1] for words in self.every("rename-command") if words}
+
+    @property
     def has_open_port(self) -> bool:
         """Return whether a ``node.conf`` makes the server listen on the announced port."""
         announced = self.value("replica-announce-port")
@@ -223,6 +228,7 @@ def _directive(line: str) -> str:
     return words[0].strip("\"'").lower() if words else ""
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
+    """Return the text as one word of a configuration file."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'

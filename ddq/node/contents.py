@@ -15,7 +15,7 @@ from redis.backoff import NoBackoff
 from ddq.node.config import Directives
 from ddq.node.position import Position, Start, State, decode_starts
 from ddq.node.tls import Tls
-from ddq.store.schema.keys import STARTS, TOPICS
+from ddq.store.schema.keys import STARTS, TERM, TOPICS
 
 Connect: TypeAlias = Callable[[int], redis.asyncio.Redis]
 """Returns a client for the database with this number."""
@@ -34,6 +34,9 @@ async def read_position(connect: Connect, info: dict[str, Any]) -> Position:
     numbers, starts = databases(info), await _read_starts(connect)
     keys_count = sum(info[f"db{db}"]["keys"] for db in numbers)
     empty = keys_count <= bool(starts)
+    if keys_count == bool(starts) + 1:
+        async with connect(0) as client:
+            empty = any(await client.hmget(TERM, ["store"]))
     return Position(await read_shards(connect, numbers), empty=empty, starts=starts)
 
 

@@ -2,8 +2,9 @@
 
 The *gate* is a child process of the server. While the server listens only on a Unix socket, the
 gate occupies the data port, where it tells other nodes how recent this node's data is. It hands the
-port to the server and exits once the server has synchronized with a master, or the store restarts
-from this node's data.
+port to the server once the server has synchronized with a master, or the store restarts from this
+node's data. In a store with terms it waits only until the data is loaded (terms/joining.py). The
+process then keeps the node's guard running.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import redis.exceptions
 
@@ -28,6 +29,8 @@ from ddq.node.position import Position
 from ddq.node.reasons import ASK_INTERVAL_S
 from ddq.node.sentinels import Sentinels
 from ddq.node.startup import POLL_INTERVAL_S, Startup
+from ddq.node.terms.joining import Joining
+from ddq.node.terms.keeper import keep
 from ddq.node.tls import Tls
 
 _DAEMON_START_S = 10.0
@@ -67,6 +70,7 @@ class Gate:
         tls: the TLS settings; None if the port is plaintext.
         bootstrap: whether this node may start a new store.
         forced: if set, the node starts as master without consulting the other nodes.
+        terms: the node's promise and guard; None starts the node without a guard.
     """
 
     own: str
@@ -80,17 +84,20 @@ class Gate:
     tls: Tls | None = None
     bootstrap: bool = False
     forced: Lead | None = None
+    terms: Joining | None = None
 
     def run(self, server_pid: int) -> NoReturn:
-        """Run in the forked child until the port is open or the server has exited."""
+        """Run in the forked child until the server has exited, or is open and needs no guard."""
         # Ignore signals to the process group. They stop the server, and the gate then exits by
         # itself.
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
         status = 1
         try:
-            asyncio.run(self._run(server_pid))
+            needs_guard = asyncio.run(self._run(server_pid))
             status = 0
+            if needs_guard and self.terms:
+                keep(server_pid, self.terms.new_guard)
         except (OSError, redis.exceptions.RedisError) as error:
             _log.error(
                 "stopping the data node, because its port cannot be opened: %(error)s. The node "
@@ -106,7 +113,8 @@ class Gate:
                 os.kill(server_pid, signal.SIGTERM)
             os._exit(status)
 
-    async def _run(self, server_pid: int) -> None:
+    async def _run(self, server_pid: int) -> bool:
+        """Open the port when that is safe, and return whether the node needs a guard."""
         startup = Startup(
             own=self.own,
             origin=self.origin,
@@ -133,12 +141,13 @@ class Gate:
         responders = [
             await asyncio.start_server(respond, sock=each, ssl=context) for each in self.listeners
         ]
-        tasks: list[asyncio.Task[Follow | Lead | None]] = [
-            asyncio.create_task(self._until_exited(server_pid)),
-            asyncio.create_task(startup.until_synchronized()),
-            asyncio.create_task(startup.until_chosen()),
-            asyncio.create_task(startup.announce_while_loading()),
-        ]
+        waits: list[Coroutine[Any, Any, Follow | Lead | None]] = [self._until_exited(server_pid)]
+        if self.terms:
+            waits.append(self.terms.until_joinable(self.server, startup.may_discard))
+        if not self.terms or self.terms.promise is None:
+            waits += [startup.until_synchronized(), startup.until_chosen()]
+            waits.append(startup.announce_while_loading())
+        tasks = [asyncio.create_task(each) for each in waits]
         done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         # Free the port first: a DNS lookup can delay the exit, and the next start needs the port.
         for responder in responders:
@@ -151,10 +160,21 @@ class Gate:
             _, pending = await asyncio.wait(pending, timeout=POLL_INTERVAL_S)
         role = done.pop().result()
         if role is None:
-            return
+            return False
+        await self._open(role, startup)
+        return self.terms is not None and await self.terms.check()
+
+    async def _open(self, role: Follow | Lead, startup: Startup) -> None:
+        has_terms = self.terms is not None and self.terms.promise is not None
+        if self.terms and has_terms:
+            await startup.verify_settings()
+            await self.terms.prepare(self.server)
+        elif self.terms and self.bootstrap and isinstance(role, Lead) and startup.is_empty:
+            await self.terms.request_terms(self.server)
         self.record(role)
         await self.server.open(int(self.own.rpartition(":")[2]))
-        await startup.finish_checks()
+        if not has_terms:
+            await startup.finish_checks()
 
     async def _until_exited(self, server_pid: int) -> Follow | Lead | None:
         while os.getppid() == server_pid:  # noqa: ASYNC110 - no portable event reports it

@@ -43,9 +43,7 @@ class HiddenServer:
 
     def __init__(self, directives: Directives, data: Path, *, tls: bool = False) -> None:
         self._port_setting = "tls-port" if tls else "port"
-        self.renamed = {
-            words[0].upper(): words[-1] for words in directives.every("rename-command") if words
-        }
+        self.renamed = directives.renamed
         self._socket = directives.value("unixsocket") or _SOCKET
         self.config_lines = ["port 0", "tls-port 0"] if tls else ["port 0"]
         if self._socket == _SOCKET:
@@ -73,8 +71,9 @@ class HiddenServer:
             retry=Retry(NoBackoff(), 0),
         )
 
-    async def _call(self, command: str, *arguments: str | int) -> Any:
-        name = self.renamed.get(command, command)
+    async def call(self, command: str | bytes | int, *arguments: str | bytes | int) -> Any:
+        """Run a command, under its new name if it was renamed."""
+        name = self.renamed.get(str(command), command)
         return await self._client.execute_command(name, *arguments)  # type: ignore[no-untyped-call]
 
     async def info(self) -> dict[str, Any] | None:
@@ -111,12 +110,12 @@ class HiddenServer:
             # data until that is done. Pausing keeps it from applying and acknowledging further
             # writes in the meantime.
             await self._pause("PAUSE", _PAUSE_MS, "WRITE")
-        await self._call("REPLICAOF", ip, port)
+        await self.call("REPLICAOF", ip, port)
 
     async def _pause(self, *arguments: str | int) -> None:
         # Ignore errors, because the CLIENT command may be disabled.
         with contextlib.suppress(redis.exceptions.ResponseError):
-            await self._call("CLIENT", *arguments)
+            await self.call("CLIENT", *arguments)
 
     async def admits_as_default_user(self, password: str | None) -> bool:
         """Return whether this password logs in the default user with all commands and channels."""
@@ -133,7 +132,7 @@ class HiddenServer:
     async def _user(self, name: str) -> dict[bytes, Any] | None:
         """Return a user's rules, which are empty for an unknown user; None if ACL is disabled."""
         try:
-            reply = await self._call("ACL", "GETUSER", name) or []
+            reply = await self.call("ACL", "GETUSER", name) or []
         except redis.exceptions.ResponseError:
             return None
         return dict(zip(reply[::2], reply[1::2], strict=True))
@@ -151,7 +150,7 @@ class HiddenServer:
 
     async def settings(self, *patterns: str) -> dict[str, str]:
         """Return the settings in effect whose names match a pattern."""
-        reply = await self._call("CONFIG", "GET", *patterns)
+        reply = await self.call("CONFIG", "GET", *patterns)
         words = [word.decode(errors="replace") for word in reply]
         return dict(zip(words[::2], words[1::2], strict=True))
 
@@ -161,22 +160,26 @@ class HiddenServer:
 
     async def write_starts(self, starts: Sequence[Start]) -> None:
         """Store the list of starts (see ``Start``). The server must not be replicating."""
+        await self.write("SET", STARTS, encode_starts(starts))
+
+    async def write(self, *command: str | int) -> None:
+        """Run a command that writes. The server must not be replicating."""
         await self._pause("UNPAUSE")
-        limits = await self._call("CONFIG", "GET", *_WRITE_LIMITS)
-        await self._call("CONFIG", "SET", *(word for name in _WRITE_LIMITS for word in (name, 0)))
-        await self._call("SET", STARTS, encode_starts(starts))
-        await self._call("CONFIG", "SET", *limits)
+        limits = await self.call("CONFIG", "GET", *_WRITE_LIMITS)
+        await self.call("CONFIG", "SET", *(word for name in _WRITE_LIMITS for word in (name, 0)))
+        await self.call(*command)
+        await self.call("CONFIG", "SET", *limits)
 
     async def open(self, port: int) -> None:
         """Make the server listen on its port, and remove this process's access."""
         if self._acl_copy is not None:
             self._acl_copy.link_to_original()
         await self._pause("UNPAUSE")
-        await self._call("CONFIG", "SET", self._port_setting, port)
+        await self.call("CONFIG", "SET", self._port_setting, port)
         # Ignore errors: deleting the user closes this connection, and Sentinel may have closed it
         # already.
         with contextlib.suppress(redis.exceptions.RedisError):
-            await self._call("ACL", "DELUSER", _USER)
+            await self.call("ACL", "DELUSER", _USER)
         if self._socket == _SOCKET:
             # Remove the socket file, because tools that copy the folder fail on it.
             Path(_SOCKET).unlink(missing_ok=True)  # noqa: ASYNC240

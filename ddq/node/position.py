@@ -81,7 +81,7 @@ class Position:
     Attributes:
         shards: the sequence number and the store time, in ms, of the last call on each shard and on
             the topic registry. Within one history, neither value ever decreases.
-        empty: whether the node has no keys other than the list of starts.
+        empty: whether the node has no keys other than the list of starts and a term's stamp.
         followed: the master that the node last replicated from, if it was a replica.
         master_since_ms: when the node became master, if it was a master. If neither this nor
             ``followed`` is set, the data folder does not show the node's last role.

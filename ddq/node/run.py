@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import socket
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -17,6 +18,7 @@ from ddq.node.config import (
     DEFAULTS,
     NAME,
     Directives,
+    Login,
     inline_role_includes,
     keep_origin,
     write_config,
@@ -26,6 +28,9 @@ from ddq.node.gate import Gate, listen
 from ddq.node.hidden import HiddenServer
 from ddq.node.reasons import WaitLog
 from ddq.node.sentinels import Sentinels
+from ddq.node.terms.access import Access
+from ddq.node.terms.joining import Joining
+from ddq.node.terms.settings import stored_promise
 from ddq.node.tls import Tls
 from ddq.store.runtime.append_only import trim_zeros
 from ddq.text import read_text
@@ -54,6 +59,8 @@ class NodeOptions:
         password: the password of all data nodes, for clients and for replication.
         bootstrap, force_master: see ``decide``.
         peers: the ip:port of all data nodes, if they are configured.
+        terms: whether a store that this node bootstraps gets terms, if its settings allow them.
+        guard_login: the guard's user on all data nodes; see Access.
     """
 
     data: Path
@@ -66,6 +73,8 @@ class NodeOptions:
     bootstrap: bool = False
     force_master: bool = False
     peers: Sequence[str] = ()
+    terms: bool = True
+    guard_login: Login = field(default=(None, None), repr=False)
 
     @property
     def own(self) -> str:
@@ -180,6 +189,29 @@ def _repair_log(directives: Directives, data: Path) -> None:
         trim_zeros(data, directives.value("appenddirname"), directives.value("appendfilename"))
 
 
+def _joining(
+    options: NodeOptions, settings: _Settings, data: Path, listeners: Sequence[socket.socket]
+) -> Joining:
+    sentinels = _sentinels(options, settings.tls)
+    access = Access(settings.directives, settings.tls, sentinels, options.guard_login)
+    # Behind NAT or a Kubernetes Service, a host may be unable to reach its own announced address.
+    bound = [listener.getsockname()[0] for listener in listeners]
+    if bound and options.ip not in bound and not settings.directives.value("bind-source-addr"):
+        local = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound[0], bound[0])  # noqa: S104
+        access.routes[options.own] = f"{local}:{options.port}"
+    promise = stored_promise(data)
+    return Joining(
+        own=options.own,
+        peers={options.own, *options.peers},
+        data=data,
+        directives=settings.directives,
+        access=access,
+        promise=promise,
+        for_new_store=options.terms,
+        forced=options.force_master and promise is not None,
+    )
+
+
 def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None) -> None:
     settings = _read_settings(options)
     tls = settings.tls is not None
@@ -194,7 +226,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None) -> None:
             port=options.port,
             role=role,
             password=options.password,
-            extra_lines=extra_lines,
+            extra_lines=[*extra_lines, *terms.config_lines],
             tls=tls,
         )
 
@@ -202,6 +234,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None) -> None:
     # folder.
     listeners = listen(settings.directives, options.port)
     _repair_log(settings.directives, data)
+    terms = _joining(options, settings, data, listeners)
     server = HiddenServer(settings.directives, data, tls=tls)
     gate = Gate(
         own=options.own,
@@ -215,6 +248,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None) -> None:
         tls=settings.tls,
         bootstrap=options.bootstrap,
         forced=forced,
+        terms=terms,
     )
     # Start without a master. The gate sets the master after it has read the position of the local
     # data, which replication would overwrite.

@@ -94,6 +94,15 @@ class Startup:
         """Return whether this node discovers its peers from their incoming connections."""
         return self._listening_since_s is not None
 
+    @property
+    def is_empty(self) -> bool:
+        """Return whether the server has loaded its data, and has found none."""
+        return self._position is not None and self._position.empty
+
+    def may_discard(self) -> bool:
+        """Return whether this node has no data, or has found that the master's data replaces it."""
+        return self.is_empty or self._following is not None
+
     def hear(self, node: str) -> None:
         """Record a node that has contacted this node."""
         self._heard.add(node)
@@ -151,9 +160,14 @@ class Startup:
                 "this data node began to replicate before its data was compared; remove the "
                 "replicaof line from the files that its configuration includes"
             )
-        nodes_count = len({self.own, *self.peers}) if self.peers else 0
-        await verify_server(self.server, self.directives, nodes_count)
-        self._is_verified = True
+        await self.verify_settings()
+
+    async def verify_settings(self) -> None:
+        """Log the server's unsafe settings, once."""
+        if not self._is_verified:
+            nodes_count = len({self.own, *self.peers}) if self.peers else 0
+            await verify_server(self.server, self.directives, nodes_count)
+            self._is_verified = True
 
     async def _read_position(self) -> bool:
         """Read the position once the server has loaded its data; return whether it is known."""

@@ -201,6 +201,14 @@ class Metrics:
         "checked every 5 s",
         "all", ("kind",), several="max",
     )  # fmt: skip
+    term: Gauge = metric(
+        "ddq_store_term", "the store's term; 0 in a store without terms", "all", several="max"
+    )
+    node_awaited: Gauge = metric(
+        "ddq_store_node_awaited",
+        "1 for a missing data node without which no new term can start; checked every 5 s",
+        "all", ("node",), several="max",
+    )  # fmt: skip
 
     shards: Gauge = metric(
         "ddq_scheduler_shards",

@@ -17,12 +17,13 @@ from unittest import mock
 
 from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
-from ddq.store.barrier import NO_ELECTIONS, Answer, Chain, ElectionAnswer, Timing
+from ddq.store.barrier import Answer
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import script_texts
 from ddq.store.schema.types import Removed
+from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer, Timing
 from ddq.task import Outcome, TaskState
 from models.promises import BY_ID
 from tests.bugs import walks

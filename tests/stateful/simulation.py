@@ -18,12 +18,12 @@ from ddq.config import Settings
 from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.services.queue import QueueService
-from ddq.store.barrier import ElectionAnswer, Timing
 from ddq.store.connection import Reply
 from ddq.store.hints import parse_hint
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import Script
+from ddq.store.timing_rule import ElectionAnswer, Timing
 from tests.stateful.cluster import HINT_KEY, Cluster, Node
 from tests.stateful.hosts import DOWN_AFTER_S, ELECTION_S, Hosts
 from tests.stateful.real import CLOCK_LUA

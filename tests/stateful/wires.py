@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from ddq.store.barrier import ElectionAnswer
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
+from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import Node as StoreNode
 from tests.stateful.cluster import Cluster, Node
 

@@ -12,9 +12,10 @@ import pytest
 
 from chaos.clusters.process import SentinelCluster
 from ddq.config import Settings
-from ddq.store.barrier import DataNodes, Timing
+from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks import Examination, _of_sentinels, examine
 from ddq.store.runtime.checks.queries import query_each
+from ddq.store.timing_rule import Timing
 from ddq.store.topology import Node, SentinelSettings, open_topology, parse_store_url
 from tests.cli.conftest import PROGRAM
 

@@ -13,7 +13,7 @@ import pytest
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.config import Settings
-from ddq.store.barrier import NO_ELECTIONS, DataNodes, ElectionAnswer
+from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks import examine
 from ddq.store.runtime.checks.cluster import of_cluster_node, of_masters_count
 from ddq.store.runtime.checks.outage import CLIENT_TIMEOUT_MS
@@ -27,6 +27,7 @@ from ddq.store.runtime.checks.sentinels import missing_sentinels_count, of_failo
 from ddq.store.runtime.checks.topics import examine_topics
 from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.lifecycle import check_options, examine_store, store_call, working_store
+from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology import Node, open_topology, parse_store_url
 from ddq.store.topology.sentinel_report import Peer, SentinelState, _peer
 from ddq.telemetry.health import Health

@@ -15,13 +15,14 @@ from redis.crc import key_slot
 from ddq.config import Settings
 from ddq.errors import StoreUnreachable
 from ddq.store import hints
-from ddq.store.barrier import DataNodes, Timing
+from ddq.store.barrier import DataNodes
 from ddq.store.connection import NotSentError
 from ddq.store.hints import Hint, HintFeed, Reset, TopicHint
 from ddq.store.pipeline.router import Router, SlotMovingError
 from ddq.store.runtime.checks import examine
 from ddq.store.schema.keys import TOPICS, ShardId
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.timing_rule import Timing
 from ddq.store.topology import (
     ClusterTopology,
     Node,

@@ -7,10 +7,11 @@ from pathlib import Path
 import redis.asyncio
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
-from ddq.store.barrier import DataNodes, Policy, Timing
+from ddq.store.barrier import DataNodes
 from ddq.store.connection import RedisConnection
 from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.timing_rule import Policy, Timing
 from ddq.task import Durability
 from tests.support.store import needs_waitaof
 

@@ -16,9 +16,9 @@ from chaos.clusters import StoreNode as ClusterNode
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster
 from chaos.clusters.resp import Reply, as_pairs
 from ddq.errors import StoreUnreachable
-from ddq.store.barrier import ElectionAnswer
 from ddq.store.connection import Connection, NotSentError, ReplyLostError
 from ddq.store.schema.keys import ShardId
+from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import (
     Node,
     Topology,

@@ -13,12 +13,13 @@ from redis.exceptions import ResponseError
 
 from ddq.config import Settings
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
-from ddq.store.barrier import NO_ELECTIONS, Barrier, DataNodes, ElectionAnswer, Policy, Timing
+from ddq.store.barrier import Barrier, DataNodes
 from ddq.store.connection import Command, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime import chains
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer, Policy, Timing
 from ddq.store.topology import Node
 from ddq.task import Durability, TopicSettings
 from ddq.telemetry.metrics import null_metrics

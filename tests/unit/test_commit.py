@@ -18,12 +18,13 @@ from ddq.errors import (
     StoreUnreachable,
     WriteOutcomeUnknown,
 )
-from ddq.store.barrier import DataNodes, Policy, Timing
+from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT, ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Committed
 from ddq.store.schema.errors import NotHereError, store_error
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.timing_rule import Policy, Timing
 from ddq.task import Durability
 from ddq.telemetry import logs
 

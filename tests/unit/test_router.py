@@ -10,11 +10,12 @@ import pytest
 import redis.exceptions
 
 from ddq.config import Settings
-from ddq.store.barrier import DataNodes, Timing
+from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, Reply
 from ddq.store.pipeline.router import Router, SlotMovingError
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.timing_rule import Timing
 from ddq.store.topology import Node
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import run_virtually

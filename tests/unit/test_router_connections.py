@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 
 from ddq.config import Settings
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.store.barrier import FAST, Barrier, DataNodes, Timing
+from ddq.store.barrier import FAST, Barrier, DataNodes
 from ddq.store.connection import Command, Reply
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT
 from ddq.store.pipeline.pending import Committed, UnconfirmedReplies
 from ddq.store.pipeline.router import Router
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.timing_rule import Timing
 from ddq.store.topology import Node
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics

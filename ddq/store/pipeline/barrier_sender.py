@@ -1,11 +1,6 @@
-"""Sends batches of scripts on one connection, each followed by its replication barrier.
+"""Sends batches of scripts on one connection, and confirms them by the timing rule.
 
-The *barrier* is WAIT and ROLE, sent after the scripts in the same pipeline. WAIT only covers the
-writes of *its own connection*, so on another connection, or in a second send that reached another
-master, it would prove nothing about these scripts. Every script writes something, so the barrier
-also covers reads, errors and retries: a "not found" from a demoted master never reaches a client.
-
-barrier.py decides whether a barrier's result confirms the writes. A majority of the nodes is enough
+timing_rule.py decides whether a barrier confirms the writes. A majority of the nodes is enough
 only while the connection's barriers follow each other closely, in an unbroken *chain*. A
 *heartbeat* is a small write with its own barrier. Heartbeats are sent while replies are still
 unconfirmed, and between requests to keep the chain unbroken.
@@ -16,19 +11,27 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
-from enum import IntEnum
 
 import redis.exceptions
 
-from ddq.config import MS_PER_SECOND
-from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
-from ddq.store.barrier import NO_ELECTIONS, Answer, Chain, ElectionAnswer, Policy
-from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.errors import DdqError
+from ddq.store.barrier import Answer
+from ddq.store.connection import Command, Connection
 from ddq.store.pipeline.pending import PendingRequest
+from ddq.store.pipeline.sending import (
+    ALL_WAIT_S,
+    RETRY_S,
+    TIMEOUT_SHARE,
+    DemotedError,
+    Sent,
+    Sources,
+    exchange,
+    read_barrier,
+    wait_commands,
+)
 from ddq.store.schema.keys import heartbeat_key
 from ddq.store.schema.scripts import Script
-from ddq.store.topology import is_lost_role
+from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer, Policy
 from ddq.store.topology.suspension import SUSPENSION_MIN_S
 from ddq.store.topology.suspension import suspended_s as suspended_s  # noqa: PLC0414 - re-exported
 from ddq.task import Durability
@@ -37,27 +40,8 @@ log = logging.getLogger("ddq.store.barrier_sender")
 
 BEATS_PER_WINDOW = 4
 """Heartbeats per window (the longest gap in a chain), so that a late one does not break it."""
-RETRY_S = 0.25
-"""The longest interval between barriers while replies are unconfirmed.
-
-It also limits a chain's wait for all replicas, and is the interval between queries to the
-Sentinels. A fraction of the window alone would exceed most deadlines if down-after is long.
-"""
-ALL_WAIT_S = 1.5
-"""The WAIT or WAITAOF timeout for a connection that needs all replicas, and so maintains no chain.
-
-Each repeated barrier waits for a newer write, so a replica that lags by more than this never
-confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
-"""
 FSYNC_WAIT_S = ALL_WAIT_S
 """A released name for ALL_WAIT_S."""
-FSYNC_FIRST_STEP_MS = 2
-FSYNC_STEP_FACTOR = 4
-TIMEOUT_SHARE = 0.5
-"""The fraction of a send's timeout that its barrier may wait.
-
-A barrier that gets too few confirmations must return before the connection times out.
-"""
 ELECTIONS_TIMEOUT_S = 2.0
 """The timeout for querying the Sentinels about elections. Each Sentinel gets one second."""
 
@@ -65,43 +49,6 @@ ELECTIONS_TIMEOUT_S = 2.0
 async def no_elections(_deadline_s: float) -> ElectionAnswer:
     """Report that no election is in progress; used for a store without Sentinels."""
     return NO_ELECTIONS
-
-
-class Sources(IntEnum):
-    """Selects the scripts that are sent as source (up to 32 KB) instead of by digest."""
-
-    NONE = 0
-    ONCE = 1
-    """The first call of each script in the batch. The store then has the script cached."""
-    ALL = 2
-    """Every call. Needed if the first call did not run, for example because its slot has moved."""
-
-
-class DemotedError(Exception):
-    """The node was demoted or rejected the barrier. The scripts that it ran may still take effect.
-
-    Attributes:
-        replies: the scripts' replies, with an error for each script that the node did not run.
-    """
-
-    def __init__(self, message: str, replies: Sequence[Reply]) -> None:
-        super().__init__(message)
-        self.replies = replies
-
-
-@dataclass(slots=True)
-class Sent:
-    """The result of one send.
-
-    Attributes:
-        replies: the scripts' replies in order, with a redis ResponseError for each failed script.
-        replicas_acked: the number of replicas that have all writes of the connection so far.
-        confirmed: whether the barrier confirmed those writes, so that callers may get the replies.
-    """
-
-    replies: list[Reply]
-    replicas_acked: int
-    confirmed: bool
 
 
 class BarrierSender:
@@ -232,25 +179,15 @@ class BarrierSender:
 
     async def _exchange(self, batch: Sequence[PendingRequest], sources: Sources) -> Sent:
         loop = asyncio.get_running_loop()
-        commands = _commands(batch, sources)
         sent_s = loop.time()
-        commands += self._barrier(sent_s, alone=not batch)
-        for request in batch:
-            request.sent = True
-        try:
-            replies = await self._connection.send(commands, self._timeout_s)
-        except NotSentError as error:
-            for request in batch:
-                request.sent = False
-            raise StoreUnreachable(f"no connection to the store: {error}") from error
-        except ReplyLostError as error:
-            raise WriteOutcomeUnknown(f"the store's reply was lost: {error}") from error
+        barrier = self._barrier(sent_s, alone=not batch)
+        replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
         if self._policy is None:
             return Sent(replies, 0, confirmed=True)
         own = replies[: len(batch)]
         # Without a batch, the barrier covers the heartbeat's write, which is the first reply.
         written = replies[: max(1, len(batch))]
-        answer = _read_barrier(replies, own, sent_s, loop.time(), fsync=self._policy.fsync)
+        answer = read_barrier(replies, own, sent_s, loop.time(), fsync=self._policy.fsync)
         self._notice_suspension()
         for request, reply in zip(batch, own, strict=True):
             if not (self._heartbeat_key and isinstance(reply, redis.exceptions.RedisError)):
@@ -321,17 +258,11 @@ class BarrierSender:
         if not policy.chained:
             wait_s = ALL_WAIT_S
         wait_s = min(wait_s, TIMEOUT_SHARE * self._timeout_s)
-        wait_ms = max(1, round(wait_s * MS_PER_SECOND))
         commands: list[Command] = []
         if alone:
             assert self._heartbeat is not None
             commands.append(("EVAL", self._heartbeat.source, 1, self._heartbeat_key))
-        if policy.fsync:
-            commands += [("WAITAOF", 1, replicas, step_ms) for step_ms in fsync_steps_ms(wait_ms)]
-        else:
-            commands.append(("WAIT", replicas, wait_ms))
-        commands.append(("ROLE",))
-        return commands
+        return commands + wait_commands(replicas, wait_s, fsync=policy.fsync)
 
     # The chain -----------------------------------------------------------------------------
 
@@ -355,88 +286,3 @@ class BarrierSender:
             )
             self.drop_chain()
             self._trusted_s -= lost_s
-
-
-def _commands(batch: Sequence[PendingRequest], sources: Sources) -> list[Command]:
-    if sources is not Sources.ONCE:
-        return [request.command(with_source=sources is Sources.ALL) for request in batch]
-    first = {request.script.sha1: request for request in reversed(batch)}
-    return [request.command(with_source=first[request.script.sha1] is request) for request in batch]
-
-
-def fsync_steps_ms(wait_ms: int) -> list[int]:
-    """Split a timeout into growing timeouts for successive WAITAOF commands.
-
-    WAITAOF makes the master query its replicas. They respond at once with the position that they
-    have synced to disk, which does not yet include the write that arrived with the query. Unasked,
-    they report only once a second, so a single WAITAOF takes that long: within 250 ms it counted
-    both replicas in 2 of 25 attempts (measured, Valkey 9.1). Each further WAITAOF queries the
-    replicas again. Once they have confirmed, the remaining commands return immediately.
-    """
-    steps_ms = []
-    step_ms, left_ms = FSYNC_FIRST_STEP_MS, wait_ms
-    while left_ms > 0:
-        steps_ms.append(min(step_ms, left_ms))
-        left_ms -= steps_ms[-1]
-        step_ms *= FSYNC_STEP_FACTOR
-    return steps_ms
-
-
-def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
-    """Return the cause and remedy if a master rejected WAIT, or WAITAOF with ``fsync``."""
-    if not isinstance(reply, redis.exceptions.ResponseError) or is_lost_role(reply):
-        return None
-    text = str(reply)
-    if text.startswith("BUSY"):
-        return None
-    command = "WAITAOF" if fsync else "WAIT"
-    otherwise = "leave out --fsync" if fsync else "use --durability fast"
-    otherwise = f"or {otherwise} for servers and topics"
-    if "unknown command" in text:
-        store = "Redis 7.2, Valkey 7.2 or newer" if fsync else "a store that has it"
-        return f"the store does not have {command}", f"use {store}, {otherwise}"
-    if "appendonly" in text:
-        return "WAITAOF needs the AOF, and appendonly is no", f"enable it, {otherwise}"
-    return (
-        f"the store rejects {command} ({text})",
-        f"allow ddq's user +{command.lower()}, {otherwise}",
-    )
-
-
-def _read_barrier(
-    replies: Sequence[Reply],
-    own: Sequence[Reply],
-    sent_s: float,
-    answered_s: float,
-    *,
-    fsync: bool,
-) -> Answer:
-    """Parse the barrier's two replies, which are the last of ``replies``: WAIT(AOF) and ROLE.
-
-    Args:
-        own: the scripts' replies, to attach to a DemotedError.
-
-    Raises:
-        DemotedError: the node was demoted, rejected the barrier, or sent an unexpected reply.
-    """
-    acked, role = replies[-2:]
-    if fsync and isinstance(acked, list):
-        local, acked = acked
-        # The master must have synced its own AOF too. Otherwise -1 makes the barrier fail.
-        acked = acked if local else -1
-    if problem := wait_problem(acked, fsync=fsync):
-        # This can happen at run time: the startup checks cover only the default durability, and a
-        # topic may need more.
-        raise DemotedError("; ".join(problem), own)
-    if isinstance(role, redis.exceptions.NoPermissionError):
-        raise DemotedError(
-            f"the store rejects ROLE ({role}); add +role to the ACL of ddq's user", own
-        )
-    if not isinstance(acked, int) or not isinstance(role, list) or role[0] != b"master":
-        raise DemotedError(
-            "the store node was demoted and is no longer the master; its reply to WAIT: "
-            f"{acked!r:.80}",
-            own,
-        )
-    attached = frozenset((host.decode(), int(port)) for host, port, _ in role[2])
-    return Answer(sent_s, answered_s, acked, attached)

@@ -3,7 +3,7 @@
 A connection has one pipeline in flight. Requests that arrive meanwhile are queued, and are sent
 together once its replies are in. If the append-only file is synced on every write, a whole pipeline
 costs one sync. It also needs only one *barrier*: the WAIT and ROLE commands that check replication
-(barrier_sender.py).
+(term_sender.py, or barrier_sender.py in a store without terms).
 
 If a barrier gets too few confirmations, the pipeline's replies are held as *unconfirmed*. WAIT
 covers all earlier writes of its connection, so the next successful barrier releases them too. If
@@ -22,18 +22,16 @@ from operator import length_hint
 
 import redis.exceptions
 
-from ddq.errors import DdqError, Overloaded, StoreUnreachable, WriteOutcomeUnknown
-from ddq.store.barrier import ElectionAnswer, Policy
+from ddq.errors import (
+    DdqError,
+    NotEnoughReplicas,
+    Overloaded,
+    StoreUnreachable,
+    WriteOutcomeUnknown,
+)
 from ddq.store.connection import Connection
 from ddq.store.legacy import alias
-from ddq.store.pipeline.barrier_sender import (
-    BarrierSender,
-    DemotedError,
-    Sent,
-    Sources,
-    no_elections,
-    suspended_s,
-)
+from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections, suspended_s
 from ddq.store.pipeline.pending import (
     NUMBER_BYTES,
     Argument,
@@ -42,8 +40,11 @@ from ddq.store.pipeline.pending import (
     UnconfirmedReplies,
     size_bytes,
 )
+from ddq.store.pipeline.sending import DemotedError, Sent, Sources
+from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.errors import NOT_HERE, NotHereError, store_error
 from ddq.store.schema.scripts import Script
+from ddq.store.timing_rule import ElectionAnswer, Policy
 from ddq.store.topology import is_lost_role
 
 log = logging.getLogger("ddq.store.commit")
@@ -78,6 +79,7 @@ class GroupCommit:
             progress. Its argument is a deadline in event loop time. None if there are no elections.
         trusted_s: the last time at which the node was known to be the master; see Chain.
         suspended_s: returns the total time that this machine has been suspended since boot.
+        by_terms: sends the batches in a store with terms. The arguments for chains are then unused.
     """
 
     held_count = alias("unconfirmed_count")
@@ -98,8 +100,9 @@ class GroupCommit:
         ask_elections: Callable[[float], Awaitable[ElectionAnswer]] | None = None,
         trusted_s: float = float("-inf"),
         suspended_s: Callable[[], float] = suspended_s,
+        by_terms: TermSender | None = None,
     ) -> None:
-        self._sender = BarrierSender(
+        self._sender = by_terms or BarrierSender(
             connection,
             timeout_s,
             policy if policy is not None and policy.waits else None,
@@ -345,7 +348,11 @@ class GroupCommit:
         if isinstance(error, NOT_HERE):
             request.fail(NotHereError(error))
         else:
-            request.fail(store_error(request.script, error))
+            failure = store_error(request.script, error)
+            if isinstance(failure, NotEnoughReplicas) and isinstance(self._sender, TermSender):
+                parts = (failure.message, self._sender.unconfirmed_because)
+                failure = NotEnoughReplicas("; ".join(filter(None, parts)))
+            request.fail(failure)
         if is_lost_role(error):
             self._on_trouble(str(error))
 

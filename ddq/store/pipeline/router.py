@@ -1,8 +1,8 @@
 """Routes a script to the connection for its node and durability.
 
 Each connection has its own GroupCommit. FAST requests thus never wait behind a barrier (the WAIT
-and ROLE commands that check replication), and QUORUM gets the unbroken chain of barriers on a
-single connection that it relies on; see barrier.py.
+and ROLE commands that check replication). Without terms, QUORUM also relies on an unbroken chain
+of barriers on a single connection; see timing_rule.py.
 
 The connections to a demoted node are closed at once. If the node were promoted again, an old
 connection could confirm writes that were lost in between. Requests that those connections had not
@@ -20,15 +20,17 @@ from redis.exceptions import ClusterDownError
 
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.store.barrier import FAST, Barrier, DataNodes, Policy, Timing
+from ddq.store.barrier import FAST, Barrier, DataNodes
 from ddq.store.connection import MeteredConnection
 from ddq.store.legacy import alias
 from ddq.store.pipeline.group_commit import ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Argument, Committed
 from ddq.store.pipeline.replica_guard import GuardedConnection, ReplicaGuard
+from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import Script
-from ddq.store.topology import Node, Topology
+from ddq.store.timing_rule import Policy, Timing
+from ddq.store.topology import Node, SentinelTopology, Topology
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics
 
@@ -91,6 +93,11 @@ class Router:
         self._closed = False
         topology.on_change(self._retire)
         topology.on_down_after(self._narrow)
+
+    @property
+    def has_terms(self) -> bool:
+        """Return whether the store had terms when its master was last looked up."""
+        return isinstance(self.topology, SentinelTopology) and self.topology.has_terms
 
     async def run(
         self,
@@ -166,6 +173,8 @@ class Router:
         if timing.window_s > self.timing.window_s and not may_widen:
             return
         self.timing = timing
+        if self.has_terms:
+            return
         for node in {node for node, _ in self._connections}:
             self._close_connections(node)
 
@@ -210,9 +219,12 @@ class Router:
             wire = self.topology.connect(node)
             if barrier.mode is not Durability.FAST and not self.nodes.replicas_count:
                 wire = GuardedConnection(wire, self.guard)
+            wire = MeteredConnection(wire, self._metrics)
+            timeout_s = settings.store_timeout_ms / MS_PER_SECOND
+            ticks = self.has_terms and barrier.mode is not Durability.FAST
             connection = GroupCommit(
-                MeteredConnection(wire, self._metrics),
-                settings.store_timeout_ms / MS_PER_SECOND,
+                wire,
+                timeout_s,
                 settings.store_queue_max_count,
                 self._policy(barrier),
                 queue_max_bytes=settings.store_queue_max_bytes,
@@ -223,6 +235,7 @@ class Router:
                 on_held=self._metrics.held_seconds.observe,
                 ask_elections=lambda deadline_s: self.topology.elections(node, deadline_s),
                 trusted_s=self.topology.trusted_s(node),
+                by_terms=TermSender(wire, timeout_s, barrier, self.nodes, node) if ticks else None,
             )
             self._connections = {**self._connections, (node, barrier): connection}
         return connection

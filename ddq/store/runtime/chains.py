@@ -30,6 +30,9 @@ async def keep_chains(router: Router, settings: Settings) -> None:
     of_topics: set[Barrier] = set()
     scan_s = loop.time()
     while True:
+        if router.has_terms:
+            await asyncio.sleep(REQUEST_INTERVAL_S)
+            continue
         # With QUORUM as the default, the health check has opened the chain that most topics need.
         if settings.durability != "quorum" and loop.time() >= scan_s:
             with contextlib.suppress(DdqError):

@@ -12,9 +12,11 @@ from ddq.errors import DdqError
 from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
+from ddq.store.runtime.checks.terms import awaited_nodes
 from ddq.store.runtime.checks.topics import examine_topics
 from ddq.store.runtime.lifecycle import examine_store, is_warning, store_call
 from ddq.store.runtime.open import Store
+from ddq.store.topology import SentinelTopology
 from ddq.telemetry.health import Health
 
 log = logging.getLogger("ddq.store.watching")
@@ -51,6 +53,8 @@ async def watch_store(
             group.create_task(_watch_nodes(store, "sentinel", count), name="ddq Sentinels")
             if nodes.majority_replicas_count < nodes.replicas_count:
                 group.create_task(keep_chains(store.router, store.settings), name="ddq chains")
+        if isinstance(topology, SentinelTopology):
+            group.create_task(_watch_terms(store, topology), name="ddq terms")
 
 
 class _Watcher:
@@ -168,4 +172,17 @@ async def _watch_nodes(store: Store, kind: str, count: Callable[[float], Awaitab
                 {"kind": kind, "count": missing},
             )
         before = missing
+        await asyncio.sleep(NODES_INTERVAL_S)
+
+
+async def _watch_terms(store: Store, topology: SentinelTopology) -> None:
+    """Keep the metrics of the term and of the awaited nodes up to date."""
+    known: set[str] = set()
+    while True:
+        stamp = topology.terms.stamp if topology.has_terms else None
+        awaited = await awaited_nodes(topology) if stamp else []
+        known.update(awaited, stamp.members if stamp else ())
+        store.metrics.term.set(stamp.term if stamp else 0)
+        for node in known:
+            store.metrics.node_awaited.labels(node).set(node in awaited)
         await asyncio.sleep(NODES_INTERVAL_S)

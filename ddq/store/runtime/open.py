@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ddq.config import MS_PER_SECOND, SECOND_MS, Settings
 from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
-from ddq.store.barrier import Barrier, DataNodes, Timing
+from ddq.store.barrier import Barrier, DataNodes
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore
 from ddq.store.legacy import alias, old_constructor
@@ -21,6 +21,7 @@ from ddq.store.registry.shard_settings import ShardSettings
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.scheduler_api import SchedulerApi
 from ddq.store.schema.scripts import Script, default_scripts
+from ddq.store.timing_rule import Timing
 from ddq.store.topology import Topology
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics, null_metrics

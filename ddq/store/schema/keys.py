@@ -24,6 +24,9 @@ STARTS = "ddq:starts"
 """STRING: JSON list of the store's starts from one node's data; in database 0. Only `ddq node`
 uses it."""
 
+TERM = "ddq:term"
+"""HASH: the stamp of the store's term (see term.py); in database 0."""
+
 HINTS = "ddq:hints"
 """Channel of the wake-up hints.
 

@@ -19,8 +19,8 @@ from redis.asyncio.connection import AbstractConnection
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.store.barrier import NO_ELECTIONS, ElectionAnswer
 from ddq.store.connection import Connection, RedisConnection, Reply
+from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.base import (
     Listener,
     Redirect,

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ddq.store.barrier import ElectionAnswer
+from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology.node import Node
 
 QUESTION_COMMAND = "IS-MASTER-DOWN-BY-ADDR"

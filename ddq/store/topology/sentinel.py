@@ -3,12 +3,14 @@
 No single Sentinel is trusted. Each reports a master and its *epoch*, the number of the failover
 that promoted it. The newest epoch wins, and the node must confirm with ROLE that it is a master
 before it is used. This only finds the node. Keeping a deposed master's replies from reaching
-clients is the job of ddq/store/barrier.py.
+clients is the job of the barrier. In a store with terms, the data nodes have the last word on which
+node is the master (leader.py).
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
 import re
@@ -22,13 +24,14 @@ from redis.asyncio.connection import AbstractConnection
 
 from ddq.config import MS_PER_SECOND
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.store.barrier import WINDOW_SHARE, ElectionAnswer
 from ddq.store.connection import Connection, NotSentError, RedisConnection, Reply
+from ddq.store.timing_rule import WINDOW_SHARE, ElectionAnswer
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
 from ddq.store.topology.election import (
     Ballot,
     Elections,
 )
+from ddq.store.topology.leader import Terms, ask_term
 from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
@@ -77,6 +80,9 @@ class SentinelTopology:
             node: self._connect_sentinel(node)
             for node in dict.fromkeys(map(url.address_map.reach, url.seeds))
         }
+        self.terms = Terms(self._connect)
+        self.has_terms = False
+        """Whether the store had terms when its master was last found."""
         self._asking = asyncio.Lock()
         self._shared_refresh = SharedRefresh(self._refresh)
         self._listeners: list[Listener] = []
@@ -129,6 +135,53 @@ class SentinelTopology:
 
     async def _refresh(self) -> None:
         doubt = self._doubt
+        found = await self._find_leader() if self.terms.is_on else None
+        if found is None:
+            found = await self._find_named() or await self._find_leader()
+        if found is None:
+            raise StoreUnreachable("the store's terms are being enabled or disabled")
+        before, epoch_before, had_terms = self._master, self._epoch, self.has_terms
+        (self._master, self._epoch), self.has_terms = found, self.terms.is_on
+        if doubt == self._doubt:
+            self._doubt = 0
+        if before is None:
+            return
+        if before != self._master and self.has_terms:
+            self._tell(before, f"{self._master} leads a newer term")
+        elif before != self._master:
+            self._tell(before, f"the Sentinels name {self._master} as master")
+        elif had_terms != self.has_terms:
+            self._tell(before, f"terms were {'disabled' if had_terms else 'enabled'}; reconnecting")
+        elif self._epoch != epoch_before and not had_terms:
+            self._tell(before, "it lost the master role and has regained it")
+
+    async def _find_leader(self) -> tuple[Node, int] | None:
+        """Return the leader and the Sentinels' epoch; None if the store has no terms any more."""
+        named, epoch = set[Node](), self._epoch
+        # The Sentinels only add an address, in case the store has moved.
+        with contextlib.suppress(StoreUnreachable):
+            _, node, epoch = await self._ask_for_master()
+            named.add(node)
+        survey = await self.terms.find_leader(named)
+        if not self.terms.is_on:
+            return None
+        if survey.leader:
+            return survey.leader, epoch
+        # A leader whose open connections work may only be rejecting new connections.
+        if self._master in survey.reports or named - {self._master}:
+            self._raise_doubt()
+        raise StoreUnreachable(survey.why_no_leader())
+
+    async def _has_terms_elsewhere(self, answers: Answers[SentinelReport]) -> bool:
+        """Look for terms on the replicas, in a process that starts while no master responds."""
+        if self.terms.stamp is None:
+            nodes = {each.node for view in answers.given.values() for each in view.replicas}
+            survey = await self.terms.survey(nodes, len(nodes))
+            self.terms.stamp = survey.stamp if survey.stamp.has_terms else None
+        return self.terms.is_on
+
+    async def _find_named(self) -> tuple[Node, int] | None:
+        """Return the master that the Sentinels name, and its epoch; None if the store has terms."""
         answers, master, epoch = await self._ask_for_master()
         probe = self._probe(master)
         try:
@@ -141,6 +194,8 @@ class SentinelTopology:
                     master, probe = named, self._probe(named)
             await probe
         except NotSentError as error:
+            if await self._has_terms_elsewhere(answers):
+                return None
             demoted = isinstance(error, NotMasterError)
             if demoted or self._doubt or (master, epoch) != (self._master, self._epoch):
                 # In all other cases the master is unchanged and its open connections work, so keep
@@ -160,14 +215,7 @@ class SentinelTopology:
         finally:
             probe.cancel()
             await asyncio.gather(probe, return_exceptions=True)
-        before, epoch_before = self._master, self._epoch
-        self._master, self._epoch = master, epoch
-        if doubt == self._doubt:
-            self._doubt = 0
-        if before is not None and before != master:
-            self._tell(before, f"the Sentinels name {master} as master")
-        elif before is not None and epoch != epoch_before:
-            self._tell(before, "it lost the master role and has regained it")
+        return None if self.terms.is_on else (master, epoch)
 
     async def _ask_for_master(self) -> tuple[Answers[SentinelReport], Node, int]:
         """Query the Sentinels, and return their reports with the resulting master and epoch.
@@ -229,7 +277,14 @@ class SentinelTopology:
         async def probe() -> None:
             connection = self._connect(node)
             try:
-                await ask_role(connection, node, PROBE_TIMEOUT_S)
+                try:
+                    await ask_role(connection, node, PROBE_TIMEOUT_S)
+                except NotMasterError:
+                    with contextlib.suppress(NotSentError):
+                        if (stamp := (await ask_term(connection)).stamp).has_terms:
+                            self.terms.stamp = stamp
+                    raise
+                self.terms.stamp = (await ask_term(connection)).stamp
             finally:
                 await connection.close()
 
@@ -327,6 +382,18 @@ class SentinelTopology:
     async def replicas(self, master: Node, deadline_s: float) -> tuple[Replica, ...]:
         """See Topology.replicas."""
         views = [view for view in await self._views(deadline_s) if view.master == master]
+        if not views and self.terms.is_on:
+            connection = self._connect(master)
+            try:
+                role = await ask_role(connection, master, PROBE_TIMEOUT_S)
+            except NotSentError as error:
+                raise StoreUnreachable(f"cannot list the replicas of {master}: {error}") from error
+            finally:
+                await connection.close()
+            attached = {Node(host.decode(), int(port)) for host, port, _ in role[2]}
+            return tuple(
+                Replica(at, at in attached) for at in sorted(self.terms.members - {master})
+            )
         if not views:
             raise StoreUnreachable(
                 f"cannot list the replicas of {master}: no Sentinel names it as master "

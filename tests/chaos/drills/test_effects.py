@@ -33,9 +33,9 @@ EMPTIED_SCRIPTS = [
 ]
 NOTHING, ASYNC_NOTHING = Mock(return_value=None), AsyncMock(return_value=None)
 EMPTIED_ACTIONS = [
-    (Loop.HEARTBEAT, "store.barrier.Chain.hear", NOTHING),
-    (Loop.CHAIN_START, "store.barrier.Chain.hear", NOTHING),
-    (Loop.ELECTIONS, "store.barrier.Chain.hear", NOTHING),
+    (Loop.HEARTBEAT, "store.timing_rule.Chain.hear", NOTHING),
+    (Loop.CHAIN_START, "store.timing_rule.Chain.hear", NOTHING),
+    (Loop.ELECTIONS, "store.timing_rule.Chain.hear", NOTHING),
     (Loop.MASTER_LOOKUP, "store.topology.SentinelTopology._master", property(NOTHING, NOTHING)),
     (Loop.MASTER_PROBE, "store.topology.SentinelTopology._master", property(NOTHING, NOTHING)),
     (Loop.SENTINEL_EVENTS, "store.topology.SentinelTopology._on_switch", NOTHING),

@@ -27,11 +27,12 @@ from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.visit import Visitor
 from ddq.server.delivery.long_poll import Retrieval
 from ddq.server.delivery.notifier import ReadyNotifier
-from ddq.store.barrier import DataNodes, Policy, Timing
+from ddq.store.barrier import DataNodes
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.router import Router
 from ddq.store.schema.scripts import load_scripts
+from ddq.store.timing_rule import Policy, Timing
 from ddq.store.topology.election import Elections
 from ddq.store.topology.sentinel import SentinelTopology
 from ddq.task import Durability

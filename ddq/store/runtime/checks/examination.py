@@ -31,7 +31,9 @@ from ddq.store.runtime.checks.replicas import (
 )
 from ddq.store.runtime.checks.sentinels import of_failover, of_questions, of_sentinels, of_tilt
 from ddq.store.runtime.checks.server import of_channel, of_server, of_wait
+from ddq.store.runtime.checks.terms import of_terms, of_timing_rule
 from ddq.store.runtime.checks.topics import of_default_durability
+from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
 
 
@@ -127,7 +129,7 @@ class _Examiner:
         found = ReplicaSet(topology.kind, master, addresses, replicas, lagging, evidence)
         findings += of_questions(self.sentinels, election.missing)
         findings += of_replicas(found, nodes, settings)
-        findings += of_failover(self.sentinels, election, attached - lagging, nodes)
+        findings += await self._of_failover(master, election, attached - lagging, nodes)
         findings += of_default_durability(topology.kind, master, nodes, settings)
         findings += await self._of_commands(master, info, nodes)
         if topology.kind == "cluster":
@@ -146,6 +148,17 @@ class _Examiner:
         if topology.kind == "cluster" and shows_config(config) and nodes.replicas_count:
             findings += of_masters_count(self.masters_count)
         return shard
+
+    async def _of_failover(
+        self, master: Node, election: ElectionAnswer, working: frozenset[Node], nodes: DataNodes
+    ) -> list[Finding]:
+        topology, sentinels = self.topology, self.sentinels
+        if not isinstance(topology, SentinelTopology):
+            return of_failover(sentinels, election, working, nodes)
+        findings = of_failover(sentinels, election, working, nodes, has_terms=topology.has_terms)
+        if topology.has_terms:
+            return findings + await of_terms(topology, master, nodes, self.deadline_s)
+        return findings + of_timing_rule(sentinels, topology.master_name, nodes)
 
     async def _of_commands(
         self, master: Node, info: Mapping[str, str], nodes: DataNodes

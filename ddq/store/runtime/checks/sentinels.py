@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
-from ddq.store.barrier import DataNodes, ElectionAnswer
+from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.outage import ADVISED_SILENCE_MS, of_silence
+from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import Node, SentinelSettings
 from ddq.store.topology.sentinel_report import SentinelState
 
@@ -93,6 +94,8 @@ def of_failover(
     election: ElectionAnswer,
     attached: AbstractSet[Node],
     nodes: DataNodes,
+    *,
+    has_terms: bool = False,
 ) -> list[Finding]:
     """Check that the Sentinels can replace the master, in time, after the loss of any one host.
 
@@ -113,7 +116,7 @@ def of_failover(
         *of_silence("Sentinels", "down-after-milliseconds", slowest.down_after_ms, remedy),
         *(finding for each in states for finding in _of_view(each, states, len(attached))),
         *_of_retired_replicas(states, attached, nodes),
-        *_of_outdated_reports(states),
+        *(() if has_terms else _of_outdated_reports(states)),
         *_of_host_name(states[0]),
     ]
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import redis.exceptions
 
 from ddq.config import Settings
-from ddq.store.pipeline.barrier_sender import wait_problem
+from ddq.store.pipeline.sending import wait_problem
 from ddq.store.runtime.checks.findings import Finding
 from ddq.store.runtime.checks.queries import query
 from ddq.store.schema.keys import HINTS

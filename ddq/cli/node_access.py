@@ -1,0 +1,83 @@
+"""How an operator's command reaches the data nodes and Sentinels, with the options of ddq node."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from ddq.cli.exits import complain
+from ddq.cli.node import parse_peers, parse_sentinels
+
+if TYPE_CHECKING:
+    from ddq.node.config import Login
+    from ddq.node.recovery import Recovery
+    from ddq.node.sentinels import Sentinels
+    from ddq.node.terms.observer import Observer
+
+NodeConfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--config",
+        "-c",
+        envvar="DDQ_NODE_CONFIG",
+        metavar="FILE",
+        help="Valkey or Redis configuration file of a data node. Needed if the nodes serve TLS.",
+        readable=False,
+    ),
+]
+
+
+def reach(
+    sentinels: Sentinels, password: str | None, peers: str | None, config: Path | None, login: Login
+) -> tuple[Recovery, Observer]:
+    """Return the means to query a store without terms, and a store with terms."""
+    # Late, so that other commands do not load them.
+    from ddq.node.config import Directives  # noqa: PLC0415
+    from ddq.node.recovery import Recovery  # noqa: PLC0415
+    from ddq.node.terms.access import Access  # noqa: PLC0415
+    from ddq.node.terms.observer import Observer  # noqa: PLC0415
+    from ddq.node.tls import Tls  # noqa: PLC0415
+    from ddq.text import read_text  # noqa: PLC0415
+
+    directives, tls, logins = Directives("", password), None, None
+    try:
+        if config:
+            directives = Directives(read_text(config), password)
+            password, tls = directives.password, Tls.of(directives, Path())
+            logins = directives.logins
+    except (OSError, ValueError) as error:
+        # The variable may name a file that only the nodes can read, and that is not needed here.
+        complain(f"continuing without {config}: {error}")
+    if tls:
+        sentinels = replace(
+            sentinels, identity=tls.client, ca_file=sentinels.ca_file or tls.ca_file
+        )
+    nodes, access = parse_peers(peers), Access(directives, tls, sentinels, login)
+    # The file may be a copy from another host.
+    access.source_ip = None
+    recovery = Recovery(sentinels, password, nodes, tls, note=complain, logins=logins)
+    return recovery, Observer(access, nodes)
+
+
+def sentinels_of(
+    addresses: str,
+    master_name: str,
+    username: str | None,
+    password: str | None,
+    tls: bool,
+    ca_file: Path | None,
+) -> Sentinels:
+    """Return the Sentinels that the options describe."""
+    from ddq.node.sentinels import Sentinels  # noqa: PLC0415 - see reach
+
+    return Sentinels(
+        parse_sentinels(addresses),
+        master_name,
+        username=username,
+        password=password,
+        tls=tls,
+        ca_file=str(ca_file) if ca_file else None,
+    )

@@ -1,0 +1,154 @@
+"""Logs a guard in to data nodes and Sentinels, and follows a change of their password."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+from ddq.node.config import Directives, Login
+from ddq.node.sentinels import Sentinels
+from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, checked
+from ddq.node.terms.state import PREFIX
+from ddq.node.tls import Tls
+from ddq.store.connection import Command
+from ddq.store.schema.keys import TERM
+
+GUARD_COMMANDS: tuple[Command, ...] = (
+    ("ACL", "DELUSER", "user"),
+    ("ACL", "LIST"),
+    ("ACL", "SETUSER", "user"),
+    ("CLIENT", "KILL", "TYPE", "normal"),
+    ("CLIENT", "LIST"),
+    ("CLIENT", "UNPAUSE"),
+    ("CONFIG", "GET", "name"),
+    ("CONFIG", "REWRITE"),
+    ("CONFIG", "SET", "name", "value"),
+    ("DEL", TERM),
+    ("EVAL", "script", 1, TERM),
+    ("EXEC",),
+    ("FAILOVER", "ABORT"),
+    ("HGET", "ddq:control:{topic}", "field"),
+    ("HGETALL", TERM),
+    ("HSET", TERM, "field", "value"),
+    ("INFO",),
+    ("MULTI",),
+    ("REPLICAOF", "NO", "ONE"),
+    ("SELECT", 0),
+)
+"""An example of each command that a guard needs on the data nodes."""
+LOGIN_ADVICE = "give --guard-username and DDQ_NODE_GUARD_PASSWORD of a user with `~ddq:* +@all`"
+_REJECTED = ("invalid username-password", "Authentication required")
+
+
+class RejectedError(LinkError):
+    """The server responds, but this login is wrong or lacks a permission."""
+
+
+class Access:
+    """Opens links with the settings of one data node.
+
+    Args:
+        login: the guard's own user, if the default user and the replication user are restricted.
+
+    Attributes:
+        client_name: the name of the links in CLIENT LIST.
+        routes: maps a node's announced address to the address that is used instead.
+        source_ip: the local address of the links, which is that of the server's own connections.
+    """
+
+    def __init__(
+        self, directives: Directives, tls: Tls | None, sentinels: Sentinels, login: Login
+    ) -> None:
+        self.client_name = "ddq-terms"
+        self.routes: dict[str, str] = {}
+        self.sentinels = sentinels
+        self._tls = tls
+        self._renamed = directives.renamed
+        self.source_ip = directives.value("bind-source-addr")
+        self.replication_user = directives.logins[0][0] or "default"
+        self._users = [login[0]] if login[0] else ["default", self.replication_user]
+        self._passwords = [login[1] or directives.default_password, directives.password]
+        self._shares_password = sentinels.password in {*self._passwords, None}
+        self._sentinel_context: ssl.SSLContext | None = None
+        self._accepted: dict[str, Login] = {}
+
+    def learn(self, passwords: Iterable[str | None]) -> None:
+        """Also try these passwords, which are in the settings of a running node."""
+        for password in passwords:
+            if password and password not in self._passwords and not password.startswith(PREFIX):
+                self._passwords.insert(0, password)
+
+    async def to_node(self, address: str) -> Link:
+        """Return a link with administrative rights, or raise LinkError."""
+        logins = [(user, password) for user in self._users for password in self._passwords]
+        return await self._first_accepted(address, logins, self._try_node)
+
+    async def to_sentinel(self, address: str) -> Link:
+        """Return a link to a Sentinel, or raise LinkError."""
+        passwords = [self.sentinels.password, *(self._passwords if self._shares_password else ())]
+        logins = [(self.sentinels.username, password) for password in passwords]
+        return await self._first_accepted(address, logins, self._try_sentinel)
+
+    async def _first_accepted(
+        self,
+        address: str,
+        logins: Sequence[Login],
+        attempt: Callable[[str, Login], Awaitable[Link]],
+    ) -> Link:
+        rejections = []
+        for login in dict.fromkeys([self._accepted.get(address, logins[0]), *logins]):
+            try:
+                link = await attempt(address, login)
+            except RejectedError as error:
+                rejections.append(error)
+            except OSError as error:
+                raise LinkError(f"needs TLS files that cannot be loaded ({error})") from error
+            else:
+                self._accepted[address] = login
+                return link
+        raise rejections[0]
+
+    async def _try_node(self, address: str, login: Login) -> Link:
+        # Load the certificates for each connection, because they may have been renewed.
+        context = self._tls.client_context() if self._tls else None
+        route = self.routes.get(address, address)
+        link = await SocketLink.open(route, context, self.source_ip, self._renamed)
+        user = login[0] or "default"
+        await _log_in(link, login, f"check DDQ_NODE_PASSWORD, or {LOGIN_ADVICE}")
+        trials = [
+            ("ACL", "DRYRUN", user, self._renamed.get(str(name), name), *rest)
+            for name, *rest in GUARD_COMMANDS
+        ]
+        naming = ("CLIENT", "SETNAME", self.client_name)
+        replies = await link.send(*trials, naming, timeout_s=QUERY_TIMEOUT_S)
+        for command, reply in zip((*GUARD_COMMANDS, naming), replies, strict=True):
+            if reply != b"OK":
+                link.close()
+                if str(reply).startswith("BUSY"):
+                    raise LinkError("is busy with a script")
+                raise RejectedError(f"does not let {user} run {command[0]!s}; {LOGIN_ADVICE}")
+        return link
+
+    async def _try_sentinel(self, address: str, login: Login) -> Link:
+        if self.sentinels.tls:
+            # Keep the context, because the system's certificates take about 50 ms to load.
+            self._sentinel_context = self._sentinel_context or ssl.create_default_context()
+            if self.sentinels.ca_file:
+                self._sentinel_context.load_verify_locations(self.sentinels.ca_file)
+            if self.sentinels.identity:
+                self.sentinels.identity.load_into(self._sentinel_context)
+        link = await SocketLink.open(address, self._sentinel_context, self.source_ip, {})
+        await _log_in(link, login, "check DDQ_NODE_SENTINEL_PASSWORD and --sentinel-username")
+        return link
+
+
+async def _log_in(link: Link, login: Login, advice: str) -> None:
+    # With a user name, a server that needs no password accepts any password.
+    command = ("AUTH", login[0] or "default", login[1] or "")
+    try:
+        checked(await link.send(command, timeout_s=QUERY_TIMEOUT_S))
+    except BaseException as error:
+        link.close()
+        if any(words in str(error) for words in _REJECTED):
+            raise RejectedError(f"rejects the login; {advice}") from None
+        raise

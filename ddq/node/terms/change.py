@@ -1,0 +1,216 @@
+"""Starts a new term, as the view change of Viewstamped Replication does. Needs no clock.
+
+1. *Lock*: close all other connections to each node. A link never reconnects, so this stops any
+   earlier guard. Then choose a term above every promise.
+2. *Fence*: make each node promise that term, and end its replication. Then read its position.
+3. *Lead*: stamp the furthest node, give it the term's user, and point the other nodes at it.
+
+A confirmed write is on a majority, and steps 1 and 2 each need enough nodes. One node is in both
+sets, so the furthest node has the write, and the old leader can confirm no further write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from importlib.resources import files
+
+import redis.exceptions
+
+from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError, checked, split_address
+from ddq.node.terms.membership import Group, group_of
+from ddq.node.terms.state import PREFIX, NodeState, read_state, user_of
+from ddq.store.connection import Command
+from ddq.store.schema.keys import TERM
+from ddq.store.term import Stamp, is_majority
+
+FORCED_STEP = 1_000_000
+"""A forced term is the next multiple of this, so that it exceeds the terms of the missing nodes."""
+CALLS = files("ddq.node.terms").joinpath("calls.lua").read_text(encoding="utf-8")
+# DEL comes first, because a script that has begun to write may continue on a full store.
+STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))"
+_DISCONNECT_OTHERS = ("CLIENT", "KILL", "TYPE", "normal")
+_MAY_REPLICATE = ("+psync", "+sync", "+replconf", "+ping")
+
+
+class ChangeError(Exception):
+    """No term was started. Some nodes may be fenced, so the change must be retried."""
+
+
+def seal(replication_user: str) -> Command:
+    """Return the command that denies replication to nodes without a promise."""
+    return ("ACL", "SETUSER", replication_user, "-psync", "-sync")
+
+
+def detach(address: str) -> Command:
+    """Return the command that ends a node's replication, but still allows a partial resync."""
+    return ("REPLICAOF", split_address(address)[0], 0)
+
+
+def promise_settings(term: int, password: str | None) -> dict[str, str]:
+    """Return the settings of a node that has promised this term, given its replication password."""
+    return {
+        "masteruser": user_of(term),
+        # A replica without a password would not log in at all.
+        "masterauth": password or PREFIX + secrets.token_hex(32),
+        # A snapshot on disk can be shared with a replica that already has newer data.
+        "repl-diskless-sync": "yes",
+    }
+
+
+@dataclass(slots=True)
+class TermChange:
+    """One attempt to start a term.
+
+    Attributes:
+        peers, own: see ``group_of``.
+        replication_user: see ``NodeState.is_sealed``.
+        wanted: the node that leads if no other node is further.
+        hands_over: if another node leads, that node confirms nothing, so ``wanted`` catches up.
+        forced: let ``wanted`` lead, however many nodes are missing. This can lose confirmed writes.
+    """
+
+    peers: Collection[str]
+    own: str | None
+    replication_user: str
+    wanted: str | None
+    hands_over: bool = False
+    forced: bool = False
+    _calls: dict[str, list[int]] = field(default_factory=dict)
+    _failures: list[str] = field(default_factory=list)
+
+    async def run(self, nodes: Iterable[NodeState]) -> tuple[int, str]:
+        """Start a term among these nodes, and return its number and its leader.
+
+        Raises:
+            ChangeError: too few nodes completed a step, or another guard has taken over.
+        """
+        locked = self._enough(await self._on_each(nodes, self._lock))
+        term = self._next_term(locked)
+        # A held newcomer promises the number that was skipped, which has no leader.
+        terms = {at: term - (at in locked.held) for at in locked.nodes}
+        fenced = self._enough(
+            await self._on_each(locked.nodes.values(), lambda n: self._fence(n, terms[n.address]))
+        )
+        if fenced.members.keys() != locked.members.keys() or set(fenced.held) - set(locked.held):
+            raise ChangeError("the members changed meanwhile")
+        best = self._furthest(fenced)
+        joined = {at: node for at, node in fenced.nodes.items() if node.promise == term}
+        try:
+            if best.address not in joined:
+                best = joined[best.address] = await self._fence(best, term)
+            await self._stamp(best, self._new_stamp(term, fenced, best, joined.values()))
+            passwords = {node.password_rule for node in joined.values()}
+            user = ("ACL", "SETUSER", user_of(term), "on", *sorted(passwords), *_MAY_REPLICATE)
+            checked(await best.link.send(user))
+        except LinkError as error:
+            raise ChangeError(f"{best.address} {error}") from error
+        follow = ("REPLICAOF", *split_address(best.address))
+        others = (node for node in joined.values() if node is not best)
+        await self._on_each(others, lambda node: self._run(node, follow))
+        return term, best.address
+
+    async def _lock(self, node: NodeState) -> NodeState:
+        return await self._run(node, _DISCONNECT_OTHERS)
+
+    def _enough(self, nodes: Iterable[NodeState]) -> Group:
+        group = group_of(nodes, self.peers, self.own)
+        if (self.wanted not in group.nodes) if self.forced else (group.awaited or not group.nodes):
+            raise ChangeError("; ".join(self._failures) or "too few data nodes respond")
+        return group
+
+    def _next_term(self, group: Group) -> int:
+        last = max(group.stamp.term, *(node.promise or 0 for node in group.nodes.values()))
+        if self.forced:
+            return (last // FORCED_STEP + 1) * FORCED_STEP
+        return last + 1 + bool(group.held)
+
+    async def _fence(self, node: NodeState, term: int) -> NodeState:
+        settings = promise_settings(term, node.config["masterauth"])
+        node = await self._run(
+            node,
+            ("CONFIG", "SET", *(word for pair in settings.items() for word in pair)),
+            *(("ACL", "DELUSER", user) for user in node.users),
+            seal(self.replication_user),
+            ("CLIENT", "KILL", "TYPE", "replica"),
+            ("CONFIG", "REWRITE"),
+        )
+        ending: list[Command] = [detach(node.address)] if node.source else []
+        if node.is_failing_over:
+            ending = [("FAILOVER", "ABORT")]
+        replies = await node.link.send(*ending, ("CLIENT", "UNPAUSE"), ("EVAL", CALLS, 0))
+        self._calls[node.address] = checked(replies)[-1]
+        return await self._run(node)
+
+    def _furthest(self, group: Group) -> NodeState:
+        if self.forced and self.wanted:
+            return group.nodes[self.wanted]
+        # An intact majority has every confirmed write. A restarted node can be further only by
+        # unconfirmed writes, and would need a full synchronization with each replica.
+        preferred = group.intact if is_majority(group.intact, group.members) else ()
+        return max(
+            group.nodes.values(),
+            key=lambda node: (
+                node.stamp.term,
+                node.address in preferred,
+                node.stamp.count,
+                self._calls[node.address],
+                node.address not in group.held,
+                node.address == self.wanted,
+                node.source is None,
+            ),
+        )
+
+    def _new_stamp(
+        self, term: int, group: Group, best: NodeState, joined: Iterable[NodeState]
+    ) -> Stamp:
+        return Stamp(
+            term=term,
+            leader="" if self.hands_over and best.address != self.wanted else best.run_id,
+            members={**group.members, **{node.address: node.run_id for node in joined}},
+            store=group.stamp.store or secrets.token_hex(8),
+            enabled=best.stamp.enabled,
+        )
+
+    async def _stamp(self, node: NodeState, stamp: Stamp) -> None:
+        transaction: list[Command] = [
+            ("MULTI",),
+            # WAIT compares only offsets, so an old connection could be told that a replica has a
+            # write which this node has since discarded.
+            _DISCONNECT_OTHERS,
+            ("REPLICAOF", "NO", "ONE"),
+            ("CONFIG", "SET", "min-replicas-to-write", 0),
+            ("EVAL", STAMP, 1, TERM, *stamp.words()),
+            ("CONFIG", "SET", "min-replicas-to-write", node.config["min-replicas-to-write"]),
+            ("EXEC",),
+        ]
+        replies = await node.link.send(*transaction)
+        if any(isinstance(reply, redis.exceptions.OutOfMemoryError) for reply in replies):
+            # A full master of Redis 7.0 accepts no transaction, but a replica ignores maxmemory.
+            replies = await node.link.send(detach(node.address), *transaction)
+        checked(checked(replies)[-1])
+
+    async def _run(self, node: NodeState, *commands: Command) -> NodeState:
+        return await read_state(
+            node.address,
+            node.link,
+            *commands,
+            replication_user=self.replication_user,
+            timeout_s=CHANGE_TIMEOUT_S,
+        )
+
+    async def _on_each(
+        self, nodes: Iterable[NodeState], step: Callable[[NodeState], Awaitable[NodeState]]
+    ) -> list[NodeState]:
+        """Run a step on all nodes at once, and return the states of those that completed it."""
+
+        async def attempt(node: NodeState) -> NodeState | None:
+            try:
+                return await step(node)
+            except LinkError as error:
+                self._failures.append(f"{node.address} {error}")
+                return None
+
+        return [node for node in await asyncio.gather(*map(attempt, nodes)) if node]

@@ -1,0 +1,63 @@
+"""Reads which node the Sentinels have chosen as master."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from ddq.config import MS_PER_SECOND
+from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
+
+_PROMOTING = ("select_slave", "send_slaveof_noone", "wait_promotion")
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The report of one Sentinel, or the combined reports of all Sentinels.
+
+    Attributes:
+        named: the master's ip:port; None if no Sentinel responded.
+        epoch: the number of the failover that promoted that node.
+        is_promoting: whether another node is about to be named.
+        is_agreed: whether a majority of the Sentinels names that node.
+    """
+
+    named: str | None = None
+    epoch: int = 0
+    down_after_s: float = 5.0
+    is_promoting: bool = False
+    is_agreed: bool = False
+
+
+async def read_choice(master_name: str, _address: str, link: Link) -> Choice:
+    """Return one Sentinel's report, or raise LinkError."""
+    address, reply = await link.send(
+        ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", master_name),
+        ("SENTINEL", "MASTER", master_name),
+        timeout_s=QUERY_TIMEOUT_S,
+    )
+    state = as_pairs(*checked([reply]))
+    # Only the first reply has the new master while a failover waits for the other replicas.
+    has_address = isinstance(address, list)
+    return Choice(
+        named=b":".join(address).decode() if has_address else f"{state['ip']}:{state['port']}",
+        epoch=int(state["config-epoch"]),
+        down_after_s=int(state["down-after-milliseconds"]) / MS_PER_SECOND,
+        is_promoting=state.get("failover-state") in _PROMOTING,
+    )
+
+
+def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
+    """Return the choice with the newest epoch, which all Sentinels adopt once they hear of it."""
+    if not reports:
+        return Choice()
+    votes = Counter(report.named for report in reports)
+    newest = max(reports, key=lambda report: (report.epoch, votes[report.named], report.named))
+    return Choice(
+        named=newest.named,
+        epoch=newest.epoch,
+        down_after_s=newest.down_after_s,
+        is_promoting=any(each.is_promoting for each in reports if each.epoch == newest.epoch),
+        is_agreed=votes[newest.named] > sentinels_count // 2,
+    )

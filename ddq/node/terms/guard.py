@@ -1,0 +1,160 @@
+"""A guard's loop: observes the store, and takes each planned action when its turn has come.
+
+Every guard plans the same actions. The guard of the named node acts first, and the others follow at
+intervals, so a dead or paused guard only delays an action.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from typing import NoReturn
+
+from ddq.node.terms.advice import problem
+from ddq.node.terms.change import ChangeError, TermChange
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.link import LinkError, checked
+from ddq.node.terms.membership import Group
+from ddq.node.terms.observer import Observer, unguarded
+from ddq.node.terms.plan import Action, Change, Repair, plan
+
+CALM_INTERVAL_S = 0.5
+BUSY_INTERVAL_S = 0.1
+TURN_S = 0.7
+"""The interval between the turns of two guards. A term change usually takes a tenth of that."""
+BACKOFF_MAX_S = 2.0
+WORKING_BACKOFF_MAX_S = 10.0
+"""The longest pause before an action is repeated on a store that confirms writes without it."""
+REPORT_AFTER_S = 3.0
+REMIND_INTERVAL_S = 30.0
+
+_log = logging.getLogger(__name__)
+
+
+class Guard:
+    """The guard of the node ``observer.own``.
+
+    Args:
+        forced: make that node the leader once, whichever nodes are missing or further.
+    """
+
+    def __init__(self, observer: Observer, *, forced: bool = False) -> None:
+        self._observer, self._forced = observer, forced
+        self._planned_s: dict[str, float] = {}
+        self._attempts: Counter[str] = Counter()
+        self._promise = 0
+        self._problem: str | None = None
+        self._report_s = 0.0
+
+    async def run(self) -> NoReturn:
+        """Guard the store until cancelled."""
+        try:
+            while True:
+                pause_s = await self.step()
+                await asyncio.sleep(pause_s)
+        finally:
+            self._observer.close()
+
+    async def step(self) -> float:
+        """Observe the store once, take the actions that are due, and return the pause to make."""
+        observer = self._observer
+        group, choice = await observer.observe()
+        self._report(problem(observer, group, choice))
+        if observer.own in group.foreign or observer.own not in group.members:
+            return CALM_INTERVAL_S
+        actions = plan(group, choice, observer.access.replication_user)
+        if self._forced:
+            actions = [Change("this node was started with --force-master", observer.own)]
+        for action in self._due(actions, group, choice):
+            self._attempts[action.why] += 1
+            del self._planned_s[action.why]
+            if isinstance(action, Repair):
+                await self._repair(action, group)
+            elif await self._is_worthwhile(action, group):
+                await self._change(action, group)
+                break
+        expects_change = choice.is_promoting or (group.stamp.enabled and not group.is_working)
+        is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
+        return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S
+
+    def _due(self, actions: list[Action], group: Group, choice: Choice) -> list[Action]:
+        now_s = asyncio.get_running_loop().time()
+        promise = max((node.promise or 0 for node in group.nodes.values()), default=0)
+        if promise != self._promise:
+            # A guard is at work, and gets its time to finish.
+            self._promise, self._planned_s = promise, {}
+        self._planned_s = {each.why: self._planned_s.get(each.why, now_s) for each in actions}
+        if not actions and group.is_working:
+            self._attempts.clear()
+        delay_s = TURN_S * self._turn(group, choice)
+        limit_s = WORKING_BACKOFF_MAX_S if group.is_working else BACKOFF_MAX_S
+
+        def due_s(action: Action) -> float:
+            backoff_s = min(limit_s, BUSY_INTERVAL_S * self._attempts[action.why] ** 2)
+            return self._planned_s[action.why] + action.patience_s + delay_s + backoff_s
+
+        return [action for action in actions if now_s >= due_s(action)]
+
+    def _turn(self, group: Group, choice: Choice) -> int:
+        own = self._observer.own
+        assert own is not None
+        return sorted({own, *group.nodes}, key=lambda at: (at != choice.named, at)).index(own)
+
+    async def _is_worthwhile(self, change: Change, group: Group) -> bool:
+        """Return False for a change that would only drop the clients' connections."""
+        if not group.has_terms:
+            return not await unguarded(group)
+        for address in change.joining:
+            try:
+                checked(await group.nodes[address].link.send(("CONFIG", "REWRITE")))
+            except LinkError as error:
+                _log.warning(
+                    "a data node cannot store a promise, so it joins no term: %(node)s %(error)s",
+                    {"node": address, "error": error},
+                )
+            else:
+                return True
+        return not change.joining
+
+    async def _change(self, change: Change, group: Group) -> None:
+        observer = self._observer
+        attempt = TermChange(
+            observer.peers,
+            observer.own,
+            observer.access.replication_user,
+            change.wanted,
+            hands_over=change.hands_over,
+            forced=self._forced,
+        )
+        try:
+            term, leader = await attempt.run(group.nodes.values())
+        except ChangeError as error:
+            _log.warning(
+                "a new term is needed, because %(why)s, and will be retried: %(error)s",
+                {"why": change.why, "error": error},
+            )
+        else:
+            self._forced = False
+            _log.info(
+                "started term %(term)d with the leader %(leader)s, because %(why)s",
+                {"term": term, "leader": leader, "why": change.why},
+            )
+
+    async def _repair(self, repair: Repair, group: Group) -> None:
+        fields = {"node": repair.node, "why": repair.why}
+        try:
+            checked(await group.nodes[repair.node].link.send(*repair.commands))
+        except LinkError as error:
+            _log.warning("%(why)s, but %(node)s %(error)s", {**fields, "error": error})
+        else:
+            _log.info("reconfigured %(node)s, because %(why)s", fields)
+
+    def _report(self, found: str | None) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if found and not self._problem:
+            self._report_s = now_s + REPORT_AFTER_S
+        self._problem = found
+        if found and now_s >= self._report_s:
+            self._report_s = now_s + REMIND_INTERVAL_S
+            _log.warning("the guard of this data node is waiting: %(reason)s", {"reason": found})

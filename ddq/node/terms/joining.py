@@ -1,0 +1,135 @@
+"""The part that terms have in a node's start.
+
+A node with a promise needs no comparison before its port opens. It starts as a replica of no node,
+and the guards admit it to a term. A node without a promise first asks whether the store has terms.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+import redis.exceptions
+
+from ddq.node.config import NAME, Directives, quoted
+from ddq.node.decision import Follow
+from ddq.node.hidden import HiddenServer
+from ddq.node.reasons import ASK_INTERVAL_S
+from ddq.node.terms.access import Access, RejectedError
+from ddq.node.terms.change import detach, promise_settings, seal
+from ddq.node.terms.guard import Guard
+from ddq.node.terms.link import LinkError, split_address
+from ddq.node.terms.observer import Observer, guard_name
+from ddq.node.terms.settings import obstacles
+from ddq.node.terms.state import term_of
+from ddq.store.schema.keys import TERM
+from ddq.store.term import Stamp
+
+_LOAD_POLL_S = 0.02
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class Joining:
+    """One start of a data node.
+
+    Attributes:
+        peers: all data nodes as ``--peers`` lists them, including this node.
+        promise: None until the store is known to use terms.
+        for_new_store: whether a store that this node bootstraps gets terms.
+        forced: see Guard.
+    """
+
+    own: str
+    peers: Collection[str]
+    data: Path
+    directives: Directives
+    access: Access
+    promise: int | None
+    for_new_store: bool = True
+    forced: bool = False
+
+    @property
+    def config_lines(self) -> list[str]:
+        """Return the lines that keep the promise in a regenerated ``node.conf``."""
+        return [f"{name} {quoted(value)}" for name, value in self._settings().items()]
+
+    def _settings(self) -> dict[str, str]:
+        if self.promise is None:
+            return {}
+        return promise_settings(self.promise, self.directives.password)
+
+    async def until_joinable(self, server: HiddenServer, may_discard: Callable[[], bool]) -> Follow:
+        """Wait until the data is loaded and the store has terms, and return the node's role.
+
+        Args:
+            may_discard: returns whether data without a stamp is empty or known to be obsolete.
+        """
+        while not await server.info():  # noqa: ASYNC110 - no event reports it
+            await asyncio.sleep(_LOAD_POLL_S)
+        if self.promise is None:
+            has_stamp = False
+            # The server may have begun to load a master's data.
+            with contextlib.suppress(redis.exceptions.RedisError):
+                has_stamp = bool(await server.call("HGET", TERM, "members"))
+            with contextlib.closing(Observer(self.access, set(self.peers) - {self.own})) as others:
+                while not ((has_stamp or may_discard()) and (await others.observe())[0].has_terms):  # noqa: ASYNC110
+                    await asyncio.sleep(ASK_INTERVAL_S)
+            self.promise = 0
+        return Follow(f"{split_address(self.own)[0]}:0")
+
+    async def prepare(self, server: HiddenServer) -> None:
+        """Make a server with a promise safe to open, whatever its configuration files say."""
+        await server.call("CONFIG", "SET", *(w for pair in self._settings().items() for w in pair))
+        await server.call(*detach(self.own))
+        await server.call(*seal(self.access.replication_user))
+        # ACL SAVE may have stored a term's user, which must end with the leader's process.
+        for name in await server.call("ACL", "USERS"):
+            if term_of(name.decode(errors="replace")) is not None:
+                await server.call("ACL", "DELUSER", name)
+        _log.info("this store uses terms; opening the port, so that a guard can admit this node")
+
+    async def request_terms(self, server: HiddenServer) -> None:
+        """Ask the guards of a new store to start its first term once all nodes are in sync."""
+        if self.for_new_store and not obstacles(self.directives, self.peers):
+            await server.write("HSET", TERM, "enabled", 1, "store", secrets.token_hex(8))
+
+    async def check(self) -> bool:
+        """Log what keeps this running node from using terms; return whether it needs a guard."""
+        remedies, is_enabled = obstacles(self.directives, self.peers), False
+        if not remedies:
+            try:
+                with contextlib.closing(await self.access.to_node(self.own)) as link:
+                    is_enabled = bool(Stamp.parse(*await link.send(("HGETALL", TERM))).enabled)
+            except RejectedError as error:
+                remedies.append(f"let the guard in: this node {error}")
+            except LinkError:
+                # Another guard has begun a term.
+                is_enabled = True
+        if self.promise is not None and remedies:
+            _log.warning(
+                "this data node has an unsafe setting: its store uses terms, so %(remedy)s",
+                {"remedy": "; ".join(remedies)},
+            )
+        elif self.promise is None and not is_enabled:
+            _log.warning(
+                "this store has no terms, so QUORUM can lose confirmed writes in some failovers; "
+                "%(remedy)s",
+                {"remedy": "; ".join([*remedies, "run `ddq terms enable`"])},
+            )
+        return self.promise is not None or not remedies
+
+    def new_guard(self, is_first: bool) -> Guard:
+        """Return a guard for this node."""
+        # The passwords may have changed since the node started.
+        with contextlib.suppress(OSError):
+            current = Directives.of_file(self.data / NAME)
+            self.access.learn([current.password, current.default_password])
+        self.access.client_name = guard_name(self.own, self.peers)
+        return Guard(Observer(self.access, self.peers, self.own), forced=self.forced and is_first)

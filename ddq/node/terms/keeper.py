@@ -1,0 +1,76 @@
+"""Runs the guard in a child process, restarts it if it dies, and ends it with the server.
+
+The server stays the process that was started as ``ddq node``, so it gets that process's signals and
+gives its exit status. The keeper is the server's child, and the guard is the keeper's child.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import os
+import signal
+import time
+from collections.abc import Callable
+from typing import NoReturn
+
+from ddq.node.terms.guard import Guard
+
+_POLL_S = 0.2
+_RESTART_S = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+def keep(server_pid: int, new_guard: Callable[[bool], Guard]) -> None:
+    """Keep a guard running until the server has exited.
+
+    Args:
+        new_guard: creates the guard, in the child. Its argument is true for the first guard.
+    """
+    # Leave the data folder, so that its disk can be unmounted as soon as the server has exited.
+    os.chdir("/")
+    # The garbage collector would otherwise copy the memory that both processes share.
+    gc.freeze()
+    is_first = True
+    while os.getppid() == server_pid:
+        try:
+            pid = os.fork()
+        except OSError as error:
+            _log.error("cannot start the guard of this data node yet: %(error)s", {"error": error})
+            time.sleep(_RESTART_S)
+            continue
+        if pid == 0:
+            _run(server_pid, new_guard, is_first=is_first)
+        while (ended := os.waitpid(pid, os.WNOHANG))[0] == 0 and os.getppid() == server_pid:
+            time.sleep(_POLL_S)
+        if ended[0] == 0:
+            os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, 0)
+        elif os.getppid() == server_pid:
+            _log.error(
+                "the guard of this data node exited with status %(status)d, and is restarted",
+                {"status": os.waitstatus_to_exitcode(ended[1])},
+            )
+            time.sleep(_RESTART_S)
+        is_first = False
+
+
+def _run(server_pid: int, new_guard: Callable[[bool], Guard], *, is_first: bool) -> NoReturn:
+    async def until_exited() -> None:
+        task = asyncio.create_task(new_guard(is_first).run())
+        # Watch the server here too, in case the keeper is killed.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            while not (await asyncio.wait([task], timeout=_RESTART_S))[0]:
+                os.kill(server_pid, 0)
+        if task.done():
+            task.result()
+
+    try:
+        asyncio.run(until_exited())
+    except Exception:  # noqa: BLE001 - logged, and the keeper starts another guard
+        _log.exception("the guard of this data node failed")
+    finally:
+        os._exit(1)

@@ -1,0 +1,129 @@
+"""Decides which nodes take part in the next term. Uses no I/O and no clock.
+
+The members are in the stamp, so all guards count the same majority, whatever their ``--peers``. A
+node that is not a member proposes its own ``--peers``, when a host is replaced or the store grows.
+A newcomer may replicate only after a majority has the new list. Otherwise the new members could
+confirm a write while a majority of the old members starts a term without that write.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+
+from ddq.node.terms.state import NodeState
+from ddq.store.term import Stamp, awaited, is_majority
+
+NODES_MIN_COUNT = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """The members of the next term, and the states of those that responded.
+
+    Attributes:
+        stamp: the latest stamp that any node has.
+        members: see Stamp.members.
+        held: the newcomers that must not replicate yet.
+        foreign: the members that are left out, because their data is that of another store.
+    """
+
+    stamp: Stamp
+    members: Mapping[str, str]
+    nodes: Mapping[str, NodeState]
+    held: Collection[str] = ()
+    foreign: Collection[str] = ()
+
+    @property
+    def intact(self) -> list[str]:
+        """Return the nodes that count towards a majority."""
+        return [at for at, node in self.nodes.items() if node.is_intact and at not in self.held]
+
+    @property
+    def awaited(self) -> list[str]:
+        """Return the nodes without which no term can start."""
+        return awaited(self.members, self.nodes, self.intact)
+
+    @property
+    def leader(self) -> NodeState | None:
+        """Return the leader of the latest stamp's term, if it responded and was not fenced."""
+        current = (node for node in self.nodes.values() if node.stamp.term == self.stamp.term)
+        return next((node for node in current if node.leads), None)
+
+    @property
+    def is_working(self) -> bool:
+        """Return whether a leader can confirm writes."""
+        leader = self.leader
+        if leader is None or leader.source or not leader.stamp.leader:
+            return False
+        return is_majority({leader.address, *leader.replicas}, self.members)
+
+    @property
+    def has_terms(self) -> bool:
+        """Return whether any node has made a promise."""
+        return any(node.promise is not None for node in self.nodes.values())
+
+    def is_whole(self, master: str | None) -> bool:
+        """Return whether this node is a master, and every other member is in sync with it."""
+        if master is None or master not in self.nodes or self.nodes.keys() != self.members.keys():
+            return False
+        others = [node for at, node in self.nodes.items() if at != master]
+        return self.nodes[master].source is None and all(
+            node.source == master and node.is_connected for node in others
+        )
+
+
+def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | None) -> Group:
+    """Return the group as a guard sees it.
+
+    Args:
+        peers: the guard's list of all data nodes.
+        own: the guard's node; None for a caller that proposes no members.
+    """
+    found = {node.address: node for node in states}
+    store = _store_id(found.values())
+    nodes = {at: node for at, node in found.items() if node.stamp.store in {store, ""}}
+    stamps = [node.stamp for node in nodes.values()]
+    stamp = max(stamps, key=lambda each: (each.term, each.count, each.store), default=Stamp())
+    members: Mapping[str, str] = stamp.members
+    with_stamp = [at for at, node in nodes.items() if node.stamp.term == stamp.term]
+    is_committed = all(members.values()) or is_majority(with_stamp, members)
+    proposed = {at: members.get(at, "") for at in sorted(peers)}
+    proposes = own is not None and own not in members and nodes.keys() <= proposed.keys()
+    if not members or (proposes and _has_moved(nodes, proposed)):
+        members, is_committed = proposed, True
+    elif proposes and is_committed and _may_replace(members, proposed, nodes):
+        members, is_committed = proposed, False
+    return Group(
+        stamp=stamp,
+        members=members,
+        nodes={at: node for at, node in nodes.items() if at in members},
+        held=[] if is_committed else [at for at, run_id in members.items() if not run_id],
+        foreign=sorted(found.keys() - nodes.keys()),
+    )
+
+
+def _store_id(nodes: Collection[NodeState]) -> str:
+    """Return the id of the store that most nodes belong to. An intact node wins a tie."""
+    counts = Counter(node.stamp.store for node in nodes if node.stamp.store)
+    running = {node.stamp.store for node in nodes if node.is_intact}
+    return max(counts, key=lambda store: (counts[store], store in running, store), default="")
+
+
+def _has_moved(nodes: Mapping[str, NodeState], proposed: Mapping[str, str]) -> bool:
+    """Return whether the whole store was stopped, and has been started at these addresses."""
+    is_cold = not any(node.is_intact for node in nodes.values())
+    return is_cold and len(proposed) >= NODES_MIN_COUNT and nodes.keys() == proposed.keys()
+
+
+def _may_replace(
+    members: Mapping[str, str], proposed: Mapping[str, str], nodes: Mapping[str, NodeState]
+) -> bool:
+    """Return whether the proposal keeps a majority of old members, and drops no working node."""
+    kept = [at for at, run_id in proposed.items() if run_id]
+    # A single extra node is more likely a mistake than a store of four nodes.
+    grows = len(proposed) > len(members) and len(proposed) % 2 == 1
+    in_use = {at for node in nodes.values() for at in node.replicas if at in members}
+    has_size = grows or len(proposed) == len(members)
+    return has_size and is_majority(kept, proposed) and in_use <= proposed.keys()

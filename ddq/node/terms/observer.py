@@ -1,0 +1,89 @@
+"""Reads the state of all data nodes and Sentinels, for a guard or for an operator's command."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import re
+from collections.abc import Collection
+from functools import partial
+
+from ddq.node.terms.access import Access
+from ddq.node.terms.choice import Choice, combine, read_choice
+from ddq.node.terms.link import LinkError, checked
+from ddq.node.terms.membership import Group, group_of
+from ddq.node.terms.poller import Poller
+from ddq.node.terms.state import NodeState, read_state
+
+_GUARD = re.compile(rb" name=(ddq-guard/\S+)")
+
+
+def guard_name(own: str, peers: Collection[str]) -> str:
+    """Return the client name by which a guard shows that it runs, and which peers it has."""
+    return f"ddq-guard/{own}/{hashlib.sha256(' '.join(sorted(peers)).encode()).hexdigest()[:8]}"
+
+
+async def connected_guards(node: NodeState) -> set[str]:
+    """Return the client names of the guards that are logged in to a node."""
+    with contextlib.suppress(LinkError):
+        (clients,) = checked(await node.link.send(("CLIENT", "LIST", "TYPE", "normal")))
+        return {name.decode() for name in _GUARD.findall(clients)}
+    return set()
+
+
+async def unguarded(group: Group) -> list[str]:
+    """Return the members that lack a guard which lists these members and reaches all of them."""
+    seen = await asyncio.gather(*map(connected_guards, group.nodes.values()))
+    names = {at: guard_name(at, group.members) for at in group.members}
+    return [at for at, name in names.items() if not all(name in each for each in seen)]
+
+
+class Observer:
+    """Keeps a link to each data node and Sentinel.
+
+    Attributes:
+        peers, own: see ``group_of``.
+    """
+
+    def __init__(self, access: Access, peers: Collection[str], own: str | None = None) -> None:
+        self.access, self.peers, self.own = access, peers, own
+        query = partial(read_state, replication_user=access.replication_user)
+        self.nodes = Poller(access.to_node, query)
+        self.sentinels = Poller(
+            access.to_sentinel, partial(read_choice, access.sentinels.master_name)
+        )
+        self._members: Collection[str] = ()
+
+    async def observe(self) -> tuple[Group, Choice]:
+        """Return the state of the data nodes, and the Sentinels' choice."""
+        sentinels = [f"{host}:{port}" for host, port in self.access.sentinels.addresses]
+        # The --peers of a member may list a replaced host, whose address has another use by now.
+        asked = {*self._members, *(() if self.own in self._members else self.peers)}
+        states, reports = await asyncio.gather(
+            self.nodes.poll(asked), self.sentinels.poll(sentinels)
+        )
+        choice = combine(reports.values(), len(sentinels))
+        if choice.named and len(asked) <= 1:
+            states = await self.nodes.poll(asked := {*asked, choice.named})
+        while True:
+            group = group_of(states.values(), self.peers or asked, self.own)
+            if states:
+                self._members = group.stamp.members
+            if asked >= set(self._members):
+                break
+            states = await self.nodes.poll(asked := {*asked, *self._members})
+        for node in group.nodes.values():
+            self.access.learn([node.config["masterauth"], node.config["requirepass"]])
+        return group, choice
+
+    def cause(self, address: str, group: Group) -> str:
+        """Return why a member is missing from the group, as the rest of a sentence about it."""
+        if address in group.foreign:
+            return "has the data of another store; give it the right data folder, or an empty one"
+        return self.nodes.failures.get(address, "did not respond")
+
+    def close(self) -> None:
+        """Close all links."""
+        self.nodes.close()
+        self.sentinels.close()

@@ -1,0 +1,193 @@
+"""Decides which actions bring the data nodes in line with Sentinel. Uses no I/O and no clock.
+
+The *named* node is the node that the Sentinels report as master. If its data is stale, the furthest
+node leads meanwhile, and hands over once the named node has copied the data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeAlias
+
+from ddq.node.terms.change import seal
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.link import split_address
+from ddq.node.terms.membership import NODES_MIN_COUNT, Group
+from ddq.node.terms.state import PREFIX, NodeState, user_of
+from ddq.store.connection import Command
+from ddq.store.term import is_majority
+
+SETTLE_S = 0.3
+"""Lets the reports of nodes and Sentinels, which are not read at the same moment, agree."""
+CATCH_UP_S = 2.0
+"""How long writes pause for a hand-over before it is abandoned."""
+PROMOTION_S = 3.0
+"""The time that a Sentinel gets to see the result of its promotion, before a guard undoes it."""
+ELECTION_S = 5.0
+"""The time beyond down-after that the Sentinels get to replace a lost master."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """Start a new term; see TermChange.
+
+    Attributes:
+        why: the reason, for the log. It also identifies the action between rounds.
+        patience_s: for how long the action must be planned without a break before it is taken.
+        joining: the nodes for whose sake alone the term changes.
+    """
+
+    why: str
+    wanted: str | None
+    patience_s: float = 0.0
+    hands_over: bool = False
+    joining: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Repair:
+    """Send commands to one node, without a new term. Change describes the other attributes."""
+
+    why: str
+    node: str
+    commands: Sequence[Command]
+    patience_s: float = SETTLE_S
+
+
+Action: TypeAlias = Change | Repair
+
+
+def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
+    """Return the actions that the store needs, the most important first."""
+    if len(group.members) < NODES_MIN_COUNT:
+        # An empty node without --peers has not heard of the other nodes yet.
+        return []
+    if not group.has_terms:
+        is_due = group.stamp.enabled and group.is_whole(choice.named) and not choice.is_promoting
+        return [Change("terms were enabled", choice.named)] if is_due else []
+    if _may_release(group):
+        promised = (node for node in group.nodes.values() if node.promise is not None)
+        return [_release(node, replication_user) for node in promised]
+    actions: list[Action] = [
+        Repair(f"{at} lets nodes without terms replicate", at, [seal(replication_user)], 0.0)
+        for at, node in group.nodes.items()
+        if node.promise is not None and not node.is_sealed
+    ]
+    may_change = not group.awaited and not lacks_most_disks(group, choice)
+    for node in group.nodes.values():
+        if node.is_failing_over and node.source:
+            return [*actions, _complete_failover(node, group, may_change=may_change)]
+    change = _change(group, choice) if may_change else None
+    delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
+    following: list[Action] = [*filter(None, [change]), *_repairs(group)]
+    return actions + [replace(each, patience_s=each.patience_s + delay_s) for each in following]
+
+
+def lacks_most_disks(group: Group, choice: Choice) -> bool:
+    """Return whether most nodes are empty, among them the named node, so an operator must decide.
+
+    Their disks may only have failed to mount, and would be overwritten when they return.
+    """
+    empty = [at for at, node in group.nodes.items() if not node.promise and not node.stamp.store]
+    return group.stamp.term > 0 and is_majority(empty, group.members) and choice.named in empty
+
+
+def _change(group: Group, choice: Choice) -> Change | None:
+    leader, named = group.leader, group.nodes.get(choice.named or "")
+    if leader is None:
+        if named:
+            return Change("the store has no leader", named.address)
+        if any(node.is_connected for node in group.nodes.values()):
+            # Only this guard may be cut off from the leader.
+            return None
+        # The Sentinels never promote a replica that has been without a master for long.
+        why = "the store has no leader, and the Sentinels name no running node"
+        return Change(why, None, choice.down_after_s + ELECTION_S)
+    if named and named is not leader and (change := _hand_over(group, leader, named, choice)):
+        return change
+    if not leader.stamp.leader:
+        return Change("a hand-over did not finish", leader.address, CATCH_UP_S)
+    return _join(group, leader)
+
+
+def _hand_over(group: Group, leader: NodeState, named: NodeState, choice: Choice) -> Change | None:
+    if group.is_working and not choice.is_agreed:
+        return None
+    if named.source is None:
+        return Change(f"the Sentinels have promoted {named.address}", named.address)
+    if not named.is_connected or named.stamp.term != leader.stamp.term:
+        return None
+    why = f"{named.address}, which the Sentinels name, has copied the leader's data"
+    return Change(why, named.address, SETTLE_S if leader.stamp.leader else 0.0, hands_over=True)
+
+
+def _join(group: Group, leader: NodeState) -> Change | None:
+    stamp = leader.stamp
+    if not leader.replicas & group.members.keys() <= group.nodes.keys():
+        # This guard's term would leave a working replica out.
+        return None
+    if group.members.keys() != stamp.members.keys():
+        return Change(f"the data nodes are now {', '.join(group.members)}", leader.address)
+    joining = [
+        at
+        for at, node in group.nodes.items()
+        if at not in group.held and (node.promise != stamp.term or not stamp.lists(node.run_id))
+    ]
+    why = f"the term lacks {', '.join(joining)}"
+    return Change(why, leader.address, joining=joining) if joining else None
+
+
+def _complete_failover(node: NodeState, group: Group, *, may_change: bool) -> Action:
+    """Finish a coordinated failover, in which the old master cannot log in to its target."""
+    if may_change and node.source in group.nodes:
+        return Change(f"{node.address} hands over to {node.source}", node.source, hands_over=True)
+    commands = [("FAILOVER", "ABORT"), ("CLIENT", "UNPAUSE")]
+    return Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
+
+
+def _repairs(group: Group) -> Iterator[Repair]:
+    """Restore replication within the current term. Like any command of Sentinel, that is safe."""
+    leader = group.leader
+    if leader is None:
+        return
+    term, at = leader.stamp.term, leader.address
+    nodes = {name: node for name, node in group.nodes.items() if node.promise == term}
+    if not is_majority(nodes, group.members):
+        return
+    if leader.source:
+        yield Repair(f"the leader {at} runs as a replica", at, [("REPLICAOF", "NO", "ONE")])
+    known = {rule for rule in leader.users[user_of(term)] if rule.startswith("#")}
+    needed = {node.password_rule for node in nodes.values()}
+    if len(nodes) < len(group.members):
+        needed |= known
+    if needed != known:
+        command = ("ACL", "SETUSER", user_of(term), "resetpass", *sorted(needed))
+        yield Repair("a replication password has changed", at, [command])
+    for name, node in nodes.items():
+        if node is not leader and node.source != at:
+            yield Repair(f"{name} does not copy {at}", name, [("REPLICAOF", *split_address(at))])
+
+
+def _may_release(group: Group) -> bool:
+    """Return whether terms are disabled, and no leader can confirm a write by terms any more."""
+    if group.stamp.enabled is not False:
+        return False
+    informed = [node for node in group.nodes.values() if node.stamp.enabled is False]
+    has_begun = any(node.promise is None for node in informed)
+    is_whole = group.leader is not None and group.is_whole(group.leader.address)
+    return has_begun or (is_whole and len(informed) == len(group.members))
+
+
+def _release(node: NodeState, replication_user: str) -> Repair:
+    password = "" if node.config["masterauth"].startswith(PREFIX) else node.config["masterauth"]
+    user = replication_user if password else ""
+    commands: list[Command] = [
+        ("ACL", "SETUSER", replication_user, "+psync", "+sync"),
+        ("CONFIG", "SET", "masteruser", user, "masterauth", password),
+        *(("ACL", "DELUSER", name) for name in node.users),
+        ("CONFIG", "REWRITE"),
+    ]
+    # The leader goes last, because deleting its user makes the replicas log in again.
+    patience_s = SETTLE_S if node.users else 0.0
+    return Repair(f"terms were disabled on {node.address}", node.address, commands, patience_s)

@@ -1,0 +1,132 @@
+"""An operator's side of terms: enables and disables them, and overrides a wait."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+
+from ddq.node.terms.advice import newest
+from ddq.node.terms.change import ChangeError, TermChange
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.link import LinkError, checked
+from ddq.node.terms.membership import NODES_MIN_COUNT, Group
+from ddq.node.terms.observer import Observer, unguarded
+from ddq.store.schema.keys import TERM
+
+READY_TIMEOUT_S = 5.0
+DONE_TIMEOUT_S = 30.0
+_POLL_S = 0.2
+# The count orders this request after earlier stamps. New terms take their members from --peers.
+_REQUEST = """#!lua flags=allow-oom
+redis.call('HSET', KEYS[1], 'enabled', ARGV[1])
+redis.call('HSETNX', KEYS[1], 'store', ARGV[2])
+redis.call('HINCRBY', KEYS[1], 'count', 1)
+if ARGV[3] == '0' then redis.call('HDEL', KEYS[1], 'members', 'leader') end
+"""
+
+
+class TermsError(Exception):
+    """An operator's request cannot be carried out; the message says why and what to do."""
+
+
+async def set_enabled(observer: Observer, *, enabled: bool) -> bool:
+    """Ask the guards to start or end terms, and wait for them. Return False if nothing changed.
+
+    Raises:
+        TermsError: the store is not ready for the change, or the guards did not finish.
+    """
+
+    async def unready(group: Group, choice: Choice) -> str | None:
+        return await obstacle(observer, group, choice, needs_guards=enabled)
+
+    async def unfinished(group: Group, choice: Choice) -> str | None:
+        if _is_set(group, enabled=enabled) and group.is_whole(choice.named):
+            return None
+        return "the request is stored, but the guards have not finished; see `ddq terms status`"
+
+    group, _ = await observer.observe()
+    if _is_set(group, enabled=enabled):
+        return False
+    group, choice = await _until_none(observer, unready, READY_TIMEOUT_S)
+    assert choice.named is not None
+    arguments = (int(enabled), secrets.token_hex(8), int(group.has_terms))
+    try:
+        checked(await group.nodes[choice.named].link.send(("EVAL", _REQUEST, 1, TERM, *arguments)))
+    except LinkError as error:
+        raise TermsError(f"{choice.named} {error}; run the command again") from error
+    await _until_none(observer, unfinished, DONE_TIMEOUT_S)
+    return True
+
+
+def _is_set(group: Group, *, enabled: bool) -> bool:
+    if enabled:
+        return group.stamp.has_terms and group.has_terms
+    return bool(group.nodes) and not group.stamp.enabled and not group.has_terms
+
+
+async def obstacle(
+    observer: Observer, group: Group, choice: Choice, *, needs_guards: bool
+) -> str | None:
+    """Return why terms cannot be enabled or disabled now, or None."""
+    if choice.named is None:
+        return "; ".join(f"Sentinel {at} {why}" for at, why in observer.sentinels.failures.items())
+    if missing := sorted(group.members.keys() - group.nodes.keys()):
+        causes = "; ".join(f"{at} {observer.cause(at, group)}" for at in missing)
+        return f"every data node must be running: {causes}"
+    if needs_guards and len(group.members) < NODES_MIN_COUNT:
+        return f"terms need at least {NODES_MIN_COUNT} data nodes; list all of them in --peers"
+    if not group.is_whole(choice.named):
+        return (
+            f"the master {choice.named} must be in --peers, and have exactly the other nodes as "
+            "replicas in sync; retry when `ddq store check` passes"
+        )
+    if needs_guards and (nodes := await unguarded(group)):
+        return (
+            f"no guard with these --peers runs on {', '.join(nodes)}, or it cannot log in to every "
+            "node. Restart each such node with this release of `ddq node` and the same --peers; "
+            "its log names any setting that rules terms out"
+        )
+    return None
+
+
+async def _until_none(
+    observer: Observer,
+    check: Callable[[Group, Choice], Awaitable[str | None]],
+    timeout_s: float,
+) -> tuple[Group, Choice]:
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_s
+    while problem := await check(*(seen := await observer.observe())):
+        if loop.time() >= deadline_s:
+            raise TermsError(problem)
+        await asyncio.sleep(_POLL_S)
+    return seen
+
+
+def objection(group: Group, node: str) -> str | None:
+    """Return why an operator may not elect this node, or None."""
+    if group.is_working:
+        return "no node was elected. The store has a leader, and confirms writes"
+    if node not in group.nodes:
+        return f"{node} is not a waiting data node; waiting: {', '.join(group.nodes)}"
+    best = newest(group)
+    if group.nodes[best].position > group.nodes[node].position:
+        return f"{best} has newer data than {node}; elect {best}, or stop it to discard its data"
+    return None
+
+
+async def elect(observer: Observer, node: str) -> None:
+    """Start a term without the missing nodes. Writes that only those nodes have are lost.
+
+    Raises:
+        TermsError: see ``objection``; or the node failed meanwhile.
+    """
+    group, _ = await observer.observe()
+    if found := objection(group, node):
+        raise TermsError(found)
+    change = TermChange(observer.peers, None, observer.access.replication_user, node, forced=True)
+    try:
+        await change.run(group.nodes.values())
+    except ChangeError as error:
+        raise TermsError(f"cannot restart the store from {node}: {error}") from error

@@ -1,0 +1,138 @@
+"""Reads the state of one data node."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
+from ddq.store.connection import Command
+from ddq.store.schema.keys import TERM
+from ddq.store.term import Stamp
+from ddq.store.topology.info import info_fields
+
+PREFIX = "ddq-term-"
+"""Begins the name of a term's user, and the random password of a node that has no password."""
+_SETTINGS = ("masteruser", "masterauth", "requirepass", "min-replicas-to-write")
+_REPLICA = re.compile(r"ip=([^,]*),port=(\d+),state=online,offset=\d+,lag=[012]\b")
+
+
+def user_of(term: int) -> str:
+    """Return the name of the user as which nodes replicate in this term."""
+    return f"{PREFIX}{term}"
+
+
+def term_of(user: str) -> int | None:
+    """Return the term of a term's user; None for any other name."""
+    number = user.removeprefix(PREFIX)
+    return int(number) if number != user and number.isdecimal() else None
+
+
+@dataclass(frozen=True, slots=True)
+class NodeState:
+    """A data node, as it responded on one link.
+
+    Attributes:
+        info, config: the fields of INFO, and some settings.
+        users: the ACL rules of each term's user that the node has, by name.
+        is_sealed: whether the replication user of the configuration file is denied replication.
+            A node of an older release uses that user, and would acknowledge without a promise.
+    """
+
+    address: str
+    link: Link
+    info: Mapping[str, str]
+    config: Mapping[str, str] = field(repr=False)
+    users: Mapping[str, frozenset[str]]
+    is_sealed: bool
+    stamp: Stamp
+
+    @property
+    def run_id(self) -> str:
+        """Return the id of the server's process."""
+        return self.info["run_id"]
+
+    @property
+    def promise(self) -> int | None:
+        """Return the only term whose leader this node can copy; None if it uses no terms."""
+        return term_of(self.config["masteruser"])
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """Return how recent the node's data is."""
+        return self.stamp.term, self.stamp.count
+
+    @property
+    def is_intact(self) -> bool:
+        """Return whether the node has every write that it ever acknowledged; see Stamp.lists."""
+        return self.promise is not None and self.stamp.lists(self.run_id)
+
+    @property
+    def leads(self) -> bool:
+        """Return whether other nodes can copy this node, in the term of its stamp."""
+        has_user = "on" in self.users.get(user_of(self.stamp.term), ())
+        return has_user and self.is_intact and self.promise == self.stamp.term
+
+    @property
+    def source(self) -> str | None:
+        """Return the address that the node tries to copy; None for a master."""
+        if self.info["role"] == "master":
+            return None
+        return f"{self.info['master_host']}:{self.info['master_port']}"
+
+    @property
+    def is_connected(self) -> bool:
+        """Return whether the node is a replica that has finished its synchronization."""
+        return self.info.get("master_link_status") == "up"
+
+    @property
+    def is_failing_over(self) -> bool:
+        """Return whether the command FAILOVER is at work on this node."""
+        return self.info["master_failover_state"] != "no-failover"
+
+    @property
+    def replicas(self) -> set[str]:
+        """Return the replicas that have reported to this node in the last seconds."""
+        lines = (value for name, value in self.info.items() if name.startswith("slave"))
+        return {f"{found[1]}:{found[2]}" for line in lines if (found := _REPLICA.match(line))}
+
+    @property
+    def password_rule(self) -> str:
+        """Return the ACL rule that admits this node's replication password."""
+        return f"#{hashlib.sha256(self.config['masterauth'].encode()).hexdigest()}"
+
+
+async def read_state(
+    address: str,
+    link: Link,
+    *first: Command,
+    replication_user: str,
+    timeout_s: float = QUERY_TIMEOUT_S,
+) -> NodeState:
+    """Run the commands ``first``, and return the node's state after them.
+
+    Raises:
+        LinkError: the node is unreachable, is loading its data, or rejected a command.
+    """
+    *replies, may_sync = await link.send(
+        *first,
+        ("INFO", "server", "replication"),
+        ("CONFIG", "GET", *_SETTINGS),
+        ("ACL", "LIST"),
+        ("HGETALL", TERM),
+        ("ACL", "DRYRUN", replication_user, "PSYNC", "?", -1),
+        timeout_s=timeout_s,
+    )
+    info, config, acl, stamp = checked(replies)[-4:]
+    lines = (line.decode(errors="replace").split() for line in acl)
+    return NodeState(
+        address=address,
+        link=link,
+        info=info_fields(info),
+        config=as_pairs(config),
+        users={name: frozenset(rules) for _, name, *rules in lines if term_of(name) is not None},
+        is_sealed=may_sync != b"OK",
+        stamp=Stamp.parse(stamp),
+    )

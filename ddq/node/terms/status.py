@@ -1,0 +1,73 @@
+"""Describes a store's terms to an operator."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TypeAlias
+
+from ddq.errors import Unavailable
+from ddq.node.terms.advice import problem
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.membership import Group
+from ddq.node.terms.observer import Observer, connected_guards
+from ddq.node.terms.requests import obstacle
+from ddq.node.terms.state import NodeState
+
+COLUMNS = ("node", "state", "term>", "count>", "guard")
+Row: TypeAlias = tuple[str, str, int | None, int | None, str]
+
+
+async def read_status(observer: Observer) -> tuple[list[Row], list[str]]:
+    """Return a row for each data node, and sentences of which the last gives the next step.
+
+    Raises:
+        Unavailable: no data node responds.
+    """
+    group, choice = await observer.observe()
+    lines = [f"Sentinel {at} {why}." for at, why in sorted(observer.sentinels.failures.items())]
+    causes = [f"{at} {observer.cause(at, group)}." for at in group.members if at not in group.nodes]
+    if not group.nodes:
+        hint = "" if observer.peers else " Give this command --peers."
+        raise Unavailable(f"no data node can be queried. {' '.join([*causes, *lines])}{hint}")
+    seen = await asyncio.gather(*map(connected_guards, group.nodes.values()))
+    guarded = {name.split("/")[1] for names in seen for name in names}
+    rows: list[Row] = []
+    for at in group.members:
+        guard = "connected" if at in guarded else "missing"
+        if node := group.nodes.get(at):
+            rows.append((at, _state(node, group), *node.position, guard))
+        else:
+            state = "another store" if at in group.foreign else "unreachable"
+            rows.append((at, state, None, None, guard))
+    if choice.named:
+        lines.append(f"The Sentinels name {choice.named} as master.")
+    step = problem(observer, group, choice) or await _summary(observer, group, choice)
+    return rows, [*(cause for cause in causes if cause[:-1] not in step), *lines, step]
+
+
+def _state(node: NodeState, group: Group) -> str:
+    if node is group.leader:
+        return "leader"
+    if node.is_connected:
+        return "replica" if node.is_intact or not group.has_terms else "replica, restarted"
+    if not group.has_terms:
+        return "replica, not in sync" if node.source else "master"
+    if group.leader and node.source == group.leader.address:
+        return "copying"
+    return "waiting" if node.stamp.store else "waiting, empty"
+
+
+async def _summary(observer: Observer, group: Group, choice: Choice) -> str:
+    if not group.has_terms:
+        found = await obstacle(observer, group, choice, needs_guards=True)
+        step = (
+            f"`ddq terms enable` is not possible yet: {found}"
+            if found
+            else "Run `ddq terms enable`"
+        )
+        return f"The store has no terms, so QUORUM uses the timing rule. {step}."
+    if group.stamp.enabled is False:
+        return "Terms are being disabled. The guards finish once all data nodes are in sync."
+    if group.is_working:
+        return f"The store is in term {group.stamp.term}, and confirms writes."
+    return "The guards are restoring a majority. If that lasts, the data nodes' logs say why."

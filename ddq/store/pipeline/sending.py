@@ -1,0 +1,198 @@
+"""Sends a batch of scripts with its barrier, and reads the barrier's replies, under either rule.
+
+WAIT only covers the writes of *its own connection*, so on another connection, or in a second send
+that reached another master, it would prove nothing about these scripts. Every script writes
+something, so the barrier also covers reads, errors and retries: a "not found" from a demoted master
+never reaches a client.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+
+import redis.exceptions
+
+from ddq.config import MS_PER_SECOND
+from ddq.errors import StoreUnreachable, WriteOutcomeUnknown
+from ddq.store.barrier import Answer
+from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.store.pipeline.pending import PendingRequest
+from ddq.store.topology import is_lost_role
+
+RETRY_S = 0.25
+"""The longest interval between barriers while replies are unconfirmed.
+
+It also limits a chain's wait for all replicas, and is the interval between queries to the
+Sentinels. A fraction of the window alone would exceed most deadlines if down-after is long.
+"""
+ALL_WAIT_S = 1.5
+"""The WAIT or WAITAOF timeout for a connection that needs all replicas, and so maintains no chain.
+
+Each repeated barrier waits for a newer write, so a replica that lags by more than this never
+confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
+"""
+FSYNC_FIRST_STEP_MS = 2
+FSYNC_STEP_FACTOR = 4
+TIMEOUT_SHARE = 0.5
+"""The fraction of a send's timeout that its barrier may wait.
+
+A barrier that gets too few confirmations must return before the connection times out.
+"""
+
+
+class Sources(IntEnum):
+    """Selects the scripts that are sent as source (up to 32 KB) instead of by digest."""
+
+    NONE = 0
+    ONCE = 1
+    """The first call of each script in the batch. The store then has the script cached."""
+    ALL = 2
+    """Every call. Needed if the first call did not run, for example because its slot has moved."""
+
+
+class DemotedError(Exception):
+    """The node was demoted or rejected the barrier. The scripts that it ran may still take effect.
+
+    Attributes:
+        replies: the scripts' replies, with an error for each script that the node did not run.
+    """
+
+    def __init__(self, message: str, replies: Sequence[Reply]) -> None:
+        super().__init__(message)
+        self.replies = replies
+
+
+@dataclass(slots=True)
+class Sent:
+    """The result of one send.
+
+    Attributes:
+        replies: the scripts' replies in order, with a redis ResponseError for each failed script.
+        replicas_acked: the number of replicas that have all writes of the connection so far.
+        confirmed: whether the barrier confirmed those writes, so that callers may get the replies.
+    """
+
+    replies: list[Reply]
+    replicas_acked: int
+    confirmed: bool
+
+
+async def exchange(
+    connection: Connection,
+    batch: Sequence[PendingRequest],
+    sources: Sources,
+    barrier: Sequence[Command],
+    timeout_s: float,
+) -> list[Reply]:
+    """Send a batch and its barrier in one pipeline, and return all replies.
+
+    Raises:
+        StoreUnreachable: nothing was sent.
+        WriteOutcomeUnknown: the reply was lost.
+    """
+    commands = [*_commands(batch, sources), *barrier]
+    for request in batch:
+        request.sent = True
+    try:
+        return await connection.send(commands, timeout_s)
+    except NotSentError as error:
+        for request in batch:
+            request.sent = False
+        raise StoreUnreachable(f"no connection to the store: {error}") from error
+    except ReplyLostError as error:
+        raise WriteOutcomeUnknown(f"the store's reply was lost: {error}") from error
+
+
+def wait_commands(replicas_count: int, wait_s: float, *, fsync: bool) -> list[Command]:
+    """Return the commands that wait for this many replicas, and list the attached replicas."""
+    wait_ms = max(1, round(wait_s * MS_PER_SECOND))
+    if not fsync:
+        return [("WAIT", replicas_count, wait_ms), ("ROLE",)]
+    return [*(("WAITAOF", 1, replicas_count, ms) for ms in fsync_steps_ms(wait_ms)), ("ROLE",)]
+
+
+def _commands(batch: Sequence[PendingRequest], sources: Sources) -> list[Command]:
+    if sources is not Sources.ONCE:
+        return [request.command(with_source=sources is Sources.ALL) for request in batch]
+    first = {request.script.sha1: request for request in reversed(batch)}
+    return [request.command(with_source=first[request.script.sha1] is request) for request in batch]
+
+
+def fsync_steps_ms(wait_ms: int) -> list[int]:
+    """Split a timeout into growing timeouts for successive WAITAOF commands.
+
+    WAITAOF makes the master query its replicas. They respond at once with the position that they
+    have synced to disk, which does not yet include the write that arrived with the query. Unasked,
+    they report only once a second, so a single WAITAOF takes that long: within 250 ms it counted
+    both replicas in 2 of 25 attempts (measured, Valkey 9.1). Each further WAITAOF queries the
+    replicas again. Once they have confirmed, the remaining commands return immediately.
+    """
+    steps_ms = []
+    step_ms, left_ms = FSYNC_FIRST_STEP_MS, wait_ms
+    while left_ms > 0:
+        steps_ms.append(min(step_ms, left_ms))
+        left_ms -= steps_ms[-1]
+        step_ms *= FSYNC_STEP_FACTOR
+    return steps_ms
+
+
+def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
+    """Return the cause and remedy if a master rejected WAIT, or WAITAOF with ``fsync``."""
+    if not isinstance(reply, redis.exceptions.ResponseError) or is_lost_role(reply):
+        return None
+    text = str(reply)
+    if text.startswith("BUSY"):
+        return None
+    command = "WAITAOF" if fsync else "WAIT"
+    otherwise = "leave out --fsync" if fsync else "use --durability fast"
+    otherwise = f"or {otherwise} for servers and topics"
+    if "unknown command" in text:
+        store = "Redis 7.2, Valkey 7.2 or newer" if fsync else "a store that has it"
+        return f"the store does not have {command}", f"use {store}, {otherwise}"
+    if "appendonly" in text:
+        return "WAITAOF needs the AOF, and appendonly is no", f"enable it, {otherwise}"
+    return (
+        f"the store rejects {command} ({text})",
+        f"allow ddq's user +{command.lower()}, {otherwise}",
+    )
+
+
+def read_barrier(
+    replies: Sequence[Reply],
+    own: Sequence[Reply],
+    sent_s: float,
+    answered_s: float,
+    *,
+    fsync: bool,
+) -> Answer:
+    """Parse the barrier's two replies, which are the last of ``replies``: WAIT(AOF) and ROLE.
+
+    Args:
+        own: the scripts' replies, to attach to a DemotedError.
+
+    Raises:
+        DemotedError: the node was demoted, rejected the barrier, or sent an unexpected reply.
+    """
+    acked, role = replies[-2:]
+    if fsync and isinstance(acked, list):
+        local, acked = acked
+        # The master must have synced its own AOF too. Otherwise -1 makes the barrier fail.
+        acked = acked if local else -1
+    if problem := wait_problem(acked, fsync=fsync):
+        # This can happen at run time: the startup checks cover only the default durability, and a
+        # topic may need more.
+        raise DemotedError("; ".join(problem), own)
+    if isinstance(role, redis.exceptions.NoPermissionError):
+        raise DemotedError(
+            f"the store rejects ROLE ({role}); add +role to the ACL of ddq's user", own
+        )
+    if not isinstance(acked, int) or not isinstance(role, list) or role[0] != b"master":
+        raise DemotedError(
+            "the store node was demoted and is no longer the master; its reply to WAIT: "
+            f"{acked!r:.80}",
+            own,
+        )
+    attached = frozenset((host.decode(), int(port)) for host, port, _ in role[2])
+    return Answer(sent_s, answered_s, acked, attached)

@@ -1,0 +1,138 @@
+"""Sends batches of scripts on one connection, and confirms them by terms (see term.py).
+
+The barrier is a tick and WAIT. The tick succeeds only on the leader's process, and only nodes that
+have promised its term can acknowledge it. Any later term includes one of those nodes, so a majority
+confirms the batch at once, whatever the Sentinels are doing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+import redis.exceptions
+
+from ddq.store.barrier import Answer, Barrier, DataNodes
+from ddq.store.connection import Connection
+from ddq.store.pipeline.pending import PendingRequest
+from ddq.store.pipeline.sending import (
+    ALL_WAIT_S,
+    RETRY_S,
+    TIMEOUT_SHARE,
+    DemotedError,
+    Sent,
+    Sources,
+    exchange,
+    read_barrier,
+    wait_commands,
+)
+from ddq.store.schema.keys import TERM
+from ddq.store.term import TICK, parse_members
+from ddq.store.topology.node import Node
+from ddq.task import Durability
+
+_TICK = ("EVAL", TICK, 1, TERM)
+_PASSING = ("NOREPLICAS", "BUSY", "MISCONF")
+
+
+class TermSender:
+    """Owns one connection to the leader. It has the interface that GroupCommit uses.
+
+    Args:
+        connection: the connection, which this object closes.
+        timeout_s: the timeout of one send.
+        barrier: the durability, QUORUM or ALL.
+        nodes: the configured data nodes. If the term has more members, their number counts.
+    """
+
+    heartbeat_key = ""
+    broken_because = ""
+
+    def __init__(
+        self,
+        connection: Connection,
+        timeout_s: float,
+        barrier: Barrier,
+        nodes: DataNodes,
+        leader: Node,
+    ) -> None:
+        self._connection, self._timeout_s = connection, timeout_s
+        self._barrier, self._nodes = barrier, nodes
+        self._leader = (leader.host, leader.port)
+        self._tick_reply = b""
+        self._members = nodes
+        self._last: Answer | None = None
+        self._retry_s = float("-inf")
+
+    @property
+    def unconfirmed_because(self) -> str:
+        """Return the likely cause of an unconfirmed write, or an empty string."""
+        if self._last is None:
+            return ""
+        if strays := self._strays(self._last):
+            return (
+                f"a replica is attached that is not a configured data node: {_listed(strays)} "
+                "(detach it, or correct --data-nodes)"
+            )
+        known = {*self._nodes.addresses, *self._members.addresses}
+        if missing := known - {self._leader, *self._last.attached}:
+            return f"the store waits for {_listed(missing)}; see `ddq terms status`"
+        if self._barrier.mode is Durability.ALL:
+            return "durability ALL needs every replica, so check that none is down or lagging"
+        return ""
+
+    def next_beat_s(self, *, unconfirmed: bool) -> float | None:
+        """Return when to repeat the barrier, in event loop time; None if no reply waits for it."""
+        return self._retry_s if unconfirmed else None
+
+    def beat_now(self) -> None:
+        """Make the next barrier for unconfirmed replies due now."""
+        self._retry_s = asyncio.get_running_loop().time()
+
+    def drop_chain(self) -> None:
+        """Do nothing: a barrier does not depend on earlier barriers."""
+
+    async def close(self) -> None:
+        """Close the connection."""
+        await self._connection.close()
+
+    async def send(
+        self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
+    ) -> Sent:
+        """Send a batch, which may be empty, and its barrier.
+
+        Raises:
+            StoreUnreachable, WriteOutcomeUnknown: see ``exchange``.
+            DemotedError: the node is not the leader. The writes may still take effect.
+        """
+        loop, fsync = asyncio.get_running_loop(), self._barrier.fsync
+        sent_s, wait_s = loop.time(), min(ALL_WAIT_S, TIMEOUT_SHARE * self._timeout_s)
+        self._retry_s = sent_s + RETRY_S
+        barrier = [_TICK, *wait_commands(self._needed_count(), wait_s, fsync=fsync)]
+        replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
+        own, tick = replies[: len(batch)], replies[len(batch)]
+        answer = self._last = read_barrier(replies, own, sent_s, loop.time(), fsync=fsync)
+        if isinstance(tick, redis.exceptions.RedisError):
+            if str(tick).startswith(_PASSING):
+                return Sent(own, 0, confirmed=False)
+            raise DemotedError(f"the store node confirms nothing: {tick}", own)
+        if tick != self._tick_reply:
+            self._members = DataNodes.parse(",".join(parse_members(tick.decode())))
+            self._tick_reply = tick
+        return Sent(own, answer.acked_count, confirmed=self._confirms(answer))
+
+    def _needed_count(self) -> int:
+        nodes_count = max(self._nodes.count, self._members.count)
+        return nodes_count - 1 if self._barrier.mode is Durability.ALL else nodes_count // 2
+
+    def _strays(self, answer: Answer) -> set[tuple[str, int]]:
+        attached = answer.attached
+        return {*self._nodes.unconfigured(attached), *self._members.unconfigured(attached)}
+
+    def _confirms(self, answer: Answer) -> bool:
+        # WAIT returns only a count, which an unlisted replica would raise.
+        return answer.acked_count >= self._needed_count() and not self._strays(answer)
+
+
+def _listed(addresses: set[tuple[str, int]]) -> str:
+    return ", ".join(str(Node(*address)) for address in sorted(addresses))

@@ -1,0 +1,1 @@
+"""Stores with terms: the guards, and the servers that follow them."""

@@ -1,0 +1,140 @@
+"""A real store as ddq ships it, with a writer that remembers each confirmed task."""
+
+import asyncio
+import contextlib
+import itertools
+import sys
+from pathlib import Path
+
+from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
+from chaos.clusters.process.launch import launch
+from chaos.clusters.resp import as_pairs
+from chaos.eventually import eventually
+from ddq.config import Settings
+from ddq.errors import DdqError
+from ddq.store.runtime.lifecycle import store_call
+from ddq.store.runtime.open import open_store
+from ddq.store.topology import open_topology, parse_store_url
+from ddq.task import NO_OVERRIDES, NewTask, Schedule
+
+DDQ = str(Path(sys.executable).parent / "ddq")
+PATIENCE_S = 90
+
+
+class Site(SentinelCluster):
+    def __init__(self, folder, **options):
+        usual = {"down_after_ms": 2_000, "failover_timeout_ms": 4_000, "appendfsync": "no"}
+        super().__init__(
+            folder=folder, as_shipped=True, sentinel_periods_ms=FAST_PERIODS_MS, **usual | options
+        )
+        self.confirmed, self.error, self._ids = set(), "", itertools.count()
+        settings = Settings(data_nodes=self.data_nodes)
+        self.store = open_store(open_topology(parse_store_url(self.store_url)), settings)
+
+    async def write(self):
+        """Enqueue one task, and return whether it was confirmed."""
+        task = NewTask(
+            f"t{next(self._ids)}", b"x", {}, Schedule(86_400_000), NO_OVERRIDES, bytes(16)
+        )
+        try:
+            (outcome,) = await self.store.jobs.enqueue("orders", [task], store_call(self.store))
+        except DdqError as error:
+            self.error = str(error)
+            return False
+        if outcome.error:
+            self.error = str(outcome.error)
+            return False
+        self.confirmed.add(task.id)
+        return True
+
+    async def until_written(self, count=1):
+        for _ in range(count):
+            await eventually(self.write, PATIENCE_S, "no write is confirmed", poll_s=0.05)
+
+    async def until_rejected(self, words):
+        async def is_rejected():
+            assert not await self.write()
+            return words in self.error
+
+        await eventually(is_rejected, PATIENCE_S, f"no error has {words!r}", poll_s=0.2)
+
+    @contextlib.contextmanager
+    def writing(self):
+        async def write():
+            while True:
+                await self.write()
+                await asyncio.sleep(0.01)
+
+        task = asyncio.create_task(write())
+        try:
+            yield
+        finally:
+            task.cancel()
+
+    async def stamp(self, node):
+        return as_pairs(await self.command(node, "HGETALL", "ddq:term"))
+
+    async def assert_whole(self):
+        """Wait until all nodes are in sync, and find each confirmed task on each node."""
+        await self.until_written()
+        confirmed, stored = set(self.confirmed), []
+
+        async def read():
+            await self.wait_until_in_sync(PATIENCE_S)
+            stored[:] = [await self.command(n, "HKEYS", "ddq:payloads:{orders}") for n in self.data]
+            return True
+
+        await self.until(read, PATIENCE_S, "the nodes cannot be read")
+        assert [confirmed - set(ids) for ids in stored] == [set()] * len(self.data)
+
+    async def roles(self):
+        """Return the master, followed by the replicas."""
+        master = await self.wait_for_master(timeout_s=PATIENCE_S)
+        return [master, *(node for node in self.data if node != master)]
+
+    async def ddq(self, *words):
+        """Return the exit status and the output of an operator's command."""
+        log = self.folder / "command.log"
+        log.unlink(missing_ok=True)
+        env = {
+            "DDQ_NODE_SENTINELS": ",".join(each.address for each in self.sentinels),
+            "DDQ_NODE_PEERS": self.data_nodes,
+            "DDQ_DATA_NODES": self.data_nodes,
+            "DDQ_STORE": self.store_url,
+        }
+        child = await launch([DDQ, *words], log=log, cwd=self.folder, env=env)
+        return await child.wait(), " ".join(log.read_text().split())
+
+    def helpers(self, node):
+        """Return the process ids of the node's keeper and guard."""
+
+        def children(pid):
+            for path in Path("/proc").glob("[0-9]*"):
+                with contextlib.suppress(OSError):
+                    if f"\nPPid:\t{pid}\n" in (path / "status").read_text():
+                        yield int(path.name)
+
+        pairs = [(pid, *children(pid)) for pid in children(self.child(node).pid)]
+        return max(pairs, key=len, default=())
+
+
+@contextlib.asynccontextmanager
+async def running(folder, *, has_terms=True, kind=Site, **options):
+    site = kind(folder, **options)
+
+    async def have_stamps():
+        return all([(await site.stamp(node)).get("members") for node in site.data])
+
+    await site.start()
+    watch = asyncio.create_task(site.store.router.topology.run())
+    try:
+        if has_terms:
+            await site.until(have_stamps, PATIENCE_S, "the store has no terms", 0.1)
+        await site.until_written(3)
+        yield site
+        assert not any("Traceback" in site.log(node).read_text() for node in site.data)
+    finally:
+        watch.cancel()
+        await asyncio.gather(watch, return_exceptions=True)
+        await site.store.close()
+        await site.stop()

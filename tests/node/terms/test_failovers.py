@@ -1,0 +1,127 @@
+"""Real nodes, Sentinels and guards under wrong choices, restarts and lost guards."""
+
+import os
+import re
+import signal
+
+import pytest
+
+from chaos.clusters.process.launch import process_state
+from chaos.eventually import eventually
+from tests.node.terms.site import PATIENCE_S, running
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+async def leave_behind(site, master, replica):
+    """Pause a replica, and confirm writes that never reach it."""
+    await site.pause(replica)
+    await site.command(master, "CLIENT", "KILL", "TYPE", "replica")
+    await site.until_written(20)
+
+
+async def test_a_promoted_stale_replica_loses_nothing_although_its_guard_is_paused(tmp_path):
+    async with running(tmp_path, options={"d2": {"replica-priority": "0"}}) as site:
+        master, _, stale = site.data
+        await leave_behind(site, master, stale)
+        os.kill(site.helpers(stale)[1], signal.SIGSTOP)
+        await site.kill(master)
+        await site.resume(stale)
+        with site.writing():
+            assert await site.wait_for_master(master, PATIENCE_S) == stale
+            await site.until_written()
+            await site.restart(master)
+            await site.assert_whole()
+
+
+async def test_planned_and_manual_failovers_and_an_emptied_master_lose_nothing(tmp_path):
+    async with running(tmp_path) as site:
+        with site.writing():
+            for coordinated in (await site.can_coordinate(), False):
+                await site.failover(coordinated=coordinated)
+                await site.assert_whole()
+                await site.until_sentinels_agree(PATIENCE_S)
+            master, promoted, _ = await site.roles()
+            await site.command(promoted, "REPLICAOF", "NO", "ONE")
+            await site.command(master, "REPLICAOF", promoted.ip, str(promoted.port))
+            await site.assert_whole()
+            master, *_ = await site.roles()
+            await site.kill(master)
+            await site.empty_disk(master)
+            site.config(master).unlink()
+            site.config(master).with_suffix(".conf.previous").unlink()
+            await site.restart(master)
+            await site.assert_whole()
+
+
+async def test_a_cold_start_names_the_missing_host_and_can_be_overridden(tmp_path):
+    async with running(tmp_path) as site:
+        master, complete, stale = await site.roles()
+        await leave_behind(site, master, stale)
+        for node in site.data:
+            await site.kill(node)
+        await site.truncate_log(master, 3_000)
+        for node in (master, stale):
+            await site.restart(node)
+        waiting = f"the store waits for {complete.address}, which"
+        await site.until_rejected(waiting)
+        status, said = await site.ddq("store", "check")
+        assert status
+        assert waiting in said
+        await site.restart(complete)
+        await site.assert_whole()
+        assert "no node was elected" in (await site.ddq("cold-start", "elect", stale.address))[1]
+
+        lost, *others = await site.roles()
+        for node in site.data:
+            await site.kill(node)
+        for node in others:
+            await site.restart(node)
+        await site.until_rejected(f"the store waits for {lost.address}, which")
+        _, said = await site.ddq("terms", "status")
+        advice = re.search(r"`ddq (cold-start elect \S+)`", said)[1]
+        assert (await site.ddq(*advice.split(), "--yes"))[0] == 0
+        await site.until_written()
+        await site.restart(lost)
+        await site.assert_whole()
+
+
+async def test_a_killed_guard_returns_and_no_process_outlives_its_node(tmp_path):
+    async with running(tmp_path) as site:
+        _, stopped, killed = await site.roles()
+        keeper, guard = site.helpers(stopped)
+        os.kill(guard, signal.SIGKILL)
+        await eventually(lambda: set(site.helpers(stopped)) - {keeper, guard}, PATIENCE_S)
+        pids = [*site.helpers(stopped), *site.helpers(killed)]
+        assert len(pids) == 4
+        os.kill(pids[1], signal.SIGSTOP)
+        os.kill(pids[2], signal.SIGKILL)
+        await site.terminate(stopped)
+        await site.kill(killed)
+        statuses = [await site.child(node).wait() for node in (stopped, killed)]
+        assert statuses == [0, -signal.SIGKILL]
+        await eventually(lambda: {process_state(pid) for pid in pids} <= {None, "Z"}, PATIENCE_S)
+
+
+async def test_a_store_changes_to_terms_and_back_under_traffic(tmp_path):
+    async with running(tmp_path, has_terms=False, node_flags=["--no-terms"]) as site:
+        await site.until_it_says(site.data[1], "run `ddq terms enable`")
+        _, said = await site.ddq("store", "check")
+        assert "run `ddq terms enable`" in said
+        assert "down-after-milliseconds is 2000" in said
+        with site.writing():
+            for verb in ("enable", "disable", "enable"):
+                status, said = await site.ddq("terms", verb)
+                assert status == 0
+                assert "now uses" in said
+                master, *_ = await site.roles()
+                await site.kill(master)
+                await site.restart(master)
+                await site.assert_whole()
+                assert site.store.router.has_terms == (verb == "enable")
+                _, user = await site.command(master, "CONFIG", "GET", "masteruser")
+                assert user.startswith("ddq-term-") == (verb == "enable")
+        assert "already uses terms" in (await site.ddq("terms", "enable"))[1]
+        _, said = await site.ddq("store", "check")
+        assert "terms enable" not in said
+        assert "down-after" not in said
