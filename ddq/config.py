@@ -548,6 +548,11 @@ class ProcessSettings:
     node_sentinel_ca: str | None = described(
         None, "file with the CA certificate that signed the Sentinels' certificates", kind=Kind.PATH
     )
+    node_terms: bool = described(True, "give terms to a new store that this data node starts")
+    node_guard_username: str | None = described(
+        None, "user with administrative rights on all data nodes, for terms"
+    )
+    node_guard_password: str | None = described(None, "password of that user", secret=True)
 
 
 ENV_PREFIX = "DDQ_"

@@ -207,6 +207,19 @@ ALERTS = (
         labels={"kind": "replica"},
     ),
     Alert(
+        "DdqStoreWaitsForNode", "critical", 1,
+        "max by (node) (ddq_store_node_awaited) > 0",
+        "the store cannot choose a leader without this data node, which may have the only copy of "
+        "a confirmed write",
+        "bring the host back; if it is lost for good, `ddq terms status` names the override",
+        fires={
+            'ddq_store_node_awaited{node="10.0.0.1:7000", instance="a"}': constant(1),
+            'ddq_store_node_awaited{node="10.0.0.2:7000", instance="a"}': constant(0),
+        },
+        quiet={'ddq_store_node_awaited{node="10.0.0.1:7000"}': f"0x{SAMPLES_COUNT - 2} 1x2"},
+        labels={"node": "10.0.0.1:7000"},
+    ),
+    Alert(
         "DdqCertificateExpires", "warning", 0,
         "(ddq_certificate_expire_time_seconds > 0) - time() < 14 * 86400",
         "a server's TLS certificate expires within two weeks. After that, clients cannot connect",

@@ -284,6 +284,7 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
             {
                 "breaks": f"sum(increase(ddq_barrier_breaks_total{{{CHOSEN}}}[5m]))",
                 "masters lost": f"sum(increase(ddq_masters_lost_total{{{CHOSEN}}}[5m]))",
+                "term changes": f"max(changes(ddq_store_term{{{CHOSEN}}}[5m]))",
                 "replies held now": f"sum(ddq_store_replies_held{{{CHOSEN}}})",
             },
         ),

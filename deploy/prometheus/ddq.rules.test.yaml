@@ -315,6 +315,34 @@ tests:
   - eval_time: 15m
     alertname: DdqStoreNodeMissing
     exp_alerts: []
+- name: DdqStoreWaitsForNode fires
+  interval: 15s
+  input_series:
+  - series: ddq_store_node_awaited{node="10.0.0.1:7000", instance="a"}
+    values: 1x60
+  - series: ddq_store_node_awaited{node="10.0.0.2:7000", instance="a"}
+    values: '0x60'
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqStoreWaitsForNode
+    exp_alerts:
+    - exp_labels:
+        node: 10.0.0.1:7000
+        severity: critical
+      exp_annotations:
+        summary: The store cannot choose a leader without this data node, which may have the only copy
+          of a confirmed write.
+        action: Bring the host back; if it is lost for good, `ddq terms status` names the override.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqStoreWaitsForNode does not fire
+  interval: 15s
+  input_series:
+  - series: ddq_store_node_awaited{node="10.0.0.1:7000"}
+    values: 0x58 1x2
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqStoreWaitsForNode
+    exp_alerts: []
 - name: DdqCertificateExpires fires
   interval: 15s
   input_series:

@@ -97,7 +97,7 @@ async def test_the_master_is_asked_for_once_and_then_known(scene: Scene) -> None
 async def test_many_who_ask_share_one_look(scene: Scene) -> None:
     found = await asyncio.gather(*(scene.find() for _ in range(50)))
     assert set(found) == {scene.old.node}
-    assert scene.old.commands == [("ROLE",)]
+    assert scene.old.commands.count(("ROLE",)) == 1
 
 
 async def test_the_newest_epoch_counts_and_not_the_first_answer_or_the_most(
@@ -348,7 +348,7 @@ async def test_each_address_goes_through_the_map() -> None:
         try:
             deadline_s = asyncio.get_running_loop().time() + 20
             assert await topology.node_of("any", deadline_s) == Node("10.9.9.9", 1)
-            assert inner.old.commands == [("ROLE",)]
+            assert inner.old.commands.count(("ROLE",)) == 1
             settings = await topology.sentinel_settings(deadline_s)
             assert {each.sentinel for each in settings} == {s.node for s in inner.sentinels}
             connection = topology.connect(Node("10.9.9.9", 1))

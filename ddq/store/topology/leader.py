@@ -75,19 +75,18 @@ class TermSurvey:
     @property
     def has_majority(self) -> bool:
         """Return whether enough nodes responded to reveal any term that has confirmed a write."""
-        return is_majority(list(map(_address, self.reports)), self.stamp.members)
+        return is_majority(self._of_this_store(), self.stamp.members)
 
     @property
     def awaited(self) -> list[str]:
         """Return the nodes without which no term can start."""
-        stamp = self.stamp
-        own = {
-            _address(at): each
-            for at, each in self.reports.items()
-            if each.stamp.store in {stamp.store, ""}
-        }
+        own = self._of_this_store()
         intact = [at for at, each in own.items() if each.stamp.lists(each.run_id)]
-        return awaited(stamp.members, own, intact)
+        return awaited(self.stamp.members, own, intact)
+
+    def _of_this_store(self) -> dict[str, TermReport]:
+        ids = {self.stamp.store, ""}
+        return {_address(at): each for at, each in self.reports.items() if each.stamp.store in ids}
 
     def why_no_leader(self) -> str:
         """Return the message for a survey without a leader."""

@@ -1,5 +1,6 @@
 """Real nodes, Sentinels and guards under wrong choices, restarts and lost guards."""
 
+import asyncio
 import os
 import re
 import signal
@@ -8,6 +9,8 @@ import pytest
 
 from chaos.clusters.process.launch import process_state
 from chaos.eventually import eventually
+from ddq.store.runtime.health import watch_store
+from ddq.telemetry.health import Health
 from tests.node.terms.site import PATIENCE_S, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -68,6 +71,13 @@ async def test_a_cold_start_names_the_missing_host_and_can_be_overridden(tmp_pat
         status, said = await site.ddq("store", "check")
         assert status
         assert waiting in said
+        watch = asyncio.create_task(watch_store(site.store, Health()))
+        site.store.metrics.expose("server")
+        labels, registry = {"node": complete.address}, site.store.metrics.registry
+        await eventually(
+            lambda: registry.get_sample_value("ddq_store_node_awaited", labels), PATIENCE_S
+        )
+        watch.cancel()
         await site.restart(complete)
         await site.assert_whole()
         assert "no node was elected" in (await site.ddq("cold-start", "elect", stale.address))[1]

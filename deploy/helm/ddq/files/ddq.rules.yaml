@@ -116,6 +116,16 @@ groups:
       summary: A replica is out of sync or a Sentinel is down, so one more failure can stop the queue.
       action: Run `ddq store check` to find the node, then restart or replace it.
       runbook: docs/OPERATIONS.md#what-to-alert-on
+  - alert: DdqStoreWaitsForNode
+    expr: max by (node) (ddq_store_node_awaited) > 0
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: The store cannot choose a leader without this data node, which may have the only copy of
+        a confirmed write.
+      action: Bring the host back; if it is lost for good, `ddq terms status` names the override.
+      runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqCertificateExpires
     expr: (ddq_certificate_expire_time_seconds > 0) - time() < 14 * 86400
     labels:
