@@ -22,6 +22,7 @@ x-data-environment: &data-environment
   DDQ_NODE_SENTINEL_PASSWORD: ${DDQ_STORE_PASSWORD}
 
 # A Sentinel writes what it learns into its configuration, so only the password is replaced at a start.
+# A new Sentinel takes down-after from the running Sentinels, because their values must be equal.
 # Addresses are fixed: a Sentinel that looks up the name of a dead host blocks.
 # valkey-sentinel is Valkey 9.0, which does not know the ACL rule alldbs. Older images have only valkey-server.
 x-sentinel: &sentinel
@@ -29,11 +30,14 @@ x-sentinel: &sentinel
   entrypoint: ["sh", "-c"]
   command:
     - |
+      [ -e sentinel.conf ] || down_after=$$(for n in 21 22 23; do
+        timeout 1 valkey-cli -h 198.18.200.$$n -p 26379 sentinel master mymaster 2>/dev/null &
+      done | sed -n '/^down-after-milliseconds/{n;p;q}')
       [ -e sentinel.conf ] || cat >sentinel.conf <<END
       protected-mode no
       sentinel resolve-hostnames no
       sentinel monitor mymaster 198.18.200.11 7000 2
-      sentinel down-after-milliseconds mymaster 2000
+      sentinel down-after-milliseconds mymaster $${down_after:-5000}
       sentinel failover-timeout mymaster 10000
       END
       grep -Ev '^(requirepass|user default|sentinel auth-pass) ' sentinel.conf >sentinel.new &&

@@ -16,7 +16,10 @@ replace() {
     rm -f .upgrade.log
 }
 
-is_master() { compose exec --no-TTY "$1" valkey-cli -p 7000 role | head -n 1 | grep -q master; }
+# The node reports the role of a replica before a guard has completed the failover.
+is_master() {
+    compose exec --no-TTY "$1" valkey-cli -p 7000 info replication | grep -E 'role:master|failover-in-progress' >/dev/null
+}
 
 hand_over() {
     compose exec --no-TTY sentinel1 valkey-cli -e -p 26379 sentinel failover mymaster coordinated >/dev/null

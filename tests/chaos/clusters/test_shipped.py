@@ -24,6 +24,7 @@ SETTINGS = {
 }
 SENTINEL_SETTINGS = {
     "daemonize no": "repeats the default",
+    "sentinel down-after-milliseconds": "2 s fits more failovers into a run",
     "sentinel myid": "keeps a Sentinel's id the same in a replay",
 }
 ADDRESSES = {"port", "bind", "bind-source-addr", "dir"}

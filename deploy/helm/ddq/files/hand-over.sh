@@ -1,5 +1,6 @@
 # Before a planned end of the master another node takes over, without a write that is lost or a time-out.
-is_master() { valkey-cli -p 6379 role | head -n 1 | grep -q master; }
+# The node reports the role of a replica before a guard has completed the failover.
+is_master() { valkey-cli -p 6379 info replication | grep -qE 'role:master|failover-in-progress'; }
 is_master || exit 0
 ordered=no
 for sentinel in $(echo "$DDQ_NODE_SENTINELS" | tr , ' '); do
