@@ -227,6 +227,10 @@ stories:
 	@echo "make stories is an alias of make counterexamples" >&2
 	@$(MAKE) --no-print-directory counterexamples
 
+.PHONY: terms-model
+terms-model: $(READY) #+ search an untimed model of terms for a lost write; ARGS=--help lists the options
+	@$(BIN)/python -m models.terms $(ARGS)
+
 .PHONY: barrier-model
 barrier-model: $(READY) #+ search a model of Sentinel for faults that lose a confirmed write; ARGS=--help lists the options
 	@$(BIN)/python -m models.barrier $(ARGS)

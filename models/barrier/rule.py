@@ -1,6 +1,6 @@
 """The client: one connection, its barriers, and the rule that releases replies.
 
-The rule is that of ddq/store/barrier.py, in ticks; tests/models/test_barrier.py compares the two.
+The rule is that of ddq/store/timing_rule.py, in ticks; tests/models/test_barrier.py compares them.
 Each part can be left out, to find the losses that it prevents.
 """
 

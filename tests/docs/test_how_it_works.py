@@ -22,7 +22,9 @@ from tests.support.archives import unpack_files
 from tests.support.server import RunningServer
 from tools.repo import ROOT
 
-PAGE = (ROOT / "docs/HOW_IT_WORKS.md").read_text()
+PAGE = "".join(
+    (ROOT / "docs" / name).read_text() for name in ("HOW_IT_WORKS.md", "reference/timing-rule.md")
+)
 REDIS_CLI = "redis-cli -s ddq-data/valkey.sock --raw "
 SAVED_RUN = Path(__file__).with_name("invalid_run.tar.xz")
 """The run that the page quotes, without its logs, its CPU samples and its application's files."""
