@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import mmap
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
@@ -11,7 +14,7 @@ from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, ch
 from ddq.node.terms.state import PREFIX
 from ddq.node.tls import Tls
 from ddq.store.connection import Command
-from ddq.store.schema.keys import TERM
+from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
 
 GUARD_COMMANDS: tuple[Command, ...] = (
     ("ACL", "DELUSER", "user"),
@@ -27,8 +30,10 @@ GUARD_COMMANDS: tuple[Command, ...] = (
     ("EVAL", "script", 1, TERM),
     ("EXEC",),
     ("FAILOVER", "ABORT"),
-    ("HGET", "ddq:control:{topic}", "field"),
     ("HGETALL", TERM),
+    ("HGETALL", TOPICS),
+    ("HGETALL", TOPICS_CONFIRMED),
+    ("HMGET", "ddq:control:{topic}", "field"),
     ("HSET", TERM, "field", "value"),
     ("INFO",),
     ("MULTI",),
@@ -38,6 +43,7 @@ GUARD_COMMANDS: tuple[Command, ...] = (
 """An example of each command that a guard needs on the data nodes."""
 LOGIN_ADVICE = "give --guard-username and DDQ_NODE_GUARD_PASSWORD of a user with `~ddq:* +@all`"
 _REJECTED = ("invalid username-password", "Authentication required")
+_LEARNED_MAX_BYTES = 65_536
 
 
 class RejectedError(LinkError):
@@ -71,12 +77,21 @@ class Access:
         self._shares_password = sentinels.password in {*self._passwords, None}
         self._sentinel_context: ssl.SSLContext | None = None
         self._accepted: dict[str, Login] = {}
+        # Forked processes share this memory. CONFIG SET leaves a new password in no file.
+        self._learned = mmap.mmap(-1, _LEARNED_MAX_BYTES)
 
     def learn(self, passwords: Iterable[str | None]) -> None:
         """Also try these passwords, which are in the settings of a running node."""
         for password in passwords:
             if password and password not in self._passwords and not password.startswith(PREFIX):
                 self._passwords.insert(0, password)
+                line = f"{json.dumps(self._passwords)}\n".encode()[:_LEARNED_MAX_BYTES]
+                self._learned[: len(line)] = line
+
+    def recall(self) -> None:
+        """Also try the passwords that this node's earlier guards have learned."""
+        with contextlib.suppress(ValueError):
+            self._passwords = json.loads(self._learned[: self._learned.find(b"\n", 0) + 1])
 
     async def to_node(self, address: str) -> Link:
         """Return a link with administrative rights, or raise LinkError."""

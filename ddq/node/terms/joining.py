@@ -23,10 +23,10 @@ from ddq.node.reasons import ASK_INTERVAL_S
 from ddq.node.terms.access import Access, RejectedError
 from ddq.node.terms.change import detach, promise_settings, seal
 from ddq.node.terms.guard import Guard
-from ddq.node.terms.link import LinkError, split_address
+from ddq.node.terms.link import Link, LinkError, split_address
 from ddq.node.terms.observer import Observer, guard_name
 from ddq.node.terms.settings import obstacles
-from ddq.node.terms.state import term_of
+from ddq.node.terms.state import read_state, term_of
 from ddq.store.schema.keys import TERM
 from ddq.store.term import Stamp
 
@@ -107,6 +107,8 @@ class Joining:
             try:
                 with contextlib.closing(await self.access.to_node(self.own)) as link:
                     is_enabled = bool(Stamp.parse(*await link.send(("HGETALL", TERM))).enabled)
+                    if self.promise is None and not is_enabled:
+                        await self._warn_if_sealed(link)
             except RejectedError as error:
                 remedies.append(f"let the guard in: this node {error}")
             except LinkError:
@@ -125,9 +127,20 @@ class Joining:
             )
         return self.promise is not None or not remedies
 
+    async def _warn_if_sealed(self, link: Link) -> None:
+        user = self.access.replication_user
+        if (await read_state(self.own, link, replication_user=user)).is_sealed:
+            _log.warning(
+                "this data node has an unsafe setting: no node can replicate from it as %(user)s. "
+                "ACL SAVE on a store with terms has that effect; run "
+                "`ACL SETUSER %(user)s +psync +sync` and `ACL SAVE` on this node",
+                {"user": user},
+            )
+
     def new_guard(self, is_first: bool) -> Guard:
         """Return a guard for this node."""
         # The passwords may have changed since the node started.
+        self.access.recall()
         with contextlib.suppress(OSError):
             current = Directives.of_file(self.data / NAME)
             self.access.learn([current.password, current.default_password])

@@ -73,7 +73,9 @@ class NodeState:
     def leads(self) -> bool:
         """Return whether other nodes can copy this node, in the term of its stamp."""
         has_user = "on" in self.users.get(user_of(self.stamp.term), ())
-        return has_user and self.is_intact and self.promise == self.stamp.term
+        # ACL LOAD can give any node the user, from a file that the leader has saved.
+        is_stamped = self.stamp.leader in {self.run_id, ""}
+        return has_user and is_stamped and self.is_intact and self.promise == self.stamp.term
 
     @property
     def source(self) -> str | None:
