@@ -73,6 +73,8 @@ async def obstacle(
         return "; ".join(f"Sentinel {at} {why}" for at, why in observer.sentinels.failures.items())
     if missing := sorted(group.members.keys() - group.nodes.keys()):
         causes = "; ".join(f"{at} {observer.cause(at, group)}" for at in missing)
+        if group.has_terms:
+            causes += ". Until terms are disabled, each node needs this release of `ddq node`"
         return f"every data node must be running: {causes}"
     if needs_guards and len(group.members) < NODES_MIN_COUNT:
         return f"terms need at least {NODES_MIN_COUNT} data nodes; list all of them in --peers"

@@ -19,16 +19,20 @@ _EXCLUDED = {
     ("min-replicas-max-lag", "min-slaves-max-lag"): "0",
 }
 # Scripts and replicas know these commands by their usual names only.
-_FIXED_NAMES = ("AUTH", "DEL", "INFO", "PSYNC", "SELECT", "SYNC")
+_FIXED_NAMES = ("AUTH", "DEL", "EXEC", "INFO", "MULTI", "PSYNC", "SELECT", "SYNC")
 
 
 def stored_promise(data: Path) -> int | None:
     """Return the promise in the node's last ``node.conf``; None if the node used no terms."""
     for path in (data / NAME, data / PREVIOUS_NAME):
         if path.exists():
-            lines = Directives.of_file(path).every("masteruser", "primaryuser")
+            directives = Directives.of_file(path)
+            lines = directives.every("masteruser", "primaryuser")
             terms = (term_of(words[0]) for words in lines if words)
-            return max((term for term in terms if term is not None), default=None)
+            promise = max((term for term in terms if term is not None), default=None)
+            # An older release writes the file without the promise, and then cannot open the port.
+            if promise is not None or directives.has_open_port:
+                return promise
     return None
 
 
