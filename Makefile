@@ -146,7 +146,7 @@ SERVER ?=
 test-store: $(READY) ## run the store tests and a short chaos run against SERVER=/path/to/redis-server
 	@[ -x "$(SERVER)" ] || { echo "give SERVER=/path/to/valkey-server or redis-server" >&2; exit 2; }
 	@$(SERVER) --version
-	@STORE_SERVER=$(SERVER) $(BIN)/python -m pytest -n $(JOBS) tests/store tests/topology $(ARGS)
+	@STORE_SERVER=$(SERVER) $(BIN)/python -m pytest -n $(JOBS) tests/store tests/topology tests/node/terms/test_commands.py $(ARGS)
 	@STORE_SERVER=$(SERVER) $(CHAOS) smoke --cluster process
 
 .PHONY: nightly

@@ -16,7 +16,7 @@ def newest(group: Group) -> str:
 def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
     """Return what the guards cannot resolve by themselves, with the next step; or None."""
     own = observer.own
-    if own is not None and own in group.foreign:
+    if own is not None and (own in group.foreign or not group.nodes):
         return f"{own} {observer.cause(own, group)}."
     if not group.has_terms:
         return None

@@ -74,6 +74,13 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
         for at, node in group.nodes.items()
         if node.promise is not None and not node.is_sealed
     ]
+    # ACL LOAD restores a term's user from a file that ACL SAVE wrote.
+    actions += [
+        Repair(f"{at} has {user} without leading that term", at, [("ACL", "DELUSER", user)], 0.0)
+        for at, node in group.nodes.items()
+        for user in node.users
+        if not node.leads or user != user_of(node.stamp.term)
+    ]
     may_change = not group.awaited and not lacks_most_disks(group, choice)
     for node in group.nodes.values():
         if node.is_failing_over and node.source:

@@ -1,0 +1,39 @@
+"""A guard's response to users and passwords that an operator has changed."""
+
+import contextlib
+
+import pytest
+
+from ddq.node.config import Directives
+from ddq.node.sentinels import Sentinels
+from ddq.node.terms.access import Access
+from ddq.node.terms.advice import problem
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.membership import group_of
+from ddq.node.terms.observer import Observer
+from ddq.node.terms.plan import plan
+from ddq.node.terms.state import user_of
+from tests.node.terms.test_commands import new_store, start, state
+
+__all__ = ["start"]
+pytestmark = pytest.mark.slow
+
+
+async def test_only_the_leader_of_a_term_keeps_its_user(start):
+    nodes = leader, replica, _ = await new_store(start)
+    strays = {leader: user_of(0), replica: user_of(1)}
+    for node, user in strays.items():
+        await node("ACL", "SETUSER", user, "on")
+    group = group_of([await state(node) for node in nodes], (), None)
+    repairs = plan(group, Choice(leader.address), "default")
+    assert [(each.node, *each.commands) for each in repairs] == [
+        (node.address, ("ACL", "DELUSER", user)) for node, user in strays.items()
+    ]
+
+
+async def test_a_guard_that_no_node_admits_says_so(start):
+    node = await start()
+    await node("CONFIG", "SET", "requirepass", "new")
+    access = Access(Directives("", "old"), None, Sentinels([], "mymaster"), (None, None))
+    with contextlib.closing(Observer(access, [node.address], node.address)) as observer:
+        assert "rejects the login" in problem(observer, *await observer.observe())
