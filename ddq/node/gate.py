@@ -10,6 +10,7 @@ process then keeps the node's guard running.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 import os
@@ -97,7 +98,7 @@ class Gate:
             needs_guard = asyncio.run(self._run(server_pid))
             status = 0
             if needs_guard and self.terms:
-                keep(server_pid, self.terms.new_guard)
+                keep(server_pid, self.terms.guard)
         except (OSError, redis.exceptions.RedisError) as error:
             _log.error(
                 "stopping the data node, because its port cannot be opened: %(error)s. The node "
@@ -128,14 +129,16 @@ class Gate:
         )
 
         async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            await protocol.respond(
-                reader,
-                writer,
-                password=self.directives.password,
-                handle=startup.handle,
-                hear=startup.hear if startup.is_listening else None,
-                problem=startup.problem,
-            )
+            # Python 3.11 logs a traceback for a handler that the end of the loop cancels.
+            with contextlib.suppress(asyncio.CancelledError):
+                await protocol.respond(
+                    reader,
+                    writer,
+                    password=self.directives.password,
+                    handle=startup.handle,
+                    hear=startup.hear if startup.is_listening else None,
+                    problem=startup.problem,
+                )
 
         context = self.tls.server_context() if self.tls else None
         responders = [

@@ -16,12 +16,13 @@ from pathlib import Path
 
 import redis.exceptions
 
-from ddq.node.config import NAME, Directives, quoted
+from ddq.node.config import Directives, quoted
 from ddq.node.decision import Follow
 from ddq.node.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S
 from ddq.node.terms.access import Access, RejectedError
 from ddq.node.terms.change import detach, promise_settings, seal
+from ddq.node.terms.first_sync import watch_first_sync
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.link import Link, LinkError, split_address
 from ddq.node.terms.observer import Observer, guard_name
@@ -78,7 +79,7 @@ class Joining:
             # The server may have begun to load a master's data.
             with contextlib.suppress(redis.exceptions.RedisError):
                 has_stamp = bool(await server.call("HGET", TERM, "members"))
-            with contextlib.closing(Observer(self.access, set(self.peers) - {self.own})) as others:
+            with contextlib.closing(Observer(self.access, self.peers)) as others:
                 while not ((has_stamp or may_discard()) and (await others.observe())[0].has_terms):  # noqa: ASYNC110
                     await asyncio.sleep(ASK_INTERVAL_S)
             self.promise = 0
@@ -137,12 +138,12 @@ class Joining:
                 {"user": user},
             )
 
-    def new_guard(self, is_first: bool) -> Guard:
-        """Return a guard for this node."""
-        # The passwords may have changed since the node started.
+    async def guard(self, is_first: bool) -> None:
+        """Guard this node until cancelled. ``is_first`` is false for a restarted guard."""
         self.access.recall()
-        with contextlib.suppress(OSError):
-            current = Directives.of_file(self.data / NAME)
-            self.access.learn([current.password, current.default_password])
         self.access.client_name = guard_name(self.own, self.peers)
-        return Guard(Observer(self.access, self.peers, self.own), forced=self.forced and is_first)
+        guard = Guard(Observer(self.access, self.peers, self.own), forced=self.forced and is_first)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(guard.run())
+            if self.promise is not None:
+                group.create_task(watch_first_sync(self.access, self.own, self.data))

@@ -13,10 +13,11 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Callable
-from typing import NoReturn
+from collections.abc import Callable, Coroutine
+from typing import Any, NoReturn, TypeAlias
 
-from ddq.node.terms.guard import Guard
+RunGuard: TypeAlias = Callable[[bool], Coroutine[Any, Any, None]]
+"""Runs a guard until cancelled. The argument is true for the node's first guard."""
 
 _POLL_S = 0.2
 _RESTART_S = 1.0
@@ -24,12 +25,8 @@ _RESTART_S = 1.0
 _log = logging.getLogger(__name__)
 
 
-def keep(server_pid: int, new_guard: Callable[[bool], Guard]) -> None:
-    """Keep a guard running until the server has exited.
-
-    Args:
-        new_guard: creates the guard, in the child. Its argument is true for the first guard.
-    """
+def keep(server_pid: int, run_guard: RunGuard) -> None:
+    """Keep a guard running until the server has exited."""
     # Leave the data folder, so that its disk can be unmounted as soon as the server has exited.
     os.chdir("/")
     # The garbage collector would otherwise copy the memory that both processes share.
@@ -43,7 +40,7 @@ def keep(server_pid: int, new_guard: Callable[[bool], Guard]) -> None:
             time.sleep(_RESTART_S)
             continue
         if pid == 0:
-            _run(server_pid, new_guard, is_first=is_first)
+            _run(server_pid, run_guard, is_first=is_first)
         while (ended := os.waitpid(pid, os.WNOHANG))[0] == 0 and os.getppid() == server_pid:
             time.sleep(_POLL_S)
         if ended[0] == 0:
@@ -58,9 +55,9 @@ def keep(server_pid: int, new_guard: Callable[[bool], Guard]) -> None:
         is_first = False
 
 
-def _run(server_pid: int, new_guard: Callable[[bool], Guard], *, is_first: bool) -> NoReturn:
+def _run(server_pid: int, run_guard: RunGuard, *, is_first: bool) -> NoReturn:
     async def until_exited() -> None:
-        task = asyncio.create_task(new_guard(is_first).run())
+        task = asyncio.create_task(run_guard(is_first))
         # Watch the server here too, in case the keeper is killed.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             while not (await asyncio.wait([task], timeout=_RESTART_S))[0]:

@@ -12,7 +12,7 @@ from functools import partial
 from ddq.node.terms.access import Access
 from ddq.node.terms.choice import Choice, combine, read_choice
 from ddq.node.terms.link import LinkError, checked
-from ddq.node.terms.membership import Group, group_of
+from ddq.node.terms.membership import NODES_MIN_COUNT, Group, group_of
 from ddq.node.terms.poller import Poller
 from ddq.node.terms.state import NodeState, read_state
 
@@ -69,13 +69,18 @@ class Observer:
         while True:
             group = group_of(states.values(), self.peers or asked, self.own)
             if states:
-                self._members = group.stamp.members
+                self._members = self._to_query(group.stamp.members)
             if asked >= set(self._members):
                 break
             states = await self.nodes.poll(asked := {*asked, *self._members})
         for node in group.nodes.values():
             self.access.learn([node.config["masterauth"], node.config["requirepass"]])
         return group, choice
+
+    def _to_query(self, members: Collection[str]) -> Collection[str]:
+        # A store at entirely new addresses may be a copy, and must leave its original alone.
+        has_moved = len(self.peers) >= NODES_MIN_COUNT and set(members).isdisjoint(self.peers)
+        return () if has_moved else members
 
     def cause(self, address: str, group: Group) -> str:
         """Return why a member is missing from the group, as the rest of a sentence about it."""
