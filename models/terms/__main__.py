@@ -1,0 +1,44 @@
+"""``python -m models.terms``: searches for a schedule that loses a confirmed write.
+
+Exit status: 0: there is none within the bounds; 1: one was found, and is printed; 2: the limit on
+states was reached before the search was complete.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from models.terms.search import search
+from models.terms.state import RULES, Model
+
+
+def main(words: list[str] | None = None) -> int:
+    """Run the search that the command line describes, and return the exit status."""
+    parser = argparse.ArgumentParser(prog="python -m models.terms", description=__doc__)
+    for flag, default, meaning in (
+        ("--terms", 2, "the highest term"),
+        ("--writes", 2, "the number of writes"),
+        ("--restarts", 0, "the number of restarts"),
+        ("--guards", 1, "the number of concurrent guards"),
+    ):
+        parser.add_argument(
+            flag, type=int, choices=range(10), metavar="0-9", default=default, help=meaning
+        )
+    rules = "; ".join(f"{name}: {meaning}" for name, meaning in RULES.items())
+    parser.add_argument(
+        "--without", choices=RULES, metavar="RULE", help=f"the rule to leave out. {rules}"
+    )
+    parser.add_argument("--states", type=int, default=2_000_000, help="the limit on states")
+    options = parser.parse_args(words)
+    model = Model(options.terms, options.writes, options.restarts, options.guards, options.without)
+    found = search(model, options.states)
+    for line in found.schedule:
+        print(line)
+    end = "a write is lost" if found.schedule else "holds" if found.exhausted else "not finished"
+    print(f"{end}: {found.states_count:,} states")
+    return 1 if found.schedule else 0 if found.exhausted else 2
+
+
+if __name__ == "__main__":
+    sys.exit(main())
