@@ -89,14 +89,14 @@ class TermChange:
         """
         locked = self._enough(await self._on_each(nodes, self._lock))
         term = self._next_term(locked)
-        # A held newcomer promises the number that was skipped, which has no leader.
-        terms = {at: term - (at in locked.held) for at in locked.nodes}
+        # A held newcomer promises 0, the only number that no other guard can give to a term.
+        terms = {at: 0 if at in locked.held else term for at in locked.nodes}
         fenced = self._enough(
             await self._on_each(locked.nodes.values(), lambda n: self._fence(n, terms[n.address]))
         )
         if fenced.members.keys() != locked.members.keys() or set(fenced.held) - set(locked.held):
             raise ChangeError("the members changed meanwhile")
-        best = self._furthest(fenced)
+        best = self._furthest(fenced, locked.master_without_terms)
         joined = {at: node for at, node in fenced.nodes.items() if node.promise == term}
         try:
             if best.address not in joined:
@@ -125,7 +125,7 @@ class TermChange:
         last = max(group.stamp.term, *(node.promise or 0 for node in group.nodes.values()))
         if self.forced:
             return (last // FORCED_STEP + 1) * FORCED_STEP
-        return last + 1 + bool(group.held)
+        return last + 1
 
     async def _fence(self, node: NodeState, term: int) -> NodeState:
         settings = promise_settings(term, node.config["masterauth"])
@@ -144,7 +144,7 @@ class TermChange:
         self._calls[node.address] = checked(replies)[-1]
         return await self._run(node)
 
-    def _furthest(self, group: Group) -> NodeState:
+    def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:
         if self.forced and self.wanted:
             return group.nodes[self.wanted]
         # An intact majority has every confirmed write. A restarted node can be further only by
@@ -154,6 +154,9 @@ class TermChange:
             group.nodes.values(),
             key=lambda node: (
                 node.stamp.term,
+                # A failover may have followed an interrupted first change. The old master's
+                # unconfirmed writes can then outnumber the new master's confirmed writes.
+                node.address == master_without_terms,
                 node.address in preferred,
                 node.stamp.count,
                 self._calls[node.address],

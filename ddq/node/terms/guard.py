@@ -18,6 +18,7 @@ from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
 from ddq.node.terms.plan import Action, Change, Repair, plan
+from ddq.store.term import is_majority
 
 CALM_INTERVAL_S = 0.5
 BUSY_INTERVAL_S = 0.1
@@ -102,9 +103,12 @@ class Guard:
         return sorted({own, *group.nodes}, key=lambda at: (at != choice.named, at)).index(own)
 
     async def _is_worthwhile(self, change: Change, group: Group) -> bool:
-        """Return False for a change that would only drop the clients' connections."""
+        """Return False for a change that lacks guards, or would only drop connections."""
         if not group.has_terms:
             return not await unguarded(group)
+        if not group.stamp.members and not self._forced:
+            # A first term takes its members from --peers, which are outdated on a replaced host.
+            return is_majority(group.members.keys() - await unguarded(group), group.members)
         for address in change.joining:
             try:
                 checked(await group.nodes[address].link.send(("CONFIG", "REWRITE")))

@@ -64,6 +64,15 @@ class Group:
         """Return whether any node has made a promise."""
         return any(node.promise is not None for node in self.nodes.values())
 
+    @property
+    def master_without_terms(self) -> str | None:
+        """Return the master that a majority copies, if that master has made no promise."""
+        for at, node in self.nodes.items():
+            is_master = node.promise is None and node.source is None
+            if is_master and is_majority({at, *node.replicas}, self.members):
+                return at
+        return None
+
     def is_whole(self, master: str | None) -> bool:
         """Return whether this node is a master, and every other member is in sync with it."""
         if master is None or master not in self.nodes or self.nodes.keys() != self.members.keys():
@@ -90,7 +99,9 @@ def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | Non
     with_stamp = [at for at, node in nodes.items() if node.stamp.term == stamp.term]
     is_committed = all(members.values()) or is_majority(with_stamp, members)
     proposed = {at: members.get(at, "") for at in sorted(peers)}
-    proposes = own is not None and own not in members and nodes.keys() <= proposed.keys()
+    # A replaced host that returns with its data would displace its successor during any cut.
+    is_new = own is not None and own in nodes and own not in nodes[own].stamp.members
+    proposes = is_new and own not in members and nodes.keys() <= proposed.keys()
     if not members or (proposes and _has_moved(nodes, proposed)):
         members, is_committed = proposed, True
     elif proposes and is_committed and _may_replace(members, proposed, nodes):

@@ -64,7 +64,9 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
         # An empty node without --peers has not heard of the other nodes yet.
         return []
     if not group.has_terms:
-        is_due = group.stamp.enabled and group.is_whole(choice.named) and not choice.is_promoting
+        # A guard that reaches only nodes without the request would release their new promises.
+        is_enabled = all(node.stamp.enabled for node in group.nodes.values())
+        is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
         return [Change("terms were enabled", choice.named)] if is_due else []
     if _may_release(group):
         promised = (node for node in group.nodes.values() if node.promise is not None)
@@ -96,7 +98,9 @@ def lacks_most_disks(group: Group, choice: Choice) -> bool:
 
     Their disks may only have failed to mount, and would be overwritten when they return.
     """
-    empty = [at for at, node in group.nodes.items() if not node.promise and not node.stamp.store]
+    newcomers = {at for at, run_id in group.stamp.members.items() if not run_id}
+    blank = {at for at, node in group.nodes.items() if not node.promise and not node.stamp.store}
+    empty = blank - newcomers
     return group.stamp.term > 0 and is_majority(empty, group.members) and choice.named in empty
 
 
