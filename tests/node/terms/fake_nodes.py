@@ -1,0 +1,182 @@
+"""An in-memory data node, with the commands that guards send and with replication in steps."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import deque
+from dataclasses import dataclass, field, replace
+
+from redis.exceptions import ResponseError
+
+from ddq.node.terms.change import CALLS, STAMP
+from ddq.store.term import Stamp
+
+PASSWORD = "shared"
+_PASSWORD_RULE = f"#{hashlib.sha256(PASSWORD.encode()).hexdigest()}"
+
+
+@dataclass(frozen=True)
+class Data:
+    """The data of a node at one replication offset."""
+
+    stamp: Stamp = field(default_factory=Stamp)
+    writes: tuple[int, ...] = ()
+    offset: int = 0
+
+
+@dataclass(eq=False)
+class Stream:
+    """A replication link. Data in flight can still arrive after the master has closed its end."""
+
+    master: FakeNode
+    replica: str
+    user: str
+    in_flight: deque[Data]
+    acknowledged: int = -1
+
+    @property
+    def is_up(self):
+        return self in self.master.streams and self.acknowledged >= 0
+
+
+def encoded(words):
+    return [str(word).encode() for word in words]
+
+
+class FakeNode:
+    """One server process. A restart makes a new object.
+
+    Attributes:
+        history: every version of the data that the node's disk has had; the last is current.
+        saved_user: the ``masteruser`` in the configuration file.
+        waiting: the data as of each write whose server is in WAIT.
+    """
+
+    def __init__(self, address, run_id, history, user, min_replicas_count):
+        self.address, self.run_id, self.history, self.saved_user = address, run_id, history, user
+        self.config = {
+            "masteruser": user,
+            "masterauth": PASSWORD,
+            "requirepass": PASSWORD,
+            "min-replicas-to-write": str(min_replicas_count),
+        }
+        self.users = {"default": {"on", _PASSWORD_RULE, *(["+psync"] if user == "default" else [])}}
+        self.source = f"{address.split(':')[0]}:0"
+        self.upstream, self.streams = None, []
+        self.clients, self.waiting = [], []
+        self.is_failing_over = False
+
+    @property
+    def data(self):
+        return self.history[-1]
+
+    @property
+    def is_writable(self):
+        needed_count = int(self.config["min-replicas-to-write"])
+        return not self.source and sum(each.is_up for each in self.streams) >= needed_count
+
+    def append(self, **changes):
+        self.history.append(replace(self.data, offset=self.data.offset + 1, **changes))
+        for stream in self.streams:
+            stream.in_flight.append(self.data)
+
+    def point_at(self, source):
+        if source != self.source:
+            self.drop_upstream()
+            self.source, self.streams = source, []
+
+    def drop_upstream(self):
+        if self.upstream and self.upstream in self.upstream.master.streams:
+            self.upstream.master.streams.remove(self.upstream)
+        self.upstream = None
+
+    def log_in(self, master):
+        user = self.config["masteruser"]
+        if not master.source and {"on", "+psync", _PASSWORD_RULE} <= master.users.get(user, set()):
+            self.upstream = Stream(master, self.address, user, deque([master.data]))
+            master.streams.append(self.upstream)
+
+    def execute(self, client, command):
+        """Run one command, and return its reply."""
+        name, *words = map(str, command)
+        if name == "MULTI":
+            client.queued = []
+        elif name == "EXEC":
+            queued, client.queued = client.queued, None
+            return [self.execute(client, each) for each in queued]
+        elif client.queued is not None:
+            client.queued.append(command)
+        elif (reply := getattr(self, f"_{name.lower()}")(client, *words)) is not None:
+            return reply
+        return b"OK"
+
+    def _info(self, client, *sections):
+        host, _, port = (self.source or "").partition(":")
+        failover = "failover-in-progress" if self.is_failing_over else "no-failover"
+        lines = [
+            f"run_id:{self.run_id}",
+            f"role:{'slave' if self.source else 'master'}",
+            f"master_host:{host}",
+            f"master_port:{port}",
+            f"master_link_status:{'up' if self.upstream and self.upstream.is_up else 'down'}",
+            f"master_failover_state:{failover}",
+        ]
+        for index, stream in enumerate(each for each in self.streams if each.is_up):
+            host, port = stream.replica.split(":")
+            lines.append(f"slave{index}:ip={host},port={port},state=online,offset=0,lag=0")
+        return "\r\n".join(lines).encode()
+
+    def _hgetall(self, client, key):
+        return [] if self.data.stamp.enabled is None else encoded(self.data.stamp.words())
+
+    def _config(self, client, verb, *words):
+        if verb == "GET":
+            return encoded(word for name in words for word in (name, self.config[name]))
+        if verb == "REWRITE":
+            self.saved_user = self.config["masteruser"]
+        self.config.update(zip(words[::2], words[1::2], strict=True))
+        return None
+
+    def _acl(self, client, verb, user=None, *rules):
+        if verb == "LIST":
+            return encoded(f"user {name} {' '.join(has)}" for name, has in self.users.items())
+        if verb == "DRYRUN":
+            return b"OK" if "+psync" in self.users[user] else b"no permission"
+        if verb == "DELUSER":
+            self.users.pop(user, None)
+            self.streams = [stream for stream in self.streams if stream.user != user]
+        else:
+            denied = {f"+{rule[1:]}" for rule in rules if rule.startswith("-")}
+            self.users[user] = {*self.users.get(user, ()), *rules} - denied
+        return None
+
+    def _client(self, client, *words):
+        match words:
+            case ("LIST", "TYPE", "normal"):
+                return "\n".join(f"id=1 name={each.name}" for each in self.clients).encode()
+            case ("KILL", "TYPE", "normal"):
+                self.clients, self.waiting = [client], []
+            case ("KILL", "TYPE", "replica"):
+                self.streams = []
+            case _:
+                assert words == ("UNPAUSE",)
+        return None
+
+    def _replicaof(self, client, host, port):
+        if self.is_failing_over:
+            return ResponseError("REPLICAOF not allowed while failing over.")
+        return self.point_at(None if host == "NO" else f"{host}:{port}")
+
+    def _failover(self, client, abort):
+        if not self.is_failing_over:
+            return ResponseError("No failover in progress.")
+        self.is_failing_over = False
+        return self.point_at(None)
+
+    def _eval(self, client, script, *words):
+        if script == CALLS:
+            return [0, len(self.data.writes), 0, 0]
+        assert script == STAMP
+        if not self.is_writable:
+            return ResponseError("READONLY or NOREPLICAS")
+        return self.append(stamp=Stamp.parse(encoded(words[2:])))
