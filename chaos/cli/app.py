@@ -79,7 +79,7 @@ def check(  # noqa: PLR0917 - typer calls it by name
         int | None,
         typer.Option(
             help="Maximum lateness after a fault (promise G6); normally the leader lease + "
-            "settling time + 2 s."
+            "2 s, plus the settling time without terms."
         ),
     ] = None,
 ) -> None:

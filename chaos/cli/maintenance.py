@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -18,6 +19,7 @@ from chaos.faults import Mode
 from chaos.history.reader import BadHistoryError
 from chaos.measure.failover_latency import Measured, latency
 from chaos.measure.outages import failures
+from chaos.plan.plan import NO_TERMS
 from chaos.report.terminal import show
 from chaos.runner.errors import leaves
 from chaos.runner.folders import new_folder
@@ -38,6 +40,8 @@ def run_procedure(procedure: Procedure, plan: ProcedurePlan, console: Console) -
     Returns:
         The run's folder.
     """
+    if procedure.sharded or procedure.previous:
+        plan = replace(plan, variant=(NO_TERMS,))
     folder = new_folder(plan)
     console.print(f"[bold]{plan.name}[/]  [dim]{folder}[/]", soft_wrap=True, highlight=False)
     problems: list[str] = []

@@ -34,12 +34,12 @@ from chaos.faults import Mode
 from chaos.history.run_folder import Run
 from chaos.plan.features import FEATURES, GENERATED_FEATURES, STORM_FEATURES
 from chaos.plan.generator import ROUND, complete, generate, round_seeds, with_quick_cluster
-from chaos.plan.plan import RunPlan, read_plan
+from chaos.plan.plan import NO_TERMS, RunPlan, read_plan
 from chaos.plan.preflight import untestable
 from chaos.plan.scenarios.catalogue import CORE, EXPLORATORY, REGRESSION, SMOKE, STORM, scenario
 from chaos.plan.scenarios.scenario import DEFAULT_MODE
 from chaos.plan.user_config import Setup, read_setup
-from chaos.plan.variants import with_variant
+from chaos.plan.variants import with_rule, with_variant
 from chaos.runner.campaign import exit_code, run_all, show_counts, show_unreached, show_whole
 from chaos.runner.deployment import choose_backend
 from chaos.runner.drills import run_drills
@@ -58,7 +58,8 @@ Variant = Annotated[
     str | None,
     typer.Option(
         help=f"Features to enable: plain for none, or some of {', '.join(FEATURES)}. Default: "
-        "chosen by the seed. The scenario exploratory also accepts "
+        f"chosen by the seed. {NO_TERMS} starts the store without terms. "
+        "The scenario exploratory also accepts "
         f"{', '.join(GENERATED_FEATURES)}, and storm {', '.join(STORM_FEATURES)}."
     ),
 ]
@@ -385,10 +386,16 @@ def replay(
     durability: Durability = None,
     verbose: Verbose = False,
     cluster: SavedCluster = None,
+    terms: Annotated[
+        bool | None,
+        typer.Option(help="Whether the store has terms. Default: the same as in the saved run."),
+    ] = None,
 ) -> None:
     """Repeat a saved run with the same faults, seed and settings."""
     plan = read_plan(Run(folder).schedule)
     plan = replace(plan, mode=durability or plan.mode, cluster=cluster or plan.cluster)
+    if terms is not None:
+        plan = with_rule(plan.with_terms(terms))
     raise typer.Exit(exit_code(run_all([plan], Console(), verbose=verbose)))
 
 

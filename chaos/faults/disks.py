@@ -6,6 +6,7 @@ import contextlib
 from typing import cast
 
 from chaos.clusters import Cluster, Disk, FullDisk, Kill, NodeKind, StoreNode
+from chaos.clusters.process.sentinel import has_terms
 from chaos.clusters.resp import ReplyError, as_info
 from chaos.eventually import eventually
 from chaos.faults.model import (
@@ -72,7 +73,9 @@ class ReturnFault:
             raise DidNotHappenError(f"{self._node.name} had nothing to lose")
         if not (self._was_master and self._guarded):
             return {}
-        new = await self._cluster.wait_for_master(self._node, FAILOVER_TIMEOUT_S)
+        # With terms, a node that the Sentinels still name leads again once it has copied the data.
+        old = None if has_terms(self._cluster) else self._node
+        new = await self._cluster.wait_for_master(old, FAILOVER_TIMEOUT_S)
         return {"old_master": self._node.name, "new_master": new.name}
 
     async def heal(self) -> None:

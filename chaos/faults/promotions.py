@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from chaos.clusters import Cut, NodeKind, Partition, Role, StoreNode
-from chaos.clusters.process.sentinel import MASTER_NAME
+from chaos.clusters.process.sentinel import MASTER_NAME, SentinelCluster
 from chaos.eventually import eventually
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
 from chaos.faults.targets import named_master, nodes, on_host, one
@@ -43,7 +43,7 @@ class ManualPromotionFault:
         return {}
 
     async def heal(self) -> None:
-        """Do nothing: the Sentinels must repair the roles."""
+        """Do nothing: the guards or the Sentinels must repair the roles."""
 
 
 class LaggingFailoverFault:
@@ -80,7 +80,9 @@ class LaggingFailoverFault:
         await self._cluster.command(sentinel, "SENTINEL", "FAILOVER", MASTER_NAME)
 
         async def is_promoted() -> bool:
-            return await self._cluster.role(node) is Role.MASTER
+            # A guard may demote the node before the harness has seen its role.
+            named = await cast("SentinelCluster", self._cluster).named_by(sentinel)
+            return named == node or await self._cluster.role(node) is Role.MASTER
 
         problem = f"{sentinel.name} did not promote {node.name}"
         await eventually(is_promoted, _PROMOTION_TIMEOUT_S, problem, error=DidNotHappenError)

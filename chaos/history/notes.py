@@ -33,6 +33,7 @@ class RunNote(Value):
         replicas: how many replicas each master is configured to have; -1: not known.
         one_master: all shards are known to share one master, and therefore its outages.
         down_after_ms: the silence after which the store replaces a master; 0: not known.
+        terms: whether the store uses terms during the whole run.
     """
 
     wall_ms: int = 0
@@ -45,6 +46,7 @@ class RunNote(Value):
     replicas: int = -1
     one_master: bool = False
     down_after_ms: int = 0
+    terms: bool = False
 
 
 class FaultNote(Value):
@@ -69,7 +71,7 @@ class RoleNote(Value):
     role: Literal["master", "replica", "sentinel", "down", "unknown"]
 
 
-NodeState = Literal["master", "replica", "stopped", "paused", "unknown"]
+NodeState = Literal["master", "promoted", "replica", "stopped", "paused", "unknown"]
 
 
 class NodeNote(Value):
@@ -78,7 +80,8 @@ class NodeNote(Value):
     The event's process is the node's name. Only a node that answered has the last three attributes.
 
     Attributes:
-        state: the role that the node reported, or else the state of its process.
+        state: the role that the node reported, or else the state of its process. With terms, a
+            master that leads no term is only "promoted".
         run_id: changes when the node restarts.
         links: a master's online replicas, or the master to which a replica is connected.
         last_write_ms: the store's time of the node's newest write to a recorded topic.

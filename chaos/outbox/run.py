@@ -71,7 +71,12 @@ async def run_outbox(
         evidence.faults.append(fault)
         say(f"{time.strftime('%X')} {victim}: {fault}")
 
-    cluster = SentinelCluster(folder=folder / "store", down_after_ms=plan.down_after_ms)
+    cluster = SentinelCluster(
+        folder=folder / "store",
+        down_after_ms=plan.down_after_ms,
+        as_shipped=True,
+        terms=plan.has_terms,
+    )
     system = ProcessSystem(cluster, folder / "ddq", SystemOptions(plan.mode, apis=2, schedulers=1))
     env = {
         "DDQ_ADDRESS": f"ipv4:{','.join(system.addresses)}",

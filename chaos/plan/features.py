@@ -22,7 +22,7 @@ GENERATED_FEATURES = (
 )
 """These features rule out some faults, so only runs with generated faults can have them."""
 BEYOND = "beyond"
-"""A storm also draws faults that its durability does not promise to survive."""
+"""A storm without terms draws the faults of a storm with terms, which it need not survive."""
 FIVE_HOSTS = "five-hosts"
 STORM_FEATURES = (BEYOND, FIVE_HOSTS)
 REQUEST_AGE_MS = 16_000

@@ -21,7 +21,6 @@ from chaos.faults import kind as kind_named
 from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS, Topology
 from chaos.faults.nemesis import Schedule, Step, draw
 from chaos.plan.features import (
-    BEYOND,
     ONE_SCHEDULER,
     SIGNALS_ONLY,
     STRONGER_DEFAULT,
@@ -30,9 +29,9 @@ from chaos.plan.features import (
 )
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import can_inject
-from chaos.plan.scenarios.catalogue import EXPLORATORY, STORM
+from chaos.plan.scenarios.catalogue import EXPLORATORY, STORM, scenario
 from chaos.plan.scenarios.scenario import Possible, works_despite
-from chaos.plan.variants import PLAIN, with_variant
+from chaos.plan.variants import PLAIN, with_rule, with_variant
 from chaos.workloads import OPERATORS, REMINDERS, RETRIES, WORKLOADS
 
 ROUND = 6
@@ -203,18 +202,10 @@ def complete(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
     """
     if plan.scenario == EXPLORATORY.name:
         return generate(plan, mode, variant)
-    if plan.scenario == STORM.name:
-        is_beyond = BEYOND in (variant or "").split(",")
-        storm = replace(
-            STORM,
-            duration_s=plan.duration_s,
-            beyond=is_beyond,
-            leader_lease_ms=plan.leader_lease_ms,
-        )
-        drawn = storm.schedule(
-            plan.seed, plan.down_after_ms, plan.mode, partial(_is_playable, plan)
-        )
-        plan = replace(plan, schedules=(drawn,))
+    # The faults depend on the features that were asked for, and then rule out other features.
+    asked = with_rule(replace(plan, variant=tuple((variant or PLAIN).split(","))))
+    schedules = scenario(plan.scenario).planned(asked, partial(_is_playable, plan))
+    plan = replace(plan, schedules=schedules)
     return with_variant(plan, variant)
 
 
@@ -235,7 +226,7 @@ def playable(plan: RunPlan) -> RunPlan:
     A run saves only the schedules that it has started, so the saved plan of a run that failed
     before its first fault has none.
     """
-    if plan.scenario in {EXPLORATORY.name, STORM.name} and not plan.schedules:
+    if scenario(plan.scenario).plans_ahead and not plan.schedules:
         return complete(plan, plan.mode, ",".join(plan.variant) or PLAIN)
     return plan
 
@@ -263,7 +254,9 @@ def generate(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
     dealt = tuple(hand.features if variant is None else variant.split(","))
     plan = replace(plan, variant=dealt)
     plan = with_variant(replace(plan, schedules=tuple(_schedules(plan, hand))), variant)
-    return plan if variant is not None else replace(plan, variant=(*dealt, *plan.variant))
+    return (
+        plan if variant is not None else with_rule(replace(plan, variant=(*dealt, *plan.variant)))
+    )
 
 
 def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import msgspec
@@ -15,9 +15,11 @@ from chaos.faults.nemesis import Schedule
 from chaos.history.reader import BadHistoryError
 from chaos.plan.user_config import Setup
 
+NO_TERMS = "no-terms"
+"""The feature of a run whose store keeps the timing rule."""
 SETTLING_S = 1.8
 """The settling time: for this long after a failover, a QUORUM write waits for all replicas instead
-of a majority; see docs/adr/012."""
+of a majority, unless the store has terms; see docs/adr/012."""
 RECOVERY_MARGIN_S = 2.0
 TAKEOVER_MARGIN_S = 1.0
 """How long a standby scheduler may take to become leader after the old leader's lease expires."""
@@ -72,10 +74,22 @@ class RunPlan:
             f"{f' {self.setup.flags}' if self.setup else ''}"
         )
 
+    @property
+    def has_terms(self) -> bool:
+        """Return whether the store starts with terms."""
+        return NO_TERMS not in self.variant
+
+    def with_terms(self, terms: bool) -> RunPlan:
+        """Return the same plan for a store with terms, or for a store without terms."""
+        if terms == self.has_terms:
+            return self
+        others = tuple(name for name in self.variant if name != NO_TERMS)
+        return replace(self, variant=others if terms else (*others, NO_TERMS))
+
     def bounds(self) -> Bounds:
         """Return the checker's limits. Recovery may take the leader lease + settling time + 2 s."""
         lease_s = self.leader_lease_ms / 1_000
-        recovery_s = lease_s + SETTLING_S + RECOVERY_MARGIN_S
+        recovery_s = lease_s + (0.0 if self.has_terms else SETTLING_S) + RECOVERY_MARGIN_S
         takeover_s = lease_s + TAKEOVER_MARGIN_S
         own = (self.setup.ddq if self.setup else None) or {}
         return Bounds(
@@ -87,13 +101,14 @@ class RunPlan:
 
 
 class _Saved(msgspec.Struct):
-    """The format of schedule.json."""
+    """The format of schedule.json. Releases before terms did not write ``terms``."""
 
     command: str
     run: dict[str, object]
     gates: dict[str, float]
     bounds: Bounds
     faults: list[dict[str, object]]
+    terms: bool = False
 
 
 def save_plan(
@@ -126,6 +141,7 @@ def save_plan(
         dict(gates),
         plan.bounds(),
         [json.loads(schedule.to_json()) for schedule in played],
+        plan.has_terms,
     )
     path.write_bytes(msgspec.json.format(msgspec.json.encode(saved)) + b"\n")
 
@@ -143,7 +159,7 @@ def read_plan(path: Path) -> RunPlan:
         run["mutation"] = run.pop("bug", "")
         run["setup"] = msgspec.convert(run.get("setup"), Setup | None)
         run["variant"] = msgspec.convert(run.get("variant", ()), tuple[str, ...])
-        return RunPlan(**run, schedules=schedules)  # type: ignore[arg-type]
+        return RunPlan(**run, schedules=schedules).with_terms(saved.terms)  # type: ignore[arg-type]
     except (OSError, KeyError, TypeError, ValueError) as error:
         raise BadHistoryError(f"{path}: no plan that can be replayed: {error}") from None
 
@@ -156,4 +172,4 @@ def saved_bounds(path: Path) -> Bounds:
         return Bounds()
 
 
-__all__ = ["RunPlan", "read_plan", "save_plan", "saved_bounds"]
+__all__ = ["NO_TERMS", "RunPlan", "read_plan", "save_plan", "saved_bounds"]

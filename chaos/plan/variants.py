@@ -9,8 +9,9 @@ from pathlib import Path
 from chaos.clusters import Ability, NotAvailableError
 from chaos.faults import kind
 from chaos.faults.model import PROCESS_TARGETS
+from chaos.mutants import WITHOUT_TERMS
 from chaos.plan.features import FEATURES, ONE_SCHEDULER, REQUEST_AGE_MS, server_mode
-from chaos.plan.plan import RunPlan
+from chaos.plan.plan import NO_TERMS, RunPlan
 from chaos.plan.scenarios.catalogue import scenario
 from chaos.systems.ddq.options import SystemOptions
 from chaos.workloads import LONG_TIMEOUTS, find_workload
@@ -32,16 +33,23 @@ def with_variant(plan: RunPlan, asked: str | None = None) -> RunPlan:
     if asked is None:
         rng = random.Random(f"variant/{plan.scenario}/{plan.seed}")
         drawn = [name for name in FEATURES if rng.random() < FEATURE_SHARE and not plan.setup]
-        return replace(plan, variant=tuple(name for name in drawn if name not in conflicts))
+        return with_rule(replace(plan, variant=tuple(n for n in drawn if n not in conflicts)))
     names = () if asked == PLAIN else tuple(asked.split(","))
-    known = scenario(plan.scenario).features
+    known = (*scenario(plan.scenario).features, NO_TERMS)
     for name in names:
         if name not in known:
             choices = ", ".join(known)
             raise NotAvailableError(f"--variant has no {name!r}; give {PLAIN} or some of {choices}")
         if name in conflicts:
             raise NotAvailableError(f"{plan.scenario} cannot run with {name}: {conflicts[name]}")
-    return replace(plan, variant=names)
+    return with_rule(replace(plan, variant=names))
+
+
+def with_rule(plan: RunPlan) -> RunPlan:
+    """Add ``no-terms`` if the plan's topology, settings or mutation need the timing rule."""
+    needs = scenario(plan.scenario).needs(plan)
+    is_excluded = needs.sharded or needs.endpoint or (plan.setup and not plan.setup.allows_terms)
+    return plan.with_terms(False) if is_excluded or plan.mutation in WITHOUT_TERMS else plan
 
 
 def _conflicts(plan: RunPlan) -> dict[str, str]:

@@ -245,6 +245,8 @@ def _cluster(
     }
     if not needs.sharded:
         options |= {"data_nodes": needs.hosts_count, "sentinels": needs.hosts_count}
+        # A managed service has no terms, and an upgrade starts from a store without them.
+        options["terms"] = plan.has_terms and not (needs.endpoint or needs.previous)
         if plan.setup:
             options |= {"store_lines": plan.setup.store, "sentinel_settings": plan.setup.sentinel}
         return backend.cluster(

@@ -10,9 +10,10 @@ from rich.table import Table
 
 from chaos.faults import Mode
 from chaos.mutants.registry import MUTATIONS, SeededMutation, find_mutation
-from chaos.plan.generator import generate, round_seeds
+from chaos.plan.generator import complete, generate, round_seeds
 from chaos.plan.plan import RunPlan
 from chaos.plan.scenarios.catalogue import EXPLORATORY
+from chaos.plan.variants import PLAIN
 from chaos.runner.campaign import RunOutcome, run_all, run_one
 
 
@@ -56,7 +57,7 @@ def _search(mutation: SeededMutation, seed: int, cluster: str, out: Console) -> 
     """
     plan = _plan(mutation, seed, cluster)
     if mutation.scenario != EXPLORATORY.name:
-        return run_one(plan, out)
+        return run_one(complete(plan, variant=",".join(plan.variant) or PLAIN), out)
     seeds = [*round_seeds(seed), *round_seeds(seed + 1)]
     return run_all([generate(replace(plan, seed=each)) for each in seeds], out, fail_fast=True)[-1]
 

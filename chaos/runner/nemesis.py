@@ -18,7 +18,7 @@ from chaos.faults import kind
 from chaos.faults.nemesis import Schedule, Step, play
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import LEFT_OUT
-from chaos.plan.scenarios.catalogue import STORM, scenario
+from chaos.plan.scenarios.catalogue import scenario
 from chaos.plan.scenarios.scenario import SCHEDULES_FOR_FAILOVERS_MAX_COUNT, Scenario
 from chaos.runner.application import application_gates
 from chaos.runner.errors import leaves
@@ -91,7 +91,7 @@ def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
                 if chosen.rests_sentinels and session.played[1:]:
                     await rest_sentinels(session)
                 context = session.deployment.context
-                if chosen is STORM:
+                if chosen.ends_by_counts:
                     await play_storm(session, schedule)
                 else:
                     await play(schedule, context, session.faults.record, session.staying)

@@ -23,6 +23,7 @@ from chaos.application.run import Application
 from chaos.checker.excuses.calm import CALM, CALM_S
 from chaos.clusters import Cluster, ClusterError, NodeKind
 from chaos.clusters.process import SentinelCluster, ShardedCluster
+from chaos.clusters.process.sentinel import has_terms
 from chaos.eventually import eventually
 from chaos.faults.nemesis import Schedule
 from chaos.history.final import collect_final
@@ -220,6 +221,7 @@ class RecordedSession:
                 replicas=replicas_count(self.deployment.cluster),
                 one_master=not isinstance(self.deployment.cluster, ShardedCluster),
                 down_after_ms=self.plan.down_after_ms,
+                terms=has_terms(self.deployment.cluster),
             ),
         )
 

@@ -26,6 +26,8 @@ USABLE_IN_PROCEDURE = "store_usable_in_procedure"
 PROCEDURE_EXTRA_MS = 27_000
 """How much longer a recovery may take during a procedure. A server may be restarted, and then wait
 17.8 s for a missing Sentinel; see "When QUORUM waits longer" in docs/GUARANTEES.md."""
+PROCEDURE_EXTRA_WITH_TERMS_MS = PROCEDURE_EXTRA_MS - 17_800
+"""With terms, no server waits for a Sentinel."""
 SAMPLES_APART_MAX_NS = 1_500 * MS
 """A longer gap between two samples does not count as healthy: the harness itself was stalled."""
 

@@ -25,7 +25,12 @@ from typing import NamedTuple
 
 from chaos.checker.excuses.excuses import ALL_CAUSES
 from chaos.checker.excuses.intervals import Cause
-from chaos.checker.excuses.recovery import PROCEDURE_EXTRA_MS, recoveries, stalls_in_procedures
+from chaos.checker.excuses.recovery import (
+    PROCEDURE_EXTRA_MS,
+    PROCEDURE_EXTRA_WITH_TERMS_MS,
+    recoveries,
+    stalls_in_procedures,
+)
 from chaos.checker.facts import quantiles
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval
@@ -133,8 +138,9 @@ def _slow_recoveries(view: RunView, found: Found) -> None:
         view, found, recoveries(view.facts), limit_ms
     )
     if stalls := list(stalls_in_procedures(view.facts)):
+        extra_ms = PROCEDURE_EXTRA_WITH_TERMS_MS if view.run.terms else PROCEDURE_EXTRA_MS
         found.figures["recovery during an operator's procedure (ms)"] = _judge_stalls(
-            view, found, stalls, limit_ms + PROCEDURE_EXTRA_MS
+            view, found, stalls, limit_ms + extra_ms
         )
 
 

@@ -3,6 +3,8 @@
 Newer data alone is no violation in a failover: the old master usually has unconfirmed writes, and
 the Sentinels compare offsets that are slightly out of date. The missing data must include a
 confirmed write. A cold start after a clean shutdown has stricter rules (docs/adr/013).
+
+With terms, these rules apply to every leader, whichever node the Sentinels name.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ def wrong_masters(
 
 
 def _has_led(view: RunView, node: SampledNode, term: Sequence[Sample]) -> bool:
-    """Return whether the Sentinels named the node, and a replica copied its data.
+    """Return whether the node was the serving master, and a replica copied its data.
 
     An aborted failover can leave a second master behind, which is harmless as long as it is alone.
     """

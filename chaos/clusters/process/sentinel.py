@@ -11,10 +11,11 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from chaos.clusters import ClusterError, NodeKind, NotAvailableError, StoreNode, shipped
+from chaos.clusters import Cluster, ClusterError, NodeKind, NotAvailableError, StoreNode, shipped
 from chaos.clusters.process.nodes import BASE_CONFIG, DATA_PORT, SENTINEL_PORT, ProcessCluster
+from chaos.clusters.process.terms import find_leader, have_joined
 from chaos.clusters.process.watching import SYNC_POLL_S
-from chaos.clusters.resp import ReplyError, as_info, as_list, as_pairs, as_text
+from chaos.clusters.resp import Reply, ReplyError, as_info, as_list, as_pairs, as_text
 from chaos.eventually import NotYetError
 
 MASTER_NAME = "mymaster"
@@ -22,6 +23,8 @@ _FIRST_COORDINATED = 9
 _HEALTHY_FLAGS = frozenset({"slave", "sentinel", "sentinel,master_down"})
 """A Sentinel keeps another one's last answer, that the master is down, until it asks again."""
 _INFO_PERIOD_MS = 10_000
+_RESETS_MAX_COUNT = 3
+_STRAY_USER = "unconfigured-replica"
 # An old master is demoted after four hellos, and what a node is comes from INFO.
 FAST_PERIODS_MS = {"INFO-PERIOD": 500, "PUBLISH-PERIOD": 250}
 
@@ -45,6 +48,8 @@ class SentinelCluster(ProcessCluster):
         bootstrap: start a new cluster as an operator does: the Sentinels know only the first node,
             and each data node goes through ``ddq node``. Slower than what is written down for all.
         as_shipped: ``bootstrap``, with the flags that deploy/ gives to ``ddq node``.
+        terms: with ``as_shipped``, True waits for the first term and then follows the leader, and
+            False starts the store without terms. None does neither.
         node_flags: further flags of ``ddq node``.
         mutation: arguments of Python that start ``ddq node`` with a seeded mutation.
         unconfigured: one replica more than configured, attached to the first master.
@@ -65,6 +70,7 @@ class SentinelCluster(ProcessCluster):
         sentinel_settings: Mapping[str, int] | None = None,
         bootstrap: bool = False,
         as_shipped: bool = False,
+        terms: bool | None = None,
         node_flags: Sequence[str] = (),
         mutation: Sequence[str] = (),
         unconfigured: bool = False,
@@ -86,7 +92,8 @@ class SentinelCluster(ProcessCluster):
         self._sentinel_periods_ms = sentinel_periods_ms or {}
         self._bootstrap = bootstrap or as_shipped
         self._as_shipped = as_shipped
-        self._node_flags = node_flags
+        self._node_flags = [*node_flags, *(["--no-terms"] if terms is False else [])]
+        self.has_terms = bool(terms)
         self._mutation = mutation
         self._appendfsync = appendfsync
         self._options = options or {}
@@ -131,6 +138,13 @@ class SentinelCluster(ProcessCluster):
             await self._start_in_place(first, others)
         await self.until_sentinels_agree()
 
+    async def command(self, node: StoreNode, *words: str, timeout_s: float = 2.0) -> Reply:
+        """Send one command, and retry if a term change closes the connection."""
+        for _ in range(_RESETS_MAX_COUNT if self.has_terms and node in self.data else 0):
+            with contextlib.suppress(ConnectionResetError):
+                return await super().command(node, *words, timeout_s=timeout_s)
+        return await super().command(node, *words, timeout_s=timeout_s)
+
     async def _start_in_place(self, first: StoreNode, others: Sequence[StoreNode]) -> None:
         self.write_config(first, self._data_config(first))
         await self.launch(first)
@@ -156,6 +170,8 @@ class SentinelCluster(ProcessCluster):
             await self.restart(node)
         await self.until(lambda: self.answers(first), 60.0, f"{first.name} does not answer")
         await self.until(lambda: self.in_sync(first, others), 60.0, "the replicas are not in sync")
+        if self.has_terms:
+            await self.wait_until_in_sync(60.0)
         async with contextlib.AsyncExitStack() as stack:
             for sentinel in self.sentinels:
                 await stack.enter_async_context(self.quick_discovery(sentinel))
@@ -249,8 +265,13 @@ class SentinelCluster(ProcessCluster):
         """Starts one more replica of the present master; returns when it is in sync."""
         master = await self.master()
         node = self._data_node(len(self.data) + len(self.unconfigured) + 1)
-        self.unconfigured.append(node)
         lines = [*self._data_config(node), f"replicaof {master.ip} {master.port}"]
+        if self.has_terms:
+            # With terms, the default user may not replicate.
+            lines += [f"masteruser {_STRAY_USER}", "masterauth any"]
+            rules = ("on", "nopass", "+psync", "+replconf", "+ping")
+            await self.command(master, "ACL", "SETUSER", _STRAY_USER, *rules)
+        self.unconfigured.append(node)
         self.write_config(node, lines)
         await self.launch(node)
 
@@ -259,7 +280,11 @@ class SentinelCluster(ProcessCluster):
 
         # Not until all are in sync: if another fault replaces the master meanwhile, no Sentinel
         # knows of this node, and it stays with the old one.
-        await self.until(follows, 30.0, f"{node.name} does not follow {master.name}")
+        try:
+            await self.until(follows, 30.0, f"{node.name} does not follow {master.name}")
+        except BaseException:
+            await self.detach_unconfigured(node)
+            raise
         return node
 
     async def detach_unconfigured(self, node: StoreNode) -> None:
@@ -374,20 +399,32 @@ class SentinelCluster(ProcessCluster):
                 return node
         raise ClusterError(f"no majority of the Sentinels names a master: {dict(named)}")
 
+    async def serving_master(self) -> StoreNode:
+        """Return the term's leader, or without terms the named master; ClusterError if none."""
+        return await (find_leader(self, self.data) if self.has_terms else self.master())
+
     async def wait_for_master(
         self, other_than: StoreNode | None = None, timeout_s: float = 30.0
     ) -> StoreNode:
-        """Waits until a majority names a master, not the given one, that says so itself."""
-        return await self.until_master(self.master, other_than, timeout_s, "there is no master")
+        """Wait for a serving master, other than the given node, that reports that role."""
+        return await self.until_master(
+            self.serving_master, other_than, timeout_s, "there is no master"
+        )
 
-    async def wait_until_in_sync(self, timeout_s: float = 30.0) -> None:
-        """Waits until every data node is there, and every replica at its master's end."""
+    async def wait_until_in_sync(self, timeout_s: float = 30.0, *, in_term: bool = True) -> None:
+        """Wait until every data node is there, and every replica is at its master's offset.
+
+        Args:
+            in_term: on a store with terms, also wait until every node has joined the term.
+        """
 
         async def they_are() -> bool:
             try:
                 master = await self.master()
             except ClusterError as error:
                 raise NotYetError(str(error)) from None
+            if self.has_terms and in_term:
+                await have_joined(self, self.data)
             all_data = [*self.data, *self.unconfigured]
             return await self.in_sync(master, [node for node in all_data if node != master])
 
@@ -417,6 +454,18 @@ class SentinelCluster(ProcessCluster):
 
         await self.until(accepted, timeout_s, "no Sentinel accepts a failover")
         return await self.wait_for_master(old, timeout_s)
+
+
+def has_terms(cluster: Cluster) -> bool:
+    """Return whether a store of any topology uses terms."""
+    return isinstance(cluster, SentinelCluster) and cluster.has_terms
+
+
+async def serving_master(cluster: Cluster) -> StoreNode:
+    """Return the node that may confirm writes, in any topology; ClusterError if there is none."""
+    if isinstance(cluster, SentinelCluster):
+        return await cluster.serving_master()
+    return await cluster.master()
 
 
 def _sentinel_id(node: StoreNode) -> str:

@@ -34,6 +34,7 @@ class MatrixRow:
         sharded: on a Cluster instead of Sentinel.
         fsync: replies wait for the disks too.
         hold_min_ms: the shortest hold, whatever down-after is.
+        terms: False for a row that shows a weakness of stores without terms.
     """
 
     name: str
@@ -44,6 +45,7 @@ class MatrixRow:
     sharded: bool = False
     fsync: bool = False
     hold_min_ms: int = 0
+    terms: bool = True
 
     def schedule(self, n: int, of: int, down_after_ms: int) -> Schedule:
         """Of step ``n`` of ``of``."""
@@ -204,6 +206,7 @@ ROWS: tuple[MatrixRow, ...] = (
         "master killed, disk emptied, started at once as a bare valkey-server",
         NO_MODE,
         lambda _: [[_step("returning-master", "master", 0.5, guarded=False)]],
+        terms=False,
     ),
     MatrixRow(
         "power-loss",

@@ -128,7 +128,7 @@ async def _run_on_one_deployment(
         cluster=plan.cluster,
         down_after_ms=plan.down_after_ms,
         mutation="" if job.rule else RULE_OFF,
-    )
+    ).with_terms(job.rule and job.row.terms and not job.row.sharded)
     needs = Needs(job.row.needs, sharded=job.row.sharded)
     try:
         async with AsyncExitStack() as stack:

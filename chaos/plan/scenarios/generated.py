@@ -38,6 +38,7 @@ class GeneratedScenario(Scenario):
     # The plan is generated before the store starts, so it may contain a fault that the store's
     # version does not support, such as a coordinated failover.
     skips_unavailable_faults = True
+    plans_ahead = True
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
         """Draw two parallel sequences of faults: in the store, and in ddq and its connections."""

@@ -54,6 +54,9 @@ class Scenario(ABC):
             schedules; see chaos/runner/sentinel_rest.py.
         skips_unavailable_faults: whether planned faults that the deployment cannot inject are
             dropped. Otherwise such a fault makes the run UNKNOWN.
+        plans_ahead: whether the schedules are put into the plan before the run starts.
+        ends_by_counts: whether a schedule is played only until the run has its failovers and
+            deposed schedulers; see chaos/runner/storm.py.
     """
 
     name: str
@@ -70,6 +73,8 @@ class Scenario(ABC):
     allows_child_processes: ClassVar[bool]
     rests_sentinels: ClassVar[bool]
     skips_unavailable_faults: ClassVar[bool]
+    plans_ahead: ClassVar[bool] = False
+    ends_by_counts: ClassVar[bool] = False
 
     @abstractmethod
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
@@ -86,6 +91,10 @@ class Scenario(ABC):
     @abstractmethod
     def required_steps(self) -> list[Step]:
         """Return an example of each fault that the scenario injects whatever the seed is."""
+
+    def planned(self, plan: RunPlan, possible: Possible) -> tuple[Schedule, ...]:  # noqa: ARG002
+        """Return the schedules to put into the plan before the run starts."""
+        return plan.schedules
 
     def schedules(self, plan: RunPlan) -> Iterable[Schedule]:
         """Return the plan's own schedules, or else draw as many as the run may need."""

@@ -1,7 +1,8 @@
 """The storm: one deployment gets a fault every few seconds, whether or not it has recovered.
 
 Three tracks run in parallel: the faults of the store, of the schedulers, and of the servers and
-workers. A track has one fault at a time, so only one host of the store fails at a time. Faults come
+workers. A track has one fault at a time. With terms, a fourth track adds partitions and forced
+promotions, so two hosts can fail at once, but only one node at a time loses data. Faults come
 from the catalogue, and times are multiples of Sentinel's down-after.
 """
 
@@ -18,7 +19,7 @@ from chaos.faults.events import Event
 from chaos.faults.model import LEADER_LINK, LINK_TARGETS, PROCESS_TARGETS
 from chaos.faults.nemesis import Schedule, Step
 from chaos.faults.partitions import SPLIT
-from chaos.plan.features import FEATURES, FIVE_HOSTS, STORM_FEATURES
+from chaos.plan.features import BEYOND, FEATURES, FIVE_HOSTS, STORM_FEATURES
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
 from chaos.plan.scenarios.scenario import Possible, Scenario
@@ -69,7 +70,7 @@ class StormScenario(Scenario):
     """A scenario with one long schedule; chaos/runner/storm.py decides when it ends.
 
     Attributes:
-        beyond: whether to add a second track of store faults, which no durability has to survive.
+        beyond: whether to draw the faults that QUORUM survives only with terms.
         leader_lease_ms: the schedulers' setting. Deposing a scheduler takes at least this long.
     """
 
@@ -82,6 +83,18 @@ class StormScenario(Scenario):
     allows_child_processes = False
     rests_sentinels = False
     skips_unavailable_faults = True
+    plans_ahead = True
+    ends_by_counts = True
+
+    def planned(self, plan: RunPlan, possible: Possible) -> tuple[Schedule, ...]:
+        """Draw the plan's one schedule."""
+        storm = replace(
+            self,
+            duration_s=plan.duration_s,
+            beyond=plan.has_terms or BEYOND in plan.variant,
+            leader_lease_ms=plan.leader_lease_ms,
+        )
+        return (storm.schedule(plan.seed, plan.down_after_ms, plan.mode, possible),)
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
         """Draw the tracks. FAST gets the faults of QUORUM, which show what FAST loses."""

@@ -11,6 +11,7 @@ from chaos.checker.excuses.recovery import STORE_HEALTHY, USABLE_IN_PROCEDURE
 from chaos.checker.promises.g12_one_leader import SHARDS_LED
 from chaos.clusters import ClusterError, NodeKind, Role, StoreNode
 from chaos.clusters.process import SentinelCluster
+from chaos.clusters.process.sentinel import serving_master
 from chaos.clusters.resp import ReplyError
 from chaos.faults import Mode
 from chaos.history.notes import LeaderNote, MetricNote, RoleNote
@@ -91,8 +92,13 @@ class Watch:
     async def _is_healthy(self) -> bool:
         if self._faults.staying:
             return await is_usable(self._deployment.cluster, self._mode)
+        cluster = self._deployment.cluster
         try:
-            await self._deployment.cluster.wait_until_in_sync(HEALTH_PERIOD_S)
+            if isinstance(cluster, SentinelCluster):
+                # Terms are ddq's own work, so a late term must not excuse an outage.
+                await cluster.wait_until_in_sync(HEALTH_PERIOD_S, in_term=False)
+            else:
+                await cluster.wait_until_in_sync(HEALTH_PERIOD_S)
         except ClusterError:
             return False
         return True
@@ -102,7 +108,7 @@ class Watch:
         while True:
             data = [node for node in cluster.nodes if node.kind is NodeKind.DATA]
             try:
-                master: StoreNode | None = await cluster.master()
+                master: StoreNode | None = await serving_master(cluster)
             except (ClusterError, OSError, ReplyError):
                 master = None
             roles = await asyncio.gather(*map(cluster.role, data))

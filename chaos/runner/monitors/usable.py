@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 
 from chaos.clusters import Cluster, ClusterError, NodeKind, Role, StoreNode
+from chaos.clusters.process.sentinel import has_terms, serving_master
 from chaos.clusters.resp import ReplyError, as_info
 from chaos.eventually import eventually
 from chaos.faults import Mode
@@ -14,10 +15,19 @@ _TIMEOUT_S = 0.3
 
 
 async def is_usable(cluster: Cluster, mode: Mode) -> bool:
-    """Return whether each master is elected, and has the replicas that the mode needs in sync."""
+    """Return whether each master is elected, and has the replicas that the mode needs in sync.
+
+    With terms, the leader counts as well as the node that the Sentinels name.
+    """
+    return await _has_replicas(cluster, mode, cluster.master()) or (
+        has_terms(cluster) and await _has_replicas(cluster, mode, serving_master(cluster))
+    )
+
+
+async def _has_replicas(cluster: Cluster, mode: Mode, finding: Awaitable[StoreNode]) -> bool:
     groups = {tuple(cluster.group(node)) for node in cluster.nodes if node.kind is NodeKind.DATA}
     try:
-        elected = await cluster.master()
+        elected = await finding
         for group in groups:
             master = elected if elected in group else await _master_of(cluster, group)
             needed = len(group) - 1 if mode is Mode.ALL else len(group) // 2
