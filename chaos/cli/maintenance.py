@@ -92,7 +92,7 @@ def rolling(
 
 
 def upgrade(rate: Rate = 60.0, *, seed: Seed = 1, _cluster: LocalCluster = None) -> None:
-    """Upgrade servers from 0.5.0, 0.4.0 and 0.3.0 in turn to this version, under traffic."""
+    """Upgrade servers from each release since 0.3.0, and enable terms, under traffic."""
     arguments = f"upgrade --seed {seed} --rate {rate:g}"
     for release, procedure in UPGRADES.items():
         name = f"upgrade-{release}"

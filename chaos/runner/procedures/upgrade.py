@@ -5,8 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import partial
 
+from chaos.checker.safety.settling import ENABLE_TERMS
 from chaos.clusters import ClusterError
 from chaos.eventually import eventually
+from chaos.faults.operator.rolling import coordinate_failover
 from chaos.runner.procedures.procedure import Procedure
 from chaos.runner.session import RecordedSession
 from chaos.systems.ddq.previous_release import FORMATS
@@ -15,13 +17,18 @@ from ddq.errors import UpgradeRequired
 
 _OPTIONS_TOPIC = "options"
 _OPTIONS_FORMAT = 3
+_SUCCESSORS_FORMAT = 4
 _START_TIMEOUT_S = 60.0
 _DELIVERY_WAIT = timedelta(seconds=20)
 
 
 async def upgrade(session: RecordedSession, *, store_format: int) -> None:
-    """Upgrade each server and each scheduler in turn, then upgrade the store's data format."""
+    """Upgrade each server and each scheduler in turn, then upgrade the store's data format.
+
+    Terms are enabled last, or after the first server if the old release has the current format.
+    """
     system = session.ddq
+    has_successors = store_format >= _SUCCESSORS_FORMAT
     for process in (*system.apis, *system.schedulers):
         async with session.step("upgrade", process.name):
             await process.terminate()
@@ -29,18 +36,37 @@ async def upgrade(session: RecordedSession, *, store_format: int) -> None:
             problem = f"{process.name} is not ready (see {process.log})"
             await eventually(process.ready, _START_TIMEOUT_S, problem, error=ClusterError)
             await system.wait_until_serving()
+        if has_successors and process is system.apis[0]:
+            await _enable_terms(session)
     async with session.step("upgrade", "store"):
         takes_options = await _takes_options(session.client)
         if takes_options != (store_format >= _OPTIONS_FORMAT):
             did = "took" if takes_options else "rejected"
             raise ClusterError(f"a store of format {store_format} {did} task options")
-        if await _keeps_successor(session.client, "before"):
-            raise ClusterError(f"a store of format {store_format} kept a successor")
+        if await _keeps_successor(session.client, "before") != has_successors:
+            did = "rejected" if has_successors else "kept"
+            raise ClusterError(f"a store of format {store_format} {did} a successor")
         await system.run_command("store", "upgrade", "--yes")
         if not await _takes_options(session.client):
             raise ClusterError("the store rejects task options after `ddq store upgrade`")
         if not await _keeps_successor(session.client, "after"):
             raise ClusterError("the store keeps no successor after `ddq store upgrade`")
+    if not has_successors:
+        await _enable_terms(session)
+
+
+async def _enable_terms(session: RecordedSession) -> None:
+    """Switch the store to terms, and move its master, which every running server must follow."""
+    cluster = session.sentinel
+    sentinels = ",".join(each.address for each in cluster.sentinels)
+    async with session.step(ENABLE_TERMS, "store"):
+        flags = (f"--sentinels={sentinels}", f"--peers={cluster.data_nodes}")
+        await session.ddq.run_command("terms", "enable", *flags)
+        cluster.has_terms = True
+        await session.check_health()
+    if await cluster.can_coordinate():
+        async with session.step("failover", "master"):
+            await coordinate_failover(cluster)
 
 
 async def _takes_options(client: Client) -> bool:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-FORMATS = {"0.5.0": 3, "0.4.0": 3, "0.3.0": 2}
+FORMATS = {"0.6.0": 4, "0.5.0": 3, "0.4.0": 3, "0.3.0": 2}
 """The releases that an upgrade starts from, with the format of the stores that they create."""
 
 # The packages that it needs are those of this environment, and only ddq itself is its own.

@@ -18,7 +18,7 @@ from tests.chaos.runner.test_failover import explanation
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("release", UPGRADES)
 async def test_a_rolling_upgrade_loses_nothing_and_fails_no_request(tmp_path: Path, release):
-    plan = ProcedurePlan("upgrade", 1, Mode.QUORUM, rate=40)
+    plan = ProcedurePlan("upgrade", 1, Mode.QUORUM, rate=40).with_terms(False)
     problems = await perform(UPGRADES[release].experiment, plan, tmp_path, Console(quiet=True))
     results = conclude(plan, tmp_path, problems).results
     assert results.verdict == "VALID", explanation(results)
