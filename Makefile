@@ -323,13 +323,13 @@ ifneq ($(CLUSTER),docker)
 endif
 
 .PHONY: chaos
-chaos: $(READY) chaos-image ## inject faults into a test cluster and check the guarantees (15 minutes; SCENARIO= runs one)
-	@$(CHAOS) $(if $(SCENARIO),run $(SCENARIO) $(if $(DURATION),--duration $(DURATION)),all) \
+chaos: $(READY) chaos-image ## inject faults into a test cluster and check the guarantees (5 minutes; SCENARIO= runs one)
+	@$(CHAOS) $(if $(SCENARIO),run $(SCENARIO) $(if $(DURATION),--duration $(DURATION)),short) \
 		$(CHAOS_FLAGS)
 
 # The other commands of the harness by their names: make chaos-smoke, chaos-rolling, chaos-upgrade …
 .PHONY: chaos-help
-chaos-help: $(READY) ## list the other chaos commands; run one as make chaos-COMMAND, such as chaos-short or chaos-full
+chaos-help: $(READY) ## list the other chaos commands; run one as make chaos-COMMAND, such as chaos-full or chaos-upgrade
 	@$(CHAOS) --help
 
 # These need neither an image nor a cluster.

@@ -51,3 +51,9 @@ def test_a_procedure_uses_its_seed_and_prints_a_command_that_repeats_it(name, mo
         assert main(arguments(plan.command)) == 0
         assert plans == first
     assert main([name, "--cluster=podman"]) == 3
+
+
+def test_plain_make_chaos_is_the_short_set():
+    called, *rest = arguments(recipe("chaos", "SEED=7", "RATE=20", "DURABILITY=all", "FSYNC=1"))
+    assert called == "short"
+    assert COMMANDS[called].make_context(called, rest).params["seed"] == 7
