@@ -181,7 +181,8 @@ def _outbox_control(budget: Budget) -> Iterator[Step]:
 
 
 def _power(budget: Budget) -> Iterator[Step]:
-    names = ",".join(each.name for each in REGRESSION if Ability.POWER in each.abilities)
+    local_only = {Ability.POWER, Ability.GUARD}
+    names = ",".join(each.name for each in REGRESSION if each.abilities & local_only)
     yield _campaign(budget, f"--scenario={names}", "process")
 
 

@@ -36,7 +36,15 @@ from chaos.plan.features import FEATURES, GENERATED_FEATURES, STORM_FEATURES
 from chaos.plan.generator import ROUND, complete, generate, round_seeds, with_quick_cluster
 from chaos.plan.plan import NO_TERMS, RunPlan, read_plan
 from chaos.plan.preflight import untestable
-from chaos.plan.scenarios.catalogue import CORE, EXPLORATORY, REGRESSION, SMOKE, STORM, scenario
+from chaos.plan.scenarios.catalogue import (
+    CORE,
+    EXPLORATORY,
+    OF_THE_TIMING_RULE,
+    REGRESSION,
+    SMOKE,
+    STORM,
+    scenario,
+)
 from chaos.plan.scenarios.scenario import DEFAULT_MODE
 from chaos.plan.user_config import Setup, read_setup
 from chaos.plan.variants import with_rule, with_variant
@@ -338,10 +346,13 @@ def nightly(  # noqa: PLR0917 - typer calls it by name
     plans = [
         replace(template, scenario=each.name, mode=mode, fsync=fsync)
         for each in REGRESSION
-        for mode in sorted(each.modes)
-        for fsync in ((False, True) if mode is Mode.ALL else (False,))
+        for mode in sorted(each.modes if each.endpoint or each.sharded else each.modes_with_terms)
+        for fsync in ((False, True) if mode is Mode.ALL else (each.fsync,))
         if fsync or not each.fsync
     ]
+    # Another seed gives these runs names of their own.
+    without_terms = replace(template, seed=template.seed + 1).with_terms(False)
+    plans += [replace(without_terms, scenario=name) for name in OF_THE_TIMING_RULE]
     for number in range(NIGHTLY_ROUNDS):
         plans += _round(template, template.seed * NIGHTLY_ROUNDS + number, None)
     names = {plan.scenario for plan in plans}
@@ -375,7 +386,11 @@ def _is_default(plan: RunPlan) -> bool:
 
 def _nightly_order(plans: list[RunPlan], seed: int) -> list[RunPlan]:
     generated = [plan for plan in plans if plan.scenario == EXPLORATORY.name]
-    named = [with_variant(plan) for plan in plans if plan.scenario != EXPLORATORY.name]
+    named = [
+        with_rule(with_variant(plan).with_terms(plan.has_terms))
+        for plan in plans
+        if plan.scenario != EXPLORATORY.name
+    ]
     random.Random(seed).shuffle(named)
     default, others = filter(_is_default, named), filterfalse(_is_default, named)
     return [*default, *filter(None, chain.from_iterable(zip_longest(generated, others)))]

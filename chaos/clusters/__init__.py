@@ -43,7 +43,7 @@ class Ability(StrEnum):
     """What can be done to a cluster beyond watching it; one protocol below for each.
 
     FAILPOINT and REPLIES belong to ddq's processes; see ``Failing`` in chaos/faults/model.py,
-    and chaos/faults/replies.py.
+    and chaos/faults/replies.py. For GUARD, see chaos/faults/guards.py.
     """
 
     KILL = "kill"
@@ -55,6 +55,7 @@ class Ability(StrEnum):
     POWER = "power"
     UNCONFIGURED = "unconfigured"
     CABLE = "cable"
+    GUARD = "guard"
     FAILPOINT = "failpoint"
     REPLIES = "replies"
 

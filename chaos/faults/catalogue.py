@@ -2,7 +2,8 @@
 
 The claims are those of docs/GUARANTEES.md. QUORUM survives the crash, pause or isolation of any one
 host at a time. ALL also survives partitions that split a host, the promotion of any replica, and
-planned failovers. FAST survives faults that cause no failover.
+planned failovers. FAST survives faults that cause no failover. With terms, QUORUM survives
+whatever ALL survives; see ``Scenario.modes_with_terms``.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from chaos.faults.disks import (
     SpoiltLogFault,
 )
 from chaos.faults.elections import PauseThenStrikeFault
+from chaos.faults.guards import GuardFault
 from chaos.faults.hosts import SilentHostFault
 from chaos.faults.leaders import DeposeFault
 from chaos.faults.model import ALL, EVERY, LEADER_LINK, NO_MODE, QUORUM, FaultRow, Kind, Topology
@@ -532,6 +534,17 @@ KINDS: tuple[Kind, ...] = (
         # Long enough for the backoff of every retry to reach its limit of 5 s.
         hold_min_ms=12_000,
         topologies=_WITH_SENTINELS,
+    ),
+    Kind(
+        "stop-guard",
+        FaultRow.SIGNALS,
+        "SIGKILL or SIGSTOP for the guard of a data node, whose server keeps running",
+        {"guard": EVERY},
+        GuardFault,
+        needs=frozenset({Ability.GUARD}),
+        strengths={"of": ("master", "replica"), "signal": ("SIGKILL", "SIGSTOP")},
+        hold=(2.0, 5.0),
+        topologies=frozenset(),
     ),
     *OPERATOR_KINDS,
 )

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import signal
 import time
 from typing import cast
 
 from chaos.clusters import Role, StoreNode
 from chaos.eventually import eventually
+from chaos.faults.guards import guard_pids, signal_guards
 from chaos.faults.model import (
     FAILOVER_TIMEOUT_S,
     DidNotHappenError,
@@ -18,7 +20,7 @@ from chaos.faults.model import (
     Strength,
     Target,
 )
-from chaos.faults.targets import find_targets, replicas
+from chaos.faults.targets import NodeTarget, find_targets, replicas
 
 _POLL_S = 0.005
 _FAILPOINT_TIMEOUT_S = 30.0
@@ -61,6 +63,7 @@ class PauseFault:
         self._context = context
         self._target = target
         self._targets: list[Target] = []
+        self._guards: list[int] = []
         self._since_s = 0.0
 
     async def inject(self) -> Evidence:
@@ -71,6 +74,10 @@ class PauseFault:
             raise DidNotHappenError(f"{', '.join(dead)} is down and cannot be stopped")
         # Together: a signal to a container takes tens of milliseconds.
         await asyncio.gather(*(target.pause() for target in self._targets))
+        if len(nodes := [each.node for each in self._targets if isinstance(each, NodeTarget)]) > 1:
+            # The guard of a frozen host must not help the other hosts.
+            self._guards = guard_pids(self._context.cluster, nodes)
+            signal_guards(self._guards, signal.SIGSTOP)
         return {"paused": [target.name for target in self._targets]}
 
     async def verify(self) -> Evidence:
@@ -82,6 +89,8 @@ class PauseFault:
     async def heal(self) -> None:
         """SIGCONT."""
         targets, self._targets = self._targets, []
+        guards, self._guards = self._guards, []
+        signal_guards(guards, signal.SIGCONT)
         await asyncio.gather(*(target.resume() for target in targets))
 
 

@@ -364,6 +364,7 @@ def write_run(
     one_master: bool = False,
     replicas: int = -1,
     down_after_ms: int = 0,
+    terms: bool = False,
 ) -> Run:
     """Writes histories as a run's folder; events of several in the order of time."""
     folder.mkdir(parents=True, exist_ok=True)
@@ -376,6 +377,7 @@ def write_run(
         replicas=replicas,
         one_master=one_master,
         down_after_ms=down_after_ms,
+        terms=terms,
     )
     first = {"time_ns": 0, "process": "harness", "type": "info", "op": "run"}
     events = sorted(

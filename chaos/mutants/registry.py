@@ -21,8 +21,12 @@ from chaos.mutants.progress import PROGRESS
 from chaos.mutants.successors import SUCCESSORS
 from ddq.client.codec import tasks as convert
 from ddq.errors import OutcomeUnknown
+from ddq.node.terms.change import TermChange
+from ddq.node.terms.membership import Group
+from ddq.node.terms.state import NodeState
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, Reply
+from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.timing_rule import Chain, Policy, Timing
 from ddq.store.topology import Node, SentinelTopology
 from ddq.store.topology.election import Ballot, Elections
@@ -92,9 +96,25 @@ def _settling_skipped() -> AbstractContextManager[Any]:
     return mock.patch("ddq.store.timing_rule.SETTLE_MARGIN", 0.0)
 
 
-def _wait_left_out() -> AbstractContextManager[Any]:
+def _wanted_leads() -> AbstractContextManager[Any]:
+    """Let the node that the Sentinels name lead a new term, however stale its data is."""
+    furthest = TermChange._furthest  # noqa: SLF001 - the mutation replaces this method
+
+    def wanted(change: TermChange, group: Group) -> NodeState:
+        return group.nodes.get(change.wanted or "") or furthest(change, group)
+
+    return mock.patch.object(TermChange, "_furthest", wanted)
+
+
+def _ticks_need(replicas_count: int) -> AbstractContextManager[Any]:
+    return mock.patch.object(TermSender, "_needed_count", return_value=replicas_count)
+
+
+@contextmanager
+def _wait_left_out() -> Iterator[None]:
     """Reply as soon as the master has the write, whatever the topic's durability."""
-    return mock.patch.object(Policy, "waits", property(lambda _: False))
+    with _ticks_need(0), mock.patch.object(Policy, "waits", property(lambda _: False)):
+        yield
 
 
 @contextmanager
@@ -104,7 +124,7 @@ def _wait_with_too_few() -> Iterator[None]:
     def judge(_chain: Chain, answer: Answer) -> bool:
         return answer.acked_count >= 1
 
-    with _no_settling(), mock.patch.object(Chain, "judge", judge):
+    with _ticks_need(1), _no_settling(), mock.patch.object(Chain, "judge", judge):
         yield
 
 
@@ -168,21 +188,24 @@ def _epoch_unchecked() -> AbstractContextManager[Any]:
 @contextmanager
 def _slow_recovery() -> Iterator[None]:
     """Accept no barrier for a while after connecting to a second master."""
-    connect, judge = SentinelTopology.connect, Chain.judge
+    node_of, judge = SentinelTopology.node_of, Chain.judge
+    confirms = TermSender._confirms  # noqa: SLF001 - the mutation replaces this method
     first_seen_s: dict[Node, float] = {}
 
-    def noted(topology: SentinelTopology, node: Node) -> Connection:
-        first_seen_s.setdefault(node, time.monotonic())
-        return connect(topology, node)
+    async def noted(*arguments: Any) -> Node:
+        first_seen_s.setdefault(node := await node_of(*arguments), time.monotonic())
+        return node
 
-    def late(chain: Chain, answer: Answer) -> bool:
+    def has_recovered() -> bool:
         failovers_s = list(first_seen_s.values())[1:]
-        recovered = all(time.monotonic() > at_s + SLOW_RECOVERY_S for at_s in failovers_s)
-        return judge(chain, answer) and recovered
+        return all(time.monotonic() > at_s + SLOW_RECOVERY_S for at_s in failovers_s)
 
     with (
-        mock.patch.object(SentinelTopology, "connect", noted),
-        mock.patch.object(Chain, "judge", late),
+        mock.patch.object(SentinelTopology, "node_of", noted),
+        mock.patch.object(Chain, "judge", lambda *given: judge(*given) and has_recovered()),
+        mock.patch.object(
+            TermSender, "_confirms", lambda *given: confirms(*given) and has_recovered()
+        ),
     ):
         yield
 
@@ -220,6 +243,14 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "cold-start",
             Durability.QUORUM,
             _settling_skipped,
+        ),
+        SeededMutation(
+            "wanted-leads",
+            "a guard lets the named node lead instead of the furthest node",
+            frozenset({"G2", "G4", "G9", "E2E"}),
+            "forced-promotions",
+            Durability.QUORUM,
+            _wanted_leads,
         ),
         SeededMutation(
             "wait-left-out",

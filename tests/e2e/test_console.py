@@ -144,7 +144,9 @@ def test_a_change_of_leadership_is_seen(browser: Browser, tmp_path: Path) -> Non
 
 
 async def test_a_failover_is_seen(browser: Browser, tmp_path: Path) -> None:
-    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
+    cluster = SentinelCluster(
+        folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS, as_shipped=True, terms=True
+    )
     try:
         await cluster.start()
         first = await cluster.master()

@@ -104,7 +104,9 @@ def test_each_cause_of_a_running_queue_is_named_and_a_killed_worker_is_gone(brow
 
 
 async def test_a_missing_scheduler_and_a_store_that_does_not_confirm_are_named(browser, tmp_path):
-    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
+    cluster = SentinelCluster(
+        folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS, as_shipped=True, terms=True
+    )
 
     def schedule_late(address, url):
         with SyncClient(address, timeout_s=TIMEOUT_S) as client:

@@ -50,7 +50,7 @@ async def test_no_occurrence_is_doubled_or_missing(tmp_path):
         return found
 
     async with contextlib.AsyncExitStack() as stack:
-        cluster = SentinelCluster(folder=tmp_path / "nodes")
+        cluster = SentinelCluster(folder=tmp_path / "nodes", as_shipped=True, terms=True)
         stack.push_async_callback(cluster.stop)
         await cluster.start()
         system = ProcessSystem(cluster, tmp_path / "ddq", SystemOptions(apis=1, schedulers=1))

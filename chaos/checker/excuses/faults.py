@@ -24,7 +24,7 @@ from chaos.checker.facts.timeline import MS, Timeline, Window
 LOST_REPLIES = "lost-replies"
 SERVER_TARGETS = frozenset({"api", "client-api", "api-store"})
 """Targets at which a fault stops a server or its traffic."""
-_NO_SCHEDULER = frozenset({"api", "client-api", "sentinel", "sentinels", "worker"})
+_NO_SCHEDULER = frozenset({"api", "client-api", "guard", "sentinel", "sentinels", "worker"})
 """Targets at which a fault cannot stop a scheduler."""
 _LEADER_LINKS = "leader-store"
 _SLOWING = frozenset({"slow", "sliced", "throttled", "reset", "packet-loss"})
@@ -55,6 +55,7 @@ EFFECTS: Mapping[str, Effect] = {
         (
             "kill",
             "pause",
+            "stop-guard",
             "failpoint",
             "pause-until-replaced",
             "silent-host",

@@ -113,6 +113,7 @@ class ContainerCluster(ProcessCluster):
             Ability.FULL_DISK: (
                 None if self._disk_bytes else "the cluster was started without disk_bytes"
             ),
+            Ability.GUARD: "signals reach only a container's first process; use CLUSTER=process",
             Ability.POWER: "only local processes can lose power; use CLUSTER=process",
         }
         return {ability: why for ability, why in reasons.items() if why is not None}

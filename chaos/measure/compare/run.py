@@ -114,6 +114,7 @@ class Comparison:
     @contextlib.asynccontextmanager
     async def _deployed(self) -> AsyncIterator[tuple[SentinelCluster, Application]]:
         async with contextlib.AsyncExitStack() as stack:
+            # Every queue gets the same plain Sentinel deployment, so ddq runs without terms.
             cluster = SentinelCluster(folder=self.folder / "store", down_after_ms=DOWN_AFTER_MS)
             stack.push_async_callback(cluster.stop)
             await cluster.start()

@@ -493,6 +493,19 @@ FAILOVER = ScriptedScenario(
 )
 
 SMOKE = ("master-killed", "scheduler-leader-stopped")
+OF_THE_TIMING_RULE = (
+    "master-paused",
+    "old-master-believed",
+    "pause-then-isolate",
+    "pause-then-pause",
+    "returning-master",
+    "hosts-silent",
+    "cold-start",
+    "sentinels-forget",
+    "host-lost-after-cold-start",
+    "host-lost-just-after-cold-start",
+)
+"""These scenarios test the timing rule and its cold start, so they also run without terms."""
 SCENARIOS: Mapping[str, Scenario] = {
     each.name: each for each in (*REGRESSION, EXPLORATORY, STORM, FAILOVER)
 }

@@ -101,6 +101,19 @@ HOSTS: tuple[ScriptedScenario, ...] = (
         failovers=1,
     ),
     ScriptedScenario(
+        "guards-lost",
+        "one paused or killed guard does not prevent a failover",
+        lambda _: [
+            [
+                step("stop-guard", "guard", 6.0, of="replica", signal="SIGSTOP"),
+                step("stop-guard", "guard", 1.0, of="master", signal="SIGKILL"),
+            ],
+            [step("kill", "master", 4.0, wait=2.0)],
+        ],
+        duration_s=20.0,
+        failovers=1,
+    ),
+    ScriptedScenario(
         "hosts-silent",
         "no confirmed write is lost when a host stops responding and stays down",
         lambda rng: [

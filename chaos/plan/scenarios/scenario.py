@@ -110,6 +110,11 @@ class Scenario(ABC):
         claims = (kind(step.kind).targets[step.target] for step in self.required_steps())
         return frozenset(Mode).intersection(*claims)
 
+    @property
+    def modes_with_terms(self) -> frozenset[Mode]:
+        """Return ``modes`` for a store with terms, where QUORUM survives whatever ALL survives."""
+        return self.modes | {Mode.QUORUM} if self.modes else self.modes
+
     def mode(self, asked: Mode | None) -> Mode | None:
         """Return ``asked``, or else the first of QUORUM and ALL that is in ``modes``, or None."""
         if asked is not None:

@@ -49,10 +49,11 @@ _OF_THE_MASTER = {
 _OF_OTHER_NODES = {("partition-host", "replica-host"): 6, ("pause", "replica"): 1}
 _OF_SCHEDULERS = {("depose", LEADER_LINK): 4, ("lost-replies", "scheduler"): 1}
 _OF_SERVERS = {("lost-replies", "api"): 3, ("stalled", "api-store"): 1, ("pause", "api"): 1}
-_UNCOVERED = {
+_SECOND_FAULTS = {
     ("partition-any", "all-hosts"): 2,
     ("failover-lagging", "replica"): 1,
     ("promote", "replica"): 1,
+    ("stop-guard", "guard"): 1,
 }
 _SCHEDULER_TARGETS = frozenset({"scheduler", "scheduler-leader", "scheduler-store", LEADER_LINK})
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
@@ -106,7 +107,7 @@ class StormScenario(Scenario):
             for each in KINDS
             if each.row not in _NEED_A_WHOLE_STORE and not each.needs & unused
             for target, modes in each.targets.items()
-            if covering in modes or (self.beyond and (each.name, target) in _UNCOVERED)
+            if covering in modes or (self.beyond and (each.name, target) in _SECOND_FAULTS)
             if possible(each, target)
         ]
         limit_ms = LIMIT_MS + self.leader_lease_ms + 2 * down_after_ms
@@ -125,8 +126,10 @@ class StormScenario(Scenario):
         ]
         if self.beyond:
             # Two hosts fail at once, but only the first track can cost a node its data.
-            second = [each for each in store if each in _UNCOVERED or each[0] == "partition-host"]
-            tracks.append(dice("beyond").track(second, _UNCOVERED, pause=12.0))
+            second = [
+                each for each in store if each in _SECOND_FAULTS or each[0] == "partition-host"
+            ]
+            tracks.append(dice("beyond").track(second, _SECOND_FAULTS, pause=12.0))
         count = max(STEPS_COUNT, round(self.duration_s * 1_000 / down_after_ms))
         return Schedule(tuple(tuple(islice(each, count)) for each in tracks), down_after_ms, seed)
 

@@ -181,3 +181,18 @@ def test_a_cold_start_compares_all_nodes(history, expect, *, ahead, after, detai
     history.stay(after, 2)
     history.note("nemesis", "fault", FaultNote("cold-start", "all-hosts", "heal", detail=detail))
     expect(report)
+
+
+@pytest.mark.parametrize(("reaches", "verdict"), [("d1 d2", "VALID"), ("d1 d3", "INVALID")])
+def test_with_terms_a_leader_needs_the_data_but_no_settling_time(
+    history, tmp_path, reaches, verdict
+):
+    history.write(1, reaches)
+    history.stay(HEALTHY)
+    history.stay(("stopped", "replica", "promoted"))
+    history.elect("d2")
+    history.stay(FAILED_OVER)
+    history.write(1)
+    history.stay(FAILED_OVER, 2)
+    results = judged(tmp_path, history, replicas=2, down_after_ms=2_000, terms=True)
+    assert results.verdict == verdict, explanation(results)

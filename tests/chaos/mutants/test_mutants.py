@@ -23,6 +23,7 @@ from ddq.client.codec import tasks as convert
 from ddq.client.rpc.order import TaskLocks
 from ddq.errors import OutcomeUnknown
 from ddq.node import run as node_run
+from ddq.node.terms.change import TermChange
 from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.visit import Visitor
 from ddq.server.delivery.long_poll import Retrieval
@@ -31,6 +32,7 @@ from ddq.store.barrier import DataNodes
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.router import Router
+from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.scripts import load_scripts
 from ddq.store.timing_rule import Policy, Timing
 from ddq.store.topology.election import Elections
@@ -49,7 +51,7 @@ def policy(mode: Durability = Durability.QUORUM) -> Policy:
 
 def test_each_mutation_has_a_scenario_that_bears_its_faults_and_promises_that_exist() -> None:
     for each in MUTATIONS.values():
-        assert Mode[each.mode.name] in scenario(each.scenario).modes, each.name
+        assert Mode[each.mode.name] in scenario(each.scenario).modes_with_terms, each.name
         assert each.breaks
         assert each.breaks <= {*BY_ID, "E2E"}
     with pytest.raises(ValueError, match="no mutation is called 'none'"):
@@ -65,6 +67,8 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             OutcomeUnknown.definite,
             {name: script.source for name, script in load_scripts().items()},
             Elections.read,
+            TermChange._furthest,
+            TermSender._confirms,
             Ledgers.current,
             node_run.become_server,
             Client.ack_all,

@@ -99,7 +99,7 @@ def test_a_plan_comes_back_from_disk_with_what_was_played(tmp_path: Path) -> Non
     path = tmp_path / "schedule.json"
     save_plan(path, plan, {"failovers": 2}, [schedule])
     assert read_plan(path) == replace(plan, schedules=(schedule,))
-    assert (saved_bounds(path).recovery_ms, saved_bounds(path).lateness_ms) == (5_800, 250)
+    assert (saved_bounds(path).recovery_ms, saved_bounds(path).lateness_ms) == (4_000, 250)
     path.write_text("{}")
     with pytest.raises(BadHistoryError, match="no plan"):
         read_plan(path)

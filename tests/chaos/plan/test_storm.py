@@ -40,8 +40,8 @@ def test_storms_draw_exactly_the_faults_that_their_mode_covers(mode):
     assert not any(step.settle or step.stays for step in steps)
 
 
-def test_one_host_fails_at_a_time():
-    (track,) = store_tracks(planned())
+def test_without_terms_one_host_fails_at_a_time():
+    (track,) = store_tracks(planned("no-terms"))
     assert all(step.rejoin for step in track if Ability.KILL in kind(step.kind).needs)
     assert not any(step.rejoin for step in track if step.kind.startswith(("pause", "partition")))
 
