@@ -335,6 +335,11 @@ def changed_at_another_revision(view: RunView) -> Iterator[Anomaly]:
             )
             if op.op == "enqueue" and not op.reply.created:
                 continue
+            # A delete of a task that was purged before the request succeeds, and changes nothing.
+            if op.op == "delete_dead" and position:
+                age_ms = op.reply.store_ms - case.entries[position][1].at_ms
+                if (age_ms - 1) * MS > op.end_ns - op.begin_ns:
+                    continue
             # Skip entries of the same call, such as the entry that ends a replaced task.
             before = [
                 entry

@@ -305,3 +305,11 @@ def test_uses_count_effects(tmp_path: Path) -> None:
     nothing.redrive_all()
     nothing.enqueue("a")
     assert not any(used(nothing, name) for name in USES)
+
+
+def test_a_delete_of_a_purged_task_succeeds_at_any_expected_revision(tmp_path):
+    history = redriven()
+    history.wait(1)
+    history.delete_dead("c", 1)
+    results = judged(tmp_path, history)
+    assert not broken(results), explanation(results)
