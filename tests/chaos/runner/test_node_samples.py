@@ -22,9 +22,10 @@ REPLICA = "run_id:a\nrole:slave\nmaster_host:127.0.1.2\nmaster_link_status:"
 @pytest.mark.parametrize(
     ("reply", "paused", "expected"),
     [
-        ([MASTER, 7], [True], NodeNote("master", 1, "a", ["d3"], 7)),
-        ([REPLICA + "up", 7], [False], NodeNote("replica", 1, "a", ["d2"], 7)),
-        ([REPLICA + "down", 7], [False], NodeNote("replica", 1, "a", [], 7)),
+        (["run_id:a\nrole:master", 7, "b"], [False], NodeNote("promoted", 1, "a", [], 7)),
+        ([MASTER, 7, "a"], [True], NodeNote("master", 1, "a", ["d3"], 7)),
+        ([REPLICA + "up", 7, "a"], [False], NodeNote("replica", 1, "a", ["d2"], 7)),
+        ([REPLICA + "down", 7, "a"], [False], NodeNote("replica", 1, "a", [], 7)),
         (ReplyError("LOADING"), [True, True], NodeNote("unknown", 1)),
         (TimeoutError(), [True, True], NodeNote("paused", 1)),
         (TimeoutError(), [True, False], NodeNote("unknown", 1)),
@@ -34,6 +35,7 @@ REPLICA = "run_id:a\nrole:slave\nmaster_host:127.0.1.2\nmaster_link_status:"
 async def test_a_sample_reports_the_reply_or_an_unchanged_process(reply, paused, expected):
     cluster = SimpleNamespace(
         data=DATA,
+        has_terms=True,
         command=AsyncMock(side_effect=[reply]),
         alive=lambda _: True,
         paused=Mock(side_effect=paused),
