@@ -23,8 +23,8 @@ def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
     if own is not None and own not in group.members:
         return (
             f"{own} is not among the store's data nodes, which are {', '.join(group.members)}. To "
-            "replace a node, stop that node, and list the others and this node in --peers. A store "
-            "grows by two nodes at a time. If most nodes are new, restart all with the new --peers."
+            "replace a node, stop that node, and start this node with an empty data folder and the "
+            "new --peers. A store grows by two nodes at a time. If most nodes are new, restart all."
         )
     if group.awaited or lacks_most_disks(group, choice):
         return _about_waiting(observer, group)

@@ -88,7 +88,7 @@ def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | Non
 
     Args:
         peers: the guard's list of all data nodes.
-        own: the guard's node; None for a caller that proposes no members.
+        own: the guard's node; None for a caller that speaks for all nodes in ``peers``.
     """
     found = {node.address: node for node in states}
     store = _store_id(found.values())
@@ -100,8 +100,8 @@ def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | Non
     is_committed = all(members.values()) or is_majority(with_stamp, members)
     proposed = {at: members.get(at, "") for at in sorted(peers)}
     # A replaced host that returns with its data would displace its successor during any cut.
-    is_new = own is not None and own in nodes and own not in nodes[own].stamp.members
-    proposes = is_new and own not in members and nodes.keys() <= proposed.keys()
+    new = {at for at, node in nodes.items() if at not in {*members, *node.stamp.members}}
+    proposes = (own in new if own else bool(new)) and nodes.keys() <= proposed.keys()
     if not members or (proposes and _has_moved(nodes, proposed)):
         members, is_committed = proposed, True
     elif proposes and is_committed and _may_replace(members, proposed, nodes):
@@ -123,9 +123,9 @@ def _store_id(nodes: Collection[NodeState]) -> str:
 
 
 def _has_moved(nodes: Mapping[str, NodeState], proposed: Mapping[str, str]) -> bool:
-    """Return whether the whole store was stopped, and has been started at these addresses."""
+    """Return whether the store was stopped. Its next term then needs every proposed node."""
     is_cold = not any(node.is_intact for node in nodes.values())
-    return is_cold and len(proposed) >= NODES_MIN_COUNT and nodes.keys() == proposed.keys()
+    return is_cold and len(proposed) >= NODES_MIN_COUNT
 
 
 def _may_replace(

@@ -76,6 +76,9 @@ async def obstacle(
         if group.has_terms:
             causes += ". Until terms are disabled, each node needs this release of `ddq node`"
         return f"every data node must be running: {causes}"
+    if needs_guards and group.has_terms and group.stamp.enabled is False:
+        # A guard's release of a node could arrive after that node's next promise.
+        return "terms are still being disabled; retry when `ddq terms status` shows no terms"
     if needs_guards and len(group.members) < NODES_MIN_COUNT:
         return f"terms need at least {NODES_MIN_COUNT} data nodes; list all of them in --peers"
     if not group.is_whole(choice.named):
@@ -110,6 +113,8 @@ def objection(group: Group, node: str) -> str | None:
     """Return why an operator may not elect this node, or None."""
     if group.is_working:
         return "no node was elected. The store has a leader, and confirms writes"
+    if not group.nodes:
+        return "no data node responded, as happens during a term change; see `ddq terms status`"
     if node not in group.nodes:
         return f"{node} is not a waiting data node; waiting: {', '.join(group.nodes)}"
     best = newest(group)

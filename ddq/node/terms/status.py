@@ -41,8 +41,11 @@ async def read_status(observer: Observer) -> tuple[list[Row], list[str]]:
             rows.append((at, state, None, None, guard))
     if choice.named:
         lines.append(f"The Sentinels name {choice.named} as master.")
-    step = problem(observer, group, choice) or await _summary(observer, group, choice)
-    return rows, [*(cause for cause in causes if cause[:-1] not in step), *lines, step]
+    step = problem(observer, group, choice)
+    if step is None or group.is_working:
+        lines.append(await _summary(observer, group, choice))
+    *details, last = [*causes, *lines, *filter(None, [step])]
+    return rows, [*(s for s in details if s.removeprefix("Sentinel ")[:-1] not in last), last]
 
 
 def _state(node: NodeState, group: Group) -> str:

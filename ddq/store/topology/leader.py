@@ -104,11 +104,13 @@ class Terms:
 
     Attributes:
         stamp: the stamp that was last read; None before the first.
+        wait: names the hosts that the store waited for at the last lookup, if any.
     """
 
     def __init__(self, connect: Callable[[Node], Connection]) -> None:
         self._connect = connect
         self.stamp: Stamp | None = None
+        self.wait = ""
 
     @property
     def is_on(self) -> bool:
@@ -167,6 +169,8 @@ class Terms:
         # An empty replica says nothing about the store.
         if any(each.stamp.store or each.is_master for each in survey.reports.values()):
             self.stamp = survey.stamp
+        is_waiting = self.is_on and survey.awaited and not survey.leader
+        self.wait = describe_wait(survey.awaited) if is_waiting else ""
         return survey
 
 

@@ -121,7 +121,13 @@ class SentinelTopology:
     async def node_of(self, key: str, deadline_s: float) -> Node:  # noqa: ARG002 - see Topology
         """See Topology.node_of."""
         if self._doubt:
-            await self._shared_refresh.join(deadline_s)
+            try:
+                await self._shared_refresh.join(deadline_s)
+            except StoreUnreachable as error:
+                # A call whose deadline passes during a lookup must name the awaited hosts too.
+                if self.terms.wait in error.message:
+                    raise
+                raise StoreUnreachable(f"{error.message}; {self.terms.wait}") from None
         assert self._master is not None
         return self._master
 

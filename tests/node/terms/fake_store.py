@@ -60,7 +60,7 @@ class FakeStore:
     """
 
     def __init__(self, members="ABC"):
-        self.loop, self._ids = VirtualLoop(), itertools.count(1)
+        self.loop, self.ids = VirtualLoop(), itertools.count(1)
         self.members, self.peers = members, dict.fromkeys(members, members)
         self.nodes, self.guards, self.choices, self.confirmed = {}, {}, {}, {}
         self.down, self.cuts = set(), set()
@@ -108,7 +108,7 @@ class FakeStore:
                 self._start(host, [Data()], user_of(0))
 
     def _start(self, host, history, user):
-        run_id, min_replicas_count = f"{next(self._ids):x}", len(self.peers[host]) // 2
+        run_id, min_replicas_count = f"{next(self.ids):x}", len(self.peers[host]) // 2
         self.nodes[host] = FakeNode(address(host), run_id, history, user, min_replicas_count)
         self.down.discard(host)
         self.restart_guard(host)
@@ -119,7 +119,7 @@ class FakeStore:
     # Sentinels
 
     def name(self, host, sentinels="XYZ", *, is_promoting=False):
-        choice = Choice(host and address(host), next(self._ids), is_promoting=is_promoting)
+        choice = Choice(host and address(host), next(self.ids), is_promoting=is_promoting)
         self.choices.update(dict.fromkeys(sentinels, choice))
 
     def point(self, hosts, master):
@@ -145,7 +145,7 @@ class FakeStore:
         node = self.nodes[host]
         if not node.is_writable:
             return
-        node.append(writes=(*node.data.writes, next(self._ids)))
+        node.append(writes=(*node.data.writes, next(self.ids)))
         if ticks:
             stamp = node.data.stamp
             if stamp.leader != node.run_id or not stamp.enabled:

@@ -27,14 +27,14 @@ class Site(SentinelCluster):
         super().__init__(
             folder=folder, as_shipped=True, sentinel_periods_ms=FAST_PERIODS_MS, **usual | options
         )
-        self.confirmed, self.error, self._ids = set(), "", itertools.count()
+        self.confirmed, self.error, self.ids = set(), "", itertools.count()
         settings = Settings(data_nodes=self.data_nodes)
         self.store = open_store(open_topology(parse_store_url(self.store_url)), settings)
 
     async def write(self):
         """Enqueue one task, and return whether it was confirmed."""
         task = NewTask(
-            f"t{next(self._ids)}", b"x", {}, Schedule(86_400_000), NO_OVERRIDES, bytes(16)
+            f"t{next(self.ids)}", b"x", {}, Schedule(86_400_000), NO_OVERRIDES, bytes(16)
         )
         try:
             (outcome,) = await self.store.jobs.enqueue("orders", [task], store_call(self.store))

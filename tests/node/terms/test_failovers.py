@@ -3,15 +3,17 @@
 import asyncio
 import os
 import re
+import shutil
 import signal
 
 import pytest
 
 from chaos.clusters.process.launch import process_state
 from chaos.eventually import eventually
+from ddq.errors import StoreUnreachable
 from ddq.store.runtime.health import watch_store
 from ddq.telemetry.health import Health
-from tests.node.terms.site import PATIENCE_S, running
+from tests.node.terms.site import PATIENCE_S, Site, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -68,6 +70,8 @@ async def test_a_cold_start_names_the_missing_host_and_can_be_overridden(tmp_pat
             await site.restart(node)
         waiting = f"the store waits for {complete.address}, which"
         await site.until_rejected(waiting)
+        with pytest.raises(StoreUnreachable, match=waiting):
+            await site.store.router.topology.masters(asyncio.get_running_loop().time())
         status, said = await site.ddq("store", "check")
         assert status
         assert waiting in said
@@ -135,3 +139,27 @@ async def test_a_store_changes_to_terms_and_back_under_traffic(tmp_path):
         _, said = await site.ddq("store", "check")
         assert "terms enable" not in said
         assert "down-after" not in said
+
+
+async def test_a_copy_at_new_addresses_starts_beside_its_original(tmp_path):
+    async with running(tmp_path / "original") as original:
+        copy = Site(tmp_path / "copy")
+        copy.confirmed, copy.ids = set(original.confirmed), original.ids
+        source = original.data[1]
+        await original.assert_whole()
+        await original.terminate(source)
+        shutil.copytree(original.config(source).parent, copy.config(copy.data[0]).parent)
+        # The harness writes its own node.conf, which would drop the folder's promise.
+        saved, write = copy.config(copy.data[0]).read_text(), copy.write_config
+
+        def write_config(node, lines):
+            write(node, lines)
+            if node == copy.data[0]:
+                copy.config(node).write_text(saved)
+
+        copy.write_config = write_config
+        term = (await original.stamp(original.data[0]))["term"]
+        async with running(None, kind=lambda _: copy):
+            await copy.assert_whole()
+            assert (await copy.stamp(copy.data[0]))["members"].startswith(copy.data[0].address)
+        assert (await original.stamp(original.data[0]))["term"] == term
