@@ -11,13 +11,25 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 NOT_LEADER = "READONLY this node is not the leader of the store's term"
+COPY_STAMP = """
+local words, db = redis.call('HGETALL', KEYS[1]), 1
+while redis.pcall('SELECT', db).ok do
+  if redis.pcall('HLEN', 'ddq:topics') ~= 0 or redis.pcall('HLEN', KEYS[1]) ~= 0 then
+    redis.pcall('HSET', KEYS[1], unpack(words))
+  end
+  db = db + 1
+end
+"""
+"""Copies the stamp to each other database of ddq, since another program may flush database 0."""
 TICK = f"""#!lua flags=allow-oom
+local has_copy = redis.call('HLEN', KEYS[1]) > 0
 redis.pcall('SELECT', 0)
 local stamp = redis.call('HMGET', KEYS[1], 'leader', 'members', 'enabled')
 if stamp[1] ~= redis.call('INFO', 'server'):match('run_id:(%x+)') or stamp[3] ~= '1' then
   return redis.error_reply("{NOT_LEADER}")
 end
 redis.call('HINCRBY', KEYS[1], 'count', 1)
+if not has_copy then {COPY_STAMP} end
 return stamp[2]
 """
 """The *tick*: raises the stamp's count on the leader's process, and returns the members."""

@@ -188,7 +188,7 @@ def test_contributing_maps_every_test_folder() -> None:
 def test_verification_lists_every_state_machine() -> None:
     machines = {
         named(file)
-        for file in ROOT.glob("tests/*/*.py")
+        for file in ROOT.glob("tests/**/*.py")
         if re.search(r"^class \w+\(RuleBasedStateMachine\)", file.read_text(), re.MULTILINE)
     }
     assert machines

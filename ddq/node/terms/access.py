@@ -33,6 +33,7 @@ GUARD_COMMANDS: tuple[Command, ...] = (
     ("HGETALL", TERM),
     ("HGETALL", TOPICS),
     ("HGETALL", TOPICS_CONFIRMED),
+    ("HLEN", TERM),
     ("HMGET", "ddq:control:{topic}", "field"),
     ("HSET", TERM, "field", "value"),
     ("INFO",),

@@ -28,6 +28,10 @@ def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
         )
     if group.awaited or lacks_most_disks(group, choice):
         return _about_waiting(observer, group)
+    return _about_running(observer, group, choice)
+
+
+def _about_running(observer: Observer, group: Group, choice: Choice) -> str | None:
     if choice.named is None:
         failures = "; ".join(" ".join(pair) for pair in observer.sentinels.failures.items())
         return f"No Sentinel can be queried, so a failover takes longer: {failures}."
@@ -36,7 +40,8 @@ def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
             f"The Sentinels name {choice.named}, which is not a data node. If that lasts, give "
             f"them new files that monitor {newest(group)}."
         )
-    return None
+    failing = ", ".join(at for at, node in group.nodes.items() if node.has_disk_error)
+    return f"{failing} cannot write to its disk; check the free space." if failing else None
 
 
 def _about_waiting(observer: Observer, group: Group) -> str:

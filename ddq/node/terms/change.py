@@ -24,13 +24,13 @@ from ddq.node.terms.membership import Group, group_of
 from ddq.node.terms.state import PREFIX, NodeState, read_state, user_of
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
-from ddq.store.term import Stamp, is_majority
+from ddq.store.term import COPY_STAMP, Stamp, is_majority
 
 FORCED_STEP = 1_000_000
 """A forced term is the next multiple of this, so that it exceeds the terms of the missing nodes."""
 CALLS = files("ddq.node.terms").joinpath("calls.lua").read_text(encoding="utf-8")
 # DEL comes first, because a script that has begun to write may continue on a full store.
-STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))"
+STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))" + COPY_STAMP
 _DISCONNECT_OTHERS = ("CLIENT", "KILL", "TYPE", "normal")
 _MAY_REPLICATE = ("+psync", "+sync", "+replconf", "+ping")
 

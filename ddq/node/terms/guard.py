@@ -161,4 +161,4 @@ class Guard:
         self._problem = found
         if found and now_s >= self._report_s:
             self._report_s = now_s + REMIND_INTERVAL_S
-            _log.warning("the guard of this data node is waiting: %(reason)s", {"reason": found})
+            _log.warning("the store needs attention: %(reason)s", {"reason": found})

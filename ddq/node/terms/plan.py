@@ -118,7 +118,7 @@ def _change(group: Group, choice: Choice) -> Change | None:
     if named and named is not leader and (change := _hand_over(group, leader, named, choice)):
         return change
     if not leader.stamp.leader:
-        return Change("a hand-over did not finish", leader.address, CATCH_UP_S)
+        return Change("the leader confirms nothing", leader.address, CATCH_UP_S)
     return _join(group, leader)
 
 

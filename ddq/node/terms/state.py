@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 from ddq.store.connection import Command
@@ -15,6 +15,14 @@ from ddq.store.topology.info import info_fields
 
 PREFIX = "ddq-term-"
 """Begins the name of a term's user, and the random password of a node that has no password."""
+READ_COPY = """#!lua flags=no-writes
+local words, db = {}, 1
+while #words == 0 and redis.pcall('SELECT', db).ok do
+  words, db = redis.pcall('HGETALL', KEYS[1]), db + 1
+end
+return words
+"""
+_LAST_COUNT = 2**53
 _SETTINGS = ("masteruser", "masterauth", "requirepass", "min-replicas-to-write")
 _REPLICA = re.compile(r"ip=([^,]*),port=(\d+),state=online,offset=\d+,lag=[012]\b")
 
@@ -95,6 +103,12 @@ class NodeState:
         return self.info["master_failover_state"] != "no-failover"
 
     @property
+    def has_disk_error(self) -> bool:
+        """Return whether the last write or rewrite of the append-only file failed."""
+        names = ("aof_last_write_status", "aof_last_bgrewrite_status")
+        return any(self.info.get(name) == "err" for name in names)
+
+    @property
     def replicas(self) -> set[str]:
         """Return the replicas that have reported to this node in the last seconds."""
         lines = (value for name, value in self.info.items() if name.startswith("slave"))
@@ -120,21 +134,26 @@ async def read_state(
     """
     *replies, may_sync = await link.send(
         *first,
-        ("INFO", "server", "replication"),
+        ("INFO", "server", "replication", "persistence"),
         ("CONFIG", "GET", *_SETTINGS),
         ("ACL", "LIST"),
         ("HGETALL", TERM),
         ("ACL", "DRYRUN", replication_user, "PSYNC", "?", -1),
         timeout_s=timeout_s,
     )
-    info, config, acl, stamp = checked(replies)[-4:]
+    info, config, acl, words = checked(replies)[-4:]
+    settings, stamp = as_pairs(config), Stamp.parse(words)
+    if not words and term_of(settings["masteruser"]) is not None:
+        (copy,) = checked(await link.send(("EVAL", READ_COPY, 1, TERM), timeout_s=timeout_s))
+        # Database 0 was flushed. No tick succeeds after that, so this node has all of its term's.
+        stamp = replace(Stamp.parse(copy), count=_LAST_COUNT, leader="") if copy else stamp
     lines = (line.decode(errors="replace").split() for line in acl)
     return NodeState(
         address=address,
         link=link,
         info=info_fields(info),
-        config=as_pairs(config),
+        config=settings,
         users={name: frozenset(rules) for _, name, *rules in lines if term_of(name) is not None},
         is_sealed=may_sync != b"OK",
-        stamp=Stamp.parse(stamp),
+        stamp=stamp,
     )

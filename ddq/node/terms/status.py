@@ -42,6 +42,8 @@ async def read_status(observer: Observer) -> tuple[list[Row], list[str]]:
     if choice.named:
         lines.append(f"The Sentinels name {choice.named} as master.")
     step = problem(observer, group, choice)
+    if group.has_terms and not guarded:
+        step = "No guard is connected, so no failover works. If that lasts, restart a replica."
     if step is None or group.is_working:
         lines.append(await _summary(observer, group, choice))
     *details, last = [*causes, *lines, *filter(None, [step])]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from redis.exceptions import ResponseError
 
 from ddq.node.terms.change import CALLS, STAMP
+from ddq.node.terms.state import READ_COPY
 from ddq.store.term import Stamp
 
 PASSWORD = "shared"
@@ -176,6 +177,8 @@ class FakeNode:
     def _eval(self, client, script, *words):
         if script == CALLS:
             return [0, len(self.data.writes), 0, 0]
+        if script == READ_COPY:
+            return []
         assert script == STAMP
         if not self.is_writable:
             return ResponseError("READONLY or NOREPLICAS")

@@ -321,3 +321,16 @@ async def test_the_calls_can_be_read_whichever_key_is_damaged(start):
         await node.send(("SELECT", 1), ("HINCRBY", control, "sequence", 1))
         assert await node("EVAL", CALLS, 0) > before, damage
         assert min(before) > 0, damage
+
+
+@pytest.mark.parametrize("has_new_term", [False, True])
+async def test_flushing_database_0_loses_no_write_of_another_database(start, has_new_term):
+    nodes = leader, complete, stale = await new_store(start)
+    await leader.send(("SELECT", 3), ("HSET", "ddq:topics", "#", 0), A_TICK, ("WAIT", 2, 0))
+    if has_new_term:
+        await change(nodes, leader)
+    await stale("REPLICAOF", "NO", "ONE")
+    await leader.send(("SELECT", 3), ("SET", "ddq:a", 1), A_TICK, ("WAIT", 1, 0))
+    await leader.send(("FLUSHDB",), ("WAIT", 1, 0))
+    assert await change([complete, stale], stale) is complete
+    assert await stale.send(("SELECT", 3), ("GET", "ddq:a")) == [b"OK", b"1"]

@@ -1,0 +1,51 @@
+"""What an operator is told about disks and unfinished changes."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+from ddq.node.terms import first_sync
+from ddq.node.terms.advice import problem
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.membership import group_of
+from ddq.node.terms.requests import obstacle
+from ddq.node.terms.state import NodeState
+from ddq.store.term import Stamp
+
+STAMP = Stamp(1, 0, "a", {"a:1": "a", "b:1": "b", "c:1": "c"}, "store", enabled=True)
+OBSERVER = SimpleNamespace(own=None)
+
+
+def group(stamp, **info):
+    config = {"masteruser": "ddq-term-1"}
+    nodes = (
+        NodeState(at, None, {"run_id": run_id, **info}, config, {}, is_sealed=True, stamp=stamp)
+        for at, run_id in stamp.members.items()
+    )
+    return group_of(nodes, (), None)
+
+
+async def test_terms_are_not_enabled_while_they_are_being_disabled():
+    ending = group(replace(STAMP, enabled=False))
+    assert "being disabled" in await obstacle(OBSERVER, ending, Choice("a:1"), needs_guards=True)
+
+
+def test_a_node_that_cannot_write_is_named():
+    assert problem(OBSERVER, group(STAMP), Choice("a:1")) is None
+    failing = group(STAMP, aof_last_write_status="err")
+    assert "c:1 cannot write to its disk" in problem(OBSERVER, failing, Choice("a:1"))
+
+
+async def test_a_restarted_node_reports_a_full_disk_until_it_is_in_sync(monkeypatch, caplog):
+    common = "role:slave master_link_status:up aof_rewrite_in_progress:0 aof_rewrite_scheduled:0"
+    replies = [f"{common} aof_last_bgrewrite_status:{status}" for status in ("err", "ok")]
+
+    async def send(_command):
+        return [replies.pop(0).replace(" ", "\r\n").encode()]
+
+    async def to_node(_address):
+        return SimpleNamespace(send=send, close=lambda: None)
+
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=1))
+    await first_sync.watch_first_sync(SimpleNamespace(to_node=to_node), "a:1", None)
+    assert "its disk has no space" in caplog.text
+    assert not replies
