@@ -167,4 +167,6 @@ async def _log_in(link: Link, login: Login, advice: str) -> None:
         link.close()
         if any(words in str(error) for words in _REJECTED):
             raise RejectedError(f"rejects the login; {advice}") from None
+        if "closed the connection" in str(error):
+            raise LinkError("is still starting, or rejects the TLS settings; see its log") from None
         raise

@@ -6,6 +6,7 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer
 from ddq.node.terms.plan import lacks_most_disks
+from ddq.store.term import is_majority
 
 
 def newest(group: Group) -> str:
@@ -55,6 +56,8 @@ def _about_waiting(observer: Observer, group: Group) -> str:
     start = f"{causes} Start {', '.join(group.awaited)}."
     if group.is_working:
         return f"{start} Writes continue, but until then the leader cannot be replaced."
+    if not is_majority(group.nodes, group.members):
+        start += " If they are running, repair the network instead: they may be confirming writes."
     return (
         f"{start} If a node exits again, its log says why. If it cannot be started, run {command}; "
         "writes that only unreachable nodes have are lost."

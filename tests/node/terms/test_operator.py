@@ -12,7 +12,7 @@ from ddq.node.terms.state import NodeState
 from ddq.store.term import Stamp
 
 STAMP = Stamp(1, 0, "a", {"a:1": "a", "b:1": "b", "c:1": "c"}, "store", enabled=True)
-OBSERVER = SimpleNamespace(own=None)
+OBSERVER = SimpleNamespace(own=None, cause=lambda *_: "does not answer")
 
 
 def group(stamp, **info):
@@ -27,6 +27,11 @@ def group(stamp, **info):
 async def test_terms_are_not_enabled_while_they_are_being_disabled():
     ending = group(replace(STAMP, enabled=False))
     assert "being disabled" in await obstacle(OBSERVER, ending, Choice("a:1"), needs_guards=True)
+
+
+def test_a_node_that_is_cut_off_warns_against_an_election():
+    alone = group_of([group(STAMP).nodes["b:1"]], (), None)
+    assert "repair the network instead" in problem(OBSERVER, alone, Choice("a:1"))
 
 
 def test_a_node_that_cannot_write_is_named():
