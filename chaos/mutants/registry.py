@@ -100,8 +100,8 @@ def _wanted_leads() -> AbstractContextManager[Any]:
     """Let the node that the Sentinels name lead a new term, however stale its data is."""
     furthest = TermChange._furthest  # noqa: SLF001 - the mutation replaces this method
 
-    def wanted(change: TermChange, group: Group) -> NodeState:
-        return group.nodes.get(change.wanted or "") or furthest(change, group)
+    def wanted(change: TermChange, group: Group, master: str | None) -> NodeState:
+        return group.nodes.get(change.wanted or "") or furthest(change, group, master)
 
     return mock.patch.object(TermChange, "_furthest", wanted)
 

@@ -103,7 +103,7 @@ def elect(
 
     question = f"Restart the store from {node}, and lose writes that only other nodes have?"
 
-    async def confirm() -> None:
+    async def confirm() -> str:
         from ddq.node.terms import requests  # noqa: PLC0415 - loaded when used
 
         if (found := await observe(observer)).has_terms:
@@ -111,16 +111,18 @@ def elect(
                 raise CommandError(objection, ExitCode.CONFLICT)
             sure(question, yes=yes)
             with requesting(observer):
-                await requests.elect(observer, node)
-            return
+                return await requests.elect(observer, node)
         await check()
         sure(question, yes=yes)
         # Again: a node may have returned while the question was open.
         if problem := await store.elect(node, await check()):
             raise CommandError(problem, ExitCode.CONFLICT)
+        return node
 
-    guarded(confirm())
-    output.say(f"the store restarts from the data of {node}; the other nodes will copy it")
+    elected = guarded(confirm())
+    if elected != node:
+        output.say(f"{elected} has newer data than {node}")
+    output.say(f"the store restarts from the data of {elected}; the other nodes will copy it")
 
 
 def _show(survey: Survey) -> None:

@@ -69,7 +69,8 @@ class TermChange:
         replication_user: see ``NodeState.is_sealed``.
         wanted: the node that leads if no other node is further.
         hands_over: if another node leads, that node confirms nothing, so ``wanted`` catches up.
-        forced: let ``wanted`` lead, however many nodes are missing. This can lose confirmed writes.
+        forced: start the term however many nodes are missing. This can lose confirmed writes.
+        imposed: with ``forced``, let ``wanted`` lead even if another node is further.
     """
 
     peers: Collection[str]
@@ -78,6 +79,7 @@ class TermChange:
     wanted: str | None
     hands_over: bool = False
     forced: bool = False
+    imposed: bool = False
     _calls: dict[str, list[int]] = field(default_factory=dict)
     _failures: list[str] = field(default_factory=list)
 
@@ -145,7 +147,7 @@ class TermChange:
         return await self._run(node)
 
     def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:
-        if self.forced and self.wanted:
+        if self.imposed and self.wanted:
             return group.nodes[self.wanted]
         # An intact majority has every confirmed write. A restarted node can be further only by
         # unconfirmed writes, and would need a full synchronization with each replica.

@@ -37,11 +37,14 @@ class Guard:
     """The guard of the node ``observer.own``.
 
     Args:
-        forced: make that node the leader once, whichever nodes are missing or further.
+        forced: make that node the leader, whichever nodes are missing or further, and admit the
+            nodes that start later until they form a majority.
     """
 
     def __init__(self, observer: Observer, *, forced: bool = False) -> None:
         self._observer, self._forced = observer, forced
+        self._forced_term: int | None = None
+        """The term that this guard has forced on a minority."""
         self._planned_s: dict[str, float] = {}
         self._attempts: Counter[str] = Counter()
         self._promise = 0
@@ -65,8 +68,10 @@ class Guard:
         if observer.own in group.foreign or observer.own not in group.members:
             return CALM_INTERVAL_S
         actions = plan(group, choice, observer.access.replication_user)
-        if self._forced:
-            actions = [Change("this node was started with --force-master", observer.own)]
+        if self._forced or self._has_latecomer(group):
+            actions = [
+                Change("this node was started with --force-master", observer.own, forced=True)
+            ]
         for action in self._due(actions, group, choice):
             self._attempts[action.why] += 1
             del self._planned_s[action.why]
@@ -78,6 +83,11 @@ class Guard:
         expects_change = choice.is_promoting or (group.stamp.enabled and not group.is_working)
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
         return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S
+
+    def _has_latecomer(self, group: Group) -> bool:
+        if group.leader is None or group.stamp.term != self._forced_term:
+            return False
+        return any(not group.stamp.lists(node.run_id) for node in group.nodes.values())
 
     def _due(self, actions: list[Action], group: Group, choice: Choice) -> list[Action]:
         now_s = asyncio.get_running_loop().time()
@@ -129,7 +139,8 @@ class Guard:
             observer.access.replication_user,
             change.wanted,
             hands_over=change.hands_over,
-            forced=self._forced,
+            forced=change.forced,
+            imposed=self._forced,
         )
         try:
             term, leader = await attempt.run(group.nodes.values())
@@ -139,7 +150,8 @@ class Guard:
                 {"why": change.why, "error": error},
             )
         else:
-            self._forced = False
+            is_minority = not is_majority(group.nodes, group.members)
+            self._forced, self._forced_term = False, term if is_minority else None
             _log.info(
                 "started term %(term)d with the leader %(leader)s, because %(why)s",
                 {"term": term, "leader": leader, "why": change.why},

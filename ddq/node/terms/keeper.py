@@ -12,8 +12,10 @@ import gc
 import logging
 import os
 import signal
+import stat
 import time
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import Any, NoReturn, TypeAlias
 
 RunGuard: TypeAlias = Callable[[bool], Coroutine[Any, Any, None]]
@@ -21,6 +23,7 @@ RunGuard: TypeAlias = Callable[[bool], Coroutine[Any, Any, None]]
 
 _POLL_S = 0.2
 _RESTART_S = 1.0
+_STDERR = 2
 
 _log = logging.getLogger(__name__)
 
@@ -29,6 +32,7 @@ def keep(server_pid: int, run_guard: RunGuard) -> None:
     """Keep a guard running until the server has exited."""
     # Leave the data folder, so that its disk can be unmounted as soon as the server has exited.
     os.chdir("/")
+    _drop_sockets()
     # The garbage collector would otherwise copy the memory that both processes share.
     gc.freeze()
     is_first = True
@@ -53,6 +57,19 @@ def keep(server_pid: int, run_guard: RunGuard) -> None:
             )
             time.sleep(_RESTART_S)
         is_first = False
+
+
+def _drop_sockets() -> None:
+    """Close the connections that the gate accepted in its last moment, and never served.
+
+    A Sentinel would wait on such a connection, and consider the node down.
+    """
+    with Path(os.devnull).open("rb") as nothing, contextlib.suppress(OSError):
+        for number in [int(path.name) for path in Path("/dev/fd").iterdir()]:
+            with contextlib.suppress(OSError):
+                if number > _STDERR and stat.S_ISSOCK(os.fstat(number).st_mode):
+                    # Keep the number in use, because the socket's object may still close it.
+                    os.dup2(nothing.fileno(), number)
 
 
 def _run(server_pid: int, run_guard: RunGuard, *, is_first: bool) -> NoReturn:

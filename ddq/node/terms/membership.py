@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ddq.node.terms.state import NodeState
 from ddq.store.term import Stamp, awaited, is_majority
@@ -95,6 +95,9 @@ def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | Non
     nodes = {at: node for at, node in found.items() if node.stamp.store in {store, ""}}
     stamps = [node.stamp for node in nodes.values()]
     stamp = max(stamps, key=lambda each: (each.term, each.count, each.store), default=Stamp())
+    if stamp.enabled is False and all(node.promise is None for node in nodes.values()):
+        # Nodes may have been replaced or removed since terms were disabled.
+        stamp = replace(stamp, members={})
     members: Mapping[str, str] = stamp.members
     with_stamp = [at for at, node in nodes.items() if node.stamp.term == stamp.term]
     is_committed = all(members.values()) or is_majority(with_stamp, members)

@@ -66,6 +66,9 @@ class Observer:
         choice = combine(reports.values(), len(sentinels))
         if choice.named and len(asked) <= 1:
             states = await self.nodes.poll(asked := {*asked, choice.named})
+            replicas = [at for node in states.values() for at in node.replicas]
+            if not self.peers:
+                states = await self.nodes.poll(asked := {*asked, *replicas})
         while True:
             group = group_of(states.values(), self.peers or asked, self.own)
             if states:

@@ -43,6 +43,7 @@ class Change:
     patience_s: float = 0.0
     hands_over: bool = False
     joining: Sequence[str] = ()
+    forced: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -123,8 +123,11 @@ def objection(group: Group, node: str) -> str | None:
     return None
 
 
-async def elect(observer: Observer, node: str) -> None:
+async def elect(observer: Observer, node: str) -> str:
     """Start a term without the missing nodes. Writes that only those nodes have are lost.
+
+    Returns:
+        The leader. That is another node if it is further by writes without a tick.
 
     Raises:
         TermsError: see ``objection``; or the node failed meanwhile.
@@ -134,6 +137,6 @@ async def elect(observer: Observer, node: str) -> None:
         raise TermsError(found)
     change = TermChange(observer.peers, None, observer.access.replication_user, node, forced=True)
     try:
-        await change.run(group.nodes.values())
+        return (await change.run(group.nodes.values()))[1]
     except ChangeError as error:
         raise TermsError(f"cannot restart the store from {node}: {error}") from error

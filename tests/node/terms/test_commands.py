@@ -334,3 +334,13 @@ async def test_flushing_database_0_loses_no_write_of_another_database(start, has
     await leader.send(("FLUSHDB",), ("WAIT", 1, 0))
     assert await change([complete, stale], stale) is complete
     assert await stale.send(("SELECT", 3), ("GET", "ddq:a")) == [b"OK", b"1"]
+
+
+async def test_an_election_keeps_the_writes_that_have_no_tick(start):
+    nodes = leader, complete, stale = await new_store(start)
+    await stale("REPLICAOF", "NO", "ONE")
+    await leader.send(("HSET", "ddq:topics", "#", 1), ("WAIT", 1, 0))
+    forced = TermChange(
+        [node.address for node in nodes], None, "default", stale.address, forced=True
+    )
+    assert (await forced.run([await state(complete), await state(stale)]))[1] == complete.address

@@ -5,6 +5,9 @@ import os
 import re
 import shutil
 import signal
+import socket
+import subprocess
+import sys
 
 import pytest
 
@@ -163,3 +166,30 @@ async def test_a_copy_at_new_addresses_starts_beside_its_original(tmp_path):
             await copy.assert_whole()
             assert (await copy.stamp(copy.data[0]))["members"].startswith(copy.data[0].address)
         assert (await original.stamp(original.data[0]))["term"] == term
+
+
+async def test_a_forced_master_admits_a_node_that_starts_later(tmp_path):
+    async with running(tmp_path, down_after_ms=60_000) as site:
+        master, late, _ = await site.roles()
+        for node in site.data:
+            await site.kill(node)
+        await site._run(master, [*site.entrypoint(master), "--force-master"])
+        await site.until_it_says(master, "started term 1000000", PATIENCE_S)
+        await site.restart(late)
+        await site.until_written()
+        assert site.confirmed <= set(await site.command(late, "HKEYS", "ddq:payloads:{orders}"))
+
+
+def test_the_keeper_closes_a_connection_that_the_gate_left_open():
+    ours, theirs = socket.socketpair()
+    code = "import os, asyncio; from ddq.node.terms.keeper import keep\n"
+    code += "keep(os.getppid(), lambda _: asyncio.sleep(600))"
+    command = [sys.executable, "-c", code]
+    with ours, subprocess.Popen(command, pass_fds=[theirs.fileno()], process_group=0) as keeper:
+        try:
+            theirs.close()
+            ours.settimeout(PATIENCE_S)
+            assert ours.recv(1) == b""
+            assert keeper.poll() is None
+        finally:
+            os.killpg(keeper.pid, signal.SIGKILL)

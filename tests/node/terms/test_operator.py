@@ -54,3 +54,9 @@ async def test_a_restarted_node_reports_a_full_disk_until_it_is_in_sync(monkeypa
     await first_sync.watch_first_sync(SimpleNamespace(to_node=to_node), "a:1", None)
     assert "its disk has no space" in caplog.text
     assert not replies
+
+
+def test_without_terms_the_members_are_the_peers_and_not_those_of_the_last_term():
+    ended = group(replace(STAMP, enabled=False)).nodes.values()
+    released = [replace(node, config={"masteruser": ""}) for node in ended]
+    assert list(group_of(released, ["a:1", "b:1", "d:1"], "a:1").members) == ["a:1", "b:1", "d:1"]
