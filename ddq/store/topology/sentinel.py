@@ -16,7 +16,6 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import replace
 from functools import partial
 from math import inf
 
@@ -27,20 +26,16 @@ from ddq.errors import DdqError, StoreUnreachable
 from ddq.store.connection import Connection, NotSentError, RedisConnection, Reply
 from ddq.store.timing_rule import WINDOW_SHARE, ElectionAnswer
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
-from ddq.store.topology.election import (
-    Ballot,
-    Elections,
-)
+from ddq.store.topology.election_query import ElectionQuery
 from ddq.store.topology.leader import Terms, ask_term
 from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
 from ddq.store.topology.sentinel_events import RESUBSCRIBE_INTERVAL_S as RESUBSCRIBE_INTERVAL_S  # noqa: PLC0414 - re-exported
 from ddq.store.topology.sentinel_events import SentinelEvents
-from ddq.store.topology.sentinel_report import SentinelReport, ask_ballot, ask_sentinel, ask_tilt
+from ddq.store.topology.sentinel_report import SentinelReport, ask_sentinel, ask_tilt
 from ddq.store.topology.suspension import SUSPENSION_MIN_S, suspended_s
 from ddq.store.topology.url import StoreUrl
-from ddq.store.topology.vote_record import VoteRecord
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +82,7 @@ class SentinelTopology:
         self._shared_refresh = SharedRefresh(self._refresh)
         self._listeners: list[Listener] = []
         self._down_after_listeners: list[Callable[[int], None]] = []
-        self._elections = Elections()
+        self._election_query = ElectionQuery(url, self._sentinels, self._asking)
         self._named_s: dict[Node, tuple[float, float]] = {}
         """For each node, the event loop time at which a majority last reported it as master.
 
@@ -421,49 +416,7 @@ class SentinelTopology:
 
     async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:
         """See Topology.elections."""
-        record = VoteRecord(self._connect(node))
-        try:
-            async with asyncio.timeout_at(deadline_s):
-                # Read the record before querying the Sentinels. In the other order, a vote recorded
-                # in between would be newer than its Sentinel's response, and would be dropped as
-                # lost.
-                recorded = await record.read()
-                async with self._asking:
-                    self._elections.adopt(recorded)
-                    ballots, missing = await self._ask_ballots_to_decide(node)
-                    answer = self._elections.read(node, ballots, len(self._url.seeds))
-            await record.update(recorded, self._elections.aborted)
-        except TimeoutError:
-            return ElectionAnswer("no Sentinel answered before the deadline", complete=False)
-        finally:
-            await record.close()
-        return replace(answer, missing=missing)
-
-    async def _ask_ballots_to_decide(self, node: Node) -> tuple[list[Ballot], dict[str, str]]:
-        """Query the Sentinels for their votes, and again if a vote is newer than the master.
-
-        A candidate's response proves that its election is over only if the response came after the
-        vote was cast. The second query ensures that order.
-        """
-        ballots, missing = await self._ask_ballots(node)
-        if not any(self._elections.is_open(each, each.config_epoch) for each in ballots):
-            return ballots, missing
-        seen = {each.vote for each in ballots}
-        ballots, missing = await self._ask_ballots(node)
-        return [replace(each, fresh=each.vote not in seen) for each in ballots], missing
-
-    async def _ask_ballots(self, node: Node) -> tuple[list[Ballot], dict[str, str]]:
-        """Return each responding Sentinel's ballot, and the failure of each other Sentinel."""
-        answers = await ask_all(
-            {sentinel: self._ask_ballot(sentinel, node) for sentinel in self._sentinels},
-            enough_count=len(self._sentinels) // 2 + 1,
-        )
-        ballots = {each.run_id: each for each in answers.given.values()}.values()
-        return list(ballots), {str(sentinel): why for sentinel, why in answers.failures.items()}
-
-    def _ask_ballot(self, sentinel: Node, node: Node) -> Callable[[], Awaitable[Ballot]]:
-        connection = self._sentinels[sentinel]
-        return lambda: ask_ballot(connection, sentinel, self._name, node)
+        return await self._election_query.ask(node, self._connect(node), deadline_s)
 
     def trusted_s(self, node: Node) -> float:
         """See Topology.trusted_s."""
