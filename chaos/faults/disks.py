@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from typing import cast
 
 from chaos.clusters import Cluster, Disk, FullDisk, Kill, NodeKind, StoreNode
@@ -252,8 +253,13 @@ class SlowDiskFault:
 
         async def slow() -> bool:
             nonlocal took_us
+            began_ns = time.monotonic_ns()
             info = as_info(await self._cluster.command(node, "INFO", "stats"))
-            took_us = int(info["instantaneous_eventloop_duration_usec"])
+            # Redis 7.0 does not report its event loop, so the reply's delay stands in.
+            reply_us = (time.monotonic_ns() - began_ns) // 1_000
+            if reply_us < self._sleep_ms * 1_000 // 2:
+                reply_us = 0
+            took_us = int(info.get("instantaneous_eventloop_duration_usec", reply_us))
             return took_us >= self._sleep_ms * 1_000 * _FELT_SHARE
 
         try:
