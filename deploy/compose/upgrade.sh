@@ -21,10 +21,13 @@ is_master() {
     compose exec --no-TTY "$1" valkey-cli -p 7000 info replication | grep -E 'role:master|failover-in-progress' >/dev/null
 }
 
+# The Sentinel can crash if the old master stops before the Sentinel has seen the promotion.
+is_promoting() { compose exec --no-TTY sentinel1 valkey-cli -p 26379 sentinel master mymaster | grep wait_promotion >/dev/null; }
+
 hand_over() {
     compose exec --no-TTY sentinel1 valkey-cli -e -p 26379 sentinel failover mymaster coordinated >/dev/null
     for _ in $(seq 30); do
-        is_master "$1" || return 0
+        is_master "$1" || is_promoting || return 0
         sleep 1
     done
     echo "upgrade: $1 is still the master; look at the logs of the Sentinels" >&2

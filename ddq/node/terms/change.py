@@ -21,6 +21,7 @@ import redis.exceptions
 
 from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError, checked, split_address
 from ddq.node.terms.membership import Group, group_of
+from ddq.node.terms.sentinel_links import until_sentinels_reconnect
 from ddq.node.terms.state import PREFIX, NodeState, read_state, user_of
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
@@ -142,8 +143,10 @@ class TermChange:
         ending: list[Command] = [detach(node.address)] if node.source else []
         if node.is_failing_over:
             ending = [("FAILOVER", "ABORT")]
-        replies = await node.link.send(*ending, ("CLIENT", "UNPAUSE"), ("EVAL", CALLS, 0))
-        self._calls[node.address] = checked(replies)[-1]
+        checked(await node.link.send(*ending, ("CLIENT", "UNPAUSE")))
+        if node.is_failing_over:
+            await until_sentinels_reconnect(node.link)
+        (self._calls[node.address],) = checked(await node.link.send(("EVAL", CALLS, 0)))
         return await self._run(node)
 
     def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:

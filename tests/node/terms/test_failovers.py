@@ -1,6 +1,7 @@
 """Real nodes, Sentinels and guards under wrong choices, restarts and lost guards."""
 
 import asyncio
+import contextlib
 import os
 import re
 import shutil
@@ -193,3 +194,20 @@ def test_the_keeper_closes_a_connection_that_the_gate_left_open():
             assert keeper.poll() is None
         finally:
             os.killpg(keeper.pid, signal.SIGKILL)
+
+
+async def test_a_coordinated_failover_waits_for_the_sentinels_connections(tmp_path):
+    async with running(tmp_path, down_after_ms=30_000, failover_timeout_ms=30_000) as site:
+        if not await site.can_coordinate():
+            pytest.skip("coordinated failovers came with Valkey 9")
+        master, *_ = await site.roles()
+        # This client looks like a Sentinel that never reconnects.
+        _, writer = await asyncio.open_connection(master.ip, master.port)
+        with contextlib.closing(writer):
+            writer.write(b"CLIENT SETNAME sentinel-slow-pubsub\r\nSUBSCRIBE hello\r\n")
+            await site.command(master, "CONFIG", "RESETSTAT")
+            await site.failover()
+            await site.assert_whole()
+        stats = await site.command(master, "INFO", "commandstats")
+        assert int(re.search(r"client\|list:calls=(\d+)", stats)[1]) > 1
+        assert all(map(site.alive, site.sentinels))

@@ -7,7 +7,9 @@ for sentinel in $(echo "$DDQ_NODE_SENTINELS" | tr , ' '); do
     valkey-cli -t 2 -h "${sentinel%:*}" -p 26379 sentinel failover mymaster coordinated | grep -q OK && ordered=yes && break
 done
 [ "$ordered" = yes ] || exit 0
+# The Sentinel can crash if this node stops before the Sentinel has seen the promotion.
+is_promoting() { valkey-cli -t 2 -h "${sentinel%:*}" -p 26379 sentinel master mymaster | grep -q wait_promotion; }
 for _ in $(seq 30); do
-    is_master || exit 0
+    is_master || is_promoting || exit 0
     sleep 1
 done
