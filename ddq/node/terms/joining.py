@@ -19,13 +19,14 @@ import redis.exceptions
 from ddq.node.config import Directives, quoted
 from ddq.node.decision import Follow
 from ddq.node.hidden import HiddenServer
-from ddq.node.reasons import ASK_INTERVAL_S
+from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.terms.access import Access, RejectedError
 from ddq.node.terms.change import detach, promise_settings, seal
 from ddq.node.terms.first_sync import watch_first_sync
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.link import Link, LinkError, split_address
 from ddq.node.terms.observer import Observer, guard_name
+from ddq.node.terms.plan import ELECTION_S
 from ddq.node.terms.settings import obstacles
 from ddq.node.terms.state import read_state, term_of
 from ddq.store.schema.keys import TERM
@@ -82,8 +83,26 @@ class Joining:
             with contextlib.closing(Observer(self.access, self.peers)) as others:
                 while not ((has_stamp or may_discard()) and (await others.observe())[0].has_terms):  # noqa: ASYNC110
                     await asyncio.sleep(ASK_INTERVAL_S)
-            self.promise = 0
+        if not self.forced:
+            await self._until_replaced()
+        self.promise = self.promise or 0
         return Follow(f"{split_address(self.own)[0]}:0")
+
+    async def _until_replaced(self) -> None:
+        """Give the Sentinels time to replace this node, if they name it and the others can go on.
+
+        Clients that follow the Sentinels would otherwise wait for this node's full synchronization.
+        """
+        loop, log = asyncio.get_running_loop(), WaitLog()
+        began_s = loop.time()
+        with contextlib.closing(Observer(self.access, self.peers)) as others:
+            while True:
+                group, choice = await others.observe()
+                is_late = loop.time() > began_s + choice.down_after_s + ELECTION_S
+                if choice.named != self.own or group.awaited or is_late:
+                    return
+                log.waiting("the Sentinels still name this node as master")
+                await asyncio.sleep(ASK_INTERVAL_S)
 
     async def prepare(self, server: HiddenServer) -> None:
         """Make a server with a promise safe to open, whatever its configuration files say."""

@@ -153,7 +153,7 @@ class FakeNode:
 
     def _client(self, client, *words):
         match words:
-            case ("LIST", "TYPE", "normal"):
+            case ("LIST", *_):
                 return "\n".join(f"id=1 name={each.name}" for each in self.clients).encode()
             case ("KILL", "TYPE", "normal"):
                 self.clients, self.waiting = [client], []

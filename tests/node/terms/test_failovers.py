@@ -63,6 +63,17 @@ async def test_planned_and_manual_failovers_and_an_emptied_master_lose_nothing(t
             await site.assert_whole()
 
 
+async def test_a_master_that_restarts_at_once_waits_to_be_replaced(tmp_path):
+    async with running(tmp_path, down_after_ms=60_000) as site:
+        master, *_ = await site.roles()
+        await site.kill(master)
+        await site.restart(master)
+        await site.until_it_says(master, "still name this node as master\n", PATIENCE_S)
+        await site.set_down_after(2_000)
+        await site.assert_whole()
+        assert await site.master() != master
+
+
 async def test_a_cold_start_names_the_missing_host_and_can_be_overridden(tmp_path):
     async with running(tmp_path) as site:
         master, complete, stale = await site.roles()
