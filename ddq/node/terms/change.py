@@ -84,7 +84,7 @@ class TermChange:
     _calls: dict[str, list[int]] = field(default_factory=dict)
     _failures: list[str] = field(default_factory=list)
 
-    async def run(self, nodes: Iterable[NodeState]) -> tuple[int, str]:
+    async def run(self, nodes: Collection[NodeState]) -> tuple[int, str]:
         """Start a term among these nodes, and return its number and its leader.
 
         Raises:
@@ -99,6 +99,9 @@ class TermChange:
         )
         if fenced.members.keys() != locked.members.keys() or set(fenced.held) - set(locked.held):
             raise ChangeError("the members changed meanwhile")
+        for node in nodes:
+            if node.is_failing_over:
+                await until_sentinels_reconnect(node.link)
         best = self._furthest(fenced, locked.master_without_terms)
         joined = {at: node for at, node in fenced.nodes.items() if node.promise == term}
         try:
@@ -143,10 +146,8 @@ class TermChange:
         ending: list[Command] = [detach(node.address)] if node.source else []
         if node.is_failing_over:
             ending = [("FAILOVER", "ABORT")]
-        checked(await node.link.send(*ending, ("CLIENT", "UNPAUSE")))
-        if node.is_failing_over:
-            await until_sentinels_reconnect(node.link)
-        (self._calls[node.address],) = checked(await node.link.send(("EVAL", CALLS, 0)))
+        replies = await node.link.send(*ending, ("CLIENT", "UNPAUSE"), ("EVAL", CALLS, 0))
+        self._calls[node.address] = checked(replies)[-1]
         return await self._run(node)
 
     def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:

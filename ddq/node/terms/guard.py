@@ -18,6 +18,8 @@ from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
 from ddq.node.terms.plan import Action, Change, Repair, plan
+from ddq.node.terms.state import NodeState
+from ddq.node.terms.step_down import step_down
 from ddq.store.term import is_majority
 
 CALM_INTERVAL_S = 0.5
@@ -142,6 +144,8 @@ class Guard:
             forced=change.forced,
             imposed=self._forced,
         )
+        if master := _outgoing_master(change, group):
+            await step_down(master)
         try:
             term, leader = await attempt.run(group.nodes.values())
         except ChangeError as error:
@@ -174,3 +178,13 @@ class Guard:
         if found and now_s >= self._report_s:
             self._report_s = now_s + REMIND_INTERVAL_S
             _log.warning("the store needs attention: %(reason)s", {"reason": found})
+
+
+def _outgoing_master(change: Change, group: Group) -> NodeState | None:
+    """Return the master whose clients a planned change interrupts; None in a failover."""
+    if not group.has_terms:
+        return group.nodes.get(change.wanted or "")
+    leader = group.leader
+    if leader is None or not (group.is_working or leader.is_failing_over):
+        return None
+    return leader if change.hands_over or change.wanted == leader.address else None

@@ -65,10 +65,7 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
         # An empty node without --peers has not heard of the other nodes yet.
         return []
     if not group.has_terms:
-        # A guard that reaches only nodes without the request would release their new promises.
-        is_enabled = all(node.stamp.enabled for node in group.nodes.values())
-        is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
-        return [Change("terms were enabled", choice.named)] if is_due else []
+        return _adoption(group, choice)
     if _may_release(group):
         promised = (node for node in group.nodes.values() if node.promise is not None)
         return [_release(node, replication_user) for node in promised]
@@ -92,6 +89,17 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
     following: list[Action] = [*filter(None, [change]), *_repairs(group)]
     return actions + [replace(each, patience_s=each.patience_s + delay_s) for each in following]
+
+
+def _adoption(group: Group, choice: Choice) -> list[Action]:
+    named = group.nodes.get(choice.named or "")
+    if named and named.stamp.enabled and named.info.get("master_port") == "0":
+        why = f"{named.address} stepped down for a first term that did not start"
+        return [Repair(why, named.address, [("REPLICAOF", "NO", "ONE")])]
+    # A guard that reaches only nodes without the request would release their new promises.
+    is_enabled = all(node.stamp.enabled for node in group.nodes.values())
+    is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
+    return [Change("terms were enabled", choice.named)] if is_due else []
 
 
 def lacks_most_disks(group: Group, choice: Choice) -> bool:

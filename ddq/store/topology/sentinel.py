@@ -42,6 +42,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 5.0
 RECHECK_INTERVAL_S = 0.25
 PROBE_TIMEOUT_S = 1.0
+PROMOTION_TIMEOUT_S = 2.0
 _CREDENTIALS_REJECTED = re.compile(
     "invalid username-password pair|Authentication required|without any password configured"
 )
@@ -167,11 +168,23 @@ class SentinelTopology:
         if not self.terms.is_on:
             return None
         if survey.leader:
+            if named and survey.leader not in {self._master, *named}:
+                await self._until_promotion_is_seen()
             return survey.leader, epoch
         # A leader whose open connections work may only be rejecting new connections.
         if self._master in survey.reports or named - {self._master}:
             self._raise_doubt()
         raise StoreUnreachable(survey.why_no_leader())
+
+    async def _until_promotion_is_seen(self) -> None:
+        """Wait for a coordinated failover, which ends by closing the leader's connections."""
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + PROMOTION_TIMEOUT_S
+        while loop.time() < end_s:
+            reports = (await self._ask_sentinels()).given.values()
+            if not any(report.is_promoting for report in reports):
+                return
+            await asyncio.sleep(GAP_S)
 
     async def _has_terms_elsewhere(self, answers: Answers[SentinelReport]) -> bool:
         """Look for terms on the replicas, in a process that starts while no master responds."""

@@ -60,6 +60,7 @@ class SentinelReport:
         settings: its settings for monitoring the master.
         others: the other Sentinels that it knows.
         replicas: the master's replicas that it knows.
+        is_promoting: whether it waits to see the promotion of a replica.
     """
 
     run_id: bytes
@@ -68,6 +69,7 @@ class SentinelReport:
     settings: SentinelSettings
     others: tuple[Node, ...]
     replicas: tuple[Replica, ...]
+    is_promoting: bool = False
 
     def __str__(self) -> str:
         return f"{self.master} since epoch {self.epoch}"
@@ -127,6 +129,7 @@ async def ask_sentinel(connection: Connection, sentinel: Node, name: str) -> Sen
             ),
             others=tuple(map(_node, peers)),
             replicas=tuple(map(_replica, followers)),
+            is_promoting=fields.get("failover-state") == "wait_promotion",
         )
     except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error

@@ -19,7 +19,8 @@ class FakeAccess:
 
     Attributes:
         budgets: by host, how many more commands arrive there before the link stalls. The reading
-            of a node's state is free. A lock takes one command, and the promise is the second.
+            of a node's state is free, and so is stepping down. A lock takes one command, and the
+            promise is the second.
         times_out: whether a stalled send fails, and leaves its commands in flight. Otherwise the
             guard waits, like a paused process.
     """
@@ -55,6 +56,7 @@ class NodeLink:
         self._access, self._node, self._host = access, node, node.address[0]
         self._in_flight, self._replies = deque(), []
         self._is_closed, self._done = False, asyncio.Event()
+        self._steps_down = False
         node.clients.append(self)
 
     async def send(self, *commands, timeout_s=None):
@@ -73,7 +75,10 @@ class NodeLink:
         access, host = self._access, self._host
         is_reachable = access.store.reaches(access.host, host)
         while self._in_flight and is_reachable and self in self._node.clients:
-            if host in access.budgets and not _only_reads(self._in_flight[0]):
+            command = self._in_flight[0]
+            is_free = self._steps_down or command[1:2] == ("PAUSE",)
+            self._steps_down = is_free and command[1:2] != ("UNPAUSE",)
+            if host in access.budgets and not is_free and not _only_reads(command):
                 if not access.budgets[host]:
                     access.stalled.append(self)
                     return

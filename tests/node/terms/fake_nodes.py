@@ -160,7 +160,7 @@ class FakeNode:
             case ("KILL", "TYPE", "replica"):
                 self.streams = []
             case _:
-                assert words == ("UNPAUSE",)
+                assert words[0] in {"PAUSE", "UNPAUSE"}
         return None
 
     def _replicaof(self, client, host, port):

@@ -74,6 +74,18 @@ async def test_a_master_that_restarts_at_once_waits_to_be_replaced(tmp_path):
         assert await site.master() != master
 
 
+async def test_a_leader_rejects_writes_before_a_planned_term_closes_connections(tmp_path):
+    async with running(tmp_path, down_after_ms=60_000) as site:
+        leader, replica, _ = await site.roles()
+        before = site.log(leader).read_text()
+        await site.terminate(replica)
+        with site.writing():
+            await site.restart(replica)
+            await site.assert_whole()
+        assert f"REPLICAOF {leader.ip}:0 enabled" in site.log(leader).read_text()[len(before) :]
+        assert await site.master() == leader
+
+
 async def test_a_cold_start_names_the_missing_host_and_can_be_overridden(tmp_path):
     async with running(tmp_path) as site:
         master, complete, stale = await site.roles()

@@ -1,0 +1,42 @@
+"""Lets the calls in flight finish before a planned term change closes their connections.
+
+A closed connection leaves a write's outcome unknown, whereas a replica rejects a write for certain.
+So the master first becomes a replica of no node. That is safe, since Sentinel may do so at any
+time, and the guards undo it if no term follows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+
+from ddq.node.terms.change import detach
+from ddq.node.terms.link import Link, LinkError, checked
+from ddq.node.terms.state import NodeState
+
+_PAUSE_MS = 1_000
+_POLL_S = 0.02
+_POLLS_COUNT = 10
+_WAITING = re.compile(rb" cmd=wait")
+_WRITING = re.compile(rb" cmd=(wait|role|evalsha)")
+_LIST = ("CLIENT", "LIST", "TYPE", "normal")
+
+
+async def step_down(master: NodeState) -> None:
+    """Finish the master's barriers, and reject further writes. Failures are left to the change."""
+    link = master.link
+    with contextlib.suppress(LinkError):
+        await link.send(("CLIENT", "PAUSE", _PAUSE_MS, "WRITE"))
+        await _until_no_client(link, _WAITING)
+        abort = [("FAILOVER", "ABORT")] if master.is_failing_over else []
+        await link.send(*abort, detach(master.address), ("CLIENT", "UNPAUSE"))
+        # A server closes its connection after a rejection.
+        await _until_no_client(link, _WRITING)
+
+
+async def _until_no_client(link: Link, pattern: re.Pattern[bytes]) -> None:
+    for _ in range(_POLLS_COUNT):
+        if not pattern.search(*checked(await link.send(_LIST))):
+            return
+        await asyncio.sleep(_POLL_S)
