@@ -17,7 +17,6 @@ from ddq.node.terms.state import NodeState
 
 _PAUSE_MS = 1_000
 _POLL_S = 0.02
-_POLLS_COUNT = 10
 _WAITING = re.compile(rb" cmd=wait")
 _WRITING = re.compile(rb" cmd=(wait|role|evalsha)")
 _LIST = ("CLIENT", "LIST", "TYPE", "normal")
@@ -28,15 +27,15 @@ async def step_down(master: NodeState) -> None:
     link = master.link
     with contextlib.suppress(LinkError):
         await link.send(("CLIENT", "PAUSE", _PAUSE_MS, "WRITE"))
-        await _until_no_client(link, _WAITING)
+        await _until_no_client(link, _WAITING, polls_count=10)
         abort = [("FAILOVER", "ABORT")] if master.is_failing_over else []
         await link.send(*abort, detach(master.address), ("CLIENT", "UNPAUSE"))
-        # A server closes its connection after a rejection.
-        await _until_no_client(link, _WRITING)
+        # A busy server closes its connection after a rejection. An idle server keeps it.
+        await _until_no_client(link, _WRITING, polls_count=2)
 
 
-async def _until_no_client(link: Link, pattern: re.Pattern[bytes]) -> None:
-    for _ in range(_POLLS_COUNT):
+async def _until_no_client(link: Link, pattern: re.Pattern[bytes], *, polls_count: int) -> None:
+    for _ in range(polls_count):
         if not pattern.search(*checked(await link.send(_LIST))):
             return
         await asyncio.sleep(_POLL_S)
