@@ -77,7 +77,7 @@ NodeState = Literal["master", "promoted", "replica", "stopped", "paused", "unkno
 class NodeNote(Value):
     """A sample of a data node, taken between ``asked_ns`` and the event's time.
 
-    The event's process is the node's name. Only a node that answered has the last three attributes.
+    The event's process is the node's name. Only a node that answered has the last four attributes.
 
     Attributes:
         state: the role that the node reported, or else the state of its process. With terms, a
@@ -85,6 +85,7 @@ class NodeNote(Value):
         run_id: changes when the node restarts.
         links: a master's online replicas, or the master to which a replica is connected.
         last_write_ms: the store's time of the node's newest write to a recorded topic.
+        term: the term of the node's data; 0 without terms.
     """
 
     state: NodeState
@@ -92,6 +93,7 @@ class NodeNote(Value):
     run_id: str = ""
     links: list[str] = msgspec.field(default_factory=list)
     last_write_ms: int = 0
+    term: int = 0
 
 
 class LeaderNote(Value):

@@ -26,6 +26,7 @@ SERVER_TARGETS = frozenset({"api", "client-api", "api-store"})
 """Targets at which a fault stops a server or its traffic."""
 _NO_SCHEDULER = frozenset({"api", "client-api", "guard", "sentinel", "sentinels", "worker"})
 """Targets at which a fault cannot stop a scheduler."""
+_TERM_CHANGE_NS = 500 * MS
 _LEADER_LINKS = "leader-store"
 _SLOWING = frozenset({"slow", "sliced", "throttled", "reset", "packet-loss"})
 """Faults of a link through which a leader may still renew its leadership."""
@@ -120,8 +121,8 @@ def has_wrong_clock(timeline: Timeline) -> bool:
 
 def delaying_faults(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
     """Return the intervals that faults excuse in all shards, minus the time in ``recovered``."""
-    promotions = [*_without_standby(run), *_until_failovers(run)]
-    deliveries: list[Interval] = []
+    deliveries = list(term_changes(run))
+    promotions = [*deliveries, *_without_standby(run), *_until_failovers(run)]
     for fault in run.timeline.windows:
         promotions += _of_promotions(fault, run.bounds)
         deliveries += _of_deliveries(fault, run.bounds)
@@ -129,6 +130,19 @@ def delaying_faults(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
     for stage, delays in ((Stage.PROMOTION, promotions), (Stage.DELIVERY, deliveries)):
         found += with_cause(Cause.FAULT, stage, Spans(delays).without(recovered).intervals)
     return found
+
+
+def term_changes(run: RunFacts) -> Iterator[Interval]:
+    """Yield the time around each term change during a fault or the recovery from it.
+
+    The store then rejects writes, but too briefly for writes.py to see an outage.
+    """
+    faults, term = run.timeline.quiet(run.bounds.recovery_ms * MS), None
+    for note in run.history.notes:
+        if note.op == "node" and note.value.run_id and (term is None or note.value.term > term):
+            if term is not None and faults.troubled(note.time_ns, note.time_ns):
+                yield note.value.asked_ns - _TERM_CHANGE_NS, note.time_ns + _TERM_CHANGE_NS
+            term = note.value.term
 
 
 def _is_partition(fault: Window) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from chaos.clusters import StoreNode
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.terms import TERM_KEY
-from chaos.clusters.resp import ReplyError, as_info, as_list
+from chaos.clusters.resp import ReplyError, as_info, as_list, as_text
 from chaos.history.notes import NodeNote, NodeState
 from chaos.history.writer import HistoryWriter
 
@@ -22,8 +22,8 @@ local last_write_ms = 0
 for _, key in ipairs(KEYS) do
   last_write_ms = math.max(last_write_ms, tonumber(redis.call('HGET', key, 'mark_ms')) or 0)
 end
-local leader = redis.call('HGET', ARGV[1], 'leader')
-return {redis.call('INFO', 'server', 'replication'), last_write_ms, leader}
+local leader, term = unpack(redis.call('HMGET', ARGV[1], 'leader', 'term'))
+return {redis.call('INFO', 'server', 'replication'), last_write_ms, leader, term or '0'}
 """
 """A script is atomic, so the role and the data in its reply belong to the same moment."""
 
@@ -54,14 +54,14 @@ async def sample(
         return NodeNote("unknown", asked_ns)
     except OSError:
         return NodeNote(before if before == _process_state(cluster, node) else "unknown", asked_ns)
-    text, last_write_ms, leader = reply
+    text, last_write_ms, leader, term = reply
     assert isinstance(last_write_ms, int)
     info, names = as_info(text), {each.ip: each.name for each in cluster.data}
     links = [names.get(ip, ip) for ip in _linked_ips(info)]
     state: NodeState = "master" if info["role"] == "master" else "replica"
     if cluster.has_terms and state == "master" and leader != info["run_id"]:
         state = "promoted"
-    return NodeNote(state, asked_ns, info["run_id"], links, last_write_ms)
+    return NodeNote(state, asked_ns, info["run_id"], links, last_write_ms, int(as_text(term)))
 
 
 def _process_state(cluster: SentinelCluster, node: StoreNode) -> NodeState:
