@@ -160,6 +160,8 @@ async def test_ddq_starts_with_a_seeded_mutation(tmp_path: Path) -> None:
 
 
 async def test_the_first_process_of_a_container_dies_at_a_failpoint(tmp_path: Path) -> None:
-    async with open_deployment(PLAN, tmp_path, Needs(frozenset({Ability.FAILPOINT}))) as deployment:
+    # Without terms, the heartbeats of an idle server reach the failpoint.
+    plan = PLAN.with_terms(False)
+    async with open_deployment(plan, tmp_path, Needs(frozenset({Ability.FAILPOINT}))) as deployment:
         await enqueue(deployment)
         await inject(deployment, "failpoint", "api", failpoint="before-send")

@@ -113,7 +113,7 @@ class Joining:
         for name in await server.call("ACL", "USERS"):
             if term_of(name.decode(errors="replace")) is not None:
                 await server.call("ACL", "DELUSER", name)
-        _log.info("this store uses terms; opening the port, so that a guard can admit this node")
+        _log.info("starting as a replica of the term's leader, once a guard has admitted this node")
 
     async def request_terms(self, server: HiddenServer) -> None:
         """Ask the guards of a new store to start its first term once all nodes are in sync."""
