@@ -57,7 +57,8 @@ async def test_permissions_of_the_sentinels_user(cluster):  # noqa: F811
 
     await cluster.command(master, "ACL", "SETUSER", "watcher", "-client")
     await cluster.command(master, "CLIENT", "KILL", "USER", "watcher")
-    (warning,) = (await look(cluster.store_url, cluster.data_nodes)).warnings
+    warnings = (await look(cluster.store_url, cluster.data_nodes)).warnings
+    (warning,) = (each for each in warnings if each.where == master.address)
     assert "may lack CLIENT" in str(warning)
 
 
