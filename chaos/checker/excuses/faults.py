@@ -133,16 +133,25 @@ def delaying_faults(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:
 
 
 def term_changes(run: RunFacts) -> Iterator[Interval]:
-    """Yield the time around each term change during a fault or the recovery from it.
+    """Yield the time around each term change that follows a fault, or admits a returning node.
 
     The store then rejects writes, but too briefly for writes.py to see an outage.
     """
     faults, term = run.timeline.quiet(run.bounds.recovery_ms * MS), None
+    run_ids: dict[str, str] = {}
+    has_restart = False
     for note in run.history.notes:
-        if note.op == "node" and note.value.run_id and (term is None or note.value.term > term):
-            if term is not None and faults.troubled(note.time_ns, note.time_ns):
-                yield note.value.asked_ns - _TERM_CHANGE_NS, note.time_ns + _TERM_CHANGE_NS
-            term = note.value.term
+        if note.op != "node":
+            continue
+        seen = note.value
+        # A node can take longer to start than a fault's recovery time.
+        has_restart |= seen.run_id != run_ids.get(note.process, seen.run_id)
+        run_ids[note.process] = seen.run_id
+        if seen.run_id and (term is None or seen.term > term):
+            is_returning = has_restart or not all(run_ids.values())
+            if term is not None and (is_returning or faults.troubled(note.time_ns, note.time_ns)):
+                yield seen.asked_ns - _TERM_CHANGE_NS, note.time_ns + _TERM_CHANGE_NS
+            term, has_restart = seen.term, False
 
 
 def _is_partition(fault: Window) -> bool:

@@ -22,10 +22,10 @@ REPLICA = "run_id:a\nrole:slave\nmaster_host:127.0.1.2\nmaster_link_status:"
 @pytest.mark.parametrize(
     ("reply", "paused", "expected"),
     [
-        (["run_id:a\nrole:master", 7, "b"], [False], NodeNote("promoted", 1, "a", [], 7)),
-        ([MASTER, 7, "a"], [True], NodeNote("master", 1, "a", ["d3"], 7)),
-        ([REPLICA + "up", 7, "a"], [False], NodeNote("replica", 1, "a", ["d2"], 7)),
-        ([REPLICA + "down", 7, "a"], [False], NodeNote("replica", 1, "a", [], 7)),
+        (["run_id:a\nrole:master", 7, "b", "4"], [False], NodeNote("promoted", 1, "a", [], 7, 4)),
+        ([MASTER, 7, "a", "4"], [True], NodeNote("master", 1, "a", ["d3"], 7, 4)),
+        ([REPLICA + "up", 7, "a", "4"], [False], NodeNote("replica", 1, "a", ["d2"], 7, 4)),
+        ([REPLICA + "down", 7, "a", "4"], [False], NodeNote("replica", 1, "a", [], 7, 4)),
         (ReplyError("LOADING"), [True, True], NodeNote("unknown", 1)),
         (TimeoutError(), [True, True], NodeNote("paused", 1)),
         (TimeoutError(), [True, False], NodeNote("unknown", 1)),
