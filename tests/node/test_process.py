@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import signal
 import sys
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import redis
+import redis.asyncio
 
 from chaos.clusters import Role
 from chaos.clusters.process import SentinelCluster
@@ -84,21 +84,22 @@ async def test_nodes_replicate_and_start_cold_over_tls_with_client_certificates(
     shared = ("--config", str(config), "--sentinel-tls", "--peers", peers)
     directives = dict(line.split() for line in lines.splitlines())
 
-    def call(port, *command):
-        with redis.Redis(
-            "127.0.0.1",
-            port,
+    async def call(port, *command):
+        # Python's blocking TLS socket stays open if a starting node resets it before the handshake.
+        async with redis.asyncio.Redis(
+            host="127.0.0.1",
+            port=port,
             ssl=True,
             ssl_ca_certs=directives["tls-ca-cert-file"],
             ssl_certfile=directives["tls-cert-file"],
             ssl_keyfile=directives["tls-key-file"],
             retry=None,
         ) as client:
-            return client.execute_command(*command)
+            return await client.execute_command(*command)
 
     async def until(port, *command):
         await eventually(
-            lambda: asyncio.to_thread(call, port, *command),
+            lambda: call(port, *command),
             60,
             ignoring=(redis.RedisError,),
             poll_s=0.2,

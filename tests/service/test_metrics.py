@@ -110,8 +110,9 @@ async def test_the_figures_of_a_server_and_a_scheduler(store_server: StoreServer
         assert figures["ddq_scheduler_deposed_total"] == 1
         assert figures["ddq_scheduler_acquired_total"] == 2
         text = "\n".join({**served, **figures})
-        for spec in specs().values():
-            assert spec.name in text, f"{spec.name} is not shown"
+        absent = {spec.name for spec in specs().values() if spec.name not in text}
+        # This metric has a series for each member of a term; tests/node/terms reads it.
+        assert absent == {"ddq_store_node_awaited"}
         # The sweep after the last task may have come by now.
         assert figures['ddq_topic_tasks{state="leased",topic="jobs"}'] == figures[LEASED] >= 2
         named = {name for name in {**served, **figures} if "jobs" in name}
