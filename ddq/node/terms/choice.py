@@ -21,6 +21,8 @@ class Choice:
         epoch: the number of the failover that promoted that node.
         is_promoting: whether another node is about to be named.
         is_agreed: whether a majority of the Sentinels names that node.
+        sentinel: the address of a Sentinel that names that node.
+        rivals: the other nodes that Sentinels name in the same epoch.
     """
 
     named: str | None = None
@@ -28,9 +30,11 @@ class Choice:
     down_after_s: float = 5.0
     is_promoting: bool = False
     is_agreed: bool = False
+    sentinel: str = ""
+    rivals: frozenset[str | None] = frozenset()
 
 
-async def read_choice(master_name: str, _address: str, link: Link) -> Choice:
+async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
     """Return one Sentinel's report, or raise LinkError."""
     address, reply = await link.send(
         ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", master_name),
@@ -45,6 +49,7 @@ async def read_choice(master_name: str, _address: str, link: Link) -> Choice:
         epoch=int(state["config-epoch"]),
         down_after_s=int(state["down-after-milliseconds"]) / MS_PER_SECOND,
         is_promoting=state.get("failover-state") in _PROMOTING,
+        sentinel=sentinel,
     )
 
 
@@ -54,10 +59,13 @@ def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
         return Choice()
     votes = Counter(report.named for report in reports)
     newest = max(reports, key=lambda report: (report.epoch, votes[report.named], report.named))
+    current = [report for report in reports if report.epoch == newest.epoch]
     return Choice(
         named=newest.named,
         epoch=newest.epoch,
         down_after_s=newest.down_after_s,
-        is_promoting=any(each.is_promoting for each in reports if each.epoch == newest.epoch),
+        is_promoting=any(each.is_promoting for each in current),
         is_agreed=votes[newest.named] > sentinels_count // 2,
+        sentinel=newest.sentinel,
+        rivals=frozenset(each.named for each in current) - {newest.named},
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from contextlib import closing
 from typing import NoReturn
 
 from ddq.node.terms.advice import problem
@@ -17,7 +18,7 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
-from ddq.node.terms.plan import Action, Change, Repair, plan
+from ddq.node.terms.plan import Action, Change, Failover, Repair, plan
 from ddq.node.terms.state import NodeState
 from ddq.node.terms.step_down import step_down
 from ddq.store.term import is_majority
@@ -79,6 +80,8 @@ class Guard:
             del self._planned_s[action.why]
             if isinstance(action, Repair):
                 await self._repair(action, group)
+            elif isinstance(action, Failover):
+                await self._fail_over(action)
             elif await self._is_worthwhile(action, group):
                 await self._change(action, group)
                 break
@@ -169,6 +172,20 @@ class Guard:
             _log.warning("%(why)s, but %(node)s %(error)s", {**fields, "error": error})
         else:
             _log.info("reconfigured %(node)s, because %(why)s", fields)
+
+    async def _fail_over(self, failover: Failover) -> None:
+        access = self._observer.access
+        fields = {"sentinel": failover.sentinel, "why": failover.why}
+        try:
+            with closing(await access.to_sentinel(failover.sentinel)) as link:
+                checked(await link.send(("SENTINEL", "FAILOVER", access.sentinels.master_name)))
+        except LinkError as error:
+            _log.warning(
+                "%(why)s, but %(sentinel)s %(error)s; if this repeats, run SENTINEL FAILOVER there",
+                {**fields, "error": error},
+            )
+        else:
+            _log.info("had %(sentinel)s start a failover, because %(why)s", fields)
 
     def _report(self, found: str | None) -> None:
         now_s = asyncio.get_running_loop().time()

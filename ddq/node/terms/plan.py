@@ -56,7 +56,16 @@ class Repair:
     patience_s: float = SETTLE_S
 
 
-Action: TypeAlias = Change | Repair
+@dataclass(frozen=True, slots=True)
+class Failover:
+    """Have a Sentinel start a new epoch. Change describes the other attributes."""
+
+    why: str
+    sentinel: str
+    patience_s: float = PROMOTION_S
+
+
+Action: TypeAlias = Change | Repair | Failover
 
 
 def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
@@ -88,6 +97,7 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
     change = _change(group, choice) if may_change else None
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
     following: list[Action] = [*filter(None, [change]), *_repairs(group)]
+    following = following or _reunion(group, choice)
     return actions + [replace(each, patience_s=each.patience_s + delay_s) for each in following]
 
 
@@ -187,6 +197,18 @@ def _repairs(group: Group) -> Iterator[Repair]:
     for name, node in nodes.items():
         if node is not leader and node.source != at:
             yield Repair(f"{name} does not copy {at}", name, [("REPLICAOF", *split_address(at))])
+
+
+def _reunion(group: Group, choice: Choice) -> list[Action]:
+    """Reunite Sentinels that name different masters in one epoch; only a newer epoch does that.
+
+    A forced failover needs no votes, so both sides of a partition can use the same epoch.
+    """
+    named = group.members.keys() & {choice.named, *choice.rivals}
+    is_calm = group.leader and group.is_whole(group.leader.address) and not choice.is_promoting
+    if len(named) > 1 and choice.epoch and is_calm:
+        return [Failover("the Sentinels name different masters in one epoch", choice.sentinel)]
+    return []
 
 
 def _may_release(group: Group) -> bool:

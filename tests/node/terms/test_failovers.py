@@ -14,6 +14,7 @@ import pytest
 
 from chaos.clusters.process.launch import process_state
 from chaos.eventually import eventually
+from chaos.runner.sentinel_rest import until_elections_end
 from ddq.errors import StoreUnreachable
 from ddq.store.runtime.health import watch_store
 from ddq.telemetry.health import Health
@@ -234,3 +235,21 @@ async def test_a_coordinated_failover_waits_for_the_sentinels_connections(tmp_pa
         stats = await site.command(master, "INFO", "commandstats")
         assert int(re.search(r"client\|list:calls=(\d+)", stats)[1]) > 1
         assert all(map(site.alive, site.sentinels))
+
+
+@pytest.mark.parametrize("named", [(0, 0, 1), (0, 1, 2)])
+async def test_sentinels_that_name_different_masters_in_one_epoch_are_reunited(tmp_path, named):
+    async with running(tmp_path) as site:
+        for sentinel, index in zip(site.sentinels, named, strict=True):
+            await site.kill(sentinel)
+            old, new = (f" {node.ip} {node.port}" for node in (site.data[0], site.data[index]))
+            text = site.config(sentinel).read_text()
+            text = re.sub(rf"(known-replica \S+){new}", rf"\1{old}", text)
+            text = re.sub(rf"(monitor \S+){old}", rf"\1{new}", text)
+            site.config(sentinel).write_text(re.sub(r"(-epoch.*) 0\n", r"\1 7\n", text))
+        for sentinel in site.sentinels:
+            await site.restart(sentinel)
+        with site.writing():
+            await until_elections_end(site)
+            await site.assert_whole()
+        assert any("different masters" in site.log(node).read_text() for node in site.data)
