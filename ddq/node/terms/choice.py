@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ddq.config import MS_PER_SECOND
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
@@ -21,7 +21,8 @@ class Choice:
         epoch: the number of the failover that promoted that node.
         is_promoting: whether another node is about to be named.
         is_agreed: whether a majority of the Sentinels names that node.
-        sentinel: the address of a Sentinel that names that node.
+        sentinel: the address of a Sentinel that names that node; an idle Sentinel if possible.
+        is_idle: whether that Sentinel runs no failover.
         rivals: the other nodes that Sentinels name in the same epoch.
     """
 
@@ -31,6 +32,7 @@ class Choice:
     is_promoting: bool = False
     is_agreed: bool = False
     sentinel: str = ""
+    is_idle: bool = True
     rivals: frozenset[str | None] = frozenset()
 
 
@@ -50,6 +52,7 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
         down_after_s=int(state["down-after-milliseconds"]) / MS_PER_SECOND,
         is_promoting=state.get("failover-state") in _PROMOTING,
         sentinel=sentinel,
+        is_idle="failover-state" not in state,
     )
 
 
@@ -58,14 +61,13 @@ def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
     if not reports:
         return Choice()
     votes = Counter(report.named for report in reports)
-    newest = max(reports, key=lambda report: (report.epoch, votes[report.named], report.named))
+    newest = max(
+        reports, key=lambda each: (each.epoch, votes[each.named], each.named, each.is_idle)
+    )
     current = [report for report in reports if report.epoch == newest.epoch]
-    return Choice(
-        named=newest.named,
-        epoch=newest.epoch,
-        down_after_s=newest.down_after_s,
+    return replace(
+        newest,
         is_promoting=any(each.is_promoting for each in current),
         is_agreed=votes[newest.named] > sentinels_count // 2,
-        sentinel=newest.sentinel,
         rivals=frozenset(each.named for each in current) - {newest.named},
     )

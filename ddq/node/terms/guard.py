@@ -20,7 +20,7 @@ from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
 from ddq.node.terms.plan import Action, Change, Failover, Repair, plan
 from ddq.node.terms.state import NodeState
-from ddq.node.terms.step_down import step_down
+from ddq.node.terms.step_down import step_down, step_down_for_failover
 from ddq.store.term import is_majority
 
 CALM_INTERVAL_S = 0.5
@@ -81,7 +81,8 @@ class Guard:
             if isinstance(action, Repair):
                 await self._repair(action, group)
             elif isinstance(action, Failover):
-                await self._fail_over(action)
+                await self._fail_over(action, group)
+                break
             elif await self._is_worthwhile(action, group):
                 await self._change(action, group)
                 break
@@ -173,15 +174,17 @@ class Guard:
         else:
             _log.info("reconfigured %(node)s, because %(why)s", fields)
 
-    async def _fail_over(self, failover: Failover) -> None:
+    async def _fail_over(self, failover: Failover, group: Group) -> None:
+        assert group.leader is not None
         access = self._observer.access
         fields = {"sentinel": failover.sentinel, "why": failover.why}
         try:
             with closing(await access.to_sentinel(failover.sentinel)) as link:
-                checked(await link.send(("SENTINEL", "FAILOVER", access.sentinels.master_name)))
+                await step_down_for_failover(group.leader, link, access.sentinels.master_name)
         except LinkError as error:
             _log.warning(
-                "%(why)s, but %(sentinel)s %(error)s; if this repeats, run SENTINEL FAILOVER there",
+                "a failover is needed, because %(why)s, and will be retried: "
+                "%(sentinel)s %(error)s",
                 {**fields, "error": error},
             )
         else:

@@ -26,6 +26,12 @@ PROMOTION_S = 3.0
 """The time that a Sentinel gets to see the result of its promotion, before a guard undoes it."""
 ELECTION_S = 5.0
 """The time beyond down-after that the Sentinels get to replace a lost master."""
+COPYING_S = 10.0
+"""The time that the named node gets to copy the leader's data.
+
+After 20 s beyond down-after, the Sentinels would promote another replica under traffic. That
+replica would need a full copy too, and so on without end.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +64,11 @@ class Repair:
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """Have a Sentinel start a new epoch. Change describes the other attributes."""
+    """Have a Sentinel promote a replica while the leader pauses. See also Change."""
 
     why: str
     sentinel: str
-    patience_s: float = PROMOTION_S
+    patience_s: float
 
 
 Action: TypeAlias = Change | Repair | Failover
@@ -97,7 +103,8 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
     change = _change(group, choice) if may_change else None
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
     following: list[Action] = [*filter(None, [change]), *_repairs(group)]
-    following = following or _reunion(group, choice)
+    if may_change:
+        following += _failovers(group, choice)
     return actions + [replace(each, patience_s=each.patience_s + delay_s) for each in following]
 
 
@@ -199,16 +206,18 @@ def _repairs(group: Group) -> Iterator[Repair]:
             yield Repair(f"{name} does not copy {at}", name, [("REPLICAOF", *split_address(at))])
 
 
-def _reunion(group: Group, choice: Choice) -> list[Action]:
-    """Reunite Sentinels that name different masters in one epoch; only a newer epoch does that.
-
-    A forced failover needs no votes, so both sides of a partition can use the same epoch.
-    """
-    named = group.members.keys() & {choice.named, *choice.rivals}
-    is_calm = group.leader and group.is_whole(group.leader.address) and not choice.is_promoting
-    if len(named) > 1 and choice.epoch and is_calm:
-        return [Failover("the Sentinels name different masters in one epoch", choice.sentinel)]
-    return []
+def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:
+    """Make the Sentinels choose again if they cannot settle on a working store's leader."""
+    leader, named = group.leader, choice.named
+    if not leader or not group.is_working or choice.is_promoting or named not in group.members:
+        return
+    if named != leader.address and choice.is_agreed:
+        why = f"{named}, which the Sentinels name, still lacks the leader's data"
+        yield Failover(why, choice.sentinel, COPYING_S)
+    elif choice.epoch and choice.rivals & group.members.keys() and group.is_whole(leader.address):
+        # A forced failover needs no votes, so both sides of a partition can use the same epoch.
+        why = "the Sentinels name different masters in one epoch"
+        yield Failover(why, choice.sentinel, PROMOTION_S)
 
 
 def _may_release(group: Group) -> bool:

@@ -15,7 +15,7 @@ from ddq.node.terms.change import detach
 from ddq.node.terms.link import Link, LinkError, checked
 from ddq.node.terms.state import NodeState
 
-_PAUSE_MS = 1_000
+_PAUSE = ("CLIENT", "PAUSE", 1_000, "WRITE")
 _POLL_S = 0.02
 _WAITING = re.compile(rb" cmd=wait")
 _WRITING = re.compile(rb" cmd=(wait|role|evalsha)")
@@ -26,12 +26,29 @@ async def step_down(master: NodeState) -> None:
     """Finish the master's barriers, and reject further writes. Failures are left to the change."""
     link = master.link
     with contextlib.suppress(LinkError):
-        await link.send(("CLIENT", "PAUSE", _PAUSE_MS, "WRITE"))
+        await link.send(_PAUSE)
         await _until_no_client(link, _WAITING, polls_count=10)
         abort = [("FAILOVER", "ABORT")] if master.is_failing_over else []
         await link.send(*abort, detach(master.address), ("CLIENT", "UNPAUSE"))
         # A busy server closes its connection after a rejection. An idle server keeps it.
         await _until_no_client(link, _WRITING, polls_count=2)
+
+
+async def step_down_for_failover(master: NodeState, sentinel: Link, master_name: str) -> None:
+    """Stop the writes and start a failover, so that the promoted replica needs no full copy.
+
+    Raises:
+        LinkError: the Sentinel did not accept the failover. The master continues.
+    """
+    with contextlib.suppress(LinkError):
+        await master.link.send(_PAUSE)
+    try:
+        checked(await sentinel.send(("SENTINEL", "FAILOVER", master_name)))
+    except LinkError:
+        with contextlib.suppress(LinkError):
+            await master.link.send(("CLIENT", "UNPAUSE"))
+        raise
+    await step_down(master)
 
 
 async def _until_no_client(link: Link, pattern: re.Pattern[bytes], *, polls_count: int) -> None:

@@ -9,10 +9,12 @@ import signal
 import socket
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
 from chaos.clusters.process.launch import process_state
+from chaos.clusters.process.sentinel import MASTER_NAME
 from chaos.eventually import eventually
 from chaos.runner.sentinel_rest import until_elections_end
 from ddq.errors import StoreUnreachable
@@ -253,3 +255,24 @@ async def test_sentinels_that_name_different_masters_in_one_epoch_are_reunited(t
             await until_elections_end(site)
             await site.assert_whole()
         assert any("different masters" in site.log(node).read_text() for node in site.data)
+
+
+async def test_a_promoted_replica_with_a_long_copy_does_not_make_the_next_replica_stale(tmp_path):
+    async with running(tmp_path, options={"d2": {"replica-priority": "0"}}) as site:
+        master, other, stale = site.data
+        await site.command(master, "CONFIG", "SET", "rdb-key-save-delay", "100000000")
+        await site.command(stale, "CONFIG", "SET", "repl-timeout", "600")
+        # The usual period lets the Sentinels tolerate a master that reports itself as a replica.
+        for sentinel in site.sentinels:
+            await site.command(sentinel, "SENTINEL", "DEBUG", "info-period", "10000")
+        copies_count = site.log(other).read_text().count("Full resync from")
+        with site.writing():
+            force = partial(site.command, site.sentinels[0], "SENTINEL", "FAILOVER", MASTER_NAME)
+            await site.until(force, PATIENCE_S, "the Sentinel knows no replica")
+            await site.until_it_says(stale, "MODE enabled", PATIENCE_S)
+            await site.command(other, "CONFIG", "SET", "replica-priority", "1")
+            await site.until_it_says(other, "MODE enabled", PATIENCE_S)
+            await site.assert_whole()
+            await until_elections_end(site)
+        assert await site.wait_for_master() == other
+        assert site.log(other).read_text().count("Full resync from") == copies_count
