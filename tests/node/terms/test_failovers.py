@@ -276,3 +276,4 @@ async def test_a_promoted_replica_with_a_long_copy_does_not_make_the_next_replic
             await until_elections_end(site)
         assert await site.wait_for_master() == other
         assert site.log(other).read_text().count("Full resync from") == copies_count
+        assert any("still lacks the leader" in site.log(node).read_text() for node in site.data)
