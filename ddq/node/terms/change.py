@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib.resources import files
 
 import redis.exceptions
@@ -92,6 +92,7 @@ class TermChange:
         """
         locked = self._enough(await self._on_each(nodes, self._lock))
         term = self._next_term(locked)
+        await self._mark_master(locked)
         # A held newcomer promises 0, the only number that no other guard can give to a term.
         terms = {at: 0 if at in locked.held else term for at in locked.nodes}
         fenced = self._enough(
@@ -132,6 +133,15 @@ class TermChange:
         if self.forced:
             return (last // FORCED_STEP + 1) * FORCED_STEP
         return last + 1
+
+    async def _mark_master(self, group: Group) -> None:
+        """Raise the count of a master without terms, for a guard that finds it fenced."""
+        if group.has_terms and (master := group.nodes.get(group.master_without_terms or "")):
+            stamp = replace(master.stamp, count=group.stamp.count + 1)
+            try:
+                checked(await master.link.send(("EVAL", STAMP, 1, TERM, *stamp.words())))
+            except LinkError as error:
+                raise ChangeError(f"{master.address} {error}") from error
 
     async def _fence(self, node: NodeState, term: int) -> NodeState:
         settings = promise_settings(term, node.config["masterauth"])

@@ -204,7 +204,8 @@ def test_terms_begin_only_when_every_node_has_the_request(store):
     store.check_calm("A")
 
 
-def test_an_interrupted_first_term_keeps_the_writes_of_the_next_master(store):
+@pytest.mark.parametrize("second_budget", [0, 2, 4, 8])
+def test_an_interrupted_first_term_keeps_the_writes_of_the_next_master(store, second_budget):
     store.disable("A")
     store.request("A", enabled=True)
     store.replicate()
@@ -215,6 +216,12 @@ def test_an_interrupted_first_term_keeps_the_writes_of_the_next_master(store):
     fail_over(store, "B", without="A")
     write(store, "B", "C", ticks=False)
     assert store.confirmed
+    store.isolate()
+    for host in "ABC":
+        store.restart_guard(host)
+    store.step("AC")
+    store.act("B", {"B": second_budget})
+    store.restart_guard("B")
     store.check_calm("B")
 
 
