@@ -59,6 +59,7 @@ class HistoryEvent(msgspec.Struct, gc=False):
     op: str
     request: msgspec.Raw = _NOTHING
     reply: msgspec.Raw = _NOTHING
+    timeout_ms: int = 0
 
 
 class Op(msgspec.Struct, gc=False):
@@ -72,6 +73,7 @@ class Op(msgspec.Struct, gc=False):
         reply: of an ``ok``.
         error: reason of a ``fail`` or ``info``.
         fate: of an ``info``, where something later proved it (chaos/checker/inference/resolve.py).
+        timeout_ms: the request's timeout, for an ``info``; 0 if it was not recorded.
     """
 
     index: int
@@ -86,6 +88,7 @@ class Op(msgspec.Struct, gc=False):
     reply: Any = None
     error: str = ""
     fate: Fate = ""
+    timeout_ms: int = 0
 
     @property
     def ok(self) -> bool:
@@ -284,6 +287,8 @@ def _end(op: Op, event: HistoryEvent, outcome: Type, reply: Any, error: str) -> 
         op.error = sys.intern(error)
     if outcome != "info":
         op.end_ns = event.time_ns
+    else:
+        op.timeout_ms = event.timeout_ms
     if isinstance(reply, Stamp):
         reply.lineage = sys.intern(reply.lineage)
     elif op.op == "retrieve" and reply is not None:

@@ -53,6 +53,7 @@ from chaos.history.reader import Type
 from chaos.history.writer import HistoryWriter
 from ddq import client as ddq
 from ddq.client import Client
+from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.errors import DdqError
 
 P = ParamSpec("P")
@@ -137,6 +138,7 @@ class Recorder:
         self._name = process
         self._lives = 0
         self._busy = False
+        self._timeout_s: float | None = None
         self.unknowns = 0
 
     @property
@@ -154,6 +156,7 @@ class Recorder:
     ) -> Awaitable[V]:
         """Calls the method of that name of the client behind it."""
         call: Callable[..., Awaitable[V]] = getattr(self._client, method.__name__)
+        self._timeout_s = bound.arguments.get("timeout_s")
         return call(*bound.args[1:], **bound.kwargs)
 
     async def record(
@@ -208,7 +211,10 @@ class Recorder:
         return results
 
     def _end(self, outcome: Type, op: str, reply: Value) -> None:
-        self._writer.event(self.process, outcome, op, reply=reply)
+        timeout_s, self._timeout_s = self._timeout_s or DEFAULT_TIMEOUT_S, None
+        may_be_open = outcome == "info" or op.endswith("_batch")
+        timeout_ms = round(timeout_s * 1_000) if may_be_open else 0
+        self._writer.event(self.process, outcome, op, reply=reply, timeout_ms=timeout_ms)
         if outcome == "info":
             self._lives += 1
             self.unknowns += 1
@@ -277,6 +283,7 @@ class Recorder:
             request_id=request.request_id,
             timeout_s=timeout_s,
         )
+        self._timeout_s = timeout_s
         return await self.record("cancel_by_key", request, call, convert.key_cancelled)
 
     # Workers ---------------------------------------------------------------------------------

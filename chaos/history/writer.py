@@ -68,6 +68,7 @@ class HistoryWriter:
         *,
         request: Value | dict[str, Any] | None = None,
         reply: Value | dict[str, Any] | None = None,
+        timeout_ms: int = 0,
     ) -> int:
         """Adds an event, now. Returns its index.
 
@@ -96,6 +97,8 @@ class HistoryWriter:
                 event["request"] = request
             if reply is not None:
                 event["reply"] = reply
+            if timeout_ms:
+                event["timeout_ms"] = timeout_ms
             self._buffer.append(self._encode(event) + b"\n")
         return index
 

@@ -90,7 +90,9 @@ def _latest_ns(op: Op) -> int:
     # Normally a request's deadline has passed when its caller stops waiting. That does not hold if
     # the request never completed or the caller gave up early (CUT_OFF): it may take effect later.
     open_end = op.end < 0 or op.error == CUT_OFF
-    return op.end_ns if open_end else op.closed_ns + SLACK_NS
+    # A client that does not retry reports an unknown outcome before the deadline.
+    deadline_ns = max(op.closed_ns, op.begin_ns + op.timeout_ms * 1_000_000)
+    return op.end_ns if open_end else deadline_ns + SLACK_NS
 
 
 def _needs_a_deletion(view: RunView, case: Case, entry: Entry) -> bool:

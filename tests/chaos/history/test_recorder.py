@@ -156,6 +156,7 @@ async def test_an_unknown_outcome_makes_a_new_process(
     first, second = read_history(path).ops
     assert (first.process, first.outcome, first.error) == ("7", "info", "CUT_OFF")
     assert (second.process, second.outcome, second.error) == ("8", "info", "OUTCOME_UNKNOWN")
+    assert second.timeout_ms == 15_000
 
 
 async def test_each_reply_of_a_stream_is_a_retrieve_and_the_rest_has_not_happened(
