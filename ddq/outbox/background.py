@@ -31,7 +31,7 @@ CATCH_UP_S = 5.0
 SILENT_S = 20.0
 """How long a relay may wait for its database, before a relay with a new connection replaces it."""
 THREADS_MAX_COUNT = 3
-"""Limits the connections that wait for a locked table, which come from the application's pool."""
+"""Limits the connections that wait for a locked table."""
 
 
 @contextlib.asynccontextmanager
@@ -159,7 +159,7 @@ class _RelayThread:
         self._stop.wait(seconds)
 
     def _poll(self) -> None:
-        with contextlib.closing(self._table.database):
+        with self._table.database.dedicated(), contextlib.closing(self._table.database):
             while not self._should_stop():
                 try:
                     if not self._relay.run_round(self._should_stop):

@@ -1,6 +1,7 @@
 """The access to a database that an adapter provides, and the differences between databases."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 R = TypeVar("R")
@@ -54,6 +55,12 @@ class Database(Protocol):
         """Call ``work`` in a transaction, and tell it whether that transaction is its own.
 
         In a test, the transaction may be that of the test.
+        """
+
+    def dedicated(self) -> AbstractContextManager[None]:
+        """Give the calling thread, which runs only a relay, a connection of its own for a block.
+
+        In a shared pool, relays could leave no connection for tasks, and tasks none for a cancel.
         """
 
     def needs_run_sync(self) -> bool:

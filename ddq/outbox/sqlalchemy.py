@@ -1,11 +1,12 @@
 """The outbox for SQLAlchemy 2, with sync or async sessions."""
 
 import asyncio
+import contextlib
 import functools
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, scoped_session
@@ -19,6 +20,7 @@ from ddq.worker.hooks import HookThreads
 __all__ = ["SQLAlchemyOutbox", "outbox_table"]
 
 R = TypeVar("R")
+_Bind: TypeAlias = sa.Engine | sa.Connection
 
 
 def outbox_table(metadata: sa.MetaData) -> sa.Table:
@@ -81,11 +83,39 @@ class SQLAlchemyOutbox(Outbox):
             # The pending changes take their row locks first, so that two transactions that change
             # one row write their requests in the order of their commits.
             using.flush()
+        try:
+            self._write(request, using, self._choose_bind(using))
+        except sa.exc.UnboundExecutionError:
+            # The outbox's engine is no fallback: the session might open a second transaction.
+            raise sa.exc.UnboundExecutionError(
+                "cannot tell which bind of the session has the outbox; give the connection of a "
+                "model in the outbox's database, as in "
+                'using=session.connection(bind_arguments={"mapper": Order})'
+            ) from None
+
+    def _choose_bind(self, using: Session | sa.Connection) -> _Bind | None:
+        """Return the entry of ``Session(binds=...)`` for the outbox, or None for the default."""
+        if isinstance(using, sa.Connection):
+            return None
+        if using.bind is not None and using.bind.engine.url == self._engine.url:
+            return None
+        # SQLAlchemy 2.0 does not show a session's binds.
+        binds: set[_Bind] = set(getattr(using, "binds", {}).values())
+        found = [each for each in binds if each.engine is self._engine]
+        found = found or [each for each in binds if each.engine.url == self._engine.url]
+        if not found and using.bind is None and Outbox.observer is not None:
+            found = list(binds)  # the database of a test
+        return found[0] if len(found) == 1 else None
+
+    def _write(self, request: Request, using: Session | sa.Connection, bind: _Bind | None) -> None:
+        if bind is not None and isinstance(using, Session):
+            using = using.connection(bind_arguments={"bind": bind})
         if Outbox.observer is None:
             using.execute(self._insert, columns_of(request))
             return
         # A test may bind its sessions to another database than the App's.
-        bind = using.get_bind(clause=self._insert) if isinstance(using, Session) else using
+        if bind is None:
+            bind = using.get_bind(clause=self._insert) if isinstance(using, Session) else using
         insert = self._insert.values(created_ms=sa.literal_column(now_ms_sql(bind.dialect.name)))
         result = using.execute(insert.returning(insert.table.c.id), columns_of(request))
         Outbox.observer(_Database(bind), request, result.scalar_one())
@@ -122,8 +152,9 @@ def _advice(using: object) -> str:
 class _Database:
     """An engine, or the connection of a test."""
 
-    bind: sa.Engine | sa.Connection
+    bind: _Bind
     _async: "_AsyncEngineThread | None" = field(default=None, compare=False)
+    _pool: sa.Pool | None = field(default=None, compare=False)
     setup_advice = "call outbox_table(metadata), and create the table by create_all or a migration"
 
     @property
@@ -143,8 +174,28 @@ class _Database:
         if self.bind.dialect.is_async:
             self._async = self._async or _AsyncEngineThread(self.bind.engine)
             return self._async.transaction(run)
-        with self.bind.engine.begin() as connection:
+        if self._pool is None:
+            with self.bind.engine.begin() as connection:
+                return run(connection)
+        # A second engine would lack the first engine's listeners and execution options.
+        with (
+            contextlib.closing(self._pool.connect()) as pooled,
+            sa.Connection(self.bind.engine, pooled) as connection,
+            connection.begin(),
+        ):
             return run(connection)
+
+    @contextlib.contextmanager
+    def dedicated(self) -> Iterator[None]:
+        if self.bind.dialect.is_async or _is_in_memory(self.bind.engine):
+            yield
+            return
+        self._pool = pool = self.bind.engine.pool.recreate()
+        try:
+            yield
+        finally:
+            self._pool = None
+            pool.dispose()
 
     def needs_run_sync(self) -> bool:
         bind = self.bind
@@ -161,6 +212,13 @@ class _Database:
         thread, self._async = self._async, None
         if thread is not None:
             thread.close()
+
+
+def _is_in_memory(engine: sa.Engine) -> bool:
+    """Return whether the database is in memory, where a new connection would find no table."""
+    name = engine.url.database or ":memory:"
+    mode = engine.url.query.get("mode")
+    return engine.name == "sqlite" and (":memory:" in name or mode == "memory")
 
 
 def _execute(

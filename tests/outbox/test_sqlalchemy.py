@@ -212,3 +212,42 @@ async def test_a_starting_worker_sends_waiting_cancels_first(engine, ddq_queue, 
         background.relaying(contextlib.nullcontext, shop.app.outbox, "shop", client),
     ):
         assert shop.get("due").state is TaskState.CANCELLED
+
+
+async def test_a_relay_sends_a_cancel_while_tasks_hold_the_whole_pool(engine, ddq_queue):
+    small, connections = sa.create_engine(engine.url, pool_size=1, max_overflow=0), []
+    sa.event.listen(small, "connect", lambda raw, _: connections.append(raw))
+    sa.event.listen(small, "close", lambda raw, _: connections.remove(raw))
+    shop = Shop(engine, ddq_queue.client)
+    async with (
+        Client(ddq_queue.address) as client,
+        background.relaying(contextlib.nullcontext, SQLAlchemyOutbox(small), "shop", client),
+    ):
+        with small.connect():
+            shop.note.options(task_id="timer", delay=HOUR).enqueue("")
+            shop.cancel("timer")
+            await eventually(lambda: shop.get("timer").state is TaskState.CANCELLED, 30)
+            assert len(connections) == 2
+    small.dispose()
+    await eventually(lambda: not connections, 30)
+
+
+def test_a_relay_replaces_its_lost_connection(engine):
+    table, opened = Shop(engine).table, []
+    sa.event.listen(engine, "connect", lambda raw, _: opened.append(raw))
+    with table.database.dedicated():
+        table.status()
+        opened[0].close()
+        with pytest.raises(sa.exc.DBAPIError):
+            table.status()
+        assert table.status().waiting == 0
+
+
+@pytest.mark.parametrize("pool", [sa.StaticPool, sa.QueuePool])
+def test_a_relay_shares_a_database_in_memory(pool):
+    engine = sa.create_engine("sqlite://", poolclass=pool)
+    outbox_table(sa.MetaData()).create(engine)
+    table = Shop(engine).table
+    with table.database.dedicated():
+        assert table.status().waiting == 0
+    engine.dispose()

@@ -1,9 +1,11 @@
 """Write and read outbox rows through Django's connections."""
 
 import asyncio
+import contextlib
 import functools
 import re
-from collections.abc import Callable, Mapping, Sequence
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -16,6 +18,10 @@ from ddq.outbox.database import TABLE, Database, Execute, now_ms_sql
 from ddq.outbox.rows import columns_of
 
 R = TypeVar("R")
+
+_CONNECT_OPTIONS = {"connection_class", "conninfo"}
+"""With these options of a pool, a connection outside the pool may lack its password or schema."""
+_resize_lock = threading.Lock()
 
 
 class DjangoOutbox(Outbox):
@@ -85,6 +91,20 @@ class _Database:
                 connections[self.name].close()
             raise
 
+    @contextlib.contextmanager
+    def dedicated(self) -> Iterator[None]:
+        connection = connections[self.name]
+        options = dict(connection.settings_dict["OPTIONS"])
+        pool_options = options.pop("pool", None)
+        with contextlib.ExitStack() as stack:
+            if isinstance(pool_options, Mapping) and pool_options.keys() & _CONNECT_OPTIONS:
+                _resize(connection.pool, 1)
+                stack.callback(_resize, connection.pool, -1)
+            elif pool_options:
+                # The connection belongs to this thread, but all threads share its settings.
+                connection.settings_dict = {**connection.settings_dict, "OPTIONS": options}
+            yield
+
     def needs_run_sync(self) -> bool:
         try:
             asyncio.get_running_loop()
@@ -100,6 +120,11 @@ class _Database:
         is_open = connection.connection is not None
         if is_open and transaction.get_autocommit(self.name):
             connection.close()
+
+
+def _resize(pool: Any, change: int) -> None:
+    with _resize_lock:
+        pool.resize(pool.min_size, pool.max_size + change)
 
 
 def _execute(alias: str, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
