@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.tasks import Task, TaskResult, TaskResultStatus, task_backends
@@ -20,8 +19,12 @@ from django.utils.json import normalize_json
 
 from ddq.app import App
 from ddq.django_tasks import declared
+from ddq.django_tasks.checks import check_backend
 from ddq.django_tasks.options import read_options
 from ddq.django_tasks.queues import Queues
+from ddq.telemetry.logs import escaping_logger
+
+log = escaping_logger(__name__)
 
 _shared: list[tuple[str, Mapping[str, Any], Queues]] = []
 _shared_lock = threading.Lock()
@@ -56,7 +59,7 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         declared.declare(task)
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
-        """Send a task to the server, or write it into the outbox if the backend has one.
+        """Send a task to the server, now or at the commit, or write the task into the outbox.
 
         Raises:
             InvalidTask: the backend cannot run the task.
@@ -71,10 +74,12 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         parts = {"args": args, "kwargs": kwargs, "run_after": due}
         call = {name: value for name, value in parts.items() if value}
         function = self.shared.sender(task.queue_name, task.module_path).options(due=due)
-        if self.shared.options.outbox is None:
-            task_id = function.enqueue(**call).id
-        else:
+        if self.shared.options.outbox is not None:
             task_id = function.enqueue_on_commit(**call)
+        elif (database := self.shared.options.on_commit) is not None:
+            task_id = function.options(using=database).enqueue_on_commit(**call)
+        else:
+            task_id = function.enqueue(**call).id
         result = TaskResult(
             task=task,
             id=task_id,
@@ -94,15 +99,7 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
         """Return the problems that ``manage.py check`` reports."""
-        if self.shared.options.outbox is None or apps.is_installed("ddq.outbox.django"):
-            return []
-        return [
-            checks.Error(
-                f"TASKS[{self.alias!r}] has an outbox, but the outbox's app is not installed.",
-                hint='Add "ddq.outbox.django" to INSTALLED_APPS, and run `manage.py migrate`.',
-                id="ddq.E001",
-            )
-        ]
+        return list(check_backend(self.alias, self.options))
 
 
 def queue_app(queue: str = "default", *, backend: str = "default") -> App:
@@ -134,6 +131,11 @@ def worker_apps(queue: str | None = None, *, backend: str = "default") -> list[A
                 f"TASKS[{backend!r}] has options for {path!r}, but no such task is declared; "
                 'correct the path, or add its module to the option "imports"'
             )
+    # Django skips these checks in a project that first imports django.tasks from its views.
+    for problem in found.check():
+        if not problem.is_silenced():
+            fields = {"check": problem.id, "problem": problem.msg, "hint": problem.hint}
+            log.warning("%(check)s: %(problem)s %(hint)s", fields)
     return found.shared.for_worker(queues)
 
 

@@ -45,12 +45,14 @@ def discover(modules: Iterable[str]) -> None:
         importlib.import_module(urlconf)
     for name in modules:
         importlib.import_module(name)
+    # The backends of the backport django_tasks have a Task class of their own.
+    classes = (Task, getattr(sys.modules.get("django_tasks.base"), "Task", Task))
     # A task of another backend reaches ddq through using(backend=...), which only its producer
     # calls. isinstance and vars would evaluate lazy objects and lazy modules.
     for module in sys.modules.copy().values():
         if issubclass(type(module), ModuleType):
             for value in object.__getattribute__(module, "__dict__").copy().values():
-                if issubclass(type(value), Task):
+                if issubclass(type(value), classes):
                     declare(value)
 
 

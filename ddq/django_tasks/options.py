@@ -27,6 +27,7 @@ OPTIONS: dict[str, tuple[Any, str]] = {
     "timeout_s": (int | float | None, "a number of seconds"),
     "topic_prefix": (str, "a str"),
     "outbox": (str | None, 'the alias of a database, such as "default"'),
+    "on_commit": (str | None, 'the alias of a database, such as "default"'),
     "imports": (_NAMES, "a list of module names"),
     **_TASK_OPTIONS,
     "tasks": (Mapping, "a dict from the dotted path of a task to its options"),
@@ -47,6 +48,7 @@ class Options:
     max_run: timedelta | None = None
     expire_after: timedelta | None = None
     tasks: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    on_commit: str | None = None
 
     def of_task(self, path: str) -> dict[str, Any]:
         """Return the keyword arguments of ``App.task`` for the task with this dotted path."""
@@ -77,8 +79,7 @@ def read_options(alias: str, params: Mapping[str, Any]) -> Options:
             options.topic(queue)
         if options.timeout_s is not None and seconds("timeout_s", options.timeout_s) <= 0:
             raise ValueError(f"timeout_s is {options.timeout_s}; give a positive number")
-        if options.outbox is not None and options.outbox not in settings.DATABASES:
-            raise ValueError(f"outbox is {options.outbox!r}; give an alias from DATABASES")
+        _check_databases(options)
         _check_ranges("OPTIONS", options.of_task(""))
         for path, own in options.tasks.items():
             _check_types(f"tasks[{path!r}]", own, _TASK_OPTIONS)
@@ -99,6 +100,14 @@ def _check_types(where: str, given: object, known: Mapping[str, tuple[Any, str]]
             # The value itself may be a token.
             found = type(value).__name__
             raise TypeError(f"{name} in {where} has the type {found}; give {description}")
+
+
+def _check_databases(options: Options) -> None:
+    for name, database in (("outbox", options.outbox), ("on_commit", options.on_commit)):
+        if database is not None and database not in settings.DATABASES:
+            raise ValueError(f"{name} is {database!r}; give an alias from DATABASES")
+    if options.outbox is not None and options.on_commit is not None:
+        raise ValueError("an outbox already waits for the commit; remove on_commit")
 
 
 def _check_names(where: str, names: object) -> None:

@@ -1,11 +1,13 @@
 """A mistake in TASKS is reported with its place and its remedy."""
 
+import ast
 import re
 from datetime import timedelta
 
 import pytest
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.test import override_settings
 
 from ddq.client import RetryPolicy
@@ -19,6 +21,9 @@ from ddq.django_tasks.options import OPTIONS
         ({"ADDRESS": "x"}, "unknown key 'ADDRESS'; use address,"),
         ({"outbox": True}, "outbox in OPTIONS has the type bool; give the alias of a database"),
         ({"outbox": "missing"}, "give an alias from DATABASES"),
+        ({"on_commit": True}, "on_commit in OPTIONS has the type bool; give the alias"),
+        ({"on_commit": "missing"}, "on_commit is 'missing'; give an alias from DATABASES"),
+        ({"on_commit": "default", "outbox": "default"}, "remove on_commit"),
         ({"imports": "shop.jobs"}, "give a list of module names"),
         ({"queues": "mail"}, "QUEUES is 'mail'; give a list"),
         ({"queues": []}, "name each queue to run"),
@@ -59,6 +64,27 @@ def test_the_system_check_asks_for_the_outboxs_app(configure):
     with override_settings(INSTALLED_APPS=[]):
         assert [each.id for each in run_checks()] == ["ddq.E001"]
     assert run_checks() == []
+
+
+@pytest.mark.parametrize(
+    ("options", "check", "remedies"), [({}, "ddq.W001", 3), ({"outbox": "other"}, "ddq.W002", 1)]
+)
+def test_each_remedy_of_a_warning_works(options, check, remedies, configure, monkeypatch):
+    monkeypatch.setattr(connections["other"], "vendor", "mysql")
+    configure(**options)
+    (warning,) = run_checks()
+    advised = re.findall(r'"(\w+)": ("\w+"|None)', warning.hint)
+    assert (warning.id, warning.is_serious(), len(advised)) == (check, False, remedies)
+    for name, value in advised:
+        configure(**{name: ast.literal_eval(value)})
+        assert run_checks() == []
+
+
+@pytest.mark.parametrize("silenced", [[], ["ddq.W001"]])
+def test_a_worker_logs_a_warning_unless_it_is_silenced(silenced, caplog):
+    with override_settings(SILENCED_SYSTEM_CHECKS=silenced):
+        worker_apps()
+    assert ("ddq.W001" in caplog.text) == (not silenced)
 
 
 def test_the_manual_lists_every_option(pytestconfig):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.clusters.postgres import running_postgres
 from ddq.cli.exits import ExitCode
 
 WORK = ["-P", "-c", "import sys; from ddq.cli import main; sys.exit(main())", "work"]
@@ -44,6 +45,37 @@ call_command("migrate")
 call_command("maintenance_tasks", "run", "newsletter.maintenance_tasks.Backfill")
 welcome.enqueue("cy")
 """
+POOL_SETTINGS = """
+import psycopg
+
+class WithLogin(psycopg.Connection):
+    @classmethod
+    def connect(cls, *args, **kwargs):
+        return super().connect(*args, **kwargs | {{"user": "{PGUSER}"}})
+
+options = dict(host="{PGHOST}", hostaddr="", port=5432, user="{PGUSER}", pool=dict(min_size=1))
+DATABASES["default"] = dict(
+    ENGINE="django.db.backends.postgresql", NAME="{PGDATABASE}", OPTIONS=options
+)
+"""
+LOGIN_BY_POOL = 'options["user"] = "unknown"; options["pool"]["connection_class"] = WithLogin'
+HOLD_POOL = """
+import time
+from ddq.outbox.django.models import Row
+
+@task
+def hold_pool():
+    welcome.enqueue("ann")
+    while Row.objects.exists():
+        time.sleep(0.05)
+"""
+START_HOLD_POOL = """
+from django.core.management import call_command
+from newsletter.tasks import hold_pool
+
+call_command("migrate")
+hold_pool.enqueue()
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -71,6 +103,7 @@ def python(*arguments, status=0, **environment):
 
 def test_a_worker_of_one_queue_enqueues_for_another_at_its_own_address(ddq_queue):
     append("urls.py", VIEWS)
+    append("settings.py", 'TASKS["default"]["OPTIONS"] = {"outbox": None}\n')
     append("settings.py", 'ROOT_URLCONF = "newsletter.urls"')
     append("tasks.py", 'from ddq.django_tasks import queue_app; queue_app("mail")')
     python(
@@ -105,6 +138,15 @@ def test_a_published_package_runs_through_the_outbox(ddq_queue, monkeypatch):
     assert "Welcome, cy" in said
     assert said.count("newsletter.tasks.subscribe") == 1
     assert "2 acked" in said
+
+
+@pytest.mark.parametrize("settings", ["", LOGIN_BY_POOL], ids=["plain", "login_by_pool"])
+def test_two_relays_and_a_task_run_with_a_pool_of_one_connection(settings):
+    with running_postgres() as server:
+        append("settings.py", POOL_SETTINGS.format(**server.environment) + settings)
+        append("tasks.py", HOLD_POOL)
+        python(*SHELL, START_HOLD_POOL)
+        assert "2 acked" in python(*WORK, "django.tasks:default", "--count=2")
 
 
 @pytest.mark.parametrize(
