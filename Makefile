@@ -122,14 +122,22 @@ test-install: $(READY) ## install ddq with its oldest and its newest dependencie
 DJANGO ?= 6.1
 DJANGO_ENV := .tools/django
 DJANGO_ADD := $(BIN)/uv pip install --quiet --python $(DJANGO_ENV)/bin/python
-$(DJANGO_ENV)/bin/python: | $(READY)
-	@$(CONDA_INSTALL) "$(CURDIR)/$(DJANGO_ENV)" python=3.12
+WAGTAIL_ENV := .tools/wagtail
+WAGTAIL_ADD := $(BIN)/uv pip install --quiet --python $(WAGTAIL_ENV)/bin/python
+$(DJANGO_ENV)/bin/python $(WAGTAIL_ENV)/bin/python: | $(READY)
+	@$(CONDA_INSTALL) "$(CURDIR)/$(@:/bin/python=)" python=3.12
 
 .PHONY: test-django
 test-django: $(READY) $(DJANGO_ENV)/bin/python ## test the backend for django.tasks; DJANGO=6.0 selects a version (needs the network)
 	@$(DJANGO_ADD) --constraints requirements.lock -r pyproject.toml pytest pytest-asyncio pytest-timeout
-	@$(DJANGO_ADD) 'django==$(DJANGO).*' django-maintenance-tasks==0.2.1
+	@$(DJANGO_ADD) 'django==$(DJANGO).*' django-maintenance-tasks==0.2.1 django-tasks==0.12.0 'psycopg[binary,pool]'
 	@PYTHONPATH="$(CURDIR)" $(DJANGO_ENV)/bin/python -m pytest --confcutdir tests/django_tasks tests/django_tasks $(ARGS)
+
+.PHONY: test-wagtail
+test-wagtail: $(READY) $(WAGTAIL_ENV)/bin/python ## run Wagtail with the first setting of docs/DJANGO.md (needs the network)
+	@$(WAGTAIL_ADD) --constraints requirements.lock -r pyproject.toml pytest pytest-asyncio pytest-timeout
+	@$(WAGTAIL_ADD) 'django==$(DJANGO).*' wagtail==8.1.1 modelsearch==1.3.2 django-tasks==0.12.0
+	@PYTHONPATH="$(CURDIR)" $(WAGTAIL_ENV)/bin/python -m pytest --confcutdir tests/wagtail tests/wagtail $(ARGS)
 
 .PHONY: compat
 compat: $(READY) ## test against the API, tests and stored data of earlier versions (needs the git history, Go and Node)

@@ -205,6 +205,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "migrate": (1, _procedure("migrate")),
     "outbox": (1.5, _outbox),
     "outbox-control": (1, _outbox_control),
+    "wagtail": (2, lambda _: [Step((*_MAKE, "test-wagtail"), "^FAILED tests/")]),
     "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
     "full": (
         60,
@@ -223,7 +224,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "chaos": (20, _chaos),
 }
 """The weight and the steps of each job."""
-_ON_REQUEST = ("audit", "kubernetes", "full", "chaos-full")
+_ON_REQUEST = ("audit", "wagtail", "kubernetes", "full", "chaos-full")
 """These jobs need the internet, a cluster or much time, and run only when they are named."""
 _IN_CONTAINERS = {"chaos", "chaos-full", "cluster-mutations", "storm", "storm-five-hosts"}
 

@@ -52,6 +52,7 @@ jobs:
           - { job: migrate, minutes: 10 }
           - { job: outbox, minutes: 15 }
           - { job: outbox-control, minutes: 5 }
+          - { job: wagtail, minutes: 10 }
           - { job: kubernetes, minutes: 30 }
           - { job: full, minutes: 120 }
           - { job: tests, minutes: 120, python: "3.11" }
