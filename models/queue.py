@@ -97,7 +97,8 @@ class Task(NamedTuple):
     """The current incarnation of a task id.
 
     ``at_ms`` is the task's score in the sorted set of its state: the due time while it waits, the
-    lease expiry while it is leased, and otherwise the time at which it finished or died.
+    lease expiry while it is leased, and otherwise the time at which it finished or died. A task
+    that a debounce creates overdue has the time of that debounce until it is promoted.
     """
 
     id: str
@@ -381,6 +382,8 @@ def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]
     if task is not None:
         shard = _make_room(shard, shard.tasks[op.id], context)
     shard, new = _create(shard, op, due, since_ms)
+    new = new._replace(due_ms=_kept_due_ms(task, new, op.limit_ms, context.now_ms))
+    shard = shard._replace(tasks={**shard.tasks, new.id: new})
     result = ("CREATED", *_identity(new))
     if replacing:
         shard = remember(shard, "replace", context, result, op.id)
@@ -465,6 +468,17 @@ def _debounced_due_ms(op: Enqueue, since_ms: int, now_ms: int) -> int:
     """The requested due time, but no later than the debounce limit allows."""
     due = due_ms(op.when, now_ms)
     return max(now_ms, min(due, since_ms + op.limit_ms)) if op.limit_ms else due
+
+
+def _kept_due_ms(old: Task | None, new: Task, limit_ms: int, now_ms: int) -> int:
+    """Return a new task's due time, which stays in the past once its debounce limit has passed.
+
+    Each debounce would otherwise send the task to the back of the ready tasks. The deadline still
+    counts from now, so that the new content can run.
+    """
+    if old is None or not limit_ms or new.created_ms >= now_ms:
+        return new.due_ms
+    return min(new.due_ms, max(old.due_ms, new.created_ms + limit_ms))
 
 
 def _make_room(shard: Shard, task: Task, context: Context) -> Shard:
@@ -1095,7 +1109,7 @@ def promote(shard: Shard, op: Promote, context: Context) -> tuple[Shard, Result]
         shard, task = skip_purged(shard, entry, context.now_ms)
         if task is not None:
             shard, _ = move(shard, task, State.READY, task.due_ms, promotion=task.promotion + 1)
-            late_ms = context.now_ms - task.due_ms if moved == 0 else late_ms
+            late_ms = context.now_ms - task.at_ms if moved == 0 else late_ms
             moved += 1
     return shard, ("OK", moved, late_ms)
 

@@ -43,6 +43,8 @@ type request struct {
 	Key           string `json:"key"`
 	DueMs         int64  `json:"due_ms"`
 	ExpireAfterMs int64  `json:"expire_after_ms"`
+
+	DebounceLimitMs int64 `json:"debounce_limit_ms"`
 }
 
 type reply struct {

@@ -80,7 +80,11 @@ func enqueue(t task, op *operation) []task {
 	}
 	if op.outcome == "ok" && reply.Created {
 		made = made.named(reply.Incarnation, reply.Revision)
-		made.deadlineMs = made.deadline(op)
+		// The deadline of a task that a debounce creates overdue counts from that debounce. Its
+		// time is unknown, because the reply may belong to a retry.
+		if request.DebounceLimitMs == 0 || reply.DueMs >= reply.StoreMs {
+			made.deadlineMs = made.deadline(op)
+		}
 	} else {
 		made.dueMs = 0 // the reply may be about what came later
 	}

@@ -27,18 +27,18 @@ async def test_each_event_pushes_the_task_back_until_the_limit(queue: Queue) -> 
         due.append((await debounce(queue, f"r{number}")).due_ms - start_ms)
         queue.clock.advance(700)
     # 700 ms apart, each due 1 s later, but none later than 2.5 s after the first.
-    assert due == [1_000, 1_700, 2_400, 2_500, 2_800]
+    assert due == [1_000, 1_700, 2_400, 2_500, 2_500]
     task = await queue.get("a")
     assert task.payload == b"r4"
     assert_all_conserved(queue.server.sync)
 
 
-async def test_the_fifth_event_was_too_late_and_is_due_at_once(queue: Queue) -> None:
+async def test_an_event_after_the_limit_is_due_at_the_limit(queue: Queue) -> None:
     await debounce(queue, "r1")
     queue.clock.advance(2_600)
     await queue.promote()
     second = await debounce(queue, "r2")
-    assert (second.due_ms, second.state) == (queue.clock.store_ms, TaskState.SCHEDULED)
+    assert (second.due_ms, second.state) == (queue.clock.store_ms - 100, TaskState.SCHEDULED)
     lease = await queue.lease("a")
     assert (lease.task.payload, lease.task.promotion) == (b"r2", 1)
 
@@ -118,3 +118,22 @@ async def test_a_purged_task_is_no_beginning(queue: Queue) -> None:
     await queue.store.scripts.run(await queue.topic(), 0, "purge", ["p", 0], call("p"))
     assert (await debounce(queue, "r2")).due_ms == queue.clock.store_ms + 1_000
     assert_all_conserved(queue.server.sync)
+
+
+async def test_a_task_past_its_limit_stays_ahead_of_later_tasks(queue: Queue) -> None:
+    await debounce(queue, "first")
+    for name in "bcd":
+        queue.clock.advance(3_000)
+        await queue.add(name)
+        await queue.promote()
+        queue.clock.advance(10)
+        await debounce(queue, name, expire_after_ms=50)
+    await queue.promote()
+    (lease,) = await queue.retrieve(1)
+    assert (lease.task.id, lease.task.payload) == ("a", b"d")
+
+
+async def test_a_used_up_limit_does_not_make_a_future_task_overdue(queue: Queue) -> None:
+    await queue.add("a", delay_ms=60_000)
+    queue.clock.advance(9_000)
+    assert (await debounce(queue, "r1")).due_ms == queue.clock.store_ms

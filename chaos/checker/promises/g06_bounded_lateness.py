@@ -14,7 +14,8 @@ task of a worker that died.
 
 A debounce (an enqueue with DEBOUNCE or DEBOUNCE_OR_FOLLOW) replaces the waiting task and postpones
 it, but not beyond the request's ``debounce_limit_ms``. That time counts from the first enqueue of a
-series of replacements in which the task never ran.
+series of replacements in which the task never ran. Past that limit the new task is created overdue,
+and its wait begins at its enqueue.
 """
 
 from __future__ import annotations
@@ -269,7 +270,7 @@ def _by_journal(view: RunView) -> Iterator[Sample]:
     assert view.journal is not None
     last_ms = max((entry.at_ms for entry in view.journal.entries), default=0)
     for case in view.cases:
-        due_ms = deadline_ms = before = 0
+        due_ms = deadline_ms = before = created_ms = 0
         for witness in case.entries:
             entry = witness[1]
             if entry.reaps:
@@ -277,14 +278,17 @@ def _by_journal(view: RunView) -> Iterator[Sample]:
                 if expire_ms:
                     yield timed(view, case, witness, (expire_ms, entry.at_ms))
             before = entry.revision
+            if entry.op == "enqueue":
+                created_ms = entry.at_ms
             if entry.op in WAITED and entry.before == "scheduled":
                 # A reschedule or refund entry has the task's new due time. The wait that it ends
                 # began at the old due time, which is in the previous entry.
                 waited_ms = due_ms if entry.op in {"reschedule", "refund"} else entry.due_ms
+                waited_ms = max(waited_ms, created_ms)
                 over_ms = min(entry.at_ms, deadline_ms or entry.at_ms)
                 if entry.op == "promote" or over_ms > waited_ms:
                     yield timed(view, case, witness, (waited_ms, over_ms))
-            due_ms = entry.due_ms
+            due_ms = max(entry.due_ms, created_ms)
             deadline_ms = entry.deadline_ms if entry.after == "scheduled" else 0
         if not case.entries:
             continue

@@ -104,7 +104,8 @@ def _not_as_asked(view: RunView, case: Case) -> Iterator[Anomaly]:
             follow = case.successor_entry(entry.follows)
             if entry.follows and follow is None:
                 continue
-            due_ms = follow.successor_due_ms if follow else entry.due_ms
+            # The deadline of a task that a debounce creates overdue counts from that debounce.
+            due_ms = follow.successor_due_ms if follow else max(entry.due_ms, entry.at_ms)
             # The store moves a due time in the past up to the current time, but still counts the
             # deadline from the requested due time.
             starts_ms = {min(op.request.due_ms or due_ms, due_ms) for op in requests}

@@ -135,10 +135,15 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     remember('replace', request_id, id, struct.pack('>I8I8I8', t.revision, t.incarnation, due_ms))
     return 'CREATED', LEASED, t.revision, t.incarnation, due_ms
   end
+  if since_ms < now and limit_ms > 0 and due_ms == now then
+    -- Past its limit the task stays overdue. Each debounce would otherwise send the task to the back of the ready
+    -- tasks. The deadline counts from now, so the new content can still run.
+    due_ms = math.min(now, math.max(t.due_ms, since_ms + limit_ms))
+  end
   if t then make_room(t) end
   local incarnation = create(id, t, since_ms, due_ms, head, ARGV[at + 2], content, extra)
   held = held + 1
-  if not earliest_ms or due_ms < earliest_ms then earliest_ms = due_ms end
+  if not earliest_ms or due_ms < earliest_ms then earliest_ms = math.max(due_ms, now) end
   if replacing then
     remember('replace', request_id, id, struct.pack('>I8I8I8', incarnation, incarnation, due_ms))
   end

@@ -8,7 +8,7 @@
 -- returns: {status, moved, late_ms, next_due_ms, next_expiry_ms, next_collect_ms, next_deadline_ms}
 -- returns:   OK           `moved` tasks are now ready; call again if next_due_ms has passed
 -- returns:   NOT_LEADER   the caller is no longer the leader; no task was moved
--- returns:   late_ms      how long the first moved task was overdue; -1 if none was moved
+-- returns:   late_ms      how long the first moved task waited for this call; -1 if none was moved
 local refusal = begin({ writes_at_end = true })
 if refusal then return refusal end
 
@@ -38,7 +38,8 @@ if control.paused == 0 then
       transition('promote', t, READY, due_ms)
     end
     if due_ms then
-      if moved == 0 then late_ms = math.max(0, now - due_ms) end
+      -- Writes are buffered, so the index still has the score. See create() for a score after the due time.
+      if moved == 0 then late_ms = math.max(0, now - as_ms(read('ZSCORE', K.tasks, id))) end
       moved = moved + 1
     end
   end

@@ -439,3 +439,20 @@ def test_a_run_is_not_snoozed_beyond_the_limit(tmp_path: Path, count: int, verdi
     results = judge_journal(path).results
     assert results.verdict == verdict, explanation(results)
     assert broken(results) == ({"G10"} if verdict == "INVALID" else set())
+
+
+@pytest.mark.parametrize(("wait_s", "expected"), [(0, set()), (2, {"G6"})])
+def test_the_wait_of_a_task_past_its_debounce_limit_begins_at_its_enqueue(
+    tmp_path: Path, wait_s: int, expected: set[str]
+) -> None:
+    history = SyntheticHistory()
+    history.enqueue("a", "old", on_conflict="debounce", limit_ms=100)
+    history.promote()
+    history.wait(1)
+    made = history.enqueue("a", on_conflict="debounce", limit_ms=100, expire_after_ms=9_000)
+    assert made.due_ms < made.store_ms
+    history.wait(wait_s)
+    history.promote()
+    history.ack(history.lease())
+    results = judged(tmp_path, history)
+    assert {*broken(results)} == expected, explanation(results)

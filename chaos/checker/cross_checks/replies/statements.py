@@ -316,7 +316,7 @@ def _another_due_time(view: RunView, case: Case, op: Op, witness: Witness) -> It
     earliest_ms = asked_ms
     if op.op == "enqueue" and op.request.debounce_limit_ms:
         limited_ms = _waits_since_ms(case, witness) + op.request.debounce_limit_ms
-        earliest_ms = max(entry.at_ms, min(asked_ms, limited_ms))
+        earliest_ms = max(_inherited_due_ms(case, witness), min(asked_ms, limited_ms))
     if not earliest_ms <= entry.due_ms <= asked_ms:
         at_the_earliest = (
             f", {earliest_ms} ms by its debounce limit" if earliest_ms < asked_ms else ""
@@ -329,6 +329,13 @@ def _another_due_time(view: RunView, case: Case, op: Op, witness: Witness) -> It
             op,
             witness,
         )
+
+
+def _inherited_due_ms(case: Case, witness: Witness) -> int:
+    """Return the time of a debounce, or the due time of the overdue task that it replaced."""
+    position, at_ms = case.entries.index(witness), witness[1].at_ms
+    _, before = case.entries[position - 1]
+    return min(at_ms, before.due_ms) if position and before.op == "replace" else at_ms
 
 
 _NOT_TRIED = frozenset(

@@ -103,7 +103,8 @@ local function create(id, follows, since_ms, due_ms, head, digest, content, extr
   if follows then
     control.lineage = CALL.lineage
     set_field(K.payloads, id, record)
-    set_score(K.tasks, id, due_ms)
+    -- A debounce can create an overdue task, which waits for the scheduler only from now.
+    set_score(K.tasks, id, math.max(due_ms, now))
     count('scheduled', 1)
   else
     place_plain(id, nil, SCHEDULED, due_ms, K.payloads, record)
