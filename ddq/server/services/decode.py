@@ -462,9 +462,20 @@ def _as_requested(
 
 
 def _accepted_digests(topic: str, spec: task_pb2.TaskSpec, options: bytes) -> bytes:
-    """Return the digest to store, followed by the one that early 0.2 stored if that differs."""
+    """Return the digest to store, followed by another that the same task may be stored with."""
     digest = _digest(topic, spec, _digested_headers(spec.headers), options)
-    if "traceparent" in spec.headers:
+    is_immediate = not (spec.HasField("due_time") or spec.delay.seconds or spec.delay.nanos)
+    if is_immediate and spec.HasField("expire_after"):
+        # To keep the deadline, an outbox sends a task without a schedule with requested_delay 0.
+        other = task_pb2.TaskSpec()
+        other.CopyFrom(spec)
+        if spec.HasField("delay"):
+            other.ClearField("delay")
+        else:
+            other.delay.SetInParent()
+        digest += _digest(topic, other, _digested_headers(spec.headers), options)
+    elif "traceparent" in spec.headers:
+        # Early 0.2, which had no options, hashed the trace headers too.
         digest += _digest(topic, spec, pack_headers(spec.headers), options)
     return digest
 

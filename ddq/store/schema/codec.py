@@ -95,7 +95,7 @@ def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
     head, content = pack_new_task(task, pack_policy(task.retry_policy.over(of_topic)))
     mode = _CONFLICT_MODES[task.on_conflict]
     expected = "" if task.expected_revision is None else task.expected_revision
-    # A task with trace headers has a second digest, which is compared and never stored.
+    # A task may have a second digest, which is compared and never stored.
     digest, old_digest = task.digest[:DIGEST_BYTES], task.digest[DIGEST_BYTES:]
     options = len(task.options).to_bytes(2, "big") + task.options
     terms = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + old_digest
