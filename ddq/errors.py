@@ -59,6 +59,9 @@ DOMAIN = "ddq.v1"
 SUCCESSOR_REMOVED = "successor_removed"
 """A metadata key of TaskLeased: "true" if the cancel has removed the task's successor."""
 
+OVERSIZED = "oversized"
+"""A metadata key of TopicFull: "true" if the task would not fit into the empty topic either."""
+
 COVERS_MS = "covers_ms"
 """Metadata of a rejection that the store has recorded. Attempts of the same request that failed
 with WRITE_OUTCOME_UNKNOWN and were sent up to this many ms earlier have no effect either."""
@@ -403,6 +406,7 @@ __all__ = [
     "BY_REASON",
     "COVERS_MS",
     "DOMAIN",
+    "OVERSIZED",
     "SUCCESSOR_REMOVED",
     "Aborted",
     "AlreadyExists",

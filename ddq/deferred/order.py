@@ -33,9 +33,11 @@ class Ordered(Protocol):
 def labels(request: Ordered) -> tuple[list[Label], list[Label]]:
     """Return the labels of a request, and the labels of the earlier requests that it waits for."""
     if request.kind in KEY_CANCELS:
+        # A relay's step has one request id, so the store would take one kind for the other's retry.
+        other = Kind.REVOKE_KEY if request.kind == Kind.CANCEL_KEY else Kind.CANCEL_KEY
         return (
-            [("cancels key", request.key), ("cancels any key", None)],
-            [("has key", request.key), ("depends on state", None)],
+            [("cancels key", request.key), ("cancels any key", None), (request.kind, request.key)],
+            [("has key", request.key), ("depends on state", None), (other, request.key)],
         )
     own: list[Label] = [("id", request.task_id)]
     awaited = [*own]

@@ -13,13 +13,14 @@ import dataclasses
 import math
 import time
 import uuid
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from google.protobuf.message import DecodeError
 
 from ddq import errors
-from ddq.client import Enqueued
+from ddq.client import Enqueued, NewTask, OnConflict
 from ddq.deferred.order import STEP_MAX_COUNT, Label, labels, limited, steps
 from ddq.deferred.outcomes import (
     Outcome,
@@ -42,6 +43,8 @@ CLAIM_MS = 8_000
 """Longer than SEND_S by more than twice the default max_clock_skew."""
 WINDOWS = (STEP_MAX_COUNT, 4 * STEP_MAX_COUNT, 16 * STEP_MAX_COUNT)
 """How many rows a relay reads. It takes the next number if it can send none of those rows."""
+TURN_COUNT = 32
+"""How many rows of one id and kind a round sends. Each takes a step, while later rows wait."""
 WARN_EVERY_S = 60.0
 LATE_MS = 2_000
 OLD_MS = 60_000
@@ -56,6 +59,7 @@ _CANCELS = {Kind.CANCEL, *KEY_CANCELS}
 _DEPLOYMENT_ERRORS = (
     errors.PermissionDenied,
     errors.RequestExpired,
+    errors.TopicFull,
     errors.TopicNotFound,
     errors.Unauthenticated,
     errors.Unimplemented,
@@ -78,7 +82,7 @@ class Relay:
     def run_round(self, should_stop: Callable[[], bool] = lambda: False) -> int:
         """Send the oldest rows that can be sent, and return the number of rows claimed."""
         for limit in WINDOWS:
-            rows = self._table.waiting(limit)
+            rows = self._read(limit)
             if rows and rows[0].age_ms > OLD_MS:
                 self.warn("its oldest row has waited %(age_s)d s", age_s=rows[0].age_ms // 1_000)
             count = self._send_rows(rows, should_stop)
@@ -88,12 +92,20 @@ class Relay:
                 return count
         return 0
 
+    def _read(self, limit: int) -> list[Waiting]:
+        """Return the oldest rows, in which no id or cancelled key crowds out the others."""
+        rows = self._table.waiting(limit)
+        repeats = Counter(row.task_id or row.key for row in rows if not _is_obsolete(row))
+        if max(repeats.values(), default=0) > TURN_COUNT:
+            return self._table.waiting_in_turns(limit, TURN_COUNT)
+        return rows
+
     def _send_cancels(self, should_stop: Callable[[], bool]) -> int:
         """Let cancels pass the enqueues that wait for room in the topic, since they make room."""
         self._found_full = False
         rows = [
             row if row.kind in _CANCELS or _is_obsolete(row) else row._replace(is_claimed=True)
-            for row in self._table.waiting(WINDOWS[-1])
+            for row in self._read(WINDOWS[-1])
         ]
         return self._send_rows(rows, should_stop)
 
@@ -144,9 +156,9 @@ class Relay:
                 except (ValueError, OverflowError, DecodeError) as damage:
                     text = f"the row is damaged, or a newer version of ddq wrote it: {damage}"
                     failed[row.id] = claimed[row.id], RowState.REJECTED, text
-        outcomes = self._send([*requests.values()], deadline_s) if requests else ()
+        outcomes = self._send_requests([*requests.values()], deadline_s) if requests else ()
         for (row_id, request), outcome in zip(requests.items(), outcomes, strict=True):
-            if (error := failure(request, outcome)) is not None:
+            if (error := _error_of(request, outcome)) is not None:
                 state = RowState.WAITING if _is_temporary(request, error) else RowState.REJECTED
                 failed[row_id] = claimed[row_id], state, with_advice(error).replace("\0", " ")
                 self._found_full |= isinstance(error, errors.TopicFull)
@@ -162,6 +174,21 @@ class Relay:
         return {
             each: each not in failed or failed[each][1] is RowState.REJECTED for each in claimed
         }
+
+    def _send_requests(self, requests: list[Request], deadline_s: float) -> Sequence[Outcome]:
+        """Send a step. A cancel must not block the first enqueue, which would create the topic."""
+        outcomes = [*self._send(requests, deadline_s)]
+        missed = [
+            at
+            for at, outcome in enumerate(outcomes)
+            if requests[at].task is None and isinstance(outcome, errors.TopicNotFound)
+        ]
+        if missed and self._table.has_enqueue():
+            self._send([_first_use(self._table.topic)], deadline_s)
+            again = self._send([requests[at] for at in missed], deadline_s)
+            for at, outcome in zip(missed, again, strict=True):
+                outcomes[at] = outcome
+        return outcomes
 
     def _check_cancel(self, request: Request, row: Claimed) -> None:
         """Warn if the task of a cancel may have finished only because the row had to wait."""
@@ -221,7 +248,21 @@ def _request(topic: str, row: Waiting, claimed: Claimed) -> Request:
     return request
 
 
+def _first_use(topic: str) -> Request:
+    """Return an enqueue that stores no task, but creates the topic if any enqueue would."""
+    unused = uuid.uuid4().hex
+    task = NewTask(id=unused, on_conflict=OnConflict.REPLACE_IF_SCHEDULED, expected_revision=1)
+    return Request(topic, Kind.REPLACE, unused, task=task, request_id=unused)
+
+
+def _error_of(request: Request, outcome: Outcome) -> errors.DdqError | None:
+    """Return the error that keeps a row. A restore may bring back the tasks of a missing topic."""
+    return outcome if isinstance(outcome, errors.TopicNotFound) else failure(request, outcome)
+
+
 def _is_temporary(request: Request, error: errors.DdqError) -> bool:
+    if isinstance(error, errors.TopicFull) and errors.OVERSIZED in error.metadata:
+        return False
     # A server of 0.5.0 or older keeps no successor, so a DEBOUNCE waits for the end of the lease,
     # and a DEBOUNCE_OR_FOLLOW for a newer server.
     is_old_server = isinstance(error, errors.TaskLeased) or is_unknown_mode(error)

@@ -67,9 +67,10 @@ class Waiting(NamedTuple):
     """A waiting row, without its task.
 
     Attributes:
-        is_claimed: a request for the row may be in flight.
+        is_claimed: a request for the row may be in flight, or the row must wait for now.
         is_overridden: a later row cancels or debounces the id that this row enqueues.
-        is_key_cancelled: a later row cancels the key that this row enqueues.
+        is_key_cancelled: a later row cancels the key that this row enqueues, and no later row
+            needs the state that this row leaves.
     """
 
     id: int

@@ -19,6 +19,9 @@ _POSTGRESQL_SETTINGS = """SELECT
     set_config('enable_sort', 'off', true), set_config('jit', 'off', true),
     set_config('idle_in_transaction_session_timeout', '5s', true)"""
 
+_SCAN_MAX_COUNT = 64_000
+"""Limits the cost of looking past the repeats of a request."""
+
 _ENQUEUES = "'enqueue', 'debounce', 'replace'"
 _KEY_CANCELS = "'cancel_key', 'revoke_key'"
 # `|| ''` and `+ 0` keep the planner from an index by which it would read the whole backlog.
@@ -33,6 +36,11 @@ def _has_later(column: str, kinds: str) -> str:
             AND later.id + 0 > {TABLE}.id AND later.topic || '' = {TABLE}.topic
             AND later.{_IS_WAITING}))"""
 
+
+_IS_OVERRIDDEN = f"""kind IN ({_ENQUEUES}) AND {_has_later("task_id", "'cancel', 'debounce'")}"""
+# A later replace depends on the task's state, and may move the task to a key that is not cancelled.
+_IS_KEY_CANCELLED = f"""kind IN ({_ENQUEUES}) AND {_has_later("task_key", _KEY_CANCELS)}
+    AND NOT {_has_later("task_id", "'replace'")}"""
 
 _SUPERSEDE = f"""UPDATE {TABLE} SET state = 'superseded'
     WHERE topic = :topic AND state = 'rejected' AND (
@@ -131,10 +139,41 @@ class RelayTable(_Table):
         """
         sql = f"""SELECT id, kind, task_id, task_key, COALESCE(LENGTH(task), 0),
                 {self._now_ms} - created_ms, COALESCE(claimed_until_ms, 0) > {self._now_ms},
-                kind IN ({_ENQUEUES}) AND {_has_later("task_id", "'cancel', 'debounce'")},
-                kind IN ({_ENQUEUES}) AND {_has_later("task_key", _KEY_CANCELS)}
+                {_IS_OVERRIDDEN}, {_IS_KEY_CANCELLED}
             FROM {TABLE} WHERE topic = :topic AND state = 'waiting' ORDER BY id LIMIT {limit:d}"""
         return [Waiting(*row) for row in self._run((sql, {}))]
+
+    def waiting_in_turns(self, limit: int, turn_count: int) -> list[Waiting]:
+        """Return the oldest waiting rows, but only ``turn_count`` repeats of a request.
+
+        The next repeat is returned as claimed. It blocks the same rows as all those left out,
+        because repeats share their kind, their id, and any key that a row cancels.
+        """
+        sql = f"""WITH oldest AS (
+                SELECT id, topic, kind, task_id, task_key, created_ms, claimed_until_ms,
+                    COALESCE(LENGTH(task), 0) AS size_bytes
+                FROM {TABLE} WHERE topic = :topic AND state = 'waiting'
+                ORDER BY id LIMIT {_SCAN_MAX_COUNT}
+            ), numbered AS (
+                SELECT *, ROW_NUMBER() OVER (
+                    PARTITION BY task_id, kind, CASE WHEN task_key IN (
+                        SELECT task_key FROM oldest WHERE kind IN ({_KEY_CANCELS})
+                    ) THEN task_key END ORDER BY id
+                ) AS place FROM oldest
+            )
+            SELECT id, kind, task_id, task_key, size_bytes, {self._now_ms} - created_ms,
+                place > {turn_count:d} OR COALESCE(claimed_until_ms, 0) > {self._now_ms},
+                {_IS_OVERRIDDEN}, {_IS_KEY_CANCELLED}
+            FROM (
+                SELECT * FROM numbered WHERE place <= {turn_count + 1:d} ORDER BY id LIMIT {limit:d}
+            ) AS {TABLE} ORDER BY id"""
+        return [Waiting(*row) for row in self._run((sql, {}))]
+
+    def has_enqueue(self) -> bool:
+        """Return whether any waiting row enqueues a task."""
+        sql = f"""SELECT 1 FROM {TABLE}
+            WHERE topic = :topic AND state = 'waiting' AND kind IN ({_ENQUEUES}) LIMIT 1"""
+        return bool(self._run((sql, {})))
 
     def supersede(self) -> None:
         """Rule out a retry of the rejected rows that a waiting row is about to overtake."""

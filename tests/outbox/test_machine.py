@@ -2,7 +2,7 @@
 
 The relays and their SQL are real, on SQLite with a virtual clock. The queue is a model with the two
 properties that the relay needs: it rejects a request after its deadline, and recognizes a replay.
-test_relay.py checks both on a real server.
+test_relay.py checks both on a real server, and test_served_machine.py the effects of the rows.
 """
 
 import contextlib
@@ -81,7 +81,9 @@ class OutboxMachine(RuleBasedStateMachine):
         self.refusing = set()
         self.row_of = {}
         self.patches = contextlib.ExitStack()
-        self.patches.enter_context(mock.patch.multiple(relay, WINDOWS=(3, 9), log=mock.Mock()))
+        self.patches.enter_context(
+            mock.patch.multiple(relay, WINDOWS=(3, 9), TURN_COUNT=2, log=mock.Mock())
+        )
         self.patches.enter_context(
             mock.patch.object(relay, "_request", self.noting(relay._request))
         )

@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy as sa
 
 from ddq import errors
-from ddq.client import NewTask, OnConflict, RetryPolicy, TaskState
+from ddq.client import NewTask, OnConflict, RetryPolicy, TaskState, TopicSettings
 from ddq.deferred.requests import Kind, Request
 from ddq.outbox import OutboxStatus, RowState, relay
 from ddq.outbox.rows import columns_of, task_of
@@ -241,3 +241,117 @@ def test_a_relay_that_pauses_inside_its_claim_loses_its_locks(shop):
     with pytest.raises(sa.exc.DBAPIError):
         shop.relay()
     assert shop.get("a").state is TaskState.SCHEDULED
+
+
+@pytest.mark.parametrize("cancel", [Shop.cancel, Shop.cancel_key])
+def test_a_cancel_waits_for_a_missing_topic(shop, cancel):
+    shop.client.delete_topic("shop")
+    cancel(shop, "a")
+    shop.relay()
+    assert list(shop.client.list_topics()) == []
+    shop.note.options(task_id="a", key="a", delay=HOUR).enqueue("")
+    shop.expire_claims()
+    shop.relay()
+    assert (shop.get("a").state, shop.table.status()) == (TaskState.CANCELLED, EMPTY)
+
+
+@pytest.mark.parametrize("cancel", [Shop.cancel, Shop.cancel_key])
+def test_a_cancel_does_not_block_the_enqueue_that_creates_the_topic(shop, cancel):
+    shop.client.delete_topic("shop")
+    cancel(shop, "a")
+    shop.enqueue("a", key="a", delay=HOUR)
+    shop.relay()
+    assert (shop.get("a").state, shop.table.status()) == (TaskState.SCHEDULED, EMPTY)
+    assert shop.client.stats("shop").counts.enqueued == 1
+
+
+def test_a_revoke_is_not_taken_for_a_replay_of_a_cancel(shop):
+    shop.note.options(task_id="a", key="k").enqueue("")
+    shop.lease()
+    shop.cancel_key("k")
+    shop.cancel_key("k", revoke_lease=True)
+    shop.relay()
+    assert shop.get("a").state is TaskState.CANCELLED
+
+
+def test_a_task_that_moves_to_another_key_survives_the_cancel_of_its_old_key(shop):
+    shop.note.options(task_id="a", delay=HOUR).enqueue("")
+    shop.enqueue("a", key="old", delay=HOUR, **DEBOUNCE)
+    shop.enqueue("a", key="new", delay=HOUR, on_conflict=OnConflict.REPLACE_IF_SCHEDULED)
+    shop.cancel_key("old")
+    shop.relay()
+    assert (shop.get("a").state, shop.table.status()) == (TaskState.SCHEDULED, EMPTY)
+
+
+REPEATS = {
+    "enqueue": lambda shop, _: shop.enqueue("a"),
+    "replace": lambda shop, n: shop.enqueue(
+        "a", key=str(n), delay=HOUR, on_conflict=OnConflict.REPLACE_IF_SCHEDULED
+    ),
+    "cancel": lambda shop, _: shop.cancel("a"),
+    "cancel key": lambda shop, n: shop.cancel_key("k", revoke_lease=n % 2 == 0),
+}
+
+
+@pytest.mark.parametrize("kind", REPEATS)
+def test_a_repeated_request_does_not_hold_up_other_rows(shop, kind, monkeypatch):
+    def send(requests, deadline_s):
+        steps.append([each.task_id for each in requests])
+        return shop.send(requests, deadline_s)
+
+    steps = []
+    monkeypatch.setattr(relay, "WINDOWS", [8])
+    monkeypatch.setattr(relay, "TURN_COUNT", 2)
+    for number in range(9):
+        REPEATS[kind](shop, number)
+    shop.enqueue("other")
+    shop.relay(send)
+    assert "other" in steps[0]
+    assert (sum(map(len, steps)), shop.table.status()) == (10, EMPTY)
+
+
+def test_a_cancel_of_a_key_waits_for_the_repeats_that_a_round_leaves_out(shop, monkeypatch):
+    monkeypatch.setattr(relay, "TURN_COUNT", 1)
+    for key in "xyzkkk":
+        shop.enqueue("a", key=key, delay=HOUR, on_conflict=OnConflict.REPLACE_IF_SCHEDULED)
+    shop.cancel_key("k")
+    shop.relay()
+    assert (shop.get("a").state, shop.table.status()) == (TaskState.CANCELLED, EMPTY)
+
+
+def test_a_row_above_max_bytes_is_rejected_and_a_row_that_can_fit_waits(shop, monkeypatch):
+    monkeypatch.setattr(errors.TopicFull, "repeatable", False)  # the client would retry for 5 s
+    shop.client.update_topic("shop", TopicSettings(max_bytes=1_000))
+    for task_id, size in {"fits": 600, "waits": 600, "deleted": 1_001, "retried": 1_001}.items():
+        shop.enqueue(task_id, "x" * size)
+    shop.relay()
+    assert [row.task_id for row in shop.table.rows(RowState.WAITING)] == ["waits"]
+    deleted, retried = shop.table.rows(RowState.REJECTED)
+    assert shop.table.delete([deleted.id]) == [deleted.id]
+    assert "raise the limit and retry" in retried.error
+    shop.client.update_topic("shop", TopicSettings(max_bytes=9_000))
+    shop.table.retry()
+    shop.relay()
+    assert shop.get("retried").payload == retried.payload
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"delay": timedelta(0)},
+        {"delay": timedelta(microseconds=1), "retry_policy": RetryPolicy(3, jitter=0.1)},
+        {"due": datetime.now(UTC) + HOUR},
+        {"key": "k", "headers": {"traceparent": "t"}},
+    ],
+)
+def test_an_expiring_call_is_the_same_directly_and_through_the_outbox(shop, options):
+    note = shop.note.options(expire_after=HOUR, **options)
+    note.options(task_id="direct first").enqueue("")
+    for task_id in ("direct first", "row first"):
+        shop.enqueue(task_id, expire_after=HOUR, **options)
+    shop.relay()
+    assert shop.table.status() == EMPTY
+    assert not note.options(task_id="row first").enqueue("").created
+    with pytest.raises(errors.TaskIdConflict):
+        note.options(task_id="row first", expire_after=2 * HOUR).enqueue("")

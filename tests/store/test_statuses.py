@@ -165,6 +165,17 @@ async def _(queue: Queue) -> None:
 @reaches("enqueue", "FULL_BYTES")
 async def _(queue: Queue) -> None:
     topic = await queue.topic()
+    settings = replace(topic.settings, max_bytes=3)
+    await queue.store.topics.update(topic, replace(topic, settings=settings), call())
+    await queue.add("a", b"one")
+    error = await error_of(queue.add("b", b"two"))
+    assert (error.reason, "max_bytes" in str(error)) == ("TOPIC_FULL", True)
+    assert "oversized" not in error.metadata
+
+
+@reaches("enqueue", "OVERSIZED")
+async def _(queue: Queue) -> None:
+    topic = await queue.topic()
     settings = replace(topic.settings, max_bytes=1)
     await queue.store.topics.update(topic, replace(topic, settings=settings), call())
     error = await error_of(queue.add("a", b"two"))

@@ -14,7 +14,7 @@
 -- argv:                   'debounce_or_follow'
 -- argv:     EXPECTED      the revision that the task to replace must have; empty for any
 -- argv:     LIMIT_MS      when debouncing, the longest total postponement; 0 for no limit
--- argv:     OLD_DIGEST    the digest that an earlier release computed for the same content; may be empty
+-- argv:     OLD_DIGEST    another digest with which the same content may be stored; may be empty
 -- argv:   content         the headers, then the payload
 -- returns: {status, state, revision, incarnation, due_ms} per task; if there are fewer results than tasks, send
 -- returns:   the rest again
@@ -25,6 +25,7 @@
 -- returns:   REVISION     the task to replace does not have the expected revision
 -- returns:   FULL         the shard already holds max_tasks tasks; `revision` is the number of its dead tasks
 -- returns:   FULL_BYTES   the task would take the shard over max_bytes; `revision` as for FULL
+-- returns:   OVERSIZED    the task alone exceeds the shard's max_bytes
 -- returns:   OLD_FORMAT   the task has options, which the shard's storage format cannot hold
 -- returns:   CANNOT_FOLLOW  the task is leased, and the shard's storage format cannot hold a successor
 -- returns:   MALFORMED    a stored record of the task or of the request is damaged
@@ -116,6 +117,7 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     return 'FULL', 0, dead_count(), 0, 0
   elseif control.max_bytes > 0 and control['n:bytes'] + (counts.bytes or 0) + #content
       - freed_bytes(t, successor) > control.max_bytes then
+    if #content > control.max_bytes then return 'OVERSIZED', 0, 0, 0, 0 end
     return 'FULL_BYTES', 0, dead_count(), 0, 0
   elseif not t and replacing and expected ~= '' then
     return 'REVISION', 0, 0, 0, 0

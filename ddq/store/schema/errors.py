@@ -7,6 +7,7 @@ import re
 import redis.exceptions
 
 from ddq.errors import (
+    OVERSIZED,
     SUCCESSOR_REMOVED,
     DdqError,
     LeaseLost,
@@ -124,6 +125,13 @@ _REFUSALS: dict[str, tuple[type[DdqError], str]] = {
         TopicFull,
         "no room for {name}: the topic would exceed max_bytes; retry later or raise the limit",
     ),
+    "OVERSIZED": (
+        TopicFull,
+        (
+            "no room for {name}: the task alone exceeds a shard's share of the topic's max_bytes; "
+            "raise the limit and retry, or send a smaller task"
+        ),
+    ),
     "OLD_FORMAT": (
         UpgradeRequired,
         "{name} has options that the store's data format does not support; " + UPGRADE_ADVICE,
@@ -163,4 +171,6 @@ def refused(topic: Topic, task_id: str, status: str, revision: int) -> DdqError:
         metadata["revision"] = str(revision)
     if status == "UNFOLLOWED":
         metadata[SUCCESSOR_REMOVED] = "true"
+    elif status == "OVERSIZED":
+        metadata[OVERSIZED] = "true"
     return kind(message.format(name=name, revision=revision, topic=topic.name), metadata=metadata)
