@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import functools
 import sys
+import warnings
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
@@ -12,22 +13,57 @@ from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import Request
 from ddq.deferred.step import send_step
+from ddq.errors import TaskNotFound, TopicNotFound
 from ddq.outbox.database import Database
 from ddq.outbox.relay import Relay
-from ddq.outbox.rows import Waiting
-from ddq.outbox.table import RelayTable
+from ddq.outbox.rows import Claimed, OutboxRow, RowState, Waiting
+from ddq.outbox.table import OutboxTable, RelayTable
 from ddq.testing.clocks import RealTime, enqueue_time
 
 
 class _RowsOfTest(RelayTable):
-    """Leaves out the rows that earlier tests have committed."""
+    """Offers only this test's rows, and marks none as obsolete: a prompt relay sends every row.
 
-    def __init__(self, database: Database, topic: str, ids: set[int]) -> None:
+    Args:
+        written: by row id, when the test wrote the row, by the test's clock.
+
+    Attributes:
+        step_times: the same times by task id, for the rows of the current step.
+        rejected: the ids of the rows that the queue has rejected.
+    """
+
+    def __init__(self, database: Database, topic: str, written: dict[int, datetime]) -> None:
         super().__init__(database, topic)
-        self._ids = ids
+        self._written = written
+        self._rows: dict[int, Waiting] = {}
+        self.step_times: dict[str | None, datetime] = {}
+        self.rejected: set[int] = set()
 
     def waiting(self, limit: int) -> list[Waiting]:
-        return [row for row in super().waiting(sys.maxsize) if row.id in self._ids][:limit]
+        self._rows = {
+            row.id: row._replace(is_overridden=False, is_key_cancelled=False)
+            for row in super().waiting(sys.maxsize)
+            if row.id in self._written
+        }
+        return [*self._rows.values()][:limit]
+
+    def waiting_in_turns(self, limit: int, _turn_count: int) -> list[Waiting]:
+        return self.waiting(limit)
+
+    def claim(self, ids: Sequence[int], request_id: str, duration_ms: int) -> dict[int, Claimed]:
+        self.step_times = {self._rows[each].task_id: self._written[each] for each in ids}
+        return super().claim(ids, request_id, duration_ms)
+
+    def settle(self, done: Sequence[int], failed: Sequence[tuple[Claimed, RowState, str]]) -> None:
+        super().settle(done, failed)
+        self.rejected |= {row.id for row, state, _ in failed if state is RowState.REJECTED}
+
+    def rejected_rows(self) -> list[OutboxRow]:
+        """Return the rows that the queue has rejected, oldest first."""
+        table = OutboxTable(self.database, self.topic)
+        states = (RowState.REJECTED, RowState.SUPERSEDED) if self.rejected else ()
+        rows = {row.id: row for state in states for row in table.rows(state, sys.maxsize)}
+        return [rows[each] for each in sorted(self.rejected)]
 
 
 class OutboxRows:
@@ -36,14 +72,14 @@ class OutboxRows:
     def __init__(self) -> None:
         # For each database and topic, whether the test has written a row since the last relay.
         self._tables: dict[tuple[Database, str], bool] = {}
-        self._written: dict[tuple[str, str | None], datetime] = {}
-        self._ids: dict[str, set[int]] = {}
+        self._written: dict[str, dict[int, datetime]] = {}
+        self.rejected: list[OutboxRow] = []
+        self._reported_count = 0
 
     def observe(self, database: Database, request: Request, row_id: int) -> None:
         """Note where a row is written, and when by the test's clock."""
         self._tables[database, request.topic] = True
-        self._ids.setdefault(database.name, set()).add(row_id)
-        self._written[request.topic, request.task_id] = datetime.now(UTC)
+        self._written.setdefault(database.name, {})[row_id] = datetime.now(UTC)
 
     def relay(self, client: SyncClient) -> None:
         """Send all rows that the calling thread can see."""
@@ -61,23 +97,45 @@ class OutboxRows:
         for database, topic in list(self._tables):
             await database.run_sync(functools.partial(self._relay, client, database, topic))
 
+    def take_unreported(self) -> list[OutboxRow]:
+        """Return the rows that were rejected since the last call."""
+        rows, self._reported_count = self.rejected[self._reported_count :], len(self.rejected)
+        return rows
+
+    def warn_of_rejections(self) -> None:
+        """Warn once about each rejected row. A test that passes shows no log."""
+        for row in self.take_unreported():
+            warnings.warn(
+                f"the queue rejected the outbox row to {row.kind} {row.task_id or row.key}: "
+                f"{row.error}. If the test expects that, call ddq_queue.rejected() first",
+                RuntimeWarning,
+                stacklevel=3,
+            )
+
     def _relay(self, client: SyncClient, database: Database, topic: str) -> None:
         def send(requests: Sequence[Request], _deadline_s: float) -> list[Outcome]:
-            return [client.run(self._send(client.client, request)) for request in requests]
+            return [
+                client.run(self._send(client.client, each, table.step_times.get(each.task_id)))
+                for each in requests
+            ]
 
         self._tables[database, topic] = False
         with contextlib.closing(database):
-            table = _RowsOfTest(database, topic, self._ids[database.name])
+            table = _RowsOfTest(database, topic, self._written[database.name])
             relay = Relay(table, send, RealTime.monotonic)
             while relay.run_round():
                 pass
+            self.rejected += table.rejected_rows()
 
-    async def _send(self, client: Client, request: Request) -> Outcome:
+    async def _send(self, client: Client, request: Request, written: datetime | None) -> Outcome:
         """Send a request as a single call with its original delay, on the test's clock."""
-        enqueue_time.set(self._written.get((request.topic, request.task_id)))
+        enqueue_time.set(written)
         task = request.task
         if task is not None and (delay := task.requested_delay) is not None:
             task = dataclasses.replace(task, delay=delay, due=None, requested_delay=None)
         single = dataclasses.replace(request, task=task, request_id=None)
         (outcome,) = await send_step(client, [single], DEFAULT_TIMEOUT_S, follows=True)
+        if task is None and isinstance(outcome, TopicNotFound):
+            # Each test begins without topics, and restores none.
+            return TaskNotFound(outcome.message)
         return outcome

@@ -14,6 +14,7 @@ from ddq.app import App, TaskFunction
 from ddq.app.payload import read_envelope
 from ddq.client import SyncClient, Task, TaskState
 from ddq.errors import TaskFinished, TopicNotFound
+from ddq.outbox import OutboxRow
 from ddq.testing.asgi import django_queries_in
 from ddq.testing.clocks import DueTimes
 from ddq.testing.loop import CallerThread
@@ -49,6 +50,16 @@ class Queue:
     def relay(self) -> None:
         """Send the outbox rows that the test has written. The other methods do this first."""
         self._outbox_rows.relay(self.client)
+        self._outbox_rows.warn_of_rejections()
+
+    def rejected(self) -> list[OutboxRow]:
+        """Return the test's outbox rows that the queue has rejected, such as for a taken id.
+
+        The other methods issue a RuntimeWarning for a rejected row that this has not returned.
+        """
+        self._outbox_rows.relay(self.client)
+        self._outbox_rows.take_unreported()
+        return [*self._outbox_rows.rejected]
 
     async def relay_async(self) -> None:
         """Send the outbox rows from an async test that uses Django or an open AsyncConnection."""
@@ -131,6 +142,7 @@ class Queue:
         Sync tasks run in another thread, as in a worker.
         """
         await self.relay_async()
+        self._outbox_rows.warn_of_rejections()
         return await self._run(target, handler, within, raise_errors, None)
 
     async def _run(

@@ -1,0 +1,49 @@
+"""The test queue shows the result of a prompt relay, whenever the test looks."""
+
+from datetime import UTC, datetime
+
+import pytest
+import time_machine
+
+from ddq.client import OnConflict
+from tests.outbox.shop import HOUR, Shop
+
+
+@pytest.mark.parametrize("cancel", [Shop.cancel, Shop.cancel_key])
+def test_a_cancelled_enqueue_uses_up_its_id(engine, ddq_queue, cancel):
+    shop = Shop(engine)
+    for _ in range(2):
+        cancel(shop, "a")
+        shop.enqueue("a", key="a", delay=HOUR)
+    assert (ddq_queue.enqueued(shop.note), shop.table.status().waiting) == ([], 0)
+
+
+def test_a_cancel_does_not_wait_for_the_topic(engine, ddq_queue):
+    shop = Shop(engine)
+    shop.cancel("a")
+    ddq_queue.relay()
+    shop.enqueue("a")
+    assert len(ddq_queue.enqueued(shop.note)) == 1
+
+
+def test_each_row_of_an_id_has_its_own_time(engine, ddq_queue):
+    shop, start = Shop(engine), datetime(2020, 1, 1, tzinfo=UTC)
+    with time_machine.travel(start, tick=False) as clock:
+        for _ in range(2):
+            shop.enqueue("a", delay=3 * HOUR, on_conflict=OnConflict.RETURN_EXISTING)
+            clock.shift(HOUR)
+        assert [task.due_time for task in ddq_queue.tasks("shop")] == [start + 3 * HOUR]
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_rejected_row_warns_unless_the_test_has_asked_for_it(engine, ddq_queue):
+    shop = Shop(engine)
+    shop.enqueue("a", "first")
+    shop.enqueue("a", "second")
+    with pytest.warns(RuntimeWarning, match=r"enqueue a: .* call ddq_queue.rejected\(\) first"):
+        ddq_queue.enqueued(shop.note)
+    shop.enqueue("a", "third")
+    shop.cancel("a")
+    payloads = [row.payload for row in ddq_queue.rejected()]
+    assert payloads == [shop.note.payload("second"), shop.note.payload("third")]
+    assert ddq_queue.enqueued(shop.note) == []
