@@ -1,6 +1,7 @@
 """All statements on the outbox's table, except the insert. PostgreSQL and SQLite share them."""
 
 import contextlib
+import functools
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Self, TypeAlias
@@ -24,29 +25,49 @@ _SCAN_MAX_COUNT = 64_000
 
 _ENQUEUES = "'enqueue', 'debounce', 'replace'"
 _KEY_CANCELS = "'cancel_key', 'revoke_key'"
-# `|| ''` and `+ 0` keep the planner from an index by which it would read the whole backlog.
+# `|| ''` keeps the planner from an index by which it would read the whole backlog.
 _IS_WAITING = "state || '' = 'waiting'"
 
 
-def _has_later(column: str, kinds: str) -> str:
-    """Return the condition that a later waiting row of these kinds has the same id or key."""
-    return f"""({column} IS NOT NULL AND EXISTS (
-        SELECT 1 FROM {TABLE} AS later
-        WHERE later.{column} = {TABLE}.{column} AND later.kind IN ({kinds})
-            AND later.id + 0 > {TABLE}.id AND later.topic || '' = {TABLE}.topic
-            AND later.{_IS_WAITING}))"""
+def _has_later(dialect: str, column: str, kinds: str) -> str:
+    """Return the condition that a later waiting row of these kinds has the same id or key.
+
+    The index lookup must skip the earlier rows, or a repeated id would take quadratic time.
+    """
+    ranges = [f"later.kind IN ({kinds}) AND later.id > {TABLE}.id"]
+    if dialect == "postgresql":
+        # This form keeps the planner from the primary key.
+        ranges = [
+            f"(later.kind, later.id) > ({kind}, {TABLE}.id) AND later.kind <= {kind}"
+            for kind in kinds.split(", ")
+        ]
+    found = " OR ".join(
+        f"""EXISTS (SELECT 1 FROM {TABLE} AS later
+            WHERE later.{column} = {TABLE}.{column} AND {each}
+                AND later.topic || '' = {TABLE}.topic AND later.{_IS_WAITING})"""
+        for each in ranges
+    )
+    return f"({column} IS NOT NULL AND ({found}))"
 
 
-_IS_OVERRIDDEN = f"""kind IN ({_ENQUEUES}) AND {_has_later("task_id", "'cancel', 'debounce'")}"""
-# A later replace depends on the task's state, and may move the task to a key that is not cancelled.
-_IS_KEY_CANCELLED = f"""kind IN ({_ENQUEUES}) AND {_has_later("task_key", _KEY_CANCELS)}
-    AND NOT {_has_later("task_id", "'replace'")}"""
+def _obsolete_sql(dialect: str) -> str:
+    """Return the columns for ``is_overridden`` and ``is_key_cancelled``."""
+    later = functools.partial(_has_later, dialect)
+    # A later replace depends on the task's state, and may move the task to another key. Without
+    # CASE, SQLite would run every subquery for every row.
+    return f"""CASE WHEN kind IN ({_ENQUEUES}) AND {later("task_id", "'cancel', 'debounce'")}
+            THEN TRUE ELSE FALSE END,
+        CASE WHEN kind IN ({_ENQUEUES}) AND {later("task_key", _KEY_CANCELS)}
+            THEN NOT {later("task_id", "'replace'")} ELSE FALSE END"""
 
-_SUPERSEDE = f"""UPDATE {TABLE} SET state = 'superseded'
-    WHERE topic = :topic AND state = 'rejected' AND (
-        {_has_later("task_id", f"{_ENQUEUES}, 'cancel'")}
-        OR kind IN ({_ENQUEUES}) AND {_has_later("task_key", _KEY_CANCELS)}
-        OR kind IN ({_KEY_CANCELS}) AND {_has_later("task_key", _ENQUEUES)})"""
+
+def _supersede_sql(dialect: str) -> str:
+    later = functools.partial(_has_later, dialect)
+    return f"""UPDATE {TABLE} SET state = 'superseded'
+        WHERE topic = :topic AND state = 'rejected' AND (
+            {later("task_id", f"{_ENQUEUES}, 'cancel'")}
+            OR kind IN ({_ENQUEUES}) AND {later("task_key", _KEY_CANCELS)}
+            OR kind IN ({_KEY_CANCELS}) AND {later("task_key", _ENQUEUES)})"""
 
 
 def _has_id(ids: Iterable[int] | None) -> str:
@@ -58,6 +79,7 @@ class _Table:
         self.database = database
         self.topic = topic
         self._now_ms = now_ms_sql(database.dialect)
+        self._supersede: _Statement = _supersede_sql(database.dialect), {}
 
     def _run(self, *statements: _Statement) -> Sequence[Sequence[Any]]:
         """Run statements in one transaction, and return the rows of the last statement.
@@ -120,7 +142,7 @@ class OutboxTable(_Table):
         """Make these rejected rows, or all, wait again. Return the ids of the rows that changed."""
         sql = f"""UPDATE {TABLE} SET state = 'waiting', claimed_until_ms = NULL
             WHERE topic = :topic AND state = 'rejected' AND {_has_id(ids)} RETURNING id"""
-        return sorted(row[0] for row in self._run((_SUPERSEDE, {}), (sql, {})))
+        return sorted(row[0] for row in self._run(self._supersede, (sql, {})))
 
     def delete(self, ids: Iterable[int] | None = None) -> list[int]:
         """Delete these rejected or superseded rows, or all. Return the ids of the deleted rows."""
@@ -139,7 +161,7 @@ class RelayTable(_Table):
         """
         sql = f"""SELECT id, kind, task_id, task_key, COALESCE(LENGTH(task), 0),
                 {self._now_ms} - created_ms, COALESCE(claimed_until_ms, 0) > {self._now_ms},
-                {_IS_OVERRIDDEN}, {_IS_KEY_CANCELLED}
+                {_obsolete_sql(self.database.dialect)}
             FROM {TABLE} WHERE topic = :topic AND state = 'waiting' ORDER BY id LIMIT {limit:d}"""
         return [Waiting(*row) for row in self._run((sql, {}))]
 
@@ -163,7 +185,7 @@ class RelayTable(_Table):
             )
             SELECT id, kind, task_id, task_key, size_bytes, {self._now_ms} - created_ms,
                 place > {turn_count:d} OR COALESCE(claimed_until_ms, 0) > {self._now_ms},
-                {_IS_OVERRIDDEN}, {_IS_KEY_CANCELLED}
+                {_obsolete_sql(self.database.dialect)}
             FROM (
                 SELECT * FROM numbered WHERE place <= {turn_count + 1:d} ORDER BY id LIMIT {limit:d}
             ) AS {TABLE} ORDER BY id"""
@@ -177,7 +199,7 @@ class RelayTable(_Table):
 
     def supersede(self) -> None:
         """Rule out a retry of the rejected rows that a waiting row is about to overtake."""
-        self._run((_SUPERSEDE, {}))
+        self._run(self._supersede)
 
     def claim(self, ids: Sequence[int], request_id: str, duration_ms: int) -> dict[int, Claimed]:
         """Claim the rows that no relay holds. A row keeps the request id of its first claim."""
@@ -198,5 +220,5 @@ class RelayTable(_Table):
             values = {"id": row.id, "until_ms": row.until_ms, "state": state.value, "error": error}
             statements.append((sql, values))
         if any(state is RowState.REJECTED for _, state, _ in failed):
-            statements.append((_SUPERSEDE, {}))
+            statements.append(self._supersede)
         self._run(*statements)
