@@ -97,15 +97,19 @@ class SQLAlchemyOutbox(Outbox):
         """Return the entry of ``Session(binds=...)`` for the outbox, or None for the default."""
         if isinstance(using, sa.Connection):
             return None
-        if using.bind is not None and using.bind.engine.url == self._engine.url:
-            return None
         # SQLAlchemy 2.0 does not show a session's binds.
         binds: set[_Bind] = set(getattr(using, "binds", {}).values())
         found = [each for each in binds if each.engine is self._engine]
         found = found or [each for each in binds if each.engine.url == self._engine.url]
         if not found and using.bind is None and Outbox.observer is not None:
             found = list(binds)  # the database of a test
-        return found[0] if len(found) == 1 else None
+        if len(found) != 1:
+            return None
+        with contextlib.suppress(sa.exc.UnboundExecutionError):
+            # Another bind to the same database would write the row in a second transaction.
+            if _locate(using.get_bind(clause=self._insert)) == _locate(self._engine):
+                return None
+        return found[0]
 
     def _write(self, request: Request, using: Session | sa.Connection, bind: _Bind | None) -> None:
         if bind is not None and isinstance(using, Session):
@@ -129,6 +133,13 @@ class SQLAlchemyOutbox(Outbox):
 
     def _databases(self) -> list[Database]:
         return [_Database(self._engine)]
+
+
+def _locate(bind: _Bind) -> tuple[object, ...]:
+    """Return the parts of a bind's URL that select the database and its ``search_path``."""
+    url = bind.engine.url
+    selectors = ("host", "hostaddr", "port", "dbname", "service", "options")
+    return bind.dialect.name, url.host, url.port, url.database, *map(url.query.get, selectors)
 
 
 def _is_async(using: object) -> bool:

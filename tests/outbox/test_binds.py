@@ -55,3 +55,19 @@ def test_an_unclear_bind_says_what_to_do(engine):
             shop.note.cancel_on_commit("a", using=session)
         shop.note.cancel_on_commit("a", using=session.connection(bind_arguments={"mapper": Order}))
     assert shop.table.status().waiting == 1
+
+
+@pytest.mark.parametrize("is_routed", [False, True])
+def test_the_sessions_own_choice_of_the_database_is_kept(engine, is_routed):
+    class Routed(orm.Session):
+        def get_bind(self, *_, **__):
+            return engine
+
+    shop, url = Shop(engine), engine.url
+    binds = {LOG: sa.create_engine(url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)}
+    web = sa.create_engine(url.update_query_dict({"timeout": "9"}), poolclass=sa.NullPool)
+    with Routed(binds=binds) if is_routed else orm.Session(web, binds=binds) as session:
+        for finish, count in [(session.rollback, 0), (session.commit, 1)]:
+            shop.note.options(using=session).enqueue_on_commit("")
+            finish()
+            assert shop.table.status().waiting == count
