@@ -5,6 +5,7 @@ import dataclasses
 import functools
 import sys
 import warnings
+from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
@@ -22,7 +23,7 @@ from ddq.testing.clocks import RealTime, enqueue_time
 
 
 class _RowsOfTest(RelayTable):
-    """Offers only this test's rows, and marks none as obsolete: a prompt relay sends every row.
+    """Offers only this test's rows, as a prompt relay would find them.
 
     Args:
         written: by row id, when the test wrote the row, by the test's clock.
@@ -38,14 +39,22 @@ class _RowsOfTest(RelayTable):
         self._rows: dict[int, Waiting] = {}
         self.step_times: dict[str | None, datetime] = {}
         self.rejected: set[int] = set()
+        # By row id, the failed sends since any row was last done, which may have made room.
+        self._failures: Counter[int] = Counter()
 
     def waiting(self, limit: int) -> list[Waiting]:
         self._rows = {
-            row.id: row._replace(is_overridden=False, is_key_cancelled=False)
+            row.id: self._offer(row)
             for row in super().waiting(sys.maxsize)
             if row.id in self._written
         }
         return [*self._rows.values()][:limit]
+
+    def _offer(self, row: Waiting) -> Waiting:
+        """Let a row be obsolete only after a failed send, and leave it waiting after a second."""
+        if not (count := self._failures[row.id]):
+            return row._replace(is_overridden=False, is_key_cancelled=False)
+        return row._replace(is_claimed=row.is_claimed or count > 1)
 
     def waiting_in_turns(self, limit: int, _turn_count: int) -> list[Waiting]:
         return self.waiting(limit)
@@ -56,6 +65,9 @@ class _RowsOfTest(RelayTable):
 
     def settle(self, done: Sequence[int], failed: Sequence[tuple[Claimed, RowState, str]]) -> None:
         super().settle(done, failed)
+        if done:
+            self._failures.clear()
+        self._failures.update(row.id for row, _, _ in failed)
         self.rejected |= {row.id for row, state, _ in failed if state is RowState.REJECTED}
 
     def rejected_rows(self) -> list[OutboxRow]:

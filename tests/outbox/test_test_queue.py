@@ -6,6 +6,8 @@ import pytest
 import time_machine
 
 from ddq.client import OnConflict
+from ddq.deferred.step import send_step
+from ddq.errors import TopicFull
 from tests.outbox.shop import HOUR, Shop
 
 
@@ -47,3 +49,23 @@ def test_a_rejected_row_warns_unless_the_test_has_asked_for_it(engine, ddq_queue
     payloads = [row.payload for row in ddq_queue.rejected()]
     assert payloads == [shop.note.payload("second"), shop.note.payload("third")]
     assert ddq_queue.enqueued(shop.note) == []
+
+
+def test_a_full_topic_does_not_hang_the_test(engine, ddq_queue, monkeypatch):
+    shop, refused = Shop(engine), []
+
+    async def send(client, requests, *args, **options):
+        if requests[0].task is None:
+            return await send_step(client, requests, *args, **options)
+        refused.extend(requests)
+        assert len(refused) < 20
+        return [TopicFull("no room")]
+
+    monkeypatch.setattr("ddq.testing.outbox.send_step", send)
+    # The client retries on a full topic for longer than a claim lasts.
+    monkeypatch.setattr("ddq.outbox.relay.CLAIM_MS", 0)
+    shop.enqueue("kept")
+    shop.enqueue("cancelled")
+    shop.cancel("cancelled")
+    ddq_queue.relay()
+    assert shop.table.status().waiting == 1
