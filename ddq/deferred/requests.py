@@ -45,6 +45,7 @@ class Request:
         function: the name of the function that the task calls, for messages.
         equivalents: other payloads under which the same call may be stored already.
         request_id: lets the store recognize a request that was sent before. None uses a new id.
+        topic_before_ms: a relay sends the request only to a topic created before this time.
     """
 
     topic: str
@@ -56,6 +57,7 @@ class Request:
     equivalents: tuple[bytes, ...] = ()
     timeout_s: float | None = None
     request_id: str | None = None
+    topic_before_ms: int | None = None
 
     @property
     def size_bytes(self) -> int:

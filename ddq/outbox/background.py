@@ -15,6 +15,7 @@ from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import Request
 from ddq.deferred.step import send_step
 from ddq.outbox.base import Outbox
+from ddq.outbox.missing_topic import withheld
 from ddq.outbox.relay import SEND_S, Relay, Send, log
 from ddq.outbox.table import RelayTable
 from ddq.worker.bridge import call_in, run_in_thread
@@ -71,7 +72,10 @@ async def relaying(
 async def send_by(client: Client, requests: Sequence[Request], deadline_s: float) -> list[Outcome]:
     """Send a relay's step. Run this in an asyncio task of its own, which keeps the deadline."""
     latest_deadline_s.set(deadline_s)
-    return await send_step(client, requests, SEND_S, follows=True)
+    known = await withheld(client, requests, SEND_S)
+    others = [request for at, request in enumerate(requests) if at not in known]
+    sent = iter(await send_step(client, others, SEND_S, follows=True))
+    return [known[at] if at in known else next(sent) for at in range(len(requests))]
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ from ddq.deferred.outcomes import (
 )
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.deferred.series import has_timed_out
+from ddq.outbox.missing_topic import MARK
 from ddq.outbox.rows import Claimed, RowState, Waiting, request_of
 from ddq.outbox.table import RelayTable
 from ddq.telemetry.logs import escaping_logger
@@ -159,8 +160,7 @@ class Relay:
         outcomes = self._send_requests([*requests.values()], deadline_s) if requests else ()
         for (row_id, request), outcome in zip(requests.items(), outcomes, strict=True):
             if (error := _error_of(request, outcome)) is not None:
-                state = RowState.WAITING if _is_temporary(request, error) else RowState.REJECTED
-                failed[row_id] = claimed[row_id], state, with_advice(error).replace("\0", " ")
+                failed[row_id] = claimed[row_id], *_after_failure(request, error)
                 self._found_full |= isinstance(error, errors.TopicFull)
             elif isinstance(outcome, errors.TaskFinished):
                 self._check_cancel(request, claimed[row_id])
@@ -242,6 +242,8 @@ def _is_obsolete(row: Waiting) -> bool:
 
 def _request(topic: str, row: Waiting, claimed: Claimed) -> Request:
     request = request_of(topic, row, claimed)
+    if (claimed.error or "").startswith(MARK):
+        request = dataclasses.replace(request, topic_before_ms=claimed.created_ms)
     if row.is_key_cancelled and request.kind is Kind.DEBOUNCE:
         # The new task is obsolete, but the task that it replaces may have another key.
         return dataclasses.replace(request, kind=Kind.CANCEL, task=None)
@@ -258,6 +260,15 @@ def _first_use(topic: str) -> Request:
 def _error_of(request: Request, outcome: Outcome) -> errors.DdqError | None:
     """Return the error that keeps a row. A restore may bring back the tasks of a missing topic."""
     return outcome if isinstance(outcome, errors.TopicNotFound) else failure(request, outcome)
+
+
+def _after_failure(request: Request, error: errors.DdqError) -> tuple[RowState, str]:
+    """Return the new state and error of a row."""
+    text = with_advice(error).replace("\0", " ")
+    if not _is_temporary(request, error):
+        return RowState.REJECTED, text
+    was_missing = request.topic_before_ms or isinstance(error, errors.TopicNotFound)
+    return RowState.WAITING, MARK + text if was_missing and request.task is None else text
 
 
 def _is_temporary(request: Request, error: errors.DdqError) -> bool:

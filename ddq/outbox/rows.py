@@ -92,6 +92,7 @@ class Claimed(NamedTuple):
     created_ms: int
     request_id: str
     until_ms: int
+    error: str | None = None
 
 
 def columns_of(request: Request) -> dict[str, object]:

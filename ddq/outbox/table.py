@@ -207,7 +207,7 @@ class RelayTable(_Table):
                 request_id = COALESCE(request_id, :request_id)
             WHERE {_has_id(ids)} AND {_IS_WAITING}
                 AND COALESCE(claimed_until_ms, 0) <= {self._now_ms}
-            RETURNING id, task, created_ms, request_id, claimed_until_ms"""
+            RETURNING id, task, created_ms, request_id, claimed_until_ms, error"""
         return {row[0]: Claimed(*row) for row in self._run((sql, {"request_id": request_id}))}
 
     def settle(self, done: Sequence[int], failed: Sequence[tuple[Claimed, RowState, str]]) -> None:

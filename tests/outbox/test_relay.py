@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy as sa
 
 from ddq import errors
-from ddq.client import NewTask, OnConflict, RetryPolicy, TaskState, TopicSettings
+from ddq.client import Backoff, NewTask, OnConflict, RetryPolicy, TaskState, TopicSettings
 from ddq.deferred.requests import Kind, Request
 from ddq.outbox import OutboxStatus, RowState, relay
 from ddq.outbox.rows import columns_of, task_of
@@ -244,15 +244,48 @@ def test_a_relay_that_pauses_inside_its_claim_loses_its_locks(shop):
 
 
 @pytest.mark.parametrize("cancel", [Shop.cancel, Shop.cancel_key])
-def test_a_cancel_waits_for_a_missing_topic(shop, cancel):
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_a_cancel_waits_for_a_missing_topic_and_spares_a_new_topic(shop, cancel, is_restored):
     shop.client.delete_topic("shop")
     cancel(shop, "a")
-    shop.relay()
+    for send in (None, None, lambda *_: [errors.StoreUnreachable("an outage")]):
+        shop.relay(send)
+        shop.expire_claims()
     assert list(shop.client.list_topics()) == []
     shop.note.options(task_id="a", key="a", delay=HOUR).enqueue("")
+    if is_restored:
+        # A restored topic is older than the cancel.
+        shop.sql("UPDATE ddq_outbox SET created_ms = created_ms + 3600000")
+    shop.relay()
+    state = TaskState.CANCELLED if is_restored else TaskState.SCHEDULED
+    assert (shop.get("a").state, shop.table.status()) == (state, EMPTY)
+
+
+def test_a_waiting_cancel_is_left_to_the_operator_if_the_topic_cannot_be_read(shop, monkeypatch):
+    async def denied(*_, **__):
+        raise errors.PermissionDenied("no")
+
+    shop.client.delete_topic("shop")
+    shop.cancel("a")
+    shop.relay()
+    shop.note.options(task_id="a", delay=HOUR).enqueue("")
+    monkeypatch.setattr(type(shop.client.client), "get_topic", denied)
     shop.expire_claims()
     shop.relay()
-    assert (shop.get("a").state, shop.table.status()) == (TaskState.CANCELLED, EMPTY)
+    (row,) = shop.table.rows(RowState.REJECTED)
+    assert "retry this cancel after a restore" in row.error
+    assert shop.get("a").state is TaskState.SCHEDULED
+    shop.table.retry()
+    shop.relay()
+    assert shop.get("a").state is TaskState.CANCELLED
+
+
+def test_an_oversized_row_is_not_retried(shop, monkeypatch):
+    shop.client.update_topic("shop", TopicSettings(max_bytes=1_000))
+    shop.enqueue("a", "x" * 1_001)
+    monkeypatch.delattr(Backoff, "delay_s")
+    shop.relay()
+    assert shop.table.status().rejected == 1
 
 
 @pytest.mark.parametrize("cancel", [Shop.cancel, Shop.cancel_key])

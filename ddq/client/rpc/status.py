@@ -17,6 +17,7 @@ from ddq.errors import (
     BY_REASON,
     COVERS_MS,
     DOMAIN,
+    OVERSIZED,
     DdqError,
     FieldViolation,
     NotConnected,
@@ -223,7 +224,7 @@ def failure_of_status(status: status_pb2.Status) -> Failure:
     return Failure(
         error,
         definite=kind.definite,
-        repeatable=kind.repeatable,
+        repeatable=kind.repeatable and OVERSIZED not in error.metadata,
         retry_delay_s=retry_delay_s,
         covers_s=float(covers_ms) / 1_000 if covers_ms.isdecimal() else 0.0,
     )
