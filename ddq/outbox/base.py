@@ -12,8 +12,8 @@ from ddq.outbox.table import OutboxTable
 class Outbox(abc.ABC):
     """Base class of DjangoOutbox and SQLAlchemyOutbox. Several Apps can share an outbox."""
 
-    observer: ClassVar[Callable[[Database, Request, int], None] | None] = None
-    """Set by ddq.testing, which has to know the database, the request and the id of each row."""
+    observer: ClassVar[Callable[[Database, Request, int, object], None] | None] = None
+    """Set by ddq.testing, which has to know each row's database, request, id and transaction."""
 
     def tables(self, topic: str) -> list[OutboxTable]:
         """Return the rows of a topic, with one OutboxTable for each database."""

@@ -112,6 +112,7 @@ class SQLAlchemyOutbox(Outbox):
         return found[0]
 
     def _write(self, request: Request, using: Session | sa.Connection, bind: _Bind | None) -> None:
+        caller = using
         if bind is not None and isinstance(using, Session):
             using = using.connection(bind_arguments={"bind": bind})
         if Outbox.observer is None:
@@ -122,7 +123,7 @@ class SQLAlchemyOutbox(Outbox):
             bind = using.get_bind(clause=self._insert) if isinstance(using, Session) else using
         insert = self._insert.values(created_ms=sa.literal_column(now_ms_sql(bind.dialect.name)))
         result = using.execute(insert.returning(insert.table.c.id), columns_of(request))
-        Outbox.observer(_Database(bind), request, result.scalar_one())
+        Outbox.observer(_Database(bind), request, result.scalar_one(), caller.get_transaction())
 
     async def add_async(self, request: Request, using: Any) -> None:
         """Insert a row in the transaction of an AsyncSession or an AsyncConnection."""

@@ -8,11 +8,12 @@ import warnings
 from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from ddq.client import Client, SyncClient
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.deferred.outcomes import Outcome
-from ddq.deferred.requests import Request
+from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.deferred.step import send_step
 from ddq.errors import TaskNotFound, TopicNotFound
 from ddq.outbox.database import Database
@@ -22,18 +23,25 @@ from ddq.outbox.table import OutboxTable, RelayTable
 from ddq.testing.clocks import RealTime, enqueue_time
 
 
+class _Written(NamedTuple):
+    """When a row was written, by the test's clock, and in which transaction."""
+
+    time: datetime
+    transaction: object
+
+
 class _RowsOfTest(RelayTable):
     """Offers only this test's rows, as a prompt relay would find them.
 
     Args:
-        written: by row id, when the test wrote the row, by the test's clock.
+        written: the test's rows, by id.
 
     Attributes:
-        step_times: the same times by task id, for the rows of the current step.
+        step_times: by task id, when the test wrote the rows of the current step.
         rejected: the ids of the rows that the queue has rejected.
     """
 
-    def __init__(self, database: Database, topic: str, written: dict[int, datetime]) -> None:
+    def __init__(self, database: Database, topic: str, written: dict[int, _Written]) -> None:
         super().__init__(database, topic)
         self._written = written
         self._rows: dict[int, Waiting] = {}
@@ -44,23 +52,33 @@ class _RowsOfTest(RelayTable):
 
     def waiting(self, limit: int) -> list[Waiting]:
         self._rows = {
-            row.id: self._offer(row)
-            for row in super().waiting(sys.maxsize)
-            if row.id in self._written
+            row.id: row for row in super().waiting(sys.maxsize) if row.id in self._written
         }
-        return [*self._rows.values()][:limit]
-
-    def _offer(self, row: Waiting) -> Waiting:
-        """Let a row be obsolete only after a failed send, and leave it waiting after a second."""
-        if not (count := self._failures[row.id]):
-            return row._replace(is_overridden=False, is_key_cancelled=False)
-        return row._replace(is_claimed=row.is_claimed or count > 1)
+        # A prompt relay sees only the later rows of the same transaction, unless a row has to wait.
+        ids, keys = set[object](), set[object]()
+        offered = []
+        for row in reversed(self._rows.values()):
+            transaction = self._written[row.id].transaction
+            if count := self._failures[row.id]:
+                # A row that has failed twice stays, or the test would hang on a full topic.
+                offer = row._replace(is_claimed=row.is_claimed or count > 1)
+            else:
+                offer = row._replace(
+                    is_overridden=row.is_overridden and (transaction, row.task_id) in ids,
+                    is_key_cancelled=row.is_key_cancelled and (transaction, row.key) in keys,
+                )
+            offered.append(offer)
+            if row.kind in KEY_CANCELS:
+                keys.add((transaction, row.key))
+            elif row.kind in {Kind.CANCEL, Kind.DEBOUNCE}:
+                ids.add((transaction, row.task_id))
+        return offered[::-1][:limit]
 
     def waiting_in_turns(self, limit: int, _turn_count: int) -> list[Waiting]:
         return self.waiting(limit)
 
     def claim(self, ids: Sequence[int], request_id: str, duration_ms: int) -> dict[int, Claimed]:
-        self.step_times = {self._rows[each].task_id: self._written[each] for each in ids}
+        self.step_times = {self._rows[each].task_id: self._written[each].time for each in ids}
         return super().claim(ids, request_id, duration_ms)
 
     def settle(self, done: Sequence[int], failed: Sequence[tuple[Claimed, RowState, str]]) -> None:
@@ -84,14 +102,18 @@ class OutboxRows:
     def __init__(self) -> None:
         # For each database and topic, whether the test has written a row since the last relay.
         self._tables: dict[tuple[Database, str], bool] = {}
-        self._written: dict[str, dict[int, datetime]] = {}
+        self._written: dict[str, dict[int, _Written]] = {}
         self.rejected: list[OutboxRow] = []
         self._reported_count = 0
 
-    def observe(self, database: Database, request: Request, row_id: int) -> None:
+    def observe(
+        self, database: Database, request: Request, row_id: int, transaction: object
+    ) -> None:
         """Note where a row is written, and when by the test's clock."""
         self._tables[database, request.topic] = True
-        self._written.setdefault(database.name, {})[row_id] = datetime.now(UTC)
+        self._written.setdefault(database.name, {})[row_id] = _Written(
+            datetime.now(UTC), transaction
+        )
 
     def relay(self, client: SyncClient) -> None:
         """Send all rows that the calling thread can see."""

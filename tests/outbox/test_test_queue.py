@@ -69,3 +69,14 @@ def test_a_full_topic_does_not_hang_the_test(engine, ddq_queue, monkeypatch):
     shop.cancel("cancelled")
     ddq_queue.relay()
     assert shop.table.status().waiting == 1
+
+
+@pytest.mark.parametrize("by_key", [False, True])
+def test_an_enqueue_that_its_own_transaction_cancels_leaves_its_id_free(engine, ddq_queue, by_key):
+    shop = Shop(engine)
+    cancel = shop.app.cancel_by_key_on_commit if by_key else shop.note.cancel_on_commit
+    with engine.begin() as using:
+        for _ in range(2):
+            cancel("a", using=using)
+            shop.note.options(using=using, task_id="a", key="a").enqueue_on_commit("")
+    assert len(ddq_queue.enqueued(shop.note)) == 1

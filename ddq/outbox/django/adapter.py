@@ -57,7 +57,8 @@ class DjangoOutbox(Outbox):
                 error.add_note(f"If the table is missing, {database.setup_advice}.")
             raise
         if Outbox.observer is not None:
-            Outbox.observer(database, request, ids[0][0])
+            # Django's public API does not tell a test's transaction from the application's.
+            Outbox.observer(database, request, ids[0][0], object())
 
     async def add_async(self, request: Request, using: object) -> None:
         """Insert a row from async code, in the thread of Django's async queries."""
