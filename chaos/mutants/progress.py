@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -25,6 +24,7 @@ SHARD_REST_S = 14.0
 @contextmanager
 def _server_durability() -> Iterator[None]:
     create, defaults = runner.ScriptRunner.__init__, list[Barrier]()
+    barrier = mock.Mock(wraps=Barrier, of=lambda _settings: defaults[-1])
 
     def noted(self: Any, router: Router, default: Barrier, *args: Any, **options: Any) -> None:
         defaults.append(default)
@@ -32,7 +32,7 @@ def _server_durability() -> Iterator[None]:
 
     with (
         mock.patch.object(runner.ScriptRunner, "__init__", noted),
-        mock.patch.object(runner, "Barrier", SimpleNamespace(of=lambda _settings: defaults[-1])),
+        mock.patch.object(runner, "Barrier", barrier),
     ):
         yield
 
