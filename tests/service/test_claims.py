@@ -14,6 +14,7 @@ from ddq.errors import (
     WriteOutcomeUnknown,
 )
 from tests.service.test_blocked_shards import A0, A1, play
+from tests.service.test_fetch_cost import prepare
 from tests.support.shards import FIRST, RETRY, Mode
 
 SILENT = [Mode.AWAY, Mode.HANGING, Mode.MOVING, Mode.UNCONFIRMED]
@@ -209,3 +210,44 @@ def test_an_older_client_that_recovers_a_streamed_reply_leases_nothing_beside_a_
         assert (await store.take("a", request_id="stream/2"))[0] == []
 
     play(scenario)
+
+
+@pytest.mark.parametrize("masters_count", [1, 2, 3])
+@pytest.mark.parametrize("backlog", [0, 10])
+def test_a_first_attempt_that_a_proxy_repeats_gets_all_its_leases_at_once(masters_count, backlog):
+    async def scenario(store):
+        prepare(store, masters_count, backlog=1)
+        request = {"request_id": "r", "attempt": FIRST, "count": 5, "wait_s": 9.0}
+        leased, _ = await store.take("a", **request)
+        prepare(store, masters_count, backlog)
+        other = store.with_another_server()
+        await other.take("a")  # The other server now knows which shards have tasks.
+        ids, took_s = await other.take("a", **request)
+        assert (sorted(ids), leased_count(store), took_s < 0.1) == (sorted(leased), 5, True)
+
+    play(scenario, a=8)
+
+
+def test_two_copies_of_a_first_attempt_that_wait_at_the_same_time_lease_one_task():
+    async def scenario(store):
+        servers = store, store.with_another_server()
+        copies = [each.take("a", request_id="r", attempt=FIRST, wait_s=5.0) for each in servers]
+        for server, shard in zip(servers, (A0, A1), strict=True):
+            asyncio.get_running_loop().call_later(1.0, server.make_ready, shard, shard.tag)
+        (first, _), (second, _) = await asyncio.gather(*copies)
+        assert (first, leased_count(store)) == (second, 1)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("mode", [*SILENT, Mode.LOST])
+def test_a_first_attempt_leases_although_its_witness_has_just_failed(mode):
+    async def scenario(store):
+        call = asyncio.create_task(store.take("a", request_id="r", attempt=FIRST, wait_s=5.0))
+        await asyncio.sleep(1.0)
+        store.shards[A0].mode = mode
+        store.make_ready(A1, "y")
+        ids, took_s = await call
+        assert (ids, took_s < 1.11) == (["y"], True)
+
+    play(scenario, a=2)

@@ -1,4 +1,4 @@
-"""A fetch that is known to be no retry queries few shards, and starves none."""
+"""A declared first attempt queries few shards, and starves none."""
 
 import asyncio
 import itertools
@@ -38,7 +38,7 @@ def test_a_backlog_is_served_in_turn_at_a_fixed_cost(layout, masters_count, scri
         served = Counter([(await fetch(store))[0][0] for _ in store.shards])
         assert served == {name.tag: 1 for name in store.shards}
         assert store.asked.total() == scripts_count * len(store.shards)
-        assert not any(shard.notes for shard in store.shards.values())
+        assert sum(bool(shard.notes) for shard in store.shards.values()) == masters_count
 
     play(scenario, **layout)
 

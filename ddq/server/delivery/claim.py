@@ -3,6 +3,9 @@
 An attempt that may be a retry first writes a note on a majority of the request's *witnesses*: one
 shard on each of three masters, or a single shard if there are fewer masters. Any two majorities
 share a witness, so a second attempt finds the note even if it cannot reach the leases.
+
+A declared first attempt writes the notes too, because a proxy may repeat it to another server. It
+does not depend on them: without a prompt answer, it leases anyway (G14).
 """
 
 from __future__ import annotations
@@ -43,6 +46,17 @@ class Claim:
         self._owner = b""
         self._noted: Sequence[TopicShard] = ()
         self.is_held = False
+        self.was_tried = False
+
+    async def try_acquire(self, shards: Sequence[TopicShard], keep_ms: int, wait_s: float) -> bool:
+        """Like acquire, but also return True if the witnesses fail or take over ``wait_s``."""
+        self.was_tried = True
+        try:
+            # A short call keeps most of its time for leasing.
+            async with asyncio.timeout(ShardQuery.of(self._call, wait_s, share=0.25).given_s):
+                return await self.acquire(shards, keep_ms)
+        except (TimeoutError, DdqError):
+            return True
 
     async def acquire(self, shards: Sequence[TopicShard], keep_ms: int) -> bool:
         """Write the notes on the witnesses; return False if another attempt came first."""

@@ -22,7 +22,7 @@ class Attempt(Enum):
     """What a caller has said about its request_id, and what follows over several shards (G13)."""
 
     UNKNOWN = "looks for an earlier reply, and claims the request before it leases"
-    FIRST = "leases at once"
+    FIRST = "claims the request if the witnesses answer promptly, and leases"
     RETRY = "never leases, because the first attempt may still arrive"
 
 
@@ -53,7 +53,7 @@ class CancelToken:
 
 
 class Fetch(NamedTuple):
-    """One Retrieve, or one reply of a stream. Only a unary, UNKNOWN attempt has a ``claim``."""
+    """One Retrieve, or one reply of a stream. Streams and declared retries have no ``claim``."""
 
     wanted: Wanted
     call: Call

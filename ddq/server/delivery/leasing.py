@@ -202,7 +202,8 @@ class Leasing:
 def _query_with_share(fetch: Fetch, leases: Sequence[Leased]) -> ShardQuery:
     """Return the query for one of several shards, normally with half of the remaining time."""
     query = ShardQuery.of_write(fetch.call)
-    if fetch.claim and not leases and query.given_s < FILLING_MAX_S:
+    is_undeclared = fetch.claim and fetch.wanted.attempt is Attempt.UNKNOWN
+    if is_undeclared and not leases and query.given_s < FILLING_MAX_S:
         # An undeclared attempt has already spent time on reading the shards and on its claim. On a
         # slow store, halving the remainder could make every query time out, so allow more.
         return ShardQuery.of(fetch.call, FILLING_MAX_S)

@@ -114,8 +114,8 @@ class Retrieval:
         """
         offers = offers or self.new_offers(wanted.lease_ms)
         cancel_token, is_stream = cancel_token or CancelToken(), position is not None
-        may_be_retry = call.request_id and wanted.attempt is Attempt.UNKNOWN and not is_stream
-        claim = Claim(self._jobs, call) if may_be_retry else None
+        may_claim = call.request_id and wanted.attempt is not Attempt.RETRY and not is_stream
+        claim = Claim(self._jobs, call) if may_claim else None
         try:
             with ExitStack() as stack:
                 position = position or stack.enter_context(self.position(wanted.topics))

@@ -44,11 +44,15 @@ class Round:
     is_initial: bool
 
     async def first_attempt(self) -> QueryResults:
-        """Find the shards with tasks and lease from them. No claim is needed."""
+        """Find the shards with tasks and lease from them, unless a proxy's copy came first."""
         found = self._slow_turn().then(await self._find_tasks())
         if found.is_retry:
-            # A proxy has duplicated the request, and a read found the leases of the other copy.
-            return found
+            # A read found leases of the other copy. The shards that were not read may have more.
+            leases = [*found.leases, *(await self._recover_leases()).leases]
+            by_task = {(lease.task.topic, lease.task.id): lease for lease in leases}
+            return found._replace(leases=[*by_task.values()])
+        if not await self._claim_if_prompt(found):
+            return await self._yield_to_winner(found)
         return found.then(await self.leasing.lease(found.with_tasks, self.fetch, self.shards))
 
     async def retried_attempt(self) -> QueryResults:
@@ -70,7 +74,10 @@ class Round:
             return found
         if await self._claim_if_needed(found):
             return found.then(await self.leasing.lease(found.with_tasks, fetch, shards))
-        # Another attempt came first. Give that attempt time to lease, and reply with its leases.
+        return await self._yield_to_winner(found)
+
+    async def _yield_to_winner(self, found: QueryResults) -> QueryResults:
+        """Give the attempt that has the claim time to lease, and reply with its leases."""
         await asyncio.sleep(0 if found.error else RECALL_PAUSE_S)
         found = await self._recover_leases()
         if found.error and not found.is_retry:
@@ -103,7 +110,7 @@ class Round:
 
     async def _claim_if_needed(self, found: QueryResults) -> bool:
         """Claim the request if necessary; return False if another attempt may have leases."""
-        claim, wanted, shards = self.fetch.claim, self.fetch.wanted, self.shards
+        claim, shards = self.fetch.claim, self.shards
         if claim is None or claim.is_held:
             return True
         if shards.lacks_topic and shards.error:
@@ -114,9 +121,27 @@ class Round:
             return True
         if found.error and STREAM_REPLY_ID.search(self.fetch.call.request_id):
             return False
-        lease_ms = wanted.lease_ms or max(shard.topic.settings.lease_ms for shard in shards.all)
-        keep_ms = lease_ms + round(wanted.wait_s * MS_PER_SECOND)
-        return await claim.acquire(witnesses(shards.all, self.health.node_of), keep_ms)
+        return await claim.acquire(witnesses(shards.all, self.health.node_of), self._keep_ms())
+
+    async def _claim_if_prompt(self, found: QueryResults) -> bool:
+        """Try once to claim a first attempt; return False if a copy of it has the claim."""
+        claim, health, shards = self.fetch.claim, self.health, self.shards.all
+        # A copy that waited without reading every shard could let the other copy's leases expire.
+        is_needed = len(shards) > 1 and (found.with_tasks or found.is_cut_short)
+        if claim is None or claim.was_tried or not is_needed:
+            return True
+        state = health.breaker.state
+        silent = {health.route(s) for s in shards if state(s.name) is not State.PRESENT}
+        asked = [s for s in witnesses(shards, health.node_of) if health.route(s) not in silent]
+        if not asked:
+            return True
+        return await claim.try_acquire(asked, self._keep_ms(), health.patience_s(asked))
+
+    def _keep_ms(self) -> int:
+        """Return how long a claim must last to outlive the call's leases."""
+        wanted, shards = self.fetch.wanted, self.shards.all
+        lease_ms = wanted.lease_ms or max(shard.topic.settings.lease_ms for shard in shards)
+        return lease_ms + round(wanted.wait_s * MS_PER_SECOND)
 
     async def _recover_leases(self) -> QueryResults:
         """Return the leases of another attempt. An empty reply lets the caller move on."""
