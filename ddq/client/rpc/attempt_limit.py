@@ -1,7 +1,8 @@
 """Limits each attempt of a call, so that a hung server cannot use up the whole timeout.
 
 A proxy answers pings itself and may send a health check to another server, so only the missing
-response shows that a server hangs. The limit is local: the server still gets the call's timeout.
+response shows that a server hangs. The limit is local: the server still gets the call's timeout,
+and an overdue attempt stays open beside its retry (hedge.py).
 """
 
 from __future__ import annotations

@@ -87,7 +87,9 @@ class Coalescer(Generic[V]):
         queue = self._batcher.queues.get(topic)
         return asyncio.gather(*(queue.in_flight if queue else ()), return_exceptions=True)
 
-    async def _send_batch(self, topic: str, batch: list[_Entry]) -> None:
+    async def _send_batch(
+        self, topic: str, batch: list[_Entry], beside: tuple[Failure, ...] = ()
+    ) -> None:
         items, limits_ms = zip(*[entry.item for entry in batch], strict=True)
         if items[0].request_id == "":
             request_id = self._new_id()
@@ -100,7 +102,8 @@ class Coalescer(Generic[V]):
         except AttemptFailedError as failed:
             if len(batch) > 1 and isinstance(failed.failure.error, InvalidArgument):
                 # One item is invalid, and the message names a position that no caller knows.
-                await asyncio.gather(*[self._send_batch(topic, [entry]) for entry in batch])
+                beside = failed.failure.beside
+                await asyncio.gather(*[self._send_batch(topic, [entry], beside) for entry in batch])
                 return
             outcomes = [failed.failure] * len(batch)
         for entry, own_ms, outcome in zip(batch, limits_ms, outcomes, strict=True):
@@ -114,6 +117,7 @@ class Coalescer(Generic[V]):
                     error=outcome.error.copy(),
                     repeatable=retry,
                     shared_not_after_ms=not_after_ms,
+                    beside=(*beside, *outcome.beside),
                 )
                 entry.result.set_result((own,))
             else:

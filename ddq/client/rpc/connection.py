@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import grpc
@@ -25,6 +26,7 @@ from ddq.client.rpc.status import (
     failure_of_rpc_error,
     not_connected,
     transport_failure,
+    unanswered,
 )
 from ddq.client.rpc.stream_handle import drop_frames
 from ddq.config import MIB
@@ -82,12 +84,6 @@ def _replaced() -> Failure:
     )
 
 
-def _unanswered() -> Failure:
-    return transport_failure(
-        grpc.StatusCode.DEADLINE_EXCEEDED, "the server did not respond to an attempt in time"
-    )
-
-
 class _CurrentStub:
     """A stub whose methods use the channel that is current when they are called."""
 
@@ -132,7 +128,6 @@ class Connection:
         self._channel = self._open()
         self._draining: set[Channel] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._movable: set[asyncio.Timeout] = set()
         self._in_flight_bytes = 0
         self.limits = attempt_limit.AttemptLimits()
         # The loop that gRPC has just chosen. Outside a coroutine, it is one that may never run.
@@ -216,46 +211,28 @@ class Connection:
         metadata: Metadata | None,
         *,
         probes: bool = True,
+        on_overdue: Callable[[], None] | None = None,
     ) -> Any:
         """Make one attempt after ready(), and return the response.
 
         After a third of its time the connection is probed for another third, which leaves the last
-        one for a retry on a new connection. An attempt that has a limit fails at that limit even if
-        the connection responds, and only its retries probe the connection.
+        one for a retry on a new connection. An attempt that has a limit is overdue at that limit
+        even if the connection responds, and only its retries probe the connection.
 
         Args:
             probes: False for a call whose slowness must not affect the others.
+            on_overdue: called when a retry should start. Without it, the attempt fails then.
 
         Raises:
             AttemptFailedError: it failed.
         """
         channel, move = self._channel, asyncio.timeout(None)
-        loop, size_bytes = asyncio.get_running_loop(), request.ByteSize()
+        size_bytes = request.ByteSize()
         self._in_flight_bytes += size_bytes
-        sent_s, ahead_bytes, limit_s = loop.time(), self._in_flight_bytes, math.inf
-        timer: asyncio.TimerHandle
-
-        def on_slow() -> None:
-            # Not computed earlier, because that would parse every serialized batch.
-            nonlocal timer, limit_s
-            in_flight_bytes = max(ahead_bytes, self._in_flight_bytes)
-            limit_s = self.limits.limit_s(request, timeout_s, in_flight_bytes)
-            if limit_s < math.inf:
-                # After a pause of this process, the response may only be waiting to be read.
-                move.reschedule(max(sent_s + limit_s, loop.time() + PROBE_MIN_S))
-                if not self.limits.has_exceeded(request):
-                    # A proxy that alternates between two servers would send the probe to the
-                    # healthy server, and the retry to the hung server again.
-                    return
-            probe_s = min(timeout_s / 3, limit_s / 2)
-            timer = loop.call_at(
-                sent_s + probe_s, lambda: self._spawn(self._probe(channel, request, probe_s, move))
-            )
-
-        timer = loop.call_later(min(timeout_s / 3, attempt_limit.FIRST_LIMIT_S / 2), on_slow)
+        on_overdue = on_overdue or partial(move.reschedule, 0)
+        stop_timers = self._watch(request, timeout_s, on_overdue)
         if not probes:
-            timer.cancel()
-        self._movable.add(move)
+            stop_timers()
         try:
             async with move:
                 response = await method(request, timeout=timeout_s, metadata=metadata)
@@ -265,9 +242,7 @@ class Connection:
         except AttemptFailedError as failed:
             failure = failed.failure
         except TimeoutError:
-            failure = _unanswered() if channel is self._channel else _replaced()
-            channel.leave_streams()
-            self.limits.exceeded(request, min(limit_s, loop.time() - sent_s), timeout_s)
+            failure = unanswered() if channel is self._channel else _replaced()
         except asyncio.CancelledError as error:
             drop_frames(error)
             # A channel that is closed cancels its calls, which looks the same as the caller's own
@@ -281,12 +256,51 @@ class Connection:
             channel.responses_count += 1
             return response
         finally:
-            timer.cancel()
-            self._movable.remove(move)
+            stop_timers()
             self._in_flight_bytes -= size_bytes
         if self.renew(channel.credentials, metadata, failure.error):
             failure = replace(failure, repeatable=True)
         raise AttemptFailedError(failure)
+
+    def _watch(
+        self, request: Any, timeout_s: float, on_overdue: Callable[[], None]
+    ) -> Callable[[], None]:
+        """Start the timers of an attempt, and return a function that stops them."""
+        channel, loop = self._channel, asyncio.get_running_loop()
+        sent_s, ahead_bytes, limit_s = loop.time(), self._in_flight_bytes, math.inf
+        timers: list[asyncio.TimerHandle] = []
+
+        def stop_timers() -> None:
+            while timers:
+                timers.pop().cancel()
+
+        def expire() -> None:
+            if not timers:
+                return  # A probe has outlasted the attempt or its limit.
+            stop_timers()
+            channel.leave_streams()
+            self.limits.exceeded(request, min(limit_s, loop.time() - sent_s), timeout_s)
+            on_overdue()
+
+        def on_slow() -> None:
+            # Not computed earlier, because that would parse every serialized batch.
+            nonlocal limit_s
+            in_flight_bytes = max(ahead_bytes, self._in_flight_bytes)
+            limit_s = self.limits.limit_s(request, timeout_s, in_flight_bytes)
+            if limit_s < math.inf:
+                # After a pause of this process, the response may only be waiting to be read.
+                overdue_s = max(sent_s + limit_s, loop.time() + PROBE_MIN_S)
+                timers.append(loop.call_at(overdue_s, expire))
+                if not self.limits.has_exceeded(request):
+                    # A proxy that alternates between two servers would send the probe to the
+                    # healthy server, and the retry to the hung server again.
+                    return
+            probe_s = min(timeout_s / 3, limit_s / 2)
+            probe = partial(self._probe, channel, request, probe_s, expire)
+            timers.append(loop.call_at(sent_s + probe_s, lambda: self._spawn(probe())))
+
+        timers.append(loop.call_later(min(timeout_s / 3, attempt_limit.FIRST_LIMIT_S / 2), on_slow))
+        return stop_timers
 
     @property
     def credentials(self) -> grpc.ChannelCredentials | None:
@@ -343,9 +357,9 @@ class Connection:
             self._replace_channel()
 
     async def _probe(
-        self, channel: Channel, request: Any, timeout_s: float, move: asyncio.Timeout
+        self, channel: Channel, request: Any, timeout_s: float, expire: Callable[[], None]
     ) -> None:
-        """Replace a silent channel, and abort the attempt on it if the new one responds.
+        """Replace a silent channel, and make its attempt overdue if the new one responds.
 
         If both are silent, the server or the link is slow, and a retry would only add load.
         """
@@ -355,9 +369,8 @@ class Connection:
         if channel is self._channel:
             self._replace_channel()
         is_small = request.ByteSize() <= MOVE_MAX_BYTES
-        can_move = is_small and await self._channel.responds(timeout_s)
-        if can_move and move in self._movable and not move.expired():
-            move.reschedule(0)
+        if is_small and await self._channel.responds(timeout_s):
+            expire()
 
     def closed_failure(self, *, definite: bool) -> AttemptFailedError:
         """Build the error for an attempt on a closed client.

@@ -1,4 +1,4 @@
-"""The path of every call: per-task order, retries, coalescing, then the connection."""
+"""The path of every call: per-task order, retries, coalescing, hedging, then the connection."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ from ddq.client.rpc.attempt_limit import AttemptLimits
 from ddq.client.rpc.clock import SystemTiming, Timing, store_time_ms
 from ddq.client.rpc.coalesce import Coalescer
 from ddq.client.rpc.connection import Connection
+from ddq.client.rpc.hedge import Hedge, OnOverdue
 from ddq.client.rpc.items import ItemRpc, V, raise_shared_error, split
-from ddq.client.rpc.methods import EXTEND, Rpc
+from ddq.client.rpc.methods import EXTEND, RETRIEVE, Rpc
 from ddq.client.rpc.order import Calls, Key, KeyOrder, TaskLocks, wait_for_calls
 from ddq.client.rpc.retry import ATTEMPT_MIN_S, Backoff, Retrier
 from ddq.client.rpc.route import Route
@@ -173,12 +174,18 @@ class Invoker:
         ``on_failure`` runs after each failed attempt, and may change the request.
         """
 
-        async def attempt(_: object, not_after_ms: int, timeout_s: float) -> Sequence[A]:
+        async def send(timeout_s: float, on_overdue: OnOverdue | None) -> Sequence[A]:
+            return [await self._attempt(method, request, timeout_s, on_overdue)]
+
+        async def attempt(_: object, not_after_ms: int, timeout_s: float) -> Sequence[A | Failure]:
             if "not_after" in request.DESCRIPTOR.fields_by_name:
                 request.not_after.FromMilliseconds(not_after_ms)  # type: ignore[attr-defined]
             _check_size(request)
             try:
-                return [await self._attempt(method, request, timeout_s)]
+                if rpc is RETRIEVE:
+                    # A retry returns the same leases, and an open first attempt could lease later.
+                    return await send(timeout_s, None)
+                return await Hedge(self._retrier, rpc, send, timeout_s).run()
             except AttemptFailedError:
                 on_failure()
                 raise
@@ -333,8 +340,13 @@ class Invoker:
             return await self._attempt_batch(kind, items, not_after_ms, timeout_s, first.request_id)
         request = kind.request(first, convert.timestamp(not_after_ms))
         _check_size(request)
-        reply = await self._attempt(getattr(self._queue, kind.rpc.name), request, timeout_s)
-        return kind.verified(items, reply, [kind.convert(reply.result, reply.receipt)])
+        method = getattr(self._queue, kind.rpc.name)
+
+        async def send(timeout_s: float, on_overdue: OnOverdue) -> Sequence[V | Failure]:
+            reply = await self._attempt(method, request, timeout_s, on_overdue)
+            return kind.verified(items, reply, [kind.convert(reply.result, reply.receipt)])
+
+        return await Hedge(self._retrier, kind.rpc, send, timeout_s).run()
 
     async def _attempt_batch(
         self,
@@ -346,14 +358,20 @@ class Invoker:
     ) -> Sequence[V | Failure]:
         request = kind.batch_request(items, convert.timestamp(not_after_ms), request_id)
         method = getattr(self._queue, f"Batch{kind.rpc.name}")
-        reply = await self._attempt(method, request, timeout_s)
-        if len(reply.results) != len(items):
-            # Only its position ties a result to its item.
-            problem = f"has {len(reply.results)} results for {len(items)} items"
-            raise AttemptFailedError(unreadable_reply(problem))
-        return kind.verified(items, reply, kind.outcomes(reply))
 
-    async def _attempt(self, method: Method[Q, A], request: Q, timeout_s: float) -> A:
+        async def send(timeout_s: float, on_overdue: OnOverdue) -> Sequence[V | Failure]:
+            reply = await self._attempt(method, request, timeout_s, on_overdue)
+            if len(reply.results) != len(items):
+                # Only its position ties a result to its item.
+                problem = f"has {len(reply.results)} results for {len(items)} items"
+                raise AttemptFailedError(unreadable_reply(problem))
+            return kind.verified(items, reply, kind.outcomes(reply))
+
+        return await Hedge(self._retrier, kind.rpc, send, timeout_s).run()
+
+    async def _attempt(
+        self, method: Method[Q, A], request: Q, timeout_s: float, on_overdue: OnOverdue | None
+    ) -> A:
         tracer, metadata = tracing.current, self._metadata()
         with (
             nullcontext((None, metadata))
@@ -363,7 +381,9 @@ class Invoker:
             timeout_s = max(ATTEMPT_MIN_S, timeout_s - await self._connection.ready(timeout_s))
             sent_s = self._timing.monotonic_s()
             try:
-                reply: A | None = await self._connection.call(method, request, timeout_s, metadata)
+                reply: A | None = await self._connection.call(
+                    method, request, timeout_s, metadata, on_overdue=on_overdue
+                )
             except AttemptFailedError as failed:
                 failed.failure = self._route.classify(failed.failure)
                 raise

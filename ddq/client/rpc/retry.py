@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, TypeVar
 
 from ddq.client.rpc.clock import StoreTime, Timing
@@ -23,6 +23,9 @@ V = TypeVar("V")
 
 ATTEMPT_MIN_S = 0.001
 """Shortest timeout of an attempt: to gRPC, 0 means no timeout."""
+LAST_RETRY_S = 0.1
+"""No retry starts with less time than this, or than a tenth of a short timeout. Such a retry would
+time out, and turn a definite error into OutcomeUnknown."""
 
 Attempt: TypeAlias = Callable[[Sequence[T], int, float], Awaitable[Sequence[V | Failure]]]
 """Sends items once, given ``not_after`` in ms since 1970 and a timeout in seconds. Returns a value
@@ -75,6 +78,8 @@ class History:
         Args:
             elapsed_s: the time since the first attempt was sent.
         """
+        for other in failure.beside:
+            self.record(replace(other, shared_not_after_ms=failure.shared_not_after_ms))
         if not failure.definite:
             self._unknown = True
             # An attempt that a server has answered is tied to the topic's uid, so it cannot act on
@@ -135,7 +140,7 @@ class _Progress:
         for at, outcome in zip([*self.pending], outcomes, strict=True):
             if isinstance(outcome, Failure):
                 self.pending[at] = outcome
-                self.may_have_acted |= not outcome.definite
+                self.may_have_acted |= not outcome.definite or bool(outcome.beside)
             else:
                 self._finish(at, outcome)
 
@@ -230,20 +235,29 @@ class Retrier:
             if failures and not was_corrected:
                 pauses += 1
                 asked_s = max(each.retry_delay_s or 0.0 for each in failures.values())
-                if not await self._pause(pauses, asked_s, deadline_s):
+                if not await self.pause(pauses, asked_s, deadline_s, deadline_s - began_s):
                     progress.give_up()
             if not failures:
                 return progress.outcomes
             pending, sent_s = progress.pending_items(), self._timing.monotonic_s()
 
+    def deadline_s(self, timeout_s: float) -> float:
+        """Return the monotonic time at which a timeout that starts now expires."""
+        return self._timing.monotonic_s() + timeout_s
+
     def remaining_s(self, deadline_s: float) -> float:
         """Return the seconds until the deadline, at least ATTEMPT_MIN_S."""
         return max(ATTEMPT_MIN_S, deadline_s - self._timing.monotonic_s())
 
-    async def _pause(self, attempts: int, asked_s: float, deadline_s: float) -> bool:
-        """Back off. Return False at once if the deadline or close() comes first."""
+    async def pause(self, attempts: int, asked_s: float, deadline_s: float, span_s: float) -> bool:
+        """Back off. Return False if the client is closed, or a retry would have no time to finish.
+
+        Args:
+            span_s: the call's whole timeout.
+        """
+        latest_s = deadline_s - min(LAST_RETRY_S, max(span_s, 0.0) / 10)
         delay_s = self._backoff.delay_s(attempts, asked_s, self._entropy.random())
-        if self._is_closed or self._timing.monotonic_s() + delay_s >= deadline_s:
+        if self._is_closed or self._timing.monotonic_s() + delay_s >= latest_s:
             return False
         sleep = asyncio.ensure_future(self._timing.sleep(delay_s))
         self._sleeps.add(sleep)
@@ -253,4 +267,4 @@ class Retrier:
         finally:
             sleep.cancel()
             self._sleeps.discard(sleep)
-        return not self._is_closed
+        return not self._is_closed and self._timing.monotonic_s() < latest_s

@@ -79,6 +79,7 @@ class Failure:
         covers_s: see errors.COVERS_MS.
         shared_not_after_ms: the attempt's ``not_after`` if it was coalesced, and so may differ from
             that of the other attempts.
+        beside: the failures of concurrent copies of the request that may have had an effect.
     """
 
     error: DdqError
@@ -88,6 +89,7 @@ class Failure:
     from_proxy: bool = False
     covers_s: float = 0.0
     shared_not_after_ms: int = 0
+    beside: tuple[Failure, ...] = ()
 
 
 class AttemptFailedError(Exception):
@@ -168,6 +170,13 @@ def transport_failure(code: grpc.StatusCode, message: str) -> Failure:
         TransportError(f"{code.name}: {message}", metadata={"code": code.name}),
         definite=False,
         repeatable=code in _REPEATABLE_BY_TRANSPORT,
+    )
+
+
+def unanswered() -> Failure:
+    """Build the failure for an attempt that the client no longer waits for."""
+    return transport_failure(
+        grpc.StatusCode.DEADLINE_EXCEEDED, "the server did not respond to an attempt in time"
     )
 
 
