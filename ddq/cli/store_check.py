@@ -19,7 +19,7 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
 
     Use the same --durability, --fsync and --data-nodes as the servers. Exits with status 1 if a
     setting is unsafe, or if a replica, a Sentinel or a Cluster master is missing. Warns if a node
-    needs no password.
+    needs no password. With --json, each entry has the severity "error" or "warning".
     """
 
     async def run() -> bool:
@@ -42,13 +42,21 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
             findings.append(
                 Finding("a master of the Cluster", reason, "its settings are not known", remedy)
             )
-        for warning in (*examination.warnings, *unprotected):
+        warnings = [*examination.warnings, *unprotected]
+        for warning in warnings:
             typer.echo(f"warning: {warning}", err=json)
         if json:
             emit(
                 [
-                    {"where": f.where, "found": f.found, "why": f.why, "remedy": f.remedy}
-                    for f in findings
+                    {
+                        "where": f.where,
+                        "found": f.found,
+                        "why": f.why,
+                        "remedy": f.remedy,
+                        "severity": severity,
+                    }
+                    for severity, found in (("error", findings), ("warning", warnings))
+                    for f in found
                 ]
             )
         else:

@@ -1,6 +1,7 @@
 """Findings about the next failover: each is provoked, its advice is followed, and it goes."""
 
 import asyncio
+import json
 import re
 import shlex
 import subprocess
@@ -11,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster
+from chaos.eventually import eventually
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes
@@ -27,6 +29,8 @@ from ddq.store.runtime.checks.sentinels import missing_sentinels_count, of_failo
 from ddq.store.runtime.checks.topics import examine_topics
 from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.lifecycle import check_options, examine_store, store_call, working_store
+from ddq.store.schema.keys import TOPICS_CONFIRMED
+from ddq.store.schema.records import FORMAT
 from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology import Node, open_topology, parse_store_url
 from ddq.store.topology.sentinel_report import Peer, SentinelState, _peer
@@ -396,3 +400,23 @@ async def test_a_default_of_all_starts_and_is_ready_while_a_replica_is_down(star
         finally:
             watch.cancel()
             await asyncio.gather(watch, return_exceptions=True)
+
+
+async def test_a_process_is_not_ready_while_the_format_is_too_new(store_server, monkeypatch):
+    monkeypatch.setattr("ddq.store.runtime.health.HEALTH_INTERVAL_S", 0.05)
+    store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
+    async with watched(store_server.url, monkeypatch, store_checks=False) as process:
+        await asyncio.sleep(0)
+        readiness = process.health.readiness
+        assert "use a newer ddq" in readiness().reasons["store"]
+        store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT)
+        await eventually(lambda: readiness().ready, DEADLINE_S)
+        store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
+        await eventually(lambda: not readiness().ready, DEADLINE_S)
+
+
+async def test_the_json_of_a_check_includes_its_warnings(start):  # noqa: F811
+    command = [*PROGRAM, "store", "check", "--json", "--store", (await start()).url]
+    entries = json.loads(await asyncio.to_thread(subprocess.check_output, command))
+    assert {each["severity"] for each in entries} == {"warning"}
+    assert "a client needs no password" in [each["found"] for each in entries]

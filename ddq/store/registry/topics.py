@@ -377,6 +377,16 @@ class TopicRegistry:
         """Return the storage format that shards should have, from the registry's latest reply."""
         return min(self._runner.store_format, FORMAT)
 
+    @property
+    def format_problem(self) -> str | None:
+        """Return why this release cannot use the store's format, by the registry's latest reply."""
+        if self._runner.store_format <= FORMAT:
+            return None
+        return (
+            f"the store has format {self._runner.store_format}, and this ddq knows formats up to "
+            f"{FORMAT}; use a newer ddq"
+        )
+
     async def allows_format(self, needed: int, call: Call) -> bool:
         """Return whether shards may use a storage format. Recheck the store before saying no."""
         if self.store_format < needed:

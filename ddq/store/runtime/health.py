@@ -8,7 +8,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from ddq.errors import DdqError
+from ddq.errors import DdqError, StoreMalformed
 from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
@@ -39,6 +39,11 @@ async def watch_store(
     Args:
         on_look: called after each look with whether the store can be used.
     """
+    if problem := store.topics.format_problem:
+        # The start has read the format, so the process is not ready even before the first look.
+        health.report("store", problem)
+        if on_look is not None:
+            await on_look(False)
     watcher = _Watcher(store, health)
     topology, nodes = store.router.topology, store.router.nodes
     # Separate tasks, so that a node that hangs in one check does not delay the others.
@@ -81,6 +86,8 @@ class _Watcher:
             self._settings_changed.clear()
             try:
                 await self._store.topics.probe(store_call(self._store))
+                if problem := self._store.topics.format_problem:
+                    raise StoreMalformed(problem)
                 self._health.report("store", None)
                 self._responds = True
             except DdqError as error:
