@@ -27,12 +27,13 @@ from ddq.node.decision import Follow, Lead, Refuse, Wait, decide, named_master
 from ddq.node.gate import Gate, listen
 from ddq.node.hidden import HiddenServer
 from ddq.node.reasons import WaitLog
+from ddq.node.repair import repair_log
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.access import Access
 from ddq.node.terms.joining import Joining
 from ddq.node.terms.settings import stored_promise
 from ddq.node.tls import Tls
-from ddq.store.runtime.append_only import trim_zeros
+from ddq.store.runtime.append_only import AllZerosError
 from ddq.text import read_text
 
 ASK_INTERVAL_S = reasons.ASK_INTERVAL_S
@@ -131,10 +132,15 @@ def become_server(options: NodeOptions, role: Follow | Lead) -> NoReturn:
         data.mkdir(parents=True, exist_ok=True)
         # --bootstrap is not final: the gate decides again after it has seen the other nodes' data.
         final = options.force_master or not options.bootstrap
-        _fork_gate(options, data, role if final and isinstance(role, Lead) else None)
+        master = role.master if isinstance(role, Follow) and role.master != options.own else None
+        _fork_gate(options, data, role if final and isinstance(role, Lead) else None, master)
         # exec keeps the process id, so a supervisor's signals reach the server, and the supervisor
         # sees the server's exit.
         os.execv(options.server, [str(options.server), str(data / NAME)])  # noqa: S606
+    except AllZerosError as error:
+        raise NodeStartError(
+            f"cannot start the data node: {error}. An empty node copies the data of the others"
+        ) from None
     except OSError as error:
         raise NodeStartError(f"cannot start the data node: {error}") from None
 
@@ -182,13 +188,6 @@ def _check_tls_support(server: Path) -> None:
         )
 
 
-def _repair_log(directives: Directives, data: Path) -> None:
-    # With `aof-load-truncated no` the operator has asked to inspect an incomplete file.
-    may_truncate = (directives.value("aof-load-truncated") or "").lower() != "no"
-    if directives.is_on("appendonly") and may_truncate:
-        trim_zeros(data, directives.value("appenddirname"), directives.value("appendfilename"))
-
-
 def _joining(
     options: NodeOptions, settings: _Settings, data: Path, listeners: Sequence[socket.socket]
 ) -> Joining:
@@ -212,7 +211,7 @@ def _joining(
     )
 
 
-def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None) -> None:
+def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None, master: str | None) -> None:
     settings = _read_settings(options)
     tls = settings.tls is not None
     if tls:
@@ -233,7 +232,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None) -> None:
     # Bind the port first, so that starting a running node again fails before it changes the data
     # folder.
     listeners = listen(settings.directives, options.port)
-    _repair_log(settings.directives, data)
+    repair_log(settings.directives, settings.tls, data, master)
     terms = _joining(options, settings, data, listeners)
     server = HiddenServer(settings.directives, data, tls=tls)
     gate = Gate(

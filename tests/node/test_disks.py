@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import subprocess
+from contextlib import suppress
 
 import pytest
 import redis
 
+from ddq.node.config import DEFAULTS, Directives
+from ddq.node.repair import repair_log
 from ddq.node.sync_watch import DiskWatch
-from ddq.store.runtime.append_only import trim_zeros
-from ddq.store.runtime.embedded import EmbeddedStore
+from ddq.node.terms.change import promise_settings
+from ddq.store.runtime.append_only import AllZerosError, trim_zeros
+from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
+from tests.node.test_process import node_command
 from tests.node.test_verify import master
 from tests.topology.test_real_tls import free_port
 
@@ -56,6 +64,60 @@ async def test_the_embedded_store_starts_after_a_power_loss(damaged) -> None:
             assert client.get("kept") == b"\0\0"
     finally:
         await store.stop()
+
+
+@pytest.mark.parametrize("key", [TERM, TOPICS_CONFIRMED, TOPICS])
+async def test_a_file_of_zeros_starts_no_empty_store_unasked(tmp_path, key) -> None:
+    store, folder = EmbeddedStore(tmp_path), tmp_path / "appendonlydir"
+    await store.start()
+    try:
+        with redis.Redis(unix_socket_path=str(store.socket_path)) as client:
+            client.hset(key, "#", 1)
+            client.save()
+        await store.stop()
+        (tmp_path / "dump.rdb").replace(*folder.glob("*.base.rdb"))
+        (log,) = folder.glob("*.incr.aof")
+        log.write_bytes(bytes(600))
+        if key != TOPICS:
+            with pytest.raises(StoreStartError, match=f"only zeros.*move {folder} away"):
+                await store.start()
+            assert log.read_bytes() == bytes(600)
+            folder.rename(tmp_path / "damaged")
+        await store.start()
+    finally:
+        await store.stop()
+
+
+@pytest.mark.parametrize("promise", [None, 3], ids=["without terms", "with terms"])
+def test_a_data_node_does_not_start_from_a_file_of_zeros(damaged, promise) -> None:
+    (damaged / "appendonlydir/log").write_bytes(bytes(600))
+    if promise:
+        (damaged / "node.conf").write_text(f"masteruser {promise_settings(3, None)['masteruser']}")
+    command = node_command(damaged.parent, int(damaged.name), free_port(), "--force-master")
+    ran = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert ran.returncode
+    assert "only zeros" in ran.stderr
+
+
+async def test_only_a_running_master_with_topics_replaces_a_file_of_zeros(damaged) -> None:
+    log, port = damaged / "appendonlydir/log", free_port()
+    log.write_bytes(bytes(600))
+
+    async def is_repaired():
+        directives = Directives(DEFAULTS, "secret")
+        with suppress(AllZerosError):
+            await asyncio.to_thread(repair_log, directives, None, damaged, f"127.0.0.1:{port}")
+        return not log.read_bytes()
+
+    assert not await is_repaired()
+    async with master(damaged.parent, port, "min-replicas-to-write 0"):
+        assert not await is_repaired()
+        with redis.Redis("127.0.0.1", port, db=2, password="secret") as client:
+            client.hset(TOPICS, "#", 1)
+            client.replicaof("127.0.0.1", 0)  # as a node that waits for a term
+            assert not await is_repaired()
+            client.replicaof("NO", "ONE")
+        assert await is_repaired()
 
 
 @pytest.mark.parametrize(

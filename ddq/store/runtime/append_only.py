@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import logging
+import mmap
 import os
 import shlex
 from pathlib import Path
 from typing import BinaryIO
+
+from ddq.store.schema.keys import TOPICS
 
 _BLOCK_BYTES = 64 * 1024
 
 _log = logging.getLogger(__name__)
 
 
-def trim_zeros(data: Path, dirname: str | None = None, filename: str | None = None) -> None:
+class AllZerosError(Exception):
+    """Removing the zeros would leave an empty store; the message says what to do."""
+
+
+def trim_zeros(
+    data: Path, dirname: str | None = None, filename: str | None = None, *, may_empty: bool = False
+) -> None:
     """Remove the zeros at the end of the file that the server last appended to.
 
     A file system can persist a file's new size without its new contents. The server rejects such a
@@ -23,19 +32,29 @@ def trim_zeros(data: Path, dirname: str | None = None, filename: str | None = No
     Args:
         data: the data folder, which no running server may be using.
         dirname, filename: the server's ``appenddirname`` and ``appendfilename``, if they are set.
+        may_empty: whether another node has the data, so that none needs to remain.
 
     Raises:
         OSError: the file cannot be read or shortened.
+        AllZerosError: the file has only zeros, and no earlier file has data. Nothing is changed.
     """
     folder = data / (dirname or "appendonlydir")
-    path = _last_increment(folder / f"{filename or 'appendonly.aof'}.manifest")
-    if path is None or not path.exists():
+    manifest = folder / f"{filename or 'appendonly.aof'}.manifest"
+    # Only an increment is trimmed. A base file is binary, and may end in zeros when intact.
+    increments = _listed(manifest, "i")
+    if not increments or not (path := increments.pop()).exists():
         return
     with path.open("r+b") as file:
         size = file.seek(0, os.SEEK_END)
         end = _end_of_contents(file, size)
         if end == size:
             return
+        if not (end or may_empty or _has_data(_listed(manifest, "b"), increments)):
+            raise AllZerosError(
+                f"the append-only file {path} holds only zeros ({size} bytes), so its data is "
+                f"lost; check the disk. To start empty, for example to restore a backup, move "
+                f"{folder} away and start again"
+            )
         file.truncate(end)
         os.fsync(file.fileno())
     _log.warning(
@@ -45,17 +64,29 @@ def trim_zeros(data: Path, dirname: str | None = None, filename: str | None = No
     )
 
 
-def _last_increment(manifest: Path) -> Path | None:
-    """Return the last incremental file. A base file is binary, and may end in zeros when intact."""
+def _has_data(bases: list[Path], increments: list[Path]) -> bool:
+    """Return whether the earlier files hold data. A new store's base has no topics."""
+    # Both encodings keep a short key as it is. The prefixes exclude keys that only contain it.
+    key = TOPICS.encode()
+    marks = bytes([len(key)]) + key, b"\r\n" + key
+    for base in (each for each in bases if each.stat().st_size):
+        with base.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as view:
+            if any(view.find(mark) >= 0 for mark in marks):
+                return True
+    return any(each.stat().st_size for each in increments)
+
+
+def _listed(manifest: Path, kind: str) -> list[Path]:
+    """Return the manifest's base files ("b") or incremental files ("i"), oldest first."""
     try:
         lines = manifest.read_text(encoding="utf-8").splitlines()
         rows = [shlex.split(line) for line in lines if not line.startswith("#")]
         entries = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows]
-        names = [entry["file"] for entry in entries if entry.get("type") == "i"]
+        names = [entry["file"] for entry in entries if entry.get("type") == kind]
     except (FileNotFoundError, KeyError, ValueError):
         # A new folder has no manifest, and the server reports a damaged manifest itself.
-        return None
-    return manifest.parent / names[-1] if names else None
+        return []
+    return [manifest.parent / name for name in names]
 
 
 def _end_of_contents(file: BinaryIO, end: int) -> int:
