@@ -3,7 +3,9 @@ package ddq
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"ddq/ddqv1"
@@ -39,7 +41,7 @@ func newClassifier(conn *grpc.ClientConn, s *shared) classifier {
 }
 
 // send waits for the request's turn and sends it.
-func (c classifier) send(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+func (c classifier) send(ctx context.Context, limit *attemptLimit, method string, request, reply any, options ...grpc.CallOption) error {
 	size := int64(proto.Size(request.(proto.Message)))
 	var wait time.Duration
 	switch request := request.(type) {
@@ -53,7 +55,11 @@ func (c classifier) send(ctx context.Context, method string, request, reply any,
 		}
 		select {
 		case inFlight <- struct{}{}:
-			defer func() { <-inFlight }()
+			release := sync.OnceFunc(func() { <-inFlight })
+			defer release()
+			if limit != nil {
+				limit.release = release
+			}
 		case <-ctx.Done():
 			return status.Errorf(status.FromContextError(ctx.Err()).Code(), "the request was not sent: %v", ctx.Err())
 		}
@@ -61,18 +67,30 @@ func (c classifier) send(ctx context.Context, method string, request, reply any,
 	bytes := c.bytesInFlight.Add(size)
 	defer c.bytesInFlight.Add(-size)
 	send := func(ctx context.Context) error { return c.ClientConn.Invoke(ctx, method, request, reply, options...) }
-	// The server may work on a CancelByKey for half of the call's timeout.
-	_, isLong := request.(*ddqv1.CancelByKeyRequest)
-	if limit, isRetried := ctx.Value(attemptLimitKey{}).(*attemptLimit); isRetried && !isLong {
+	if limit != nil {
 		return limit.run(ctx, wait+limit.next(c.replyWait, bytes), send)
 	}
 	return send(ctx)
 }
 
 func (c classifier) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+	call, isRetried := ctx.Value(callStateKey{}).(*callState)
+	// The server may work on a CancelByKey for half of the call's timeout.
+	if _, isLong := request.(*ddqv1.CancelByKeyRequest); isLong || !isRetried {
+		return c.attempt(ctx, nil, method, request, reply, options...)
+	}
+	// A retry returns the same leases, and an open first attempt could lease later.
+	if _, isPoll := request.(*ddqv1.RetrieveRequest); isPoll {
+		return c.attempt(ctx, &call.limit, method, request, reply, options...)
+	}
+	return c.hedged(ctx, call, method, request, reply.(proto.Message), options)
+}
+
+// attempt sends a request once, and classifies its error. The limit may be nil.
+func (c classifier) attempt(ctx context.Context, limit *attemptLimit, method string, request, reply any, options ...grpc.CallOption) error {
 	var server peer.Peer
 	sent := c.token.latest()
-	err := c.send(ctx, method, request, reply, append(options, grpc.Peer(&server))...)
+	err := c.send(ctx, limit, method, request, reply, append(slices.Clip(options), grpc.Peer(&server))...)
 	if err == nil {
 		c.hasAnswered.Store(true)
 		return nil

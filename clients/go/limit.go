@@ -17,10 +17,13 @@ const (
 
 var errNoReply = errors.New("the server did not answer in time")
 
-// An attemptLimit cancels the attempts of one call that get no reply, so that a retry can reach
+// An attemptLimit notices the attempts of one call that get no reply, so that a retry can reach
 // another server. Pings do not find a hung server behind a proxy, because the proxy answers them.
 type attemptLimit struct {
-	exceeded int // how many attempts were cancelled
+	exceeded int // how many attempts were overdue
+	// If set, an overdue attempt is reported here and stays open. Otherwise it is cancelled.
+	overdue chan<- struct{}
+	release func() // if set, frees the overdue attempt's slot for its retry
 }
 
 // A replyTimer runs from when a request is sent until its reply begins.
@@ -31,8 +34,8 @@ type replyTimer struct {
 
 // Keys of context values.
 type (
-	attemptLimitKey struct{}
-	replyTimerKey   struct{}
+	callStateKey  struct{}
+	replyTimerKey struct{}
 )
 
 // next returns the limit of an attempt that shares the network with requests of so many bytes.
@@ -40,13 +43,24 @@ func (a *attemptLimit) next(replyWait time.Duration, bytes int64) time.Duration 
 	return (replyWait + time.Duration(bytes)*time.Second/slowBytesPerSecond) << a.exceeded
 }
 
-// run makes one attempt, and returns errNoReply if the reply did not begin within the limit.
+// run makes one attempt, and returns errNoReply if it was cancelled at the limit.
 func (a *attemptLimit) run(ctx context.Context, limit time.Duration, send func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(time.Hour, func() {
-		if deadline, _ := ctx.Deadline(); time.Until(deadline) >= retryTimeMin {
+		if deadline, _ := ctx.Deadline(); time.Until(deadline) < retryTimeMin {
+			return
+		}
+		if a.overdue == nil {
 			cancel(errNoReply)
+			return
+		}
+		if a.release != nil {
+			a.release()
+		}
+		select {
+		case a.overdue <- struct{}{}:
+		default:
 		}
 	})
 	timer.Stop() // replyWatcher starts the timer, so that connecting does not count.

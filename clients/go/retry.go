@@ -12,25 +12,50 @@ import (
 
 const lacksResults = "the reply lacks results; check the address and any proxy"
 
+const (
+	backoffMin = 50 * time.Millisecond
+	backoffMax = time.Second
+	// No retry starts with less time than this, or than a tenth of a short timeout. Such a retry
+	// would time out, and turn a definite error into ErrOutcomeUnknown.
+	lastRetry = 100 * time.Millisecond
+)
+
 // An rpc names a call in the log, and says whether a lost reply can hide an effect.
 type rpc struct {
 	name    string
 	mutates bool
 }
 
+// A callState passes through the stub, between the retry loop and the attempts of one call.
+type callState struct {
+	rpc
+	began   time.Time
+	limit   attemptLimit
+	count   int          // the items of the current attempt
+	inDoubt map[int]bool // by position: a copy of the current attempt may have had an effect
+}
+
+// hasTime reports whether a retry that starts now can finish.
+func (s *callState) hasTime(ctx context.Context) bool {
+	deadline, isSet := ctx.Deadline()
+	return ctx.Err() == nil && (!isSet || time.Until(deadline) > min(lastRetry, deadline.Sub(s.began)/10))
+}
+
 // retry sends count items until each succeeds, fails for good, or ctx ends, and returns their errors.
 // send gets the positions of the pending items, and returns a status for each or an error for all.
 //
 // Every attempt has the deadline of ctx. The server derives not_after from it, so that all attempts
-// expire together, whatever the clocks say. An attemptLimit may cancel an attempt earlier.
+// expire together, whatever the clocks say. A hedge may send an attempt more than once.
 func (c *Client) retry(ctx context.Context, r rpc, count int, send func(context.Context, []int) ([]*status.Status, error)) []error {
-	ctx = context.WithValue(ctx, attemptLimitKey{}, &attemptLimit{})
+	state := &callState{rpc: r, began: time.Now()}
+	ctx = context.WithValue(ctx, callStateKey{}, state)
 	errs, unknown, pending := make([]error, count), make([]bool, count), make([]int, count)
 	for i := range pending {
 		pending[i] = i
 	}
 	var logged Reason
-	for backoff := 50 * time.Millisecond; ; backoff = min(2*backoff, time.Second) {
+	for backoff := backoffMin; ; backoff = min(2*backoff, backoffMax) {
+		state.count, state.inDoubt = len(pending), nil
 		statuses, err := send(ctx, pending)
 		if err == nil && len(statuses) != len(pending) {
 			err = fromStatus(status.New(codes.Internal, lacksResults))
@@ -47,7 +72,7 @@ func (c *Client) retry(ctx context.Context, r rpc, count int, send func(context.
 				errs[i] = nil
 				continue
 			}
-			errs[i], unknown[i] = e, unknown[i] || !e.definite
+			errs[i], unknown[i] = e, unknown[i] || !e.definite || state.inDoubt[n]
 			// A rejection says nothing about an earlier attempt, unless the request itself is invalid.
 			if r.mutates && unknown[i] && e.Code != codes.InvalidArgument {
 				errs[i] = outcomeUnknown(e)
@@ -59,7 +84,8 @@ func (c *Client) retry(ctx context.Context, r rpc, count int, send func(context.
 		if last == nil {
 			return errs
 		}
-		if !sleep(ctx, pause+rand.N(pause/2)) {
+		if !sleep(ctx, pause+rand.N(pause/2)) || !state.hasTime(ctx) {
+			<-ctx.Done()
 			for _, i := range again {
 				errs[i].(*Error).cause = ctx.Err()
 			}
