@@ -4,7 +4,7 @@ import { afterReading, onAbort, spanText } from "./time.js";
 
 /**
  * An object, so that tests can change the values. `baseMs` exceeds the server's store timeout, so
- * that a live server answers first. An attempt is cut only if `retryMs` remain for the next one.
+ * that a live server answers first. An attempt has a limit only if `retryMs` remain after that.
  */
 export const ATTEMPT_LIMIT = { baseMs: 6_000, bytesPerSecond: 16_384, retryMs: 3_000 };
 /** Takes an attempt's number through Connect to its stream. It is not sent. */
@@ -18,13 +18,14 @@ interface Attempt {
   /** How long the server may hold the request on purpose. */
   waitMs: number;
   bytes: number;
-  /** How many earlier attempts of the call were cut. */
-  cutCount: number;
+  /** How many earlier attempts of the call were overdue. */
+  overdueCount: number;
   signal: AbortSignal;
-  onCut(): void;
+  /** Return whether to cut the attempt. Otherwise it stays open. */
+  onOverdue(silence: ConnectError): boolean;
 }
 
-/** Cuts a client's unanswered attempts: a proxy answers the pings, also for a server that hangs. */
+/** Notices unanswered attempts: a proxy answers the pings, also for a server that hangs. */
 export class Attempts {
   /** Whether ddq has ever answered, which shows that the address is right. */
   hasSucceeded = false;
@@ -33,7 +34,7 @@ export class Attempts {
   readonly #limits = new Map<unknown, () => void>();
 
   async run<Reply>(
-    { leftMs, waitMs, bytes, cutCount, signal, onCut }: Attempt,
+    { leftMs, waitMs, bytes, overdueCount, signal, onOverdue }: Attempt,
     send: (options: CallOptions & { headers: Record<string, string> }) => Promise<Reply>,
   ): Promise<Reply> {
     const controller = new AbortController();
@@ -42,14 +43,15 @@ export class Attempts {
     const { baseMs, bytesPerSecond, retryMs } = ATTEMPT_LIMIT;
     this.#bytesInFlight += bytes;
     const limitMs =
-      waitMs + (baseMs + (1_000 * this.#bytesInFlight) / bytesPerSecond) * 2 ** cutCount;
+      waitMs + (baseMs + (1_000 * this.#bytesInFlight) / bytesPerSecond) * 2 ** overdueCount;
     let silence: ConnectError | undefined;
-    const cut = () => {
-      silence = new ConnectError(`no reply within ${spanText(limitMs)}`, Code.DeadlineExceeded);
-      onCut();
+    const expire = () => {
+      const error = new ConnectError(`no reply within ${spanText(limitMs)}`, Code.DeadlineExceeded);
+      if (!onOverdue(error)) return;
+      silence = error;
       controller.abort();
     };
-    if (limitMs + retryMs <= leftMs) this.#limits.set(id, afterReading(limitMs, cut));
+    if (limitMs + retryMs <= leftMs) this.#limits.set(id, afterReading(limitMs, expire));
     // Each attempt states the whole deadline, from which the server derives the same not_after.
     const timeoutMs = Math.min(Math.max(Math.ceil(leftMs), 1), TIMEOUT_MAX_MS);
     try {

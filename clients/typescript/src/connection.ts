@@ -7,6 +7,7 @@ import { ATTEMPT_HEADER, Attempts } from "./attempts.js";
 import { Channel } from "./channel.js";
 import { DdqError, type Failure, failureOf, OutcomeUnknownError, RejectedError } from "./errors.js";
 import { Gate } from "./gate.js";
+import { hedged, type Outcome } from "./hedge.js";
 import { Session } from "./session.js";
 import { DelayQueueService } from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import { atMost, checkMs, within } from "./time.js";
@@ -40,6 +41,20 @@ const UPLOAD_MIN_BYTES = 64 * 1024;
 const CALLS_MAX_COUNT = 100;
 const UPLOADS_MAX_COUNT = 8;
 const FLUSH_MAX_MS = 1_000;
+/**
+ * No retry starts with less time than this, or than a tenth of a short timeout. Such a retry would
+ * time out, and turn a rejection into an unknown outcome.
+ */
+const LAST_RETRY_MS = 100;
+
+/** What the attempts of one call share. */
+interface CallState {
+  deadline: number;
+  bytes: number;
+  waitMs: number;
+  heartbeat?: boolean;
+  overdueCount: number;
+}
 
 /** One HTTP/2 connection to ddq, and the retries of the calls on it. */
 export class Connection {
@@ -167,62 +182,50 @@ export class Connection {
     const deadline = performance.now() + checkMs("timeoutMs", timeoutMs);
     const results = new Array<Reply | DdqError>(items.length);
     let pending = items.map((item, index) => ({ item, index, unknown: false }));
-    const bySize = bytes >= UPLOAD_MIN_BYTES ? this.#uploads : this.#calls;
-    const gate = heartbeat ? this.#heartbeats : bySize;
-    let cutCount = 0;
+    const state = { deadline, bytes, waitMs, heartbeat, overdueCount: 0 };
+    const lastRetryAt = deadline - Math.min(LAST_RETRY_MS, timeoutMs / 10);
     const loggedCodes = new Set<Code>();
+    let retryCount = 0;
+    const planRetry = (failures: Failure[]) => {
+      const askedMs = Math.max(...failures.map(({ retryDelayMs = 0 }) => retryDelayMs));
+      const backoffMs = Math.min(25 * 2 ** retryCount++, 1_000);
+      const pauseMs = Math.max(backoffMs, askedMs) * (1 + Math.random());
+      if (performance.now() + pauseMs >= lastRetryAt) return undefined;
+      const [{ code, reason, message }] = failures;
+      if (!loggedCodes.has(code)) this.warn(`retrying ${what}: ${reason}: ${message}`);
+      loggedCodes.add(code);
+      return pauseMs;
+    };
     await within([signal, this.closed], async (signal) => {
-      for (let attempt = 0; ; attempt++) {
-        this.#isFlushed = false;
-        const entered = await gate.enter(deadline - performance.now(), signal);
-        const token = this.#access.token();
-        const link = await this.#connect(entered ? deadline : 0, signal);
-        const [session, unsent] = link instanceof Session ? [link] : [undefined, link];
-        const onCut = () => {
-          cutCount++;
-          session?.retire();
-        };
-        const limits = {
-          leftMs: deadline - performance.now(),
-          waitMs,
-          bytes,
-          cutCount,
-          signal,
-          onCut,
-        };
+      for (;;) {
         const sending = pending.map(({ item }) => item);
-        const failAll = (error: unknown) => sending.map(() => ConnectError.from(error));
-        const replies = unsent
-          ? []
-          : await this.#attempts.run(limits, (each) => send(sending, each)).catch(failAll);
-        if (entered) gate.leave();
-        if (heartbeat && isTimeout(replies[0])) session?.retire();
+        const attempt = (signal: AbortSignal, onOverdue?: (silence: Failure) => void) =>
+          this.#attempt(state, sending, send, signal, onOverdue);
+        // An overdue poll is cut: its retry returns the same leases, and it could lease later.
+        const outcomes = await (waitMs
+          ? attempt(signal)
+          : hedged({ send: attempt, planRetry, signal, readOnly }));
         const failures: Failure[] = [];
         pending = pending.filter((entry, at) => {
-          const reply = replies.length === sending.length ? replies[at] : MISMATCH;
-          if (!(reply instanceof ConnectError)) {
-            results[entry.index] = reply;
+          const outcome = outcomes[at];
+          if (!outcome.failure) {
+            results[entry.index] = outcome.reply;
             return false;
           }
-          const failure = unsent ?? failureOf(reply, this.#attempts.hasSucceeded);
+          const { failure, mayRetry } = outcome;
           entry.unknown ||= !failure.definite && !readOnly;
           // An earlier attempt may have caused this rejection, unless the request itself is invalid.
           results[entry.index] =
             entry.unknown && failure.code !== Code.InvalidArgument
               ? new OutcomeUnknownError(`${what} may or may not have taken effect`, failure)
               : new RejectedError(`${what} failed`, failure);
-          const rotated = failure.code === Code.Unauthenticated && token !== this.#access.token();
-          if (failure.retryable || rotated) failures.push(failure);
-          return failure.retryable || rotated;
+          if (mayRetry) failures.push(failure);
+          return mayRetry;
         });
-        const askedMs = Math.max(...failures.map(({ retryDelayMs = 0 }) => retryDelayMs));
-        const pauseMs = Math.max(Math.min(25 * 2 ** attempt, 1_000), askedMs) * (1 + Math.random());
         if (!pending.length) return;
         if (!signal.aborted) {
-          if (performance.now() + pauseMs >= deadline) return;
-          const [{ code, reason, message }] = failures;
-          if (!loggedCodes.has(code)) this.warn(`retrying ${what}: ${reason}: ${message}`);
-          loggedCodes.add(code);
+          const pauseMs = planRetry(failures);
+          if (pauseMs === undefined) return;
           if (await sleep(pauseMs, true, { signal }).catch(() => false)) continue;
         }
         const cause = { value: signal.reason, writable: true, configurable: true };
@@ -231,6 +234,51 @@ export class Connection {
       }
     });
     return results;
+  }
+
+  /** Send the items once. Without `onOverdue`, the attempt fails at its limit. */
+  async #attempt<Item, Reply>(
+    state: CallState,
+    items: Item[],
+    send: (items: Item[], options: CallOptions) => Promise<(Reply | ConnectError)[]>,
+    signal: AbortSignal,
+    onOverdue?: (silence: Failure) => void,
+  ): Promise<Outcome<Reply>[]> {
+    const { deadline, bytes, waitMs, heartbeat, overdueCount } = state;
+    const bySize = bytes >= UPLOAD_MIN_BYTES ? this.#uploads : this.#calls;
+    const gate = heartbeat ? this.#heartbeats : bySize;
+    this.#isFlushed = false;
+    let entered = await gate.enter(deadline - performance.now(), signal);
+    const leave = () => {
+      if (entered) gate.leave();
+      entered = false;
+    };
+    const token = this.#access.token();
+    const link = await this.#connect(entered ? deadline : 0, signal);
+    if (!(link instanceof Session)) {
+      leave();
+      return items.map(() => ({ failure: link, mayRetry: true }));
+    }
+    const expire = (silence: ConnectError) => {
+      state.overdueCount++;
+      link.retire();
+      leave();
+      onOverdue?.(failureOf(silence));
+      return !onOverdue;
+    };
+    const leftMs = deadline - performance.now();
+    const limits = { leftMs, waitMs, bytes, overdueCount, signal, onOverdue: expire };
+    const failAll = (error: unknown) => items.map(() => ConnectError.from(error));
+    const replies = await this.#attempts.run(limits, (each) => send(items, each)).catch(failAll);
+    leave();
+    if (heartbeat && isTimeout(replies[0])) link.retire();
+    return items.map((_, at) => {
+      const reply = replies.length === items.length ? replies[at] : MISMATCH;
+      if (!(reply instanceof ConnectError)) return { reply };
+      const failure = failureOf(reply, this.#attempts.hasSucceeded);
+      const rotated = failure.code === Code.Unauthenticated && token !== this.#access.token();
+      return { failure, mayRetry: failure.retryable || rotated };
+    });
   }
 
   /** Connect before a request is sent, so that a failure to connect is known to have no effect. */
