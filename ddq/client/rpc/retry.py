@@ -267,4 +267,4 @@ class Retrier:
         finally:
             sleep.cancel()
             self._sleeps.discard(sleep)
-        return not self._is_closed and self._timing.monotonic_s() < latest_s
+        return self._timing.monotonic_s() < latest_s and not self._is_closed
