@@ -1,6 +1,6 @@
 """Send requests when a Django transaction commits, for an App that has no outbox.
 
-Django skips a commit's remaining callbacks once one raises. So a failure is logged, fails the
+Django skips a commit's remaining callbacks once one raises. So a failure is logged, may fail the
 running task, and is raised only by the commit's last request, if the App asks for that.
 """
 
@@ -15,11 +15,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ddq.app.connection import Connection, unsent
+from ddq.client.rpc.route import is_route_lost
 from ddq.deferred.outcomes import failure, warn_if_ineffective, with_advice
 from ddq.deferred.requests import Request
 from ddq.deferred.series import RequestSeries
+from ddq.errors import DdqError, OptionIgnored, RequestExpired, TaskIdConflict, TaskLeased
 from ddq.telemetry.logs import enable_own_loggers, escaping_logger
-from ddq.worker.job import Job, current_job
+from ddq.worker.job import DeadLetter, Job, current_job
 
 log = escaping_logger(__name__)
 _function_log = escaping_logger("ddq.app.function")
@@ -106,9 +108,29 @@ class _Commit:
         )
         if entry.raises:
             self.errors.append(error)
-        elif entry.job is not None and entry.job.failure is None:
-            error.add_note(f"The task's transaction committed, but could not {request.action}.")
-            entry.job.failure = error
+        elif entry.job is not None and not isinstance(error, TaskIdConflict):
+            _fail(entry.job, request, error)
+
+
+def _fail(job: Job, request: Request, error: Exception) -> None:
+    """Fail an attempt, without a retry if that would only repeat the committed transaction."""
+    text = f"The task's transaction committed, but could not {request.action}"
+    if _is_lasting(error) and not isinstance(job.failure, DeadLetter):
+        job.failure = DeadLetter(
+            f"{text}: {type(error).__name__}: {error}. A redrive repeats the transaction."
+        )
+        job.failure.__cause__ = error
+    elif job.failure is None:
+        error.add_note(f"{text}.")
+        job.failure = error
+
+
+def _is_lasting(error: Exception) -> bool:
+    """Return whether the queue would give the same error to the task's next attempt."""
+    if not isinstance(error, DdqError) or isinstance(error, RequestExpired | TaskLeased):
+        return False
+    is_rejection = error.definite and not (error.repeatable or is_route_lost(error))
+    return is_rejection or isinstance(error, OptionIgnored)
 
 
 def _send(

@@ -8,6 +8,7 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import transaction
 
+from ddq import errors
 from ddq.app import App, commit
 from ddq.app.commit import UNBATCHED_COUNT
 from ddq.client import Client, OnConflict
@@ -44,7 +45,7 @@ def texts(queue):
 
 
 @pytest.mark.parametrize("kind", ["sync", "async", "middleware"])
-def test_a_failure_fails_the_running_task(app, ddq_queue, kind):
+def test_a_taken_id_is_only_logged(app, ddq_queue, kind, caplog):
     note, called = note_of(), []
 
     @transaction.atomic
@@ -59,9 +60,46 @@ def test_a_failure_fails_the_running_task(app, ddq_queue, kind):
     if kind == "middleware":
         app.middleware(lambda _: transaction.atomic())
     app.task(step_async if kind == "async" else step).options(task_id="a").enqueue()
-    assert ddq_queue.run(app, raise_errors=False) == {"a": Verdict.NACKED}
-    assert "TaskIdConflict" in ddq_queue.client.get_task("shop", "a").last_error
+    assert ddq_queue.run(app, raise_errors=False) == {"a": Verdict.ACKED}
+    assert "TaskIdConflict" in caplog.text
     assert (texts(ddq_queue), called) == (["sent"], [1])
+
+
+@pytest.mark.parametrize("kind", ["sync", "async", "middleware"])
+@pytest.mark.parametrize(
+    ("failures", "verdict"),
+    [
+        ([errors.OutcomeUnknown], Verdict.NACKED),
+        ([errors.RequestExpired], Verdict.NACKED),
+        ([TaskIdConflict, errors.TopicFull], Verdict.NACKED),
+        ([errors.PermissionDenied], Verdict.DEAD),
+        ([errors.TopicFull, errors.PayloadTooLarge], Verdict.DEAD),
+    ],
+)
+def test_a_task_is_retried_only_if_that_can_help(
+    app, ddq_queue, monkeypatch, kind, failures, verdict
+):
+    note, left = note_of(), iter(failures)
+
+    @transaction.atomic
+    def step():
+        for _ in failures:
+            note.enqueue_on_commit("rejected")
+
+    async def step_async():
+        await sync_to_async(step)()
+
+    async def reject(*_, **__):
+        raise next(left)("no")
+
+    if kind == "middleware":
+        app.middleware(lambda _: transaction.atomic())
+    app.task(step_async if kind == "async" else step).options(task_id="a").enqueue()
+    monkeypatch.setattr(Client, "enqueue", reject)
+    assert ddq_queue.run(app, raise_errors=False) == {"a": verdict}
+    last_error = ddq_queue.client.get_task("shop", "a").last_error
+    assert failures[-1].__name__ in last_error
+    assert "transaction committed" in last_error
 
 
 @pytest.mark.parametrize("in_callback", [False, True])
