@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import sys
+import threading
 from collections.abc import Iterator
 from typing import ClassVar
 
@@ -68,6 +69,38 @@ def sentry_scope(job: Job) -> Iterator[None]:
         yield
 
 
+class _IdleCaches(threading.local):
+    """Passes Django's cache clients from attempt to attempt of a thread, with their connections."""
+
+    def __init__(self) -> None:
+        self._idle: list[dict[str, object]] = []
+
+    def lend(self) -> None:
+        """Give the current context clients that no other attempt is using."""
+        if self._idle:
+            for alias, client in self._idle.pop().items():
+                sys.modules["django.core.cache"].caches[alias] = client
+
+    def take_back(self) -> None:
+        """Remove the clients from the current context, and keep those that may have connections."""
+        caches = sys.modules["django.core.cache"].caches
+        if not (clients := caches.all(initialized_only=True)):
+            return
+        from django.core.cache.backends.locmem import LocMemCache  # noqa: PLC0415 - optional
+
+        kept = {}
+        for alias in caches:
+            # Reading an unused alias would create its client, while deleting it raises.
+            with contextlib.suppress(AttributeError):
+                del caches[alias]
+                if not isinstance(client := clients.pop(0), LocMemCache):
+                    kept[alias] = client
+        self._idle.append(kept)
+
+
+_idle_caches = _IdleCaches()
+
+
 class DjangoConnections:
     """Handles database and cache connections around an attempt as Django does around a request.
 
@@ -87,21 +120,25 @@ class DjangoConnections:
 
     def __enter__(self) -> None:
         _set_script_prefix()
+        _idle_caches.lend()
         self._db.reset_queries()
         self._db.close_old_connections()
 
     def __exit__(self, *_: object) -> None:
         self._db.close_old_connections()
         self._close_caches()
+        _idle_caches.take_back()
 
     async def __aenter__(self) -> None:
         _set_script_prefix()
+        _idle_caches.lend()
         # As under ASGI, the attempt's queries get a thread of their own.
         await self._stack.enter_async_context(self._sync.ThreadSensitiveContext())
 
     async def __aexit__(self, *_: object) -> None:
         async with self._stack:
             await self._sync.sync_to_async(self.close_all)()
+        _idle_caches.take_back()
 
     def close_all(self) -> None:
         """Close even the persistent connections of a thread that exits, or idles for long."""

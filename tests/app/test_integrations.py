@@ -256,3 +256,30 @@ bridge()
 def test_async_to_sync_works_during_and_after_a_run_of_the_test_queue():
     printed = subprocess.check_output([sys.executable, "-c", BRIDGES], text=True)
     assert printed.split() == ["MainThread"] * 4
+
+
+CACHES = """
+from asgiref.local import Local
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.core.cache import caches
+from ddq.app import App
+redis = {"BACKEND": "django.core.cache.backends.redis.RedisCache"}  # never connects here
+settings.configure(CACHES={"unused": {"BACKEND": "absent.Cache"}, "default": redis})
+app, request, clients = App("shop"), Local(), []
+
+@app.task
+def touch():
+    clients.append(caches["default"])
+    print(clients.index(clients[-1]), hasattr(request, "user"))
+    request.user = "ann"
+
+@app.task
+async def touch_async():
+    await sync_to_async(touch.function)()
+"""
+
+
+def test_cache_clients_are_reused_but_request_state_is_not(work):
+    worker = work(CACHES, [("touch", {}), ("touch_async", {})] * 2)
+    assert worker.stdout.splitlines() == ["0 False", "1 False"] * 2, worker.stderr

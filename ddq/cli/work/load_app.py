@@ -9,7 +9,8 @@ import io
 import os
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -17,7 +18,10 @@ from typing import TYPE_CHECKING
 import typer
 
 from ddq.cli.exits import UsageError
-from ddq.client import Access
+from ddq.cli.options import parse_address
+from ddq.client import Access, AccessError
+from ddq.client.access import VARIABLES
+from ddq.config import DEFAULT_ADDRESS
 from ddq.telemetry.logs import keeping_loggers
 
 if TYPE_CHECKING:
@@ -28,7 +32,10 @@ def load_app(
     target: str, context: typer.Context, address: str, access: Access
 ) -> tuple[App, str, Access]:
     """Import an App, and return it with the address and access that it and its worker use."""
-    group, address, access = connect_apps([import_app(target)], context, address, access)
+    before = dict(os.environ)
+    apps = [import_app(target)]
+    settings = _with_new_variables(before, apps, context, address, access)
+    group, address, access = connect_apps(apps, context, *settings)
     return group.apps[0], address, access
 
 
@@ -36,8 +43,46 @@ def load_apps(
     targets: Sequence[str], context: typer.Context, address: str, access: Access
 ) -> tuple[AppGroup, str, Access]:
     """Import Apps and AppGroups, and pass them to ``connect_apps``."""
+    before = dict(os.environ)
     apps = [app for target in targets for app in _import_apps(target)]
-    return connect_apps(apps, context, address, access)
+    return connect_apps(apps, context, *_with_new_variables(before, apps, context, address, access))
+
+
+def _with_new_variables(
+    before: Mapping[str, str],
+    apps: Sequence[App],
+    context: typer.Context,
+    address: str,
+    access: Access,
+) -> tuple[str, Access]:
+    """Apply the variables that the import has set, as from a .env file; flags still win."""
+    variables = {}
+    if any(app.address is None for app in apps):
+        variables["address"] = "DDQ_ADDRESS"
+    if any(app.access is None for app in apps) or _has_flag(context, *VARIABLES):
+        variables |= VARIABLES
+    changed = {
+        name: value
+        for name, variable in variables.items()
+        if (value := os.environ.get(variable, "")) != before.get(variable, "")
+        and not _has_flag(context, name)
+    }
+    try:
+        if "address" in changed:
+            address = parse_address(changed.pop("address") or DEFAULT_ADDRESS)
+        if changed:
+            loaded = Access.from_environment({VARIABLES[name]: changed[name] for name in changed})
+            access = replace(access, **{name: getattr(loaded, name) for name in changed})
+            token = None if access.token_file else os.environ.get(VARIABLES["token"])
+            access = replace(access, token=token or None)
+    except (AccessError, typer.BadParameter) as error:
+        raise UsageError(f"the application has set an invalid DDQ_ variable: {error}") from None
+    return address, access
+
+
+def _has_flag(context: typer.Context, *parameters: str) -> bool:
+    sources = map(context.get_parameter_source, parameters)
+    return any(source is not None and source.name == "COMMANDLINE" for source in sources)
 
 
 def connect_apps(
@@ -54,15 +99,11 @@ def connect_apps(
     except ValueError as error:
         raise UsageError(str(error)) from None
 
-    def flagged(parameter: str) -> bool:
-        source = context.get_parameter_source(parameter)
-        return source is not None and source.name == "COMMANDLINE"
-
     first = group.apps[0]
     for app in group.apps:
-        if app.address is None or flagged("address"):
+        if app.address is None or _has_flag(context, "address"):
             app.address = address
-        if app.access is None or any(map(flagged, Access.__slots__)):
+        if app.access is None or _has_flag(context, *VARIABLES):
             app.access = access
         app.close()
         _check_same_connection(first, app)
