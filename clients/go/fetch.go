@@ -20,10 +20,12 @@ const (
 
 // fetch leases tasks for the free slots and starts them, until ctx ends or the server rejects the worker.
 func (w *worker) fetch(ctx, polling context.Context) error {
-	var hasFragile bool // the latest poll leased a fragile task, so the next one is likely to
+	// The highest risk in the latest poll. After a restart, the first poll may bring suspects too.
+	expected := onlyAttempt
+	w.heldUntil = time.Now().Add(holdMax)
 	for limit := batchMaxItems; ; {
 		free := w.reserve(ctx, min(limit, w.Concurrency))
-		await(ctx, pauseMax, func() bool { return w.isolation.admits(hasFragile) })
+		await(ctx, pauseMax, func() bool { return w.mayPoll(expected) })
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -35,12 +37,18 @@ func (w *worker) fetch(ctx, polling context.Context) error {
 			<-w.slots
 		}
 		w.jobs.Add(len(leases))
+		expected = spareAttempts
 		for _, l := range leases {
-			w.isolation.count(l.isFragile(), 1)
+			w.isolation.track(w.topic, l.risk(), 1)
+			expected = max(expected, l.risk())
 		}
-		hasFragile = slices.ContainsFunc(leases, lease.isFragile)
 		switch {
-		case ctx.Err() != nil || !w.isolation.admits(hasFragile):
+		case ctx.Err() == nil && w.isolation.isElsewhere(w.topic):
+			w.keepApart(leases)
+			if expected == spareAttempts {
+				limit = batchMaxItems
+			}
+		case ctx.Err() != nil || !w.isolation.admits(expected == fragile):
 			w.giveBack(leases...)
 		case slices.ContainsFunc(leases, lease.isSuspect):
 			limit = w.isolate(ctx, leases)

@@ -33,6 +33,52 @@ func (l lease) isFragile() bool {
 	return l.isSuspect() || (l.Task.Attempt > 1 && isLastAttempt(l.Task))
 }
 
+// A risk says which rounds a task must stay apart from.
+type risk int8
+
+const (
+	spareAttempts risk = iota // a first round of its own topic
+	onlyAttempt               // a first round of any topic
+	fragile                   // every round
+)
+
+func (l lease) risk() risk {
+	switch {
+	case l.isFragile():
+		return fragile
+	case isLastAttempt(l.Task):
+		return onlyAttempt
+	}
+	return spareAttempts
+}
+
+// mayPoll reports whether the worker may lease tasks that probably have this risk.
+func (w *worker) mayPoll(expected risk) bool {
+	return w.isolation.admits(expected == fragile) ||
+		(w.isolation.isElsewhere(w.topic) && (expected == spareAttempts || time.Now().After(w.heldUntil)))
+}
+
+// keepApart gives back the tasks at risk during the pause of another topic, and starts the others.
+func (w *worker) keepApart(leases []lease) {
+	for _, l := range leases {
+		if l.risk() == spareAttempts || w.isolation.admits(l.isFragile()) && !l.isSuspect() {
+			go w.run(l)
+			continue
+		}
+		if time.Since(w.heldUntil) > aloneMax {
+			w.heldUntil = time.Now().Add(holdMax)
+		}
+		switch {
+		case time.Now().Before(w.heldUntil):
+			w.giveBack(l)
+		case l.isSuspect():
+			go w.postpone(l, aloneMax)
+		default:
+			go w.postpone(l, atRiskDelay)
+		}
+	}
+}
+
 // candidates splits the leases into the suspects that may share a round with the first suspect, and
 // the rest. A last attempt shares no round, because another suspect's crash would make its task dead.
 func candidates(leases []lease) (group, rest []lease) {
@@ -53,6 +99,8 @@ func (w *worker) isolate(ctx context.Context, leases []lease) (limit int) {
 	switch size, delay := w.isolation.begin(len(group)); {
 	case size > 0:
 		began := time.Now()
+		w.isolation.narrow(w.topic)
+		w.heldUntil = time.Time{}
 		await(ctx, stopWait, w.giveBack(slices.Concat(group[size:], rest)...))
 		w.runRound(ctx, group[:size])
 		if width := w.isolation.resume(time.Since(began)); !isLastAttempt(group[0].Task) {
@@ -97,7 +145,7 @@ func (w *worker) postpone(l lease, delay time.Duration) {
 	case errors.Is(err, ErrOutcomeUnknown):
 		w.giveBack(l) // Another worker may get the task, so it must not start here.
 	case err == nil || isLost(err):
-		w.settled(l.Task.Id, l.isFragile(), nil)
+		w.settled(l.Task.Id, l.risk(), nil)
 		w.jobs.Done()
 		<-w.slots
 	case delay == othersTurn:

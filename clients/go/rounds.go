@@ -7,12 +7,17 @@ import (
 )
 
 const (
-	// A round pauses other tasks for this long at most; then it excludes only other suspects.
+	// A round pauses its topic for this long at most; then it excludes only other suspects.
 	aloneMax = 10 * time.Second
 	// No pause lasts longer. A worker that stopped waiting sooner would lease tasks only to release them.
 	pauseMax = stopWait + 2*aloneMax
 	// After rounds have paused for aloneMax in total, the tasks behind the suspects run for this long.
 	othersTurn = 3 * time.Second
+	// Another topic waits this long for rounds if its next tasks are probably at risk, because a crash
+	// uses the attempt of a task that is merely leased. Then the worker snoozes such tasks instead.
+	holdMax = 3 * time.Second
+	// The snooze of a last attempt that is no suspect.
+	atRiskDelay = time.Second
 	// So many suspects run one at a time, and then the rounds double.
 	singleRounds = 10
 	// A suspect that arrives this long after the last round comes from another crash.
@@ -30,10 +35,12 @@ type isolation struct {
 	fragile   atomic.Int64 // the fragile leases among them
 
 	mutex    sync.Mutex
-	running  int           // suspects of the current round
-	paused   bool          // the current round keeps other tasks from starting
-	cleared  int           // suspects that ended without a crash
-	spent    time.Duration // the pauses since the last turn of the other tasks
+	running  int              // suspects of the current round
+	paused   bool             // the current round keeps other tasks from starting
+	topic    string           // the topic that the pause is narrowed to, if any
+	spare    map[string]int64 // by topic, the unsettled leases of healthy tasks with attempts to spare
+	cleared  int              // suspects that ended without a crash
+	spent    time.Duration    // the pauses since the last turn of the other tasks
 	turnEnd  time.Time
 	lastSeen time.Time // when the latest suspect ended
 }
@@ -44,6 +51,36 @@ func (s *isolation) count(isFragile bool, change int64) {
 	if isFragile {
 		s.fragile.Add(change)
 	}
+}
+
+// track counts a lease of a topic; see count.
+func (s *isolation) track(topic string, r risk, change int64) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.count(r == fragile, change)
+	if r != spareAttempts {
+		return
+	}
+	if s.spare == nil {
+		s.spare = map[string]int64{}
+	}
+	if s.spare[topic] += change; s.spare[topic] == 0 {
+		delete(s.spare, topic)
+	}
+}
+
+// narrow limits the pause that has just begun to one topic, and to the tasks at risk of the others.
+func (s *isolation) narrow(topic string) {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.topic = topic
+}
+
+// isElsewhere reports whether the current pause belongs to another topic.
+func (s *isolation) isElsewhere(topic string) bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	return s.topic != "" && s.topic != topic
 }
 
 // begin starts a round and its pause, and returns how many of the offered suspects belong to it.
@@ -83,7 +120,7 @@ func (s *isolation) end(hasRun bool) {
 func (s *isolation) resume(pause time.Duration) int {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	s.paused = false
+	s.paused, s.topic = false, ""
 	if s.spent += pause; s.spent >= aloneMax {
 		s.spent, s.turnEnd = 0, time.Now().Add(othersTurn)
 	}
@@ -111,7 +148,13 @@ func (s *isolation) mayRun() bool {
 	if s.cleared > 0 {
 		return int(s.fragile.Load()) == s.running
 	}
-	return int(s.unsettled.Load()) == s.running
+	atRisk := s.unsettled.Load()
+	for topic, count := range s.spare {
+		if topic != s.topic {
+			atRisk -= count
+		}
+	}
+	return int(atRisk) == s.running
 }
 
 // hasEnded reports whether all suspects have left the current round.

@@ -1,6 +1,7 @@
 package ddq
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -90,4 +91,35 @@ func TestAllClientsShareTheIsolation(t *testing.T) {
 	defer first.Close()
 	defer second.Close()
 	equal(t, "shared", first.isolation == second.isolation, true)
+}
+
+func TestARoundWaitsOnlyForItsTopicAndForTasksAtRisk(t *testing.T) {
+	for _, topic := range []string{"reports", "codes"} {
+		for _, r := range []risk{spareAttempts, onlyAttempt, fragile} {
+			var s isolation
+			s.track("reports", fragile, 1)
+			s.begin(1)
+			s.narrow("reports")
+			s.track(topic, r, 1)
+			equal(t, fmt.Sprint(topic, r), s.mayRun(), topic == "codes" && r == spareAttempts)
+		}
+	}
+}
+
+func TestHealthyTasksRunDuringThePauseOfAnotherTopic(t *testing.T) {
+	t.Parallel()
+	client, server := serve(t, Options{}, edited(queue(time.Hour, nil, "last", "healthy"), func(l *ddqv1.LeasedTask) {
+		if l.Task.Id == "last" {
+			l.Task.Attempt, l.Task.RetryPolicy = 2, &ddqv1.RetryPolicy{MaxAttempts: new(uint32(2))}
+		}
+	}))
+	client.isolation.begin(1)
+	client.isolation.narrow("another")
+	started := make(chan string, 2)
+	defer work(t, client, WorkerOptions{}, func(_ context.Context, job *Job) error {
+		started <- job.ID
+		return nil
+	})()
+	eventually(t, "a snooze", func() bool { return len(sent[*ddqv1.SnoozeRequest](server, "Snooze")) == 1 })
+	equal(t, "started", <-started, "healthy")
 }

@@ -26,7 +26,7 @@ const (
 // A pendingAck is a finished task, without its payload.
 type pendingAck struct {
 	ddqv1.BatchAckItem
-	isFragile bool
+	risk risk
 }
 
 // settle reports how a handler ended. If that fails, the lease expires and the task runs again.
@@ -34,7 +34,7 @@ func (w *worker) settle(l lease, r result) {
 	var err error
 	switch {
 	case r.stopped == nil && r.failed == nil:
-		w.acks <- &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken}, l.isFragile()}
+		w.acks <- &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken}, l.risk()}
 		return
 	case errors.Is(r.stopped, ErrLeaseLost):
 		w.log.Warn("stopped the handler", "topic", w.topic, "id", l.Task.Id, "error", r.stopped)
@@ -49,12 +49,12 @@ func (w *worker) settle(l lease, r result) {
 	default:
 		err = w.nack(l, r.failed)
 	}
-	w.settled(l.Task.Id, l.isFragile(), err)
+	w.settled(l.Task.Id, l.risk(), err)
 }
 
 // settled is called once for each lease, with the error of its last request.
-func (w *worker) settled(id string, isFragile bool, err error) {
-	w.isolation.count(isFragile, -1)
+func (w *worker) settled(id string, r risk, err error) {
+	w.isolation.track(w.topic, r, -1)
 	if err != nil {
 		w.log.Warn("could not settle the task; it may run again", "topic", w.topic, "id", id, "error", err)
 	}
@@ -65,7 +65,7 @@ func (w *worker) giveBack(leases ...lease) (finished func() bool) {
 	var count atomic.Int64
 	for _, l := range leases {
 		go func() {
-			w.settled(l.Task.Id, l.isFragile(), w.release(l))
+			w.settled(l.Task.Id, l.risk(), w.release(l))
 			count.Add(1)
 			w.jobs.Done()
 			<-w.slots
@@ -157,6 +157,6 @@ func (w *worker) ack(items []*pendingAck) {
 		return statuses, err
 	})
 	for i, err := range errs {
-		w.settled(items[i].Id, items[i].isFragile, err)
+		w.settled(items[i].Id, items[i].risk, err)
 	}
 }

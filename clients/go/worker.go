@@ -38,6 +38,7 @@ type worker struct {
 	hung       chan struct{} // holds a value for each handler that runs on without a slot
 	acks       chan *pendingAck
 	next       nextHeartbeat
+	heldUntil  time.Time              // see holdMax; used only by fetch
 	jobs       sync.WaitGroup         // counts leases until they are settled or their ack is queued
 	heartbeats atomic.Pointer[Client] // starts as Client; see reconnect
 	running    context.Context        // ends with the grace period

@@ -70,6 +70,7 @@ class Executor:
         self._overtime = asyncio.Event()
         self._max_run_timer = Timer(self._stop_overruns)
         self._tasks = BackgroundTasks(on_failure)
+        self.spawn = self._tasks.spawn
         self.changed = Wakeup()
         self.changed_s = self.last_ended_s = -math.inf
         self.unstarted_count = 0

@@ -71,7 +71,12 @@ class Fetcher:
         self._completer, self._changed = self.executor.completer, self.executor.changed
         self._prefetch = self.executor.prefetch
         self._isolator = Isolator(
-            self.executor, self.deliver, self.release, lambda: self.stopping, self._app_loop
+            self.executor,
+            self.deliver,
+            self.release,
+            lambda: self.stopping,
+            self._app_loop,
+            options.topics,
         )
         self._grace: asyncio.TimerHandle | None = None
         self._failure: BaseException | None = None
@@ -100,6 +105,7 @@ class Fetcher:
             self.stop_now()
             raise
         finally:
+            await self._isolator.join()
             await self._changed.until(lambda: not executor.is_busy or self._completer.is_overtime)
             if self._grace is not None:
                 self._grace.cancel()
@@ -157,12 +163,15 @@ class Fetcher:
         if self._is_blocked:
             await self._changed.until(lambda: self.stopping or not self._is_blocked)
             return
-        if self._isolator.is_paused:
+        # All topics first, or a round in another thread could miss the new stream.
+        self._isolator.fetching = self._options.topics
+        topics = self._isolator.fetching = self._isolator.open_topics
+        if not topics:
             await self._isolator.park()
             return
         self._is_idle = False
         stream = self._client.stream_retrieve(
-            self._options.topics,
+            topics,
             lease=self._options.lease,
             poll=timedelta(seconds=min(self._options.poll_s, self._idle_s or math.inf)),
             on_change=self._changed.set,
@@ -180,9 +189,10 @@ class Fetcher:
                 await self._isolator.isolate(leases)
             else:
                 self.deliver(leases)
-        if stream.failures or self._isolator.awaits_suspects:
+            self._isolator.fetching = ()
+        if stream.failures or self._isolator.awaits_suspects or topics != self._options.topics:
             # An outage is not idleness: no reply has said that nothing is due. Nor is a snooze that
-            # the worker itself has asked for.
+            # the worker itself has asked for, or a paused topic.
             self._active_s = self._loop.time()
         elif self._is_idle and not leases:
             if await self._may_have_ready_tasks():
@@ -200,7 +210,8 @@ class Fetcher:
                     if self._isolator.intercepts(leases) or self._is_age_unknown(leases):
                         return leases
                     self.deliver(leases)
-                if self._jobs_left <= 0 or self._is_blocked or self._isolator.is_paused:
+                has_other_topics = self._isolator.open_topics != self._isolator.fetching
+                if self._jobs_left <= 0 or self._is_blocked or has_other_topics:
                     break
                 self._withdraw_excess_credit(stream)
                 credit = self._missing_credit(stream.credit)
@@ -238,10 +249,12 @@ class Fetcher:
     def _missing_credit(self, open_credit: int) -> int:
         """Return how many more tasks to ask for now."""
         options, held_count, prefetch = self._options, self.executor.held_count, self._prefetch.size
+        if reserved := self._isolator.reserved_count:
+            held_count, prefetch = held_count + reserved, 0
         capacity = options.concurrency + prefetch
         # At most as many again may wait for their results to be confirmed.
         free = min(capacity, 2 * capacity - self._completer.pending_count) - held_count
-        free = int(min(free, self._jobs_left, self._isolator.credit_limit))
+        free = int(min(free, self._jobs_left - reserved, self._isolator.credit_limit))
         missing = max(0, free - open_credit)
         # A request costs the same for one task as for many, so prefetch is refilled in halves.
         can_wait = held_count + open_credit >= options.concurrency

@@ -2,7 +2,8 @@
 
 Such a task costs every task beside it an attempt. They all get the same backoff and meet again, so
 they would die together. Suspects therefore run in rounds: one at a time at first, and in growing
-groups once many have proved harmless. See ADR 022.
+groups once many have proved harmless. Other topics continue, except for their tasks at risk.
+See ADR 022.
 """
 
 from __future__ import annotations
@@ -25,7 +26,12 @@ log = logging.getLogger("ddq.worker")
 FIRST_SUSPECT_ATTEMPT = 3
 """A single crash rarely has a task as its cause, and must not make all retries sequential."""
 ALONE_MAX_S = 10.0
-"""A round pauses other tasks for this long; then it excludes only other suspects."""
+"""A round pauses its topics for this long; then it excludes only other suspects."""
+HOLD_S = 3.0
+"""Another topic waits this long for rounds if its next tasks are probably at risk, because a crash
+uses the attempt of a task that is merely leased. Then the worker snoozes such tasks instead."""
+AT_RISK_DELAY_S = 1.0
+"""The snooze of a last attempt that is no suspect."""
 SINGLE_COUNT = 10
 """This many suspects run one at a time. After them, each round is twice as wide as the last."""
 TURN_SHARE = 0.3
@@ -40,8 +46,7 @@ class _Rounds:
     """The state that the workers of one application share, since a crash ends them all.
 
     Attributes:
-        involved: the workers whose latest delivery had to stay apart from a round.
-        parked: the workers that have closed their streams, and wait for the end of a pause.
+        topics: the topics of the suspects, during the pause.
         pause: held from the beginning of a round until other tasks may start again.
         owner, suspects: the executor of the latest round, and its executions until they have ended.
         cleared_count: the suspects that have ended without harming the process.
@@ -49,9 +54,8 @@ class _Rounds:
     """
 
     def __init__(self) -> None:
-        self.workers: dict[Executor, asyncio.AbstractEventLoop] = {}
-        self.involved: set[Executor] = set()
-        self.parked: set[Executor] = set()
+        self.workers: dict[Executor, Isolator] = {}
+        self.topics: frozenset[str] = frozenset()
         self.pause = threading.Lock()
         self.owner: Executor | None = None
         self.suspects: set[Execution] = set()
@@ -69,9 +73,13 @@ class _Rounds:
         """Whether a suspect of the latest round still has a slot."""
         return self.owner is not None and not self.suspects.isdisjoint(self.owner.held())
 
-    def pauses(self, worker: Executor) -> bool:
-        """Return whether the worker must take no tasks now."""
-        return self.pause.locked() and (not self.cleared_count or worker in self.involved)
+    def protects(self, lease: Lease) -> bool:
+        """Return whether the task is at risk, and so must not run during the pause."""
+        if is_suspect(lease) or _is_last(lease):
+            return True
+        policy = lease.task.retry_policy
+        is_only_attempt = policy is not None and policy.max_attempts == 1
+        return not self.cleared_count and (is_only_attempt or lease.topic in self.topics)
 
     def update(self, now_s: float, paused_s: float = 0.0) -> None:
         """Count a pause, and the suspects of a round that has ended."""
@@ -94,15 +102,18 @@ _rounds_lock = threading.Lock()
 
 
 class Isolator:
-    """Runs suspects for a fetcher whose stream is closed.
+    """Runs the suspects of a fetcher, and tells the fetcher which topics are paused.
 
     Args:
         deliver: counts leases as deliveries, and passes them to the executor.
         release: counts leases as deliveries, and releases them.
         is_stopping: returns whether the worker takes no more tasks.
         app_loop: the application's event loop, whose workers share their rounds.
+        topics: the worker's topics.
 
     Attributes:
+        fetching: the topics whose leases may be on their way; set by the fetcher.
+        reserved_count: the slots to keep free for suspects that are about to start.
         credit_limit: the width of the next round, while more suspects are likely to follow.
     """
 
@@ -113,85 +124,156 @@ class Isolator:
         release: Callable[[Sequence[Lease]], None],
         is_stopping: Callable[[], bool],
         app_loop: asyncio.AbstractEventLoop | None = None,
+        topics: tuple[str, ...] = (),
     ) -> None:
         self._executor = executor
         self._deliver = deliver
         self._release = release
         self._is_stopping = is_stopping
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         with _rounds_lock:
-            self._rounds = _rounds.setdefault(app_loop or self._loop, _Rounds())
+            self._rounds = _rounds.setdefault(app_loop or self.loop, _Rounds())
         self._postponed_until_s = -math.inf
+        self._topics = topics
+        # The topics whose latest delivery had a task at risk.
+        self._involved: set[str] = set()
+        # The topics without a delivery yet. After a restart, they may begin with suspects.
+        self._unseen = {*topics}
+        self._opened_s = self.loop.time()
+        self._held_until_s = dict.fromkeys(topics, self._opened_s + HOLD_S)
+        self._round: asyncio.Task[None] | None = None
+        self._owns_pause = self._is_giving_back = False
+        self.fetching: tuple[str, ...] = ()
+        self.reserved_count = 0
         self.credit_limit = math.inf
 
     def open(self) -> None:
         """Make the rounds of all workers wait for this worker's tasks."""
-        self._rounds.workers[self._executor] = self._loop
+        self._rounds.workers[self._executor] = self
+        self.loop.call_later(HOLD_S + POLL_S, self._executor.changed.set)
 
     def close(self) -> None:
         """Undo ``open``."""
         del self._rounds.workers[self._executor]
-        self._rounds.involved.discard(self._executor)
+
+    @property
+    def open_topics(self) -> tuple[str, ...]:
+        """The topics from which the worker may take tasks now."""
+        if not self._rounds.topics:
+            return self._topics
+        return tuple(topic for topic in self._topics if not self._pauses(topic))
+
+    def _pauses(self, topic: str) -> bool:
+        rounds = self._rounds
+        if topic in rounds.topics:
+            return self._owns_pause or not rounds.cleared_count or topic in self._involved
+        is_risky = topic in self._involved or (topic in self._unseen and not rounds.cleared_count)
+        return is_risky and self.loop.time() < self._held_until_s.get(topic, -math.inf)
 
     @property
     def is_paused(self) -> bool:
-        """Whether another worker's round needs this worker to close its stream and ``park``."""
-        return self._rounds.pauses(self._executor)
+        """Whether a round pauses all topics of this worker, which then has to ``park``."""
+        return not self.open_topics
+
+    @property
+    def is_exposed(self) -> bool:
+        """Whether a task at risk may be on its way to or from the worker. Safe in any thread."""
+        return self._is_giving_back or any(map(self._pauses, self.fetching))
 
     async def park(self) -> None:
         """Wait for the end of the pause."""
-        self._rounds.parked.add(self._executor)
-        try:
-            await self._until(lambda: not self.is_paused, ALONE_MAX_S)
-        finally:
-            self._rounds.parked.remove(self._executor)
+        await self._until(lambda: not self.is_paused, ALONE_MAX_S)
+
+    async def join(self) -> None:
+        """Wait until the pause of this worker's round is over."""
+        if self._round is not None:
+            await asyncio.wait([self._round])
 
     @property
     def awaits_suspects(self) -> bool:
         """Whether suspects that this worker has snoozed are not due yet."""
-        return self._loop.time() < self._postponed_until_s
+        return self.loop.time() < self._postponed_until_s
 
     def intercepts(self, leases: Sequence[Lease]) -> bool:
         """Return whether the leases must go to ``isolate`` instead of the executor."""
         rounds = self._rounds
-        if not leases:
+        if not (rounds.topics or self._involved or self._unseen or has_suspect(leases)):
             return False
-        if has_suspect(leases) or (rounds.pause.locked() and any(map(_is_last, leases))):
-            rounds.involved.add(self._executor)
-            return True
-        rounds.involved.discard(self._executor)
-        return self.is_paused
+        is_at_risk = rounds.protects if rounds.topics else is_suspect
+        at_risk = {lease.topic for lease in leases if is_at_risk(lease)}
+        topics, now_s = {lease.topic for lease in leases}, self.loop.time()
+        self._unseen = self._unseen - topics if now_s < self._opened_s + HOLD_S else set()
+        self._involved = (self._involved - topics) | at_risk
+        for topic in at_risk:
+            if now_s > self._held_until_s.get(topic, -math.inf) + ALONE_MAX_S:
+                self._held_until_s[topic] = now_s + HOLD_S
+                self.loop.call_later(HOLD_S + POLL_S, self._executor.changed.set)
+        return bool(at_risk)
 
     async def isolate(self, leases: list[Lease]) -> None:
-        """Run a round, if one may begin. Leases that go back do not count as deliveries."""
-        rounds, began_s = self._rounds, self._loop.time()
+        """Start a round, if one may begin. Leases that go back do not count as deliveries."""
+        rounds, began_s = self._rounds, self.loop.time()
         suspects = [*filter(is_suspect, leases)]
         if not (suspects and rounds.pause.acquire(blocking=False)):
-            await self._executor.completer.release_all(leases)
+            await self._keep_apart(leases)
             return
-        try:
-            rounds.update(began_s)
-            if not rounds.is_running and began_s >= rounds.turn_until_s:
-                await self._run_round(leases, suspects)
-                rounds.update(self._loop.time(), self._loop.time() - began_s)
-                self.credit_limit = 1 if _is_last(suspects[0]) else rounds.width
-                return
-            delay_s = ALONE_MAX_S * (1 if rounds.is_running else TURN_SHARE)
-        finally:
-            rounds.pause.release()
+        rounds.update(began_s)
+        if not rounds.is_running and began_s >= rounds.turn_until_s:
+            group = suspects[:1]
+            # A crash would make dead letters of all last attempts in a group.
+            if not _is_last(suspects[0]):
+                group = [lease for lease in suspects if not _is_last(lease)][: rounds.width]
+            self._owns_pause, self.reserved_count, self.fetching = True, len(group), ()
+            self.credit_limit = math.inf
+            rounds.topics = frozenset(lease.topic for lease in group)
+            self._round = self._executor.spawn(self._pause_for(leases, group), "ddq round")
+            if rounds.topics.issuperset(self._topics):
+                await self.join()
+            return
+        delay_s = ALONE_MAX_S * (1 if rounds.is_running else TURN_SHARE)
+        rounds.pause.release()
         self.credit_limit = math.inf
         self._deliver([lease for lease in leases if not is_suspect(lease)])
         await asyncio.gather(*[self._postpone(lease, delay_s) for lease in suspects])
 
-    async def _run_round(self, leases: list[Lease], suspects: list[Lease]) -> None:
-        """Start some of the suspects, and return when other tasks may start again."""
+    async def _keep_apart(self, leases: list[Lease]) -> None:
+        """Give back the tasks that must not run during the current pause, and start the others."""
+        rounds, healthy, released, snoozes = self._rounds, [], [], []
+        for lease in leases:
+            if not rounds.protects(lease):
+                healthy.append(lease)
+            elif not rounds.topics or self._pauses(lease.topic):
+                released.append(lease)
+            else:
+                delay_s = ALONE_MAX_S if is_suspect(lease) else AT_RISK_DELAY_S
+                snoozes.append(self._postpone(lease, delay_s))
+        self._deliver(healthy)
+        self._is_giving_back = True
+        try:
+            await asyncio.gather(self._executor.completer.release_all(released), *snoozes)
+        finally:
+            self._is_giving_back = False
+
+    async def _pause_for(self, leases: list[Lease], group: list[Lease]) -> None:
+        """Run a round, and then end its pause."""
+        rounds, began_s = self._rounds, self.loop.time()
+        try:
+            await self._run_round(leases, group)
+            rounds.update(self.loop.time(), self.loop.time() - began_s)
+            self.credit_limit = 1 if _is_last(group[0]) else rounds.width
+        finally:
+            for topic in rounds.topics:
+                self._held_until_s.pop(topic, None)
+            self._owns_pause, self.reserved_count, rounds.topics = False, 0, frozenset()
+            rounds.pause.release()
+            for executor, worker in rounds.workers.copy().items():
+                call_in(worker.loop, executor.changed.set)
+
+    async def _run_round(self, leases: list[Lease], group: list[Lease]) -> None:
+        """Start a group of suspects, and return when other tasks may start again."""
         executor, rounds = self._executor, self._rounds
-        group = suspects[:1]
-        # A crash would make dead letters of all last attempts in a group.
-        if not _is_last(suspects[0]):
-            group = [lease for lease in suspects if not _is_last(lease)][: rounds.width]
         # Sampled now: a reply that has waited would distort the estimate of the store's clock.
-        executor.completer.store_clock.local_expiry_s(group[0], self._loop.time())
+        executor.completer.store_clock.local_expiry_s(group[0], self.loop.time())
         executor.release_prefetched()
         chosen = {*map(id, group)}
         await executor.completer.release_all([each for each in leases if id(each) not in chosen])
@@ -206,17 +288,20 @@ class Isolator:
                 "crashed or froze during its previous attempt",
                 {"topic": suspect.topic, "task": suspect.id},
             )
+        self.reserved_count = 0
         self._deliver(group)
         rounds.owner = executor
         rounds.suspects = {each for each in executor.held() if id(each.job.lease) in chosen}
         await self._until(lambda: not rounds.is_running, ALONE_MAX_S)
 
     async def _wait_for_neighbours(self, timeout_s: float) -> None:
-        """Wait until all tasks are settled; after a cleared suspect, only those at risk."""
+        """Wait until the tasks at risk are settled."""
         rounds, workers = self._rounds, self._rounds.workers.copy()
         # Another thread may be delivering tasks that it checked just before the pause began.
         unaware = workers.keys() - {self._executor}
         reporting = {self._executor, rounds.owner or self._executor}
+        if not rounds.cleared_count:
+            reporting.update(workers)
 
         def notice(executor: Executor) -> None:
             executor.release_prefetched()
@@ -225,34 +310,44 @@ class Isolator:
 
         def are_settled() -> bool:
             # A lease that is still on its way to a worker would lose an attempt too.
-            fetching = rounds.workers.copy().keys() - rounds.parked.copy() - {self._executor}
-            if any(map(rounds.pauses, fetching)):
+            if any(worker.is_exposed for worker in rounds.workers.copy().values()):
                 return False
-            if not rounds.cleared_count:
-                return not any(executor.is_busy for executor in workers)
-            at_risk = [*filter(_holds_task_at_risk, workers)]
+            at_risk = [
+                executor
+                for executor in workers
+                if any(rounds.protects(each.job.lease) for each in executor.held())
+            ]
             reporting.update(at_risk)
-            return not (at_risk or any(each.completer.pending_count for each in reporting))
+            # A worker that continues with other topics soon has new results to report.
+            reporting.difference_update(
+                [
+                    each
+                    for each in reporting
+                    if not (each in at_risk or each.completer.pending_count)
+                ]
+            )
+            return not reporting
 
         for executor in [*unaware]:
-            call_in(workers[executor], notice, executor)
+            call_in(workers[executor].loop, notice, executor)
         await self._until(lambda: not unaware and are_settled(), timeout_s)
 
     async def _until(self, condition: Callable[[], bool], timeout_s: float) -> None:
         """Wait for the condition, a stop or the timeout."""
-        steps = math.ceil(timeout_s / POLL_S) if len(self._rounds.workers) > 1 else 1
-        end_s, changed = self._loop.time() + timeout_s, self._executor.changed
-        for _ in range(steps):
-            is_met = await changed.until(
-                lambda: self._is_stopping() or condition(), timeout_s / steps
+        end_s = self.loop.time() + timeout_s
+        for _ in range(math.ceil(timeout_s / POLL_S)):
+            is_alone = len(self._rounds.workers) == len(self._topics) == 1
+            step_s = end_s - self.loop.time() if is_alone else POLL_S
+            is_met = await self._executor.changed.until(
+                lambda: self._is_stopping() or condition(), step_s
             )
-            if is_met or self._loop.time() >= end_s:
+            if is_met or is_alone or self.loop.time() >= end_s:
                 return
 
     async def _postpone(self, lease: Lease, delay_s: float) -> None:
         # If released, the task would come back at once, ahead of the tasks that can run.
         if await self._executor.completer.postpone(lease, timedelta(seconds=delay_s)):
-            self._postponed_until_s = max(self._postponed_until_s, self._loop.time() + delay_s)
+            self._postponed_until_s = max(self._postponed_until_s, self.loop.time() + delay_s)
         elif self._rounds.is_running:
             # Better to run beside a suspect than to lose the attempt without running.
             self._deliver([lease])
@@ -265,11 +360,6 @@ def _is_last(lease: Lease) -> bool:
     """Return whether this is a last retry. Holding back first attempts could stall a topic."""
     policy = lease.task.retry_policy
     return policy is not None and 1 < lease.attempt == policy.max_attempts
-
-
-def _holds_task_at_risk(executor: Executor) -> bool:
-    """Return whether a task must stay apart from a round, even after suspects were cleared."""
-    return any(_is_last(each.job.lease) or is_suspect(each.job.lease) for each in executor.held())
 
 
 def has_suspect(leases: Iterable[Lease]) -> bool:

@@ -90,3 +90,40 @@ def test_after_the_first_suspect_other_workers_hold_back_only_last_retries(world
     (early_s, _), *_, (late_s, _) = runs(world, "codes")
     assert first_end_s <= early_s < second_end_s
     assert (late_s >= second_end_s) == waits
+
+
+@pytest.fixture(params=["two workers", "one worker"])
+def start_both_topics(request, world):
+    if request.param == "two workers":
+        return lambda: start_two_workers(world)
+    return lambda: world.start({"topics": ("reports", "codes"), "concurrency": 50})
+
+
+@pytest.mark.parametrize(("attempts", "waits"), [(2, False), (1, True)])
+def test_another_topic_waits_only_without_attempts_to_spare(
+    world, start_both_topics, attempts, waits
+):
+    world.enqueue("reports", 1, 8, attempts=2)
+    crash(world, 1, "reports")
+    start_both_topics()
+    world.clock.run(4)
+    for topic in ("reports", "codes"):
+        world.enqueue(topic, 1, attempts=attempts)
+    world.clock.run(0.2)
+    assert (len(runs(world, "reports")), len(runs(world, "codes"))) == (1, not waits)
+    world.clock.run(6)
+    assert (len(runs(world, "reports")), len(runs(world, "codes"))) == (2, 1)
+
+
+def test_healthy_tasks_pass_a_suspect_that_waits_for_another_topic(world, start_both_topics):
+    for topic in ("reports", "codes"):
+        world.enqueue(topic, 1, 9, attempts=2)
+    crash(world, 1, "reports", "codes")
+    start_both_topics()
+    world.clock.run(1)
+    waiting = "codes" if runs(world, "reports") else "reports"
+    world.enqueue(waiting, 3, attempts=2)
+    world.clock.run(2.5)
+    assert len(runs(world, waiting)) == 3
+    world.clock.run(11)
+    assert len(runs(world, waiting)) == 4

@@ -8,6 +8,8 @@ import { atMost } from "./time.js";
 /** A single crash rarely has a task as its cause, and must not make all retries sequential. */
 const FIRST_SUSPECT_ATTEMPT = 3;
 const CHECK_INTERVAL_MS = 5;
+/** The snooze of a last attempt that is no suspect. */
+const AT_RISK_DELAY_MS = 1_000;
 
 /**
  * Runs the tasks that may have crashed or frozen a worker apart from other tasks.
@@ -23,11 +25,15 @@ export class Isolator implements Member {
   #isTaking = false;
   /** The last poll had a suspect or a last retry, so the next one probably has too. */
   #expectsFragile = false;
+  /** The last poll had a last attempt, or there was no poll yet, as after a crash. */
+  #expectsLast = true;
+  #heldUntil = performance.now() + ISOLATION.holdMs;
 
   constructor(
     private readonly executor: Executor,
     private readonly reporter: Reporter,
     private readonly stop: AbortSignal,
+    private readonly topic: string,
   ) {}
 
   /** Poll once, and start the leases or give them back. Return when the worker may take more. */
@@ -37,6 +43,7 @@ export class Isolator implements Member {
     try {
       const leases = await poll(this.#rounds.isTurnOfOthers ? Infinity : this.#pollWidth);
       this.#expectsFragile = leases.some(isFragile);
+      this.#expectsLast = leases.some((lease) => lease.isLastAttempt);
       await this.#deliver(leases);
     } finally {
       this.#isTaking = false;
@@ -48,17 +55,31 @@ export class Isolator implements Member {
   }
 
   isExposed(): boolean {
-    const isProtected = (lease: Lease) => this.#rounds.pauses === "all" || isFragile(lease);
+    const isProtected = (lease: Lease) => this.#isAtRisk(lease);
     return (this.#isTaking && this.#isPaused) || this.executor.leases.some(isProtected);
+  }
+
+  #isAtRisk(lease: Lease): boolean {
+    if (isFragile(lease)) return true;
+    return this.#rounds.pauses === "all" && (!this.#isPauseElsewhere || lease.isLastAttempt);
+  }
+
+  get #isPauseElsewhere(): boolean {
+    return (this.#rounds.topic ?? this.topic) !== this.topic;
   }
 
   get #isPaused(): boolean {
     const { pauses } = this.#rounds;
+    if (this.#isPauseElsewhere) {
+      const isRisky = this.#expectsFragile || (pauses === "all" && this.#expectsLast);
+      return isRisky && performance.now() < this.#heldUntil;
+    }
     return pauses === "all" || (pauses === "fragile" && this.#expectsFragile);
   }
 
   async #deliver(leases: Lease[]): Promise<void> {
     const rounds = this.#rounds;
+    if (this.#isPauseElsewhere && !this.stop.aborted) return this.#keepApart(leases);
     if (this.#isPaused || this.stop.aborted) return this.#release(leases);
     const suspects = leases.filter(isSuspect);
     if (suspects.length && !rounds.isRunning && !rounds.isTurnOfOthers)
@@ -76,11 +97,29 @@ export class Isolator implements Member {
     await (rounds.isRunning ? this.executor.start(kept) : this.#isolate(kept));
   }
 
+  /** Give back the tasks at risk during the pause of another topic, and start the others. */
+  async #keepApart(leases: Lease[]): Promise<void> {
+    const atRisk = leases.filter((lease) => this.#isAtRisk(lease));
+    const healthy = leases.filter((lease) => !this.#isAtRisk(lease));
+    if (healthy.length) this.#pollWidth = Infinity;
+    if (atRisk.length && performance.now() > this.#heldUntil + ISOLATION.aloneMs)
+      this.#heldUntil = performance.now() + ISOLATION.holdMs;
+    if (this.#isPaused) this.#release(atRisk.splice(0));
+    const postponing = atRisk.map((lease) =>
+      this.reporter.postpone(lease, isSuspect(lease) ? ISOLATION.aloneMs : AT_RISK_DELAY_MS),
+    );
+    await this.executor.start(healthy);
+    const isGone = await Promise.all(postponing);
+    // A task that cannot be snoozed would come back at once after a release.
+    await this.executor.start(atRisk.filter((_, at) => !isGone[at]));
+  }
+
   /** Run a round with suspects among these leases, and return when its pause is over. */
   async #isolate(leases: Lease[]): Promise<void> {
     const { executor, reporter } = this;
     const rounds = this.#rounds;
-    rounds.begin();
+    rounds.begin(this.topic);
+    this.#heldUntil = -Infinity;
     const suspects = leases.filter(isSuspect);
     const [first] = suspects;
     // A crash would make dead letters of all last attempts in a group.

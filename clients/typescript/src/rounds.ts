@@ -1,9 +1,12 @@
 /**
- * An object, so that tests can change the values. A round pauses other tasks for at most `aloneMs`.
+ * An object, so that tests can change the values. A round pauses its topic for at most `aloneMs`.
  * When pauses add up to `aloneMs`, the tasks behind the suspects get a turn of `turnMs`. Rounds that
  * are more than `forgetMs` apart belong to different crashes.
+ *
+ * Another topic waits for `holdMs` if its next tasks are probably at risk, because a crash uses the
+ * attempt of a task that is merely leased. Then the worker snoozes such tasks instead.
  */
-export const ISOLATION = { aloneMs: 10_000, turnMs: 3_000, forgetMs: 60_000 };
+export const ISOLATION = { aloneMs: 10_000, turnMs: 3_000, forgetMs: 60_000, holdMs: 3_000 };
 /** Rounds have one suspect until this many are cleared, and then double. */
 const SINGLE_COUNT = 10;
 
@@ -18,6 +21,8 @@ export class Rounds {
   isRunning = false;
   /** The tasks that may not start now. Suspects and last retries are fragile. */
   pauses: "all" | "fragile" | "none" = "none";
+  /** The topic of the pause. In other topics, healthy tasks with attempts to spare continue. */
+  topic: string | undefined;
   #clearedCount = 0;
   #pausedMs = 0;
   #beganAt = 0;
@@ -34,7 +39,8 @@ export class Rounds {
     return performance.now() < this.#turnEndsAt;
   }
 
-  begin(): void {
+  begin(topic?: string): void {
+    this.topic = topic;
     this.#beganAt = performance.now();
     if (this.#beganAt - this.#endedAt > ISOLATION.forgetMs) {
       this.#clearedCount = 0;
@@ -46,6 +52,7 @@ export class Rounds {
 
   endPause(): void {
     this.pauses = "none";
+    this.topic = undefined;
     this.#pausedMs += performance.now() - this.#beganAt;
     if (this.#pausedMs < ISOLATION.aloneMs) return;
     this.#pausedMs = 0;

@@ -124,7 +124,7 @@ class Worker {
     this.#reporter = reporter;
     this.#keeper = new Keeper(connection, topic, settings.leaseDuration);
     this.#executor = new Executor(reporter, this.#keeper, settings, this.#grace.signal);
-    this.#isolator = new Isolator(this.#executor, reporter, settings.stop);
+    this.#isolator = new Isolator(this.#executor, reporter, settings.stop, topic);
     this.#presence = new Presence(connection, topic, settings, this.#executor);
   }
 

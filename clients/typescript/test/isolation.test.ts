@@ -5,7 +5,7 @@ import { until } from "./fake.js";
 import { expired, type Queued, start } from "./queue.js";
 
 // No pause ends by time, however slow the machine is.
-Object.assign(ISOLATION, { aloneMs: 90_000, turnMs: 80_000, forgetMs: 600_000 });
+Object.assign(ISOLATION, { aloneMs: 90_000, turnMs: 80_000, forgetMs: 600_000, holdMs: 0 });
 
 /** Run these tasks after a first suspect, which has narrowed the polls. */
 function afterSuspect(t: TestContext, first: Queued, rest: Queued[], during = () => {}) {
@@ -77,4 +77,17 @@ test("the first suspect pauses other clients, and later ones only their last ret
   await Promise.all([worker.stop(), other.stop()]);
   assert.deepEqual(besideFirst, {});
   assert.deepEqual(other.ends, { early: "ack", plain: "ack", last: "release" });
+});
+
+test("in another topic, a suspect holds back only the tasks at risk", async (t) => {
+  const codes: Queued[] = [];
+  const other = await start(t, codes, () => {}, { topic: "codes" });
+  const worker = await start(t, [expired("report", 3)], async () => {
+    const only = { id: "only", attempt: 1, retryPolicy: { maxAttempts: 1 } };
+    codes.push(expired("mail", 3), only, "healthy");
+    await until(() => Object.keys(other.ends).length === 3);
+  });
+  await until(() => worker.ends.report);
+  await Promise.all([worker.stop(), other.stop()]);
+  assert.deepEqual(other.ends, { mail: "snooze 90", only: "snooze 1", healthy: "ack" });
 });

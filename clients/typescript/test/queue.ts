@@ -16,6 +16,7 @@ import { type Methods, rejection, serve } from "./fake.js";
 export type Queued = string | MessageInitShape<typeof TaskSchema>;
 
 interface Setup extends WorkerOptions {
+  topic?: string;
   methods?: Methods;
   grantMs?: number;
   client?: ClientOptions;
@@ -75,10 +76,10 @@ export async function start(
   handler: Handler<RunningJob>,
   setup: Setup = {},
 ) {
-  const { methods, grantMs, client, ...options } = setup;
+  const { methods, grantMs, client, topic = "jobs", ...options } = setup;
   const served = await queue(t, tasks, { methods, grantMs, client });
   const stopping = new AbortController();
-  const working = served.client.work("jobs", handler, { signal: stopping.signal, ...options });
+  const working = served.client.work(topic, handler, { signal: stopping.signal, ...options });
   const stop = () => {
     stopping.abort();
     return working;
