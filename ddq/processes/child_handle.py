@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +31,7 @@ class Child:
         settled: set when it is ready, or has ended before.
         figures: the metrics that it sent last.
         report: the latest value of each fact that it has reported for the supervisor's Policy.
+        on_request: is called with each request that the process sends to that Policy.
     """
 
     def __init__(
@@ -46,6 +47,7 @@ class Child:
         self.figures: Snapshot = ()
         self.reasons: Mapping[str, str] = {}
         self.report: dict[str, Any] = {}
+        self.on_request: Callable[[dict[str, Any]], None] = lambda _: None
         self.ready_s = 0.0
         self._process = process
         self._writer = writer
@@ -162,6 +164,8 @@ class Child:
             self.settled.set()
         if (limit_s := document.get("exits_within_s")) is not None:
             asyncio.get_running_loop().call_later(limit_s, self._kill_if_running, limit_s)
+        if "request" in document:
+            self.on_request(document["request"])
         self.report |= document.get("report", {})
         self.reasons = document.get("reasons", self.reasons)
         if "metrics" in document:

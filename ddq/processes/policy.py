@@ -28,6 +28,9 @@ class Policy:
         """Return the standard input of a process that is about to start."""
         return shared
 
+    def started(self, child: Child) -> None:
+        """Note a new process, before any of its messages is read."""
+
     def stop(self, child: Child) -> None:
         """Ask a process to stop gracefully."""
         child.signal(signal.SIGTERM)

@@ -163,6 +163,7 @@ class ProcessSupervisor:
             supervised.command, number, options, dies_with_parent=supervised.dies_with_parent
         )
         self._alive.add(child)
+        self._policy.started(child)
         task = asyncio.create_task(self._collect(child), name=f"ddq end of process {number}")
         self._exits[child] = task
         self._collecting.add(task)

@@ -213,6 +213,14 @@ class Completer:
         finally:
             self.settled((job,), verdict)
 
+    def hand_over(self, job: Job, error: str | None) -> None:
+        """Settle a job whose result an observer will send; see ``Observer.adopt``."""
+        verdict = Verdict.RELEASED
+        if error is not None:
+            self._on_error(job, TimeoutError(error))
+            verdict = Verdict.DEAD if job.is_last_attempt else Verdict.NACKED
+        self.settled((job,), verdict)
+
     async def _send_result(
         self, job: Job, outcome: Outcome | None, reason: StopReason | None
     ) -> Verdict:
@@ -233,10 +241,7 @@ class Completer:
         if reason is StopReason.LOST:
             return Verdict.LOST
         if reason in {StopReason.OVERRUN, StopReason.BLOCKED}:
-            limit = job.max_run
-            text = f"the handler ran longer than max_run ({span_text(limit) if limit else 'none'})"
-            if reason is StopReason.BLOCKED:
-                text += BLOCKED_NOTE
+            text = overrun_text(job, reason)
             self._on_error(job, TimeoutError(text))
             return await self._nack(job, text)
         if reason is StopReason.OVERTIME or end is End.STOPPED or self.is_overtime:
@@ -324,6 +329,13 @@ class Completer:
                 raise
             return failed_verdict(job, error)
         return Verdict.DEAD if result.state is TaskState.DEAD else Verdict.NACKED
+
+
+def overrun_text(job: Job, reason: StopReason) -> str:
+    """Return the last error of an attempt that has exceeded max_run."""
+    limit = span_text(job.max_run) if job.max_run else "none"
+    note = BLOCKED_NOTE if reason is StopReason.BLOCKED else ""
+    return f"the handler ran longer than max_run ({limit}){note}"
 
 
 def _log_failure(job: Job, error: BaseException) -> None:

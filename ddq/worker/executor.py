@@ -15,7 +15,7 @@ from typing import Any
 
 from ddq.client import Client, Lease
 from ddq.worker.bridge import Mailbox, Outbox, Reports
-from ddq.worker.completer import STOP_TIMEOUT_S, Completer, StopReason
+from ddq.worker.completer import STOP_TIMEOUT_S, Completer, StopReason, overrun_text
 from ddq.worker.execution import NOT_STARTED, RETURNED, Execution
 from ddq.worker.handlers import Ended, Handlers
 from ddq.worker.heartbeater import Heartbeater
@@ -298,6 +298,8 @@ class Executor:
             raise
         execution.keeps_lease = False
         job.is_given_up = True
+        if cause is not None and not ended.is_set() and self._hand_over(execution, cause):
+            return
         await self.completer.complete(job, execution.outcome, cause)
         while not await wait_for_any(ended, self._overtime, timeout_s=ABANDON_S):
             # Otherwise the retries of one task that hangs would take slot after slot.
@@ -312,6 +314,20 @@ class Executor:
                 for observer in self.observers:
                     observer.hung(execution)
                 return
+
+    def _hand_over(self, execution: Execution, reason: StopReason) -> bool:
+        """Offer a lease to the observers, so that the next attempt waits for the handler's end."""
+        if reason is StopReason.LOST:
+            return False
+        error = None if reason is StopReason.OVERTIME else overrun_text(execution.job, reason)
+        if not any(observer.adopt(execution, error) for observer in self.observers):
+            return False
+        self.completer.hand_over(execution.job, error)
+        if error is not None:
+            self._handlers.replace_thread()
+            for observer in self.observers:
+                observer.hung(execution)
+        return True
 
     async def _request_stop(
         self, execution: Execution, reason: StopReason, ended: asyncio.Event
@@ -338,6 +354,9 @@ class Executor:
             log.warning(
                 "the handler of %(topic)s/%(task)s still runs after it was asked to stop", fields
             )
+            if reason is not StopReason.LOST and any(each.can_adopt for each in self.observers):
+                rest_s = CLEAN_UP_S + ABANDON_S - _clean_up_s(execution)
+                await wait_for_any(ended, self._overtime, timeout_s=rest_s)
         return reason
 
 

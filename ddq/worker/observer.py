@@ -11,6 +11,9 @@ from ddq.worker.handlers import Ended
 class Observer:
     """Receives the events of one worker, in the worker's own thread. The defaults do nothing."""
 
+    can_adopt = False
+    """Whether the observer can end a handler, together with its process; see ``adopt``."""
+
     def opened(self, retire: Callable[[], None]) -> None:
         """Note that the start hooks have run, and that the worker is about to take tasks.
 
@@ -24,8 +27,16 @@ class Observer:
     def ended(self, ends: Sequence[Ended]) -> None:
         """Note executions that have ended, before their slots are used again."""
 
+    def adopt(self, execution: Execution, error: str | None) -> bool:  # noqa: ARG002 - for subclasses
+        """Take over the lease of a handler that does not stop, or return False.
+
+        Args:
+            error: fails the attempt once the handler has ended. With None, the task is released.
+        """
+        return False
+
     def hung(self, execution: Execution) -> None:
-        """Note a handler that still runs, although its attempt was reported some time ago."""
+        """Note a handler that still runs, although its attempt was adopted or reported."""
 
     def closed(self) -> None:
         """Note that the worker has reported its last result. The stop hooks have yet to run."""

@@ -11,6 +11,7 @@ import pytest
 from ddq.cli import main
 from ddq.cli.work.child import Assignment
 from ddq.cli.work.parent import WorkerPolicy
+from ddq.client import TaskState
 from ddq.processes.policy import Exit
 from tests.app.work_command import command, is_running, until
 
@@ -173,3 +174,17 @@ def test_a_removed_working_folder_is_named_as_the_cause(tmp_path, capfd):
         folder.rmdir()
         assert main(["work", "tasks:app"]) == 2
     assert "the working folder was removed" in capfd.readouterr().err
+
+
+@pytest.mark.slow
+def test_a_timed_out_attempt_keeps_its_lease_until_its_processes_have_ended(command):
+    command.enqueue("wait")
+    command.client.enqueue("unruly", b'{"function":"hang_with_thread","arguments":{}}', task_id="a")
+    command.start("tasks:app --processes 1 -c 2 --count 2 --grace 5m")
+    until(lambda: "ignores max_run" in command.errors)
+    assert command.client.get_task("unruly", "a").state is TaskState.LEASED
+    (command.folder / "go").touch()
+    assert "max_run" in until(lambda: command.client.get_task("unruly", "a").last_error)
+    assert not is_running(command.pid("hang"))
+    assert command.status() == 0
+    assert not is_running(command.pid("program"))

@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import time
 from datetime import timedelta
 from pathlib import Path
@@ -64,6 +65,12 @@ def hang():
     start_program()
     say("hang")
     time.sleep(600)
+
+
+@app.task(max_run=timedelta(seconds=2))
+def hang_with_thread():
+    threading.Thread(target=time.sleep, args=[600], daemon=False).start()
+    hang()
 
 
 @app.task(max_run=timedelta(milliseconds=100))

@@ -12,10 +12,12 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
+from ddq.cli.work.adoption import Adoption
 from ddq.cli.work.memory import resident_bytes
+from ddq.client import Access
 from ddq.config import MIB
 from ddq.worker import Worker
 from ddq.worker.execution import NOT_STARTED, Execution
@@ -27,6 +29,8 @@ log = logging.getLogger("ddq.worker")
 STATS_PERIOD_S = 1.0
 EXIT_MARGIN_S = 20.0
 """A child that is being replaced has the grace period plus this time for its hooks and its exit."""
+THREADS_MAX_S = 3.0
+"""How long threads and atexit functions may delay the exit while the parent keeps a lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +61,8 @@ class ParentLink(Observer):
     systemd, which sends SIGTERM to all processes of a service.
     """
 
+    can_adopt = True
+
     def __init__(self, connection: socket.socket, number: int, assignment: Assignment) -> None:
         self.number = number
         self.assignment = assignment
@@ -65,12 +71,17 @@ class ParentLink(Observer):
         self._worker: Worker | None = None
         self._retire: Callable[[], None] = lambda: None
         self._started_count = self._running_count = 0
-        self._is_retiring = self._is_stop_wanted = False
+        self._is_retiring = self._is_stop_wanted = self._has_handed_over = False
+        self._address, self._access = "", Access()
         threading.Thread(target=self._wait_for_stop, name="ddq parent", daemon=True).start()
 
     def loaded(self) -> None:
         """Report that the application was imported."""
         self._report(loaded=True)
+
+    def connects_to(self, address: str, access: Access) -> None:
+        """Note how the parent can reach the worker's server."""
+        self._address, self._access = address, access
 
     def attach(self, worker: Worker) -> None:
         """Follow a worker that is about to run."""
@@ -90,7 +101,9 @@ class ParentLink(Observer):
     def exiting(self, status: int) -> None:
         """Report the command's exit status, which tells an orderly exit from a crash."""
         self._report(status=status, retired=self._is_retiring, **self._stats())
-        if status:
+        if self._has_handed_over:
+            self._send({"exits_within_s": THREADS_MAX_S})
+        elif status:
             self._limit_exit()
 
     def _wait_for_stop(self) -> None:
@@ -134,6 +147,19 @@ class ParentLink(Observer):
             self._is_retiring = True
             self._retire()
 
+    def adopt(self, execution: Execution, error: str | None) -> bool:
+        """Pass a lease to the parent, which reports the attempt after this process has ended."""
+        # A stopping command may be killed before its stop hooks end, so releases must not wait.
+        if error is None and self._is_stop_wanted:
+            return False
+        job, server = execution.job, (self._address, asdict(self._access))
+        lease = job.topic, job.id, job.lease.token.hex(), execution.lease_s, job.deadline_s
+        self._has_handed_over = True
+        # The other tasks and the stop hooks each get the grace period.
+        limit_s = 2 * (self.assignment.grace_s + EXIT_MARGIN_S)
+        self._send({"request": asdict(Adoption(*server, *lease, error)), "exits_within_s": limit_s})
+        return True
+
     def hung(self, execution: Execution) -> None:
         """Stop, since only the exit of the process ends this handler."""
         log.error(
@@ -148,7 +174,7 @@ class ParentLink(Observer):
         """Make sure that a stop hook or a leftover thread cannot prevent the replacement."""
         limit = self.assignment.max_jobs
         self._is_retiring |= limit is not None and self._started_count >= limit
-        self._report(drained=not self._running_count, **self._stats())
+        self._report(drained=not (self._running_count or self._has_handed_over), **self._stats())
         if self._is_retiring:
             self._limit_exit()
 
@@ -169,7 +195,7 @@ class ParentLink(Observer):
     # In any thread
 
     def _limit_exit(self) -> None:
-        if not self._is_stop_wanted:
+        if self._has_handed_over or not self._is_stop_wanted:
             self._send({"exits_within_s": self.assignment.grace_s + EXIT_MARGIN_S})
 
     def _stats(self) -> dict[str, Any]:

@@ -212,6 +212,7 @@ def work(
     add_fallback("ddq: %(message)s")
     if parent:
         parent.loaded()
+        parent.connects_to(address, access)
         count, name = parent.assignment.max_jobs, name and f"{name}/{parent.number}"
     options = {
         "concurrency": concurrency,

@@ -8,9 +8,11 @@ import signal
 import sys
 from collections.abc import Callable
 from dataclasses import asdict, replace
+from typing import Any
 
 from ddq.cli.exits import CommandError, ExitCode
 from ddq.cli.signals import stopping
+from ddq.cli.work.adoption import Adoption
 from ddq.cli.work.child import Assignment
 from ddq.cli.work.watchdog import EXIT_MAX_S
 from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
@@ -40,6 +42,8 @@ class WorkerPolicy(Policy):
             if count is not None
         }
         self._is_stopping = False
+        self._gone: dict[int, asyncio.Event] = {}
+        self._adoptions: set[asyncio.Task[None]] = set()
         self.stats: WorkerStats | None = None
         self.status = 0
 
@@ -49,6 +53,21 @@ class WorkerPolicy(Policy):
         assignment = replace(self._assignment, max_jobs=min(limits, default=None))
         self._assignment = replace(self._assignment, announces=False)
         return json.dumps(asdict(assignment)).encode()
+
+    def started(self, child: Child) -> None:
+        """Keep the leases that the child hands over."""
+        gone = self._gone[child.number] = asyncio.Event()
+
+        def adopt(request: dict[str, Any]) -> None:
+            task = asyncio.create_task(Adoption(**request).keep(child, gone), name="ddq adoption")
+            self._adoptions.add(task)
+            task.add_done_callback(self._adoptions.discard)
+
+        child.on_request = adopt
+
+    async def join(self) -> None:
+        """Wait until the results of the adopted leases are reported."""
+        await asyncio.gather(*self._adoptions)
 
     def stop(self, child: Child) -> None:
         """Request a graceful stop; see ParentLink."""
@@ -66,6 +85,8 @@ class WorkerPolicy(Policy):
         if child.info is not None and not child.report.get("drained"):
             # The subprocess of an unfinished task would run beside the task's next attempt.
             child.kill_session()
+        if gone := self._gone.pop(child.number, None):
+            gone.set()
         self._add_stats(child)
         kind = self._classify(child)
         if child.info is not None and kind is not Exit.FATAL:
@@ -121,7 +142,10 @@ async def supervise(
     supervised = Supervised(_COMMAND, b"", processes, None, EXIT_MAX_S, dies_with_parent=True)
     try:
         with stopping(stop.set, ignores_echo=True):
-            await ProcessSupervisor(supervised, policy).run(stop, lambda _: None)
+            try:
+                await ProcessSupervisor(supervised, policy).run(stop, lambda _: None)
+            finally:
+                await policy.join()
     except ChildFailedError as error:
         return error.status
     except ChildKilledError as error:
