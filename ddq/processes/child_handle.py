@@ -57,7 +57,13 @@ class Child:
 
     @classmethod
     async def start(
-        cls, command: Sequence[str], number: int, options: bytes, *, dies_with_parent: bool = False
+        cls,
+        command: Sequence[str],
+        number: int,
+        options: bytes,
+        *,
+        dies_with_parent: bool = False,
+        descriptors: Sequence[int] = (),
     ) -> Child:
         """Starts a process; it is given its number and the descriptor of its connection.
 
@@ -66,6 +72,7 @@ class Child:
                 machine can read: the store's password may be among them.
             dies_with_parent: Linux kills the process when the calling thread exits, so call this
                 in the main thread.
+            descriptors: further open files that the process inherits.
         """
         if dies_with_parent:
             command = launched(command)
@@ -75,7 +82,7 @@ class Child:
                 process = await asyncio.create_subprocess_exec(
                     *command, str(number), str(theirs.fileno()),
                     stdin=asyncio.subprocess.PIPE,
-                    pass_fds=(theirs.fileno(),),
+                    pass_fds=(theirs.fileno(), *descriptors),
                     # Ctrl-C is for the parent, which passes it on: it would count twice.
                     # The launcher starts a session by itself.
                     start_new_session=not dies_with_parent,

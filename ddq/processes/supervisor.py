@@ -51,6 +51,7 @@ class Supervised:
         stop_s: from SIGTERM to SIGKILL, in seconds; None: no limit.
         hurry_s: from the second signal to SIGKILL; None: HURRY_S.
         dies_with_parent: whether the processes are killed with their parent, instead of draining.
+        descriptors: open files that the processes inherit.
     """
 
     command: Sequence[str]
@@ -59,6 +60,7 @@ class Supervised:
     stop_s: float | None
     hurry_s: float | None = None
     dies_with_parent: bool = False
+    descriptors: Sequence[int] = ()
 
 
 class ProcessSupervisor:
@@ -160,7 +162,11 @@ class ProcessSupervisor:
         supervised = self._supervised
         options = self._policy.options(number, supervised.options)
         child = await Child.start(
-            supervised.command, number, options, dies_with_parent=supervised.dies_with_parent
+            supervised.command,
+            number,
+            options,
+            dies_with_parent=supervised.dies_with_parent,
+            descriptors=supervised.descriptors,
         )
         self._alive.add(child)
         self._policy.started(child)
@@ -359,6 +365,12 @@ class ProcessSupervisor:
             )
             child.signal(signal.SIGKILL)
             await child.ended()
+
+
+def describe_exit(child: Child) -> str:
+    """Name a process that has exited, and its signal or exit status."""
+    assert child.status is not None
+    return f"{_name(child)} {_end(child.status)}"
 
 
 def _name(child: Child) -> str:

@@ -19,7 +19,7 @@ from ddq.config import LIMITS
 from ddq.durations import span_text
 from ddq.errors import DdqError, InvalidArgument, LeaseLost, NotFound, OutcomeUnknown, SnoozeLimit
 from ddq.telemetry.logs import escaping_logger
-from ddq.worker.execution import BLOCKED_NOTE, End, Outcome, error_report, error_text
+from ddq.worker.execution import BLOCKED_NOTE, End, Outcome, error_report, error_text, task_label
 from ddq.worker.heartbeater import REQUEST_MAX_S, StoreClock
 from ddq.worker.job import DeadLetter, Job, Retry, Snooze, Verdict
 from ddq.worker.options import WorkerOptions
@@ -218,7 +218,7 @@ class Completer:
         verdict = Verdict.RELEASED
         if error is not None:
             self._on_error(job, TimeoutError(error))
-            verdict = Verdict.DEAD if job.is_last_attempt else Verdict.NACKED
+            verdict = _dead(job) if job.is_last_attempt else Verdict.NACKED
         self.settled((job,), verdict)
 
     async def _send_result(
@@ -328,7 +328,7 @@ class Completer:
             if delay is not None and isinstance(error, InvalidArgument):
                 raise
             return failed_verdict(job, error)
-        return Verdict.DEAD if result.state is TaskState.DEAD else Verdict.NACKED
+        return _dead(job) if result.state is TaskState.DEAD else Verdict.NACKED
 
 
 def overrun_text(job: Job, reason: StopReason) -> str:
@@ -336,6 +336,20 @@ def overrun_text(job: Job, reason: StopReason) -> str:
     limit = span_text(job.max_run) if job.max_run else "none"
     note = BLOCKED_NOTE if reason is StopReason.BLOCKED else ""
     return f"the handler ran longer than max_run ({limit}){note}"
+
+
+def _dead(job: Job) -> Verdict:
+    """Log that a failure was the task's last, and return the verdict."""
+    log.warning(
+        "%(label)s is dead after attempt %(attempt)d, and will not be retried; see `ddq dead`",
+        {
+            "label": task_label(job.topic, job.id, job.payload),
+            "topic": job.topic,
+            "task": job.id,
+            "attempt": job.attempt,
+        },
+    )
+    return Verdict.DEAD
 
 
 def _log_failure(job: Job, error: BaseException) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import math
+import re
 import threading
 import time
 import traceback
@@ -16,6 +17,9 @@ from ddq.worker.job import DeadLetter, Job, Retry, Snooze
 BLOCKED_NOTE = "\nthe event loop was blocked, by this task or another"
 """Ends the last error of an attempt that may not be to blame for exceeding max_run. Workers of all
 versions look for this text."""
+
+_CALL = re.compile(rb'\{\s*"function"\s*:\s*"([^"]{1,200})"')
+"""The start of a payload that an App has enqueued."""
 
 _LOCK = threading.Lock()
 """Decides the race between ``begin`` and ``withdraw``, for all executions."""
@@ -112,6 +116,12 @@ NOT_STARTED = Outcome(End.NOT_STARTED)
 def raised(error: BaseException) -> Outcome:
     """Return the outcome of a handler that raised ``error``."""
     return Outcome(End.RAISED, error)
+
+
+def task_label(topic: str, task_id: str, payload: bytes) -> str:
+    """Name a task for the log, with its function if the payload begins like a call."""
+    call = _CALL.match(payload)
+    return f"{topic}/{task_id}" + (f" ({call[1].decode(errors='replace')})" if call else "")
 
 
 def error_report(error: BaseException) -> str:

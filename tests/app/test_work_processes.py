@@ -1,5 +1,6 @@
 """ddq work --processes."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -188,3 +189,26 @@ def test_a_timed_out_attempt_keeps_its_lease_until_its_processes_have_ended(comm
     assert not is_running(command.pid("hang"))
     assert command.status() == 0
     assert not is_running(command.pid("program"))
+
+
+@pytest.mark.slow
+def test_the_application_logs_a_crash_and_a_last_failure(command):
+    with (command.folder / "tasks.py").open("a") as file:
+        file.write('import logging; logging.basicConfig(filename="log")')
+    command.enqueue("plain", "segfault", "fail")
+    command.start("tasks:app --processes 1 --count 3")
+    assert command.status() == 0
+    log = (command.folder / "log").read_text()
+    assert "killed by SIGSEGV while it ran unruly/" in log
+    assert "(segfault)" in log
+    assert "(plain)" not in log
+    assert "(fail) is dead" in log
+    assert " in segfault\n" in command.errors
+
+
+async def test_a_child_that_hangs_in_its_import_is_reported(monkeypatch, caplog):
+    monkeypatch.setattr("ddq.cli.work.parent.SLOW_START_S", 0)
+    child = SimpleNamespace(number=1, pid=7, report={}, settled=asyncio.Event())
+    WorkerPolicy(Assignment([], 0), 1, None).started(child)
+    await asyncio.sleep(0.001)
+    assert "process 1 (pid 7) is still importing the application" in caplog.text

@@ -3,6 +3,7 @@
 import ctypes
 import os
 import re
+import resource
 import subprocess
 import sys
 import threading
@@ -51,6 +52,17 @@ def crash():
     start_program()
     say("crash")
     os._exit(0)
+
+
+@app.task
+def segfault():
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    ctypes.string_at(0)
+
+
+@app.task
+def fail():
+    raise ValueError
 
 
 @app.task

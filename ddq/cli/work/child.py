@@ -17,6 +17,7 @@ from typing import Any
 
 from ddq.cli.work.adoption import Adoption
 from ddq.cli.work.memory import resident_bytes
+from ddq.cli.work.task_board import TaskBoard
 from ddq.client import Access
 from ddq.config import MIB
 from ddq.worker import Worker
@@ -29,6 +30,8 @@ log = logging.getLogger("ddq.worker")
 STATS_PERIOD_S = 1.0
 EXIT_MARGIN_S = 20.0
 """A child that is being replaced has the grace period plus this time for its hooks and its exit."""
+SLOW_START_S = 30.0
+"""A child that is not ready after this time is reported, and prints its stacks."""
 THREADS_MAX_S = 3.0
 """How long threads and atexit functions may delay the exit while the parent keeps a lease."""
 
@@ -43,6 +46,8 @@ class Assignment:
         reports_starts: whether --count needs the number of handlers even if the child crashes.
         announces: whether the child prints the lines with which the command starts.
         has_predecessor: an earlier child has worked, so a proxy's 404 is an outage.
+        board_fd: the file of the TaskBoard.
+        crashes: the crashes of earlier children, for the application's log.
     """
 
     arguments: list[str]
@@ -52,6 +57,8 @@ class Assignment:
     reports_starts: bool = False
     announces: bool = False
     has_predecessor: bool = False
+    board_fd: int | None = None
+    crashes: Sequence[str] = ()
 
 
 class ParentLink(Observer):
@@ -73,6 +80,11 @@ class ParentLink(Observer):
         self._started_count = self._running_count = 0
         self._is_retiring = self._is_stop_wanted = self._has_handed_over = False
         self._address, self._access = "", Access()
+        board_fd = assignment.board_fd
+        self._board = Observer() if board_fd is None else TaskBoard(board_fd, number)
+        self._slow_start = threading.Timer(SLOW_START_S, faulthandler.dump_traceback, [2])
+        self._slow_start.daemon = True
+        self._slow_start.start()
         threading.Thread(target=self._wait_for_stop, name="ddq parent", daemon=True).start()
 
     def loaded(self) -> None:
@@ -86,7 +98,7 @@ class ParentLink(Observer):
     def attach(self, worker: Worker) -> None:
         """Follow a worker that is about to run."""
         self._worker = worker
-        worker.observers.append(self)
+        worker.observers += self, self._board
         if self.assignment.has_predecessor:
             worker._client._route.has_worked = True  # noqa: SLF001 - no option for applications
         if self._is_stop_wanted:
@@ -120,6 +132,10 @@ class ParentLink(Observer):
     def opened(self, retire: Callable[[], None]) -> None:
         """Report that the child is ready."""
         self._retire = retire
+        self._slow_start.cancel()
+        # Only now, since a start hook may set up the logging.
+        for crash in self.assignment.crashes:
+            log.error("this process replaces a crashed worker: %(crash)s", {"crash": crash})
         self._send({"ready": {}})
         self._report_periodically()
         if used_bytes := self._excessive_bytes():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import functools
 import os
 import shlex
@@ -206,6 +207,8 @@ def work(
         raise typer.Exit(guarded(supervise(assignment, processes, count, summarize)))
     if names_app:
         leave_process_1()
+        if not faulthandler.is_enabled():
+            faulthandler.enable(2)
         # Before add_fallback, so that the application's own logging setup wins.
         app, address, access = load_apps(topics, ctx, address, access)
         topics = app.topics

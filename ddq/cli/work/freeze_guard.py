@@ -55,7 +55,7 @@ class FreezeGuard(Observer):
         stack.enter_context(self._signals).setblocking(False)
         self._loop_fd = signal.set_wakeup_fd(-1)
         signal.set_wakeup_fd(self._loop_fd)
-        with theirs, _anonymous_file() as file:
+        with theirs, anonymous_file() as file:
             file.truncate(BEAT.size + LIMITS.size)
             self._shared = mmap.mmap(file.fileno(), 0)
             self._publish()
@@ -153,7 +153,8 @@ class FreezeGuard(Observer):
         self._shared[BEAT.size :] = LIMITS.pack(first_s, last_s, self._lease_s)
 
 
-def _anonymous_file() -> IO[bytes]:
+def anonymous_file() -> IO[bytes]:
+    """Return a file without a name, for memory that processes share."""
     # A container may have no writable folder.
     if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("ddq"), "r+b")

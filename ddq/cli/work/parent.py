@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import signal
 import sys
 from collections.abc import Callable
@@ -13,17 +14,23 @@ from typing import Any
 from ddq.cli.exits import CommandError, ExitCode
 from ddq.cli.signals import stopping
 from ddq.cli.work.adoption import Adoption
-from ddq.cli.work.child import Assignment
+from ddq.cli.work.child import SLOW_START_S, Assignment
+from ddq.cli.work.freeze_guard import anonymous_file
+from ddq.cli.work.task_board import BOARD_BYTES, take_tasks
 from ddq.cli.work.watchdog import EXIT_MAX_S
 from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
 from ddq.processes.child_handle import Child
 from ddq.processes.policy import Exit, Policy
+from ddq.processes.supervisor import describe_exit
 from ddq.worker import Verdict, WorkerStats
+
+log = logging.getLogger("ddq.worker")
 
 # The argument `work` keeps gRPC's fork support on; see ddq/cli/__init__.py.
 _COMMAND = (sys.executable, "-P", "-m", "ddq.cli.work_process", "work")
 _LASTING_ERRORS = frozenset({ExitCode.USAGE, ExitCode.DENIED})
 _SIGNAL_STATUS = 128
+_CRASHES_MAX_COUNT = 10
 
 
 class WorkerPolicy(Policy):
@@ -42,6 +49,7 @@ class WorkerPolicy(Policy):
             if count is not None
         }
         self._is_stopping = False
+        self._crashes: dict[int, list[str]] = {}
         self._gone: dict[int, asyncio.Event] = {}
         self._adoptions: set[asyncio.Task[None]] = set()
         self.stats: WorkerStats | None = None
@@ -50,12 +58,16 @@ class WorkerPolicy(Policy):
     def options(self, number: int, shared: bytes) -> bytes:  # noqa: ARG002 - see Policy
         """Return a child's Assignment."""
         limits = filter(None, (self._assignment.max_jobs, self._jobs_left.get(number)))
-        assignment = replace(self._assignment, max_jobs=min(limits, default=None))
+        assignment = replace(
+            self._assignment,
+            max_jobs=min(limits, default=None),
+            crashes=self._crashes.get(number, ()),
+        )
         self._assignment = replace(self._assignment, announces=False)
         return json.dumps(asdict(assignment)).encode()
 
     def started(self, child: Child) -> None:
-        """Keep the leases that the child hands over."""
+        """Keep the leases that the child hands over, and report a slow start."""
         gone = self._gone[child.number] = asyncio.Event()
 
         def adopt(request: dict[str, Any]) -> None:
@@ -64,6 +76,7 @@ class WorkerPolicy(Policy):
             task.add_done_callback(self._adoptions.discard)
 
         child.on_request = adopt
+        asyncio.get_running_loop().call_later(SLOW_START_S, _report_slow_start, child)
 
     async def join(self) -> None:
         """Wait until the results of the adopted leases are reported."""
@@ -87,6 +100,7 @@ class WorkerPolicy(Policy):
             child.kill_session()
         if gone := self._gone.pop(child.number, None):
             gone.set()
+        self._report_crash(child)
         self._add_stats(child)
         kind = self._classify(child)
         if child.info is not None and kind is not Exit.FATAL:
@@ -101,6 +115,24 @@ class WorkerPolicy(Policy):
             if self._jobs_left[child.number] <= 0:
                 return Exit.FINISHED
         return kind
+
+    def _report_crash(self, child: Child) -> None:
+        """Log a crash, and keep it for the replacement, which has the application's logging."""
+        if (board_fd := self._assignment.board_fd) is None:
+            return
+        tasks, crashes = (
+            take_tasks(board_fd, child.number),
+            self._crashes.setdefault(child.number, []),
+        )
+        if child.info is not None:
+            crashes.clear()
+        if "status" in child.report:
+            return
+        crash = f"{describe_exit(child)} while it ran {', '.join(tasks) or 'no task'}"
+        if tasks:
+            log.error("%(crash)s", {"crash": crash})
+        if len(crashes) < _CRASHES_MAX_COUNT:
+            crashes.append(crash)
 
     def _classify(self, child: Child) -> Exit:
         report = child.report
@@ -129,6 +161,21 @@ class WorkerPolicy(Policy):
             stats.verdicts[Verdict(name)] += count
 
 
+def _report_slow_start(child: Child) -> None:
+    if child.settled.is_set():
+        return
+    step = (
+        "connecting or running its start hooks"
+        if child.report.get("loaded")
+        else "importing the application"
+    )
+    log.warning(
+        "process %(number)d (pid %(pid)d) is still %(step)s after %(after_s)g s, and takes no "
+        "tasks; look for the cause in its stacks on stderr",
+        {"number": child.number, "pid": child.pid, "step": step, "after_s": SLOW_START_S},
+    )
+
+
 async def supervise(
     assignment: Assignment,
     processes: int,
@@ -137,11 +184,22 @@ async def supervise(
 ) -> int:
     """Run workers in child processes until they finish or are stopped; return the exit status."""
     processes = min(processes, count or processes)
+    board = anonymous_file()
+    board.truncate(processes * BOARD_BYTES)
+    assignment = replace(assignment, board_fd=board.fileno())
     policy, stop = WorkerPolicy(assignment, processes, count), asyncio.Event()
     # As in a single process, only the second signal limits the time of the stop hooks.
-    supervised = Supervised(_COMMAND, b"", processes, None, EXIT_MAX_S, dies_with_parent=True)
+    supervised = Supervised(
+        _COMMAND,
+        b"",
+        processes,
+        None,
+        EXIT_MAX_S,
+        dies_with_parent=True,
+        descriptors=[board.fileno()],
+    )
     try:
-        with stopping(stop.set, ignores_echo=True):
+        with board, stopping(stop.set, ignores_echo=True):
             try:
                 await ProcessSupervisor(supervised, policy).run(stop, lambda _: None)
             finally:
