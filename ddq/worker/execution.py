@@ -127,11 +127,14 @@ def task_label(topic: str, task_id: str, payload: bytes) -> str:
 def error_report(error: BaseException) -> str:
     """Return the task's last error: ``error_text``, then the end of the traceback that fits."""
     text = error_text(error)
-    if isinstance(error, Retry | DeadLetter) or error.__traceback__ is None:
+    if isinstance(error, Retry | DeadLetter) or not (
+        error.__traceback__ or "__notes__" in vars(error)
+    ):
         return text
     try:
         # The first frame is the worker's.
-        parts = traceback.format_exception(type(error), error, error.__traceback__.tb_next)
+        frames = error.__traceback__ and error.__traceback__.tb_next
+        parts = traceback.format_exception(type(error), error, frames)
     except BaseException:  # noqa: BLE001 - the handler's class may do anything
         return text
     if parts[-1].endswith(f"{text}\n"):

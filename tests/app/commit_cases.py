@@ -90,12 +90,12 @@ def test_a_task_is_retried_only_if_that_can_help(
         await sync_to_async(step)()
 
     async def reject(*_, **__):
-        raise next(left)("no")
+        return [next(left)("no")]
 
     if kind == "middleware":
         app.middleware(lambda _: transaction.atomic())
     app.task(step_async if kind == "async" else step).options(task_id="a").enqueue()
-    monkeypatch.setattr(Client, "enqueue", reject)
+    monkeypatch.setattr("ddq.deferred.series.send_step", reject)
     assert ddq_queue.run(app, raise_errors=False) == {"a": verdict}
     last_error = ddq_queue.client.get_task("shop", "a").last_error
     assert failures[-1].__name__ in last_error
