@@ -168,12 +168,13 @@ class ParentLink(Observer):
         # A stopping command may be killed before its stop hooks end, so releases must not wait.
         if error is None and self._is_stop_wanted:
             return False
-        job, server = execution.job, (self._address, asdict(self._access))
+        job = execution.job
         lease = job.topic, job.id, job.lease.token.hex(), execution.lease_s, job.deadline_s
+        adoption = Adoption(self._address, asdict(self._access), *lease, error)
         self._has_handed_over = True
         # The other tasks and the stop hooks each get the grace period.
         limit_s = 2 * (self.assignment.grace_s + EXIT_MARGIN_S)
-        self._send({"request": asdict(Adoption(*server, *lease, error)), "exits_within_s": limit_s})
+        self._send({"request": asdict(adoption), "exits_within_s": limit_s})
         return True
 
     def hung(self, execution: Execution) -> None:
