@@ -44,4 +44,13 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
-CHANGES: tuple[Change, ...] = ()
+CHANGES: tuple[Change, ...] = (
+    Change(
+        "tests/app/test_on_commit.py::test_failures_and_batches_of_commits",
+        "A taken id at a commit is only logged, as in 0.5.0: a retry repeats the transaction.",
+        (
+            ("tests/app/commit_cases.py", "Verdict.NACKED", "Verdict.ACKED"),
+            ("tests/app/commit_cases.py", '"TaskIdConflict" in', '"TaskIdConflict" not in'),
+        ),
+    ),
+)
