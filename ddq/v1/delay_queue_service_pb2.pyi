@@ -469,7 +469,8 @@ class RetrieveRequest(_message.Message):
     attempt: Global___RetrieveAttempt.ValueType
     """Whether this request_id was sent before. With several shards or topics,
     this saves the server a query of every shard. Set it in every attempt of a
-    request or in none, and leave it unset if a proxy may repeat the request.
+    request or in none. A proxy may repeat a first attempt: the copy gets the
+    same leases if the store answers promptly, except from servers of 0.6.0.
     Servers up to 0.5.0 ignore this field.
     """
     prefetch: _builtins.bool

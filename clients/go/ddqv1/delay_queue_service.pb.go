@@ -755,7 +755,8 @@ type RetrieveRequest struct {
 	WorkerId string `protobuf:"bytes,8,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
 	// Whether this request_id was sent before. With several shards or topics,
 	// this saves the server a query of every shard. Set it in every attempt of a
-	// request or in none, and leave it unset if a proxy may repeat the request.
+	// request or in none. A proxy may repeat a first attempt: the copy gets the
+	// same leases if the store answers promptly, except from servers of 0.6.0.
 	// Servers up to 0.5.0 ignore this field.
 	Attempt RetrieveAttempt `protobuf:"varint,9,opt,name=attempt,proto3,enum=ddq.v1.RetrieveAttempt" json:"attempt,omitempty"`
 	// Set this if the tasks may have to wait for a free slot, so that a crash

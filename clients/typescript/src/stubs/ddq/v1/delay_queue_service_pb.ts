@@ -410,7 +410,8 @@ export type RetrieveRequest = Message<"ddq.v1.RetrieveRequest"> & {
   /**
    * Whether this request_id was sent before. With several shards or topics,
    * this saves the server a query of every shard. Set it in every attempt of a
-   * request or in none, and leave it unset if a proxy may repeat the request.
+   * request or in none. A proxy may repeat a first attempt: the copy gets the
+   * same leases if the store answers promptly, except from servers of 0.6.0.
    * Servers up to 0.5.0 ignore this field.
    *
    * @generated from field: ddq.v1.RetrieveAttempt attempt = 9;
