@@ -8,6 +8,7 @@ import math
 import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -76,6 +77,10 @@ CHANNEL_OPTIONS: tuple[tuple[str, int], ...] = (
 _CLOSED = replace(
     transport_failure(grpc.StatusCode.CANCELLED, "the client was closed"), repeatable=False
 )
+
+
+overdue_handler: ContextVar[Callable[[], None] | None] = ContextVar("overdue_handler", default=None)
+"""Starts a retry beside the current attempt. Without a handler, an overdue attempt fails."""
 
 
 def _replaced() -> Failure:
@@ -211,7 +216,6 @@ class Connection:
         metadata: Metadata | None,
         *,
         probes: bool = True,
-        on_overdue: Callable[[], None] | None = None,
     ) -> Any:
         """Make one attempt after ready(), and return the response.
 
@@ -221,7 +225,6 @@ class Connection:
 
         Args:
             probes: False for a call whose slowness must not affect the others.
-            on_overdue: called when a retry should start. Without it, the attempt fails then.
 
         Raises:
             AttemptFailedError: it failed.
@@ -229,7 +232,7 @@ class Connection:
         channel, move = self._channel, asyncio.timeout(None)
         size_bytes = request.ByteSize()
         self._in_flight_bytes += size_bytes
-        on_overdue = on_overdue or partial(move.reschedule, 0)
+        on_overdue = overdue_handler.get() or partial(move.reschedule, 0)
         stop_timers = self._watch(request, timeout_s, on_overdue)
         if not probes:
             stop_timers()

@@ -22,7 +22,7 @@ from ddq.client.codec.batch import Item, item_results
 from ddq.client.rpc.attempt_limit import AttemptLimits
 from ddq.client.rpc.clock import SystemTiming, Timing, store_time_ms
 from ddq.client.rpc.coalesce import Coalescer
-from ddq.client.rpc.connection import Connection
+from ddq.client.rpc.connection import Connection, overdue_handler
 from ddq.client.rpc.hedge import Hedge, OnOverdue
 from ddq.client.rpc.items import ItemRpc, V, raise_shared_error, split
 from ddq.client.rpc.methods import EXTEND, RETRIEVE, Rpc
@@ -380,13 +380,14 @@ class Invoker:
         ) as (span, metadata):
             timeout_s = max(ATTEMPT_MIN_S, timeout_s - await self._connection.ready(timeout_s))
             sent_s = self._timing.monotonic_s()
+            overdue_handler.set(on_overdue)
             try:
-                reply: A | None = await self._connection.call(
-                    method, request, timeout_s, metadata, on_overdue=on_overdue
-                )
+                reply: A | None = await self._connection.call(method, request, timeout_s, metadata)
             except AttemptFailedError as failed:
                 failed.failure = self._route.classify(failed.failure)
                 raise
+            finally:
+                overdue_handler.set(None)
             if reply is None:
                 # gRPC's value for bytes that it could not parse.
                 raise AttemptFailedError(unreadable_reply())
