@@ -9,17 +9,31 @@ import asyncio
 import logging
 import signal
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 from ddq.client import Access, AccessError, Client, LeaseRef
 from ddq.errors import DdqError, LeaseLost, NotFound
+from ddq.paths import expand_path
 from ddq.processes.child_handle import Child
 from ddq.worker.completer import STOP_TIMEOUT_S
 from ddq.worker.primitives import wait_for_any
 
 log = logging.getLogger("ddq.worker")
+
+
+def with_absolute_paths(address: str, access: Access) -> tuple[str, Access]:
+    """Return settings that work in the parent. An application may chdir, or give Path objects."""
+    if address.startswith("unix:") and not address.startswith("unix:/"):
+        address = f"unix:{Path(address.removeprefix('unix:')).absolute()}"
+    files: dict[str, Any] = {
+        name: str(Path(expand_path(str(path))).absolute())
+        for name in ("tls_ca", "tls_cert", "tls_key", "token_file")
+        if (path := getattr(access, name))
+    }
+    return address, replace(access, **files)
 
 
 @dataclass(frozen=True, slots=True)

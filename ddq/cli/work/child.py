@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from ddq.cli.work.adoption import Adoption
+from ddq.cli.work.adoption import Adoption, with_absolute_paths
 from ddq.cli.work.memory import resident_bytes
 from ddq.cli.work.task_board import TaskBoard
 from ddq.client import Access
@@ -93,7 +93,7 @@ class ParentLink(Observer):
 
     def connects_to(self, address: str, access: Access) -> None:
         """Note how the parent can reach the worker's server."""
-        self._address, self._access = address, access
+        self._address, self._access = with_absolute_paths(address, access)
 
     def attach(self, worker: Worker) -> None:
         """Follow a worker that is about to run."""

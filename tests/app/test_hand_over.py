@@ -1,0 +1,24 @@
+"""A child of --processes hands a lease over with settings that work in its parent."""
+
+import json
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from ddq.cli.work.child import Assignment, ParentLink
+from ddq.client import Access
+
+
+@pytest.mark.parametrize("kind", [str, Path])
+def test_paths_reach_the_parent_as_absolute_text(kind, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    names, connection = ("tls_ca", "tls_cert", "tls_key", "token_file"), mock.Mock()
+    with mock.patch("ddq.cli.work.child.threading"):
+        link = ParentLink(connection, 1, Assignment([], 30))
+    link.connects_to("unix:socket", Access(**{name: kind(name) for name in names}))
+    job = mock.Mock(topic="mail", id="a", lease=mock.Mock(token=b"t"), deadline_s=0)
+    assert link.adopt(mock.Mock(job=job, lease_s=30), "too long")
+    request = json.loads(connection.sendall.call_args.args[0])["request"]
+    assert request["address"] == f"unix:{tmp_path}/socket"
+    assert Access(**request["access"]) == Access(**{name: f"{tmp_path}/{name}" for name in names})
