@@ -55,7 +55,7 @@ def _with_new_variables(
     address: str,
     access: Access,
 ) -> tuple[str, Access]:
-    """Apply the variables that the import has set, as from a .env file; flags still win."""
+    """Apply the variables that the import has set, as from .env; flags and --config still win."""
     variables = {}
     if any(app.address is None for app in apps):
         variables["address"] = "DDQ_ADDRESS"
@@ -65,8 +65,11 @@ def _with_new_variables(
         name: value
         for name, variable in variables.items()
         if (value := os.environ.get(variable, "")) != before.get(variable, "")
-        and not _has_flag(context, name)
+        and _source(context, name) not in {"COMMANDLINE", "DEFAULT_MAP"}
     }
+    if access.token and "token" not in changed:
+        # A .env file leaves the command's own token in place, so its token file must do so too.
+        changed.pop("token_file", None)
     try:
         if "address" in changed:
             address = parse_address(changed.pop("address") or DEFAULT_ADDRESS)
@@ -81,8 +84,13 @@ def _with_new_variables(
 
 
 def _has_flag(context: typer.Context, *parameters: str) -> bool:
-    sources = map(context.get_parameter_source, parameters)
-    return any(source is not None and source.name == "COMMANDLINE" for source in sources)
+    return any(_source(context, name) == "COMMANDLINE" for name in parameters)
+
+
+def _source(context: typer.Context, parameter: str) -> str | None:
+    """Return the origin of a parameter's value. DEFAULT_MAP stands for the --config file."""
+    source = context.get_parameter_source(parameter)
+    return None if source is None else source.name
 
 
 def connect_apps(
