@@ -87,13 +87,15 @@ class _IdleCaches(threading.local):
         if not (clients := caches.all(initialized_only=True)):
             return
         from django.core.cache.backends.locmem import LocMemCache  # noqa: PLC0415 - optional
+        from django.core.cache.backends.memcached import BaseMemcachedCache  # noqa: PLC0415
 
         kept = {}
         for alias in caches:
             # Reading an unused alias would create its client, while deleting it raises.
             with contextlib.suppress(AttributeError):
                 del caches[alias]
-                if not isinstance(client := clients.pop(0), LocMemCache):
+                # All threads of a task inherit a lent client, and memcached's are not thread-safe.
+                if not isinstance(client := clients.pop(0), LocMemCache | BaseMemcachedCache):
                     kept[alias] = client
         self._idle.append(kept)
 
