@@ -1,5 +1,6 @@
-"""A child of --processes hands a lease over with settings that work in its parent."""
+"""A child of --processes hands the leases of hung handlers over to its parent."""
 
+import asyncio
 import json
 from pathlib import Path
 from unittest import mock
@@ -7,6 +8,7 @@ from unittest import mock
 import pytest
 
 from ddq.cli.work.child import Assignment, ParentLink
+from ddq.cli.work.parent import WorkerPolicy
 from ddq.client import Access
 
 
@@ -22,3 +24,15 @@ def test_paths_reach_the_parent_as_absolute_text(kind, tmp_path, monkeypatch):
     request = json.loads(connection.sendall.call_args.args[0])["request"]
     assert request["address"] == f"unix:{tmp_path}/socket"
     assert Access(**request["access"]) == Access(**{name: f"{tmp_path}/{name}" for name in names})
+
+
+async def test_a_silent_server_does_not_delay_a_stop(monkeypatch, caplog):
+    silent = mock.Mock(keep=lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr("ddq.cli.work.parent.Adoption", lambda: silent)
+    monkeypatch.setattr("ddq.cli.work.parent.STOP_TIMEOUT_S", 0)
+    policy, child = WorkerPolicy(Assignment([], 30), 1, None), mock.Mock(number=1)
+    policy.started(child)
+    child.on_request({})
+    policy.stop(child)
+    await policy.join()
+    assert "when their leases expire" in caplog.text

@@ -23,6 +23,7 @@ from ddq.processes.child_handle import Child
 from ddq.processes.policy import Exit, Policy
 from ddq.processes.supervisor import describe_exit
 from ddq.worker import Verdict, WorkerStats
+from ddq.worker.completer import STOP_TIMEOUT_S
 
 log = logging.getLogger("ddq.worker")
 
@@ -79,8 +80,15 @@ class WorkerPolicy(Policy):
         asyncio.get_running_loop().call_later(SLOW_START_S, _report_slow_start, child)
 
     async def join(self) -> None:
-        """Wait until the results of the adopted leases are reported."""
-        await asyncio.gather(*self._adoptions)
+        """Wait until the results of the adopted leases are reported; in a stop, only briefly."""
+        try:
+            async with asyncio.timeout(STOP_TIMEOUT_S if self._is_stopping else None):
+                await asyncio.gather(*self._adoptions)
+        except TimeoutError:
+            log.warning(
+                "could not report the results of stopped handlers in time; their attempts fail "
+                "when their leases expire"
+            )
 
     def stop(self, child: Child) -> None:
         """Request a graceful stop; see ParentLink."""
