@@ -78,7 +78,7 @@ class ParentLink(Observer):
         self._worker: Worker | None = None
         self._retire: Callable[[], None] = lambda: None
         self._started_count = self._running_count = 0
-        self._is_retiring = self._is_stop_wanted = self._has_handed_over = False
+        self._is_retiring = self._is_stop_wanted = self._has_handed_over = self._has_dumped = False
         self._address, self._access = "", Access()
         board_fd = assignment.board_fd
         self._board = Observer() if board_fd is None else TaskBoard(board_fd, number)
@@ -184,7 +184,10 @@ class ParentLink(Observer):
             "replaced when its other tasks have finished or been released; see the stacks",
             {"topic": execution.job.topic, "task": execution.job.id, "number": self.number},
         )
-        faulthandler.dump_traceback(2)
+        # A dump shows all handlers, and delays the heartbeats of the healthy tasks.
+        if not self._has_dumped:
+            self._has_dumped = True
+            faulthandler.dump_traceback(2)
         self.stop()
 
     def closed(self) -> None:
