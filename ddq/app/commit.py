@@ -19,7 +19,14 @@ from ddq.client.rpc.route import is_route_lost
 from ddq.deferred.outcomes import failure, warn_if_ineffective, with_advice
 from ddq.deferred.requests import Request
 from ddq.deferred.series import RequestSeries
-from ddq.errors import DdqError, OptionIgnored, RequestExpired, TaskIdConflict, TaskLeased
+from ddq.errors import (
+    OVERSIZED,
+    DdqError,
+    OptionIgnored,
+    RequestExpired,
+    TaskIdConflict,
+    TaskLeased,
+)
 from ddq.telemetry.logs import enable_own_loggers, escaping_logger
 from ddq.worker.job import DeadLetter, Job, current_job
 
@@ -130,7 +137,7 @@ def _is_lasting(error: Exception) -> bool:
     if not isinstance(error, DdqError) or isinstance(error, RequestExpired | TaskLeased):
         return False
     is_rejection = error.definite and not (error.repeatable or is_route_lost(error))
-    return is_rejection or isinstance(error, OptionIgnored)
+    return is_rejection or isinstance(error, OptionIgnored) or OVERSIZED in error.metadata
 
 
 def _send(

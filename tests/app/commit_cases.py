@@ -40,6 +40,11 @@ def note_of(**options):
     return App("notes", **options).task(lambda text: None, name="note")
 
 
+class OversizedError(errors.TopicFull):
+    def __init__(self, message):
+        super().__init__(message, metadata={errors.OVERSIZED: "true"})
+
+
 def texts(queue):
     return [call.arguments["text"] for call in queue.enqueued(note_of())]
 
@@ -73,6 +78,7 @@ def test_a_taken_id_is_only_logged(app, ddq_queue, kind, caplog):
         ([errors.RequestExpired], Verdict.NACKED),
         ([TaskIdConflict, errors.TopicFull], Verdict.NACKED),
         ([errors.PermissionDenied], Verdict.DEAD),
+        ([OversizedError], Verdict.DEAD),
         ([errors.TopicFull, errors.PayloadTooLarge], Verdict.DEAD),
     ],
 )
