@@ -69,7 +69,8 @@ class Peer:
 
 def free_port() -> int:
     with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
+        # A data node binds every local address.
+        probe.bind(("", 0))
         port: int = probe.getsockname()[1]
         return port
 
