@@ -23,10 +23,11 @@ set_control('leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 local moved, taken, late_ms = 0, 0, -1
 if control.paused == 0 then
   local due = packed_ids(run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
-    'LIMIT', 0, tonumber(ARGV[ARGS + 4])), 1)
-  for at, id in ipairs(due) do
-    if not read_ahead(due, at, 1) then break end
-    taken = at
+    'WITHSCORES', 'LIMIT', 0, tonumber(ARGV[ARGS + 4])), 2)
+  for at = 1, #due, 2 do
+    if not read_ahead(due, at, 2) then break end
+    local id = due[at]
+    taken = taken + 1
     local incarnation, promotion, attempt, run_number, due_ms = plain_task(id, SCHEDULED)
     local t = not incarnation and examine(id, SCHEDULED)
     if incarnation then
@@ -38,8 +39,8 @@ if control.paused == 0 then
       transition('promote', t, READY, due_ms)
     end
     if due_ms then
-      -- Writes are buffered, so the index still has the score. See create() for a score after the due time.
-      if moved == 0 then late_ms = math.max(0, now - as_ms(read('ZSCORE', K.tasks, id))) end
+      -- See create() for a score after the due time.
+      if moved == 0 then late_ms = math.max(0, now - as_ms(due[at + 1])) end
       moved = moved + 1
     end
   end

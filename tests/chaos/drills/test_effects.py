@@ -127,7 +127,7 @@ def test_a_node_that_follows_the_wrong_master_is_found(loop, store, monkeypatch)
 @pytest.mark.parametrize("loop", BACKLOGS)
 def test_a_scheduler_that_sleeps_after_its_first_batch_is_found(loop, store):
     source = default_scripts()["promote"].source
-    sleepy = store.script_load(source.replace("taken = at", "taken = 1000"))
+    sleepy = store.script_load(source.replace("taken = taken + 1", "taken = 1000"))
 
     class Sleepy(Forgetful):
         def execute_command(self, verb, *words):
