@@ -143,6 +143,11 @@ class DueTimes:
                 deadline if is_real and deadline else due + options["expire_after"]
             )
         if is_real:
+            stored = result.receipt.store_time
+            if enqueue_time.get() and result.created and stored and result.due_time:
+                # A debounce inherits its creation time, but an outbox row shows its own delay.
+                times = min(stored, result.due_time), result.due_time
+                self._shown[topic, result.id, result.due_time] = times
             return result
         _, shown = self._shown.setdefault((topic, result.id, result.due_time), (now, due))
         return dataclasses.replace(result, due_time=shown)

@@ -80,3 +80,11 @@ def test_an_enqueue_that_its_own_transaction_cancels_leaves_its_id_free(engine, 
             cancel("a", using=using)
             shop.note.options(using=using, task_id="a", key="a").enqueue_on_commit("")
     assert len(ddq_queue.enqueued(shop.note)) == 1
+
+
+def test_a_moved_timer_shows_the_delay_of_its_last_row(engine, ddq_queue, monkeypatch):
+    monkeypatch.setattr("ddq.testing.clocks._TOLERANCE", HOUR)  # as on an idle machine
+    shop = Shop(engine)
+    for delay in (2 * HOUR, HOUR):
+        shop.enqueue("a", delay=delay, on_conflict=OnConflict.DEBOUNCE)
+    assert [call.delay for call in ddq_queue.enqueued(shop.note)] == [HOUR]
