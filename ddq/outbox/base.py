@@ -13,7 +13,10 @@ class Outbox(abc.ABC):
     """Base class of DjangoOutbox and SQLAlchemyOutbox. Several Apps can share an outbox."""
 
     observer: ClassVar[Callable[[Database, Request, int, object], None] | None] = None
-    """Set by ddq.testing, which has to know each row's database, request, id and transaction."""
+    """Set by ddq.testing, which has to know each row's database, request, id and transaction.
+
+    Django has no object for a transaction, and gives the database's number for it, or 0.
+    """
 
     def tables(self, topic: str) -> list[OutboxTable]:
         """Return the rows of a topic, with one OutboxTable for each database."""

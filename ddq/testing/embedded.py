@@ -102,7 +102,7 @@ def emptied_queue(address: str, patches: Patcher) -> Iterator[Queue]:
     patches.setattr(commit, "UNBATCHED_COUNT", sys.maxsize)
     rows = OutboxRows()
     patches.setattr(Outbox, "observer", rows.observe)
-    with connection.client as client:
+    with connection.client as client, rows.watching():
         for topic in list(client.list_topics()):
             client.delete_topic(topic.name)
         yield Queue(address, client, due_times, rows)

@@ -6,9 +6,9 @@ import functools
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from ddq.client import Client, SyncClient
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
@@ -22,12 +22,15 @@ from ddq.outbox.rows import Claimed, OutboxRow, RowState, Waiting
 from ddq.outbox.table import OutboxTable, RelayTable
 from ddq.testing.clocks import RealTime, enqueue_time
 
+if TYPE_CHECKING:
+    from ddq.testing.django_transactions import DjangoTransactions
+
 
 class _Written(NamedTuple):
     """When a row was written, by the test's clock, and in which transaction."""
 
     time: datetime
-    transaction: object
+    transaction: Callable[[], object]
 
 
 class _RowsOfTest(RelayTable):
@@ -58,7 +61,7 @@ class _RowsOfTest(RelayTable):
         ids, keys = set[object](), set[object]()
         offered = []
         for row in reversed(self._rows.values()):
-            transaction = self._written[row.id].transaction
+            transaction = self._written[row.id].transaction()
             if count := self._failures[row.id]:
                 # A row that has failed twice stays, or the test would hang on a full topic.
                 offer = row._replace(is_claimed=row.is_claimed or count > 1)
@@ -106,14 +109,28 @@ class OutboxRows:
         self.rejected: list[OutboxRow] = []
         self._reported_count = 0
 
+    @functools.cached_property
+    def _django(self) -> "DjangoTransactions":
+        from ddq.testing.django_transactions import DjangoTransactions  # noqa: PLC0415 - optional
+
+        return DjangoTransactions()
+
+    def watching(self) -> contextlib.AbstractContextManager[None]:
+        """Follow Django's transactions, if the outbox is among Django's installed apps."""
+        is_installed = "ddq.outbox.django.models" in sys.modules
+        return self._django.watching() if is_installed else contextlib.nullcontext()
+
     def observe(
         self, database: Database, request: Request, row_id: int, transaction: object
     ) -> None:
         """Note where a row is written, and when by the test's clock."""
         self._tables[database, request.topic] = True
-        self._written.setdefault(database.name, {})[row_id] = _Written(
-            datetime.now(UTC), transaction
+        identify = (
+            self._django.current(database.name, transaction)
+            if isinstance(transaction, int)
+            else lambda: transaction
         )
+        self._written.setdefault(database.name, {})[row_id] = _Written(datetime.now(UTC), identify)
 
     def relay(self, client: SyncClient) -> None:
         """Send all rows that the calling thread can see."""

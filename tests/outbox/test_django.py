@@ -46,13 +46,55 @@ with pytest.raises(ValueError, match="DjangoOutbox.'default', 'other', 'third'")
 
 TESTS = """
 from datetime import timedelta
-from django.test import TestCase
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from django.db import connection
+from django.db.transaction import atomic
+from django.test import TestCase, TransactionTestCase
 from ddq.testing import temporary_queue
 from tasks import app, note
 
-class Test(TestCase):
+def renew(name, outer, inner):
+    with outer():
+        for _ in range(2):
+            with inner():
+                note.cancel_on_commit(name)
+                note.options(task_id=name).enqueue_on_commit("")
+
+def renew_all():
+    renew("one block", atomic, nullcontext)
+    renew("nested", atomic, atomic)
+    renew("no savepoint", lambda: atomic(savepoint=False), nullcontext)
+    renew("two blocks", nullcontext, atomic)
+    renew("no block", nullcontext, nullcontext)
+
+class Base:
     def setUp(self):
         self.queue = self.enterContext(temporary_queue())
+
+    def assert_only_single_transactions_renew(self):
+        ids = {task.id for task in self.queue.tasks("shop")}
+        self.assertEqual(ids, {"one block", "nested", "no savepoint"})
+
+class Committing(Base, TransactionTestCase):
+    def test_transactions(self):
+        renew_all()
+        self.assert_only_single_transactions_renew()
+
+    def test_transactions_of_another_thread(self):
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(renew_all).result()
+            thread.submit(lambda: connection.close())
+        self.assert_only_single_transactions_renew()
+
+class Test(Base, TestCase):
+    def test_transactions(self):
+        with self.captureOnCommitCallbacks() as callbacks:
+            renew_all()
+        assert callbacks == []
+        self.assert_only_single_transactions_renew()
+        with self.assertNumQueries(1):
+            note.enqueue_on_commit("")
 
     def test_sync(self):
         note.options(delay=timedelta(hours=1)).enqueue_on_commit("a")
@@ -126,4 +168,4 @@ def test_a_worker_relays_the_committed_rows_of_each_database(run, engine):
 
 
 def test_the_test_queue_sees_the_rows_of_a_test_case(run):
-    assert "Found 2 test(s)" in run("python", "-m", "django", "test")
+    assert "Found 5 test(s)" in run("python", "-m", "django", "test")

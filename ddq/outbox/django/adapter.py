@@ -49,16 +49,17 @@ class DjangoOutbox(Outbox):
         names, values = ", ".join(columns), ", ".join(f":{name}" for name in columns)
         now_ms = now_ms_sql(database.dialect)
         sql = f"INSERT INTO {TABLE} ({names}, created_ms) VALUES ({values}, {now_ms})"  # noqa: S608 - constants
+        # RETURNING needs the privilege to read the table, so only tests use it.
+        if Outbox.observer is not None:
+            sql += " RETURNING id, " + ("0" if database.dialect == "sqlite" else "txid_current()")
         try:
-            # RETURNING needs the privilege to read the table, so only tests use it.
-            ids = _execute(database.name, sql + " RETURNING id" * bool(Outbox.observer), columns)
+            rows = _execute(database.name, sql, columns)
         except DatabaseError as error:
             if TABLE in str(error):
                 error.add_note(f"If the table is missing, {database.setup_advice}.")
             raise
         if Outbox.observer is not None:
-            # Django's public API does not tell a test's transaction from the application's.
-            Outbox.observer(database, request, ids[0][0], object())
+            Outbox.observer(database, request, *rows[0])
 
     async def add_async(self, request: Request, using: object) -> None:
         """Insert a row from async code, in the thread of Django's async queries."""
