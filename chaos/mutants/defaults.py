@@ -18,8 +18,8 @@ from ddq.worker.execution import RETURNED
 @contextmanager
 def _changes_not_marked() -> Iterator[None]:
     with (
-        edited("= { field }, true", "= { field }, changed", plain=True),
-        edited("{ [member] = score }, true", "{ [member] = score }, changed", plain=True),
+        edited("= { field }, true", "= { field }, changed"),
+        edited("{ [member] = score }, true", "{ [member] = score }, changed"),
     ):
         yield
 
@@ -47,7 +47,7 @@ def _first_ack_only() -> AbstractContextManager[object]:
 DEFAULT_PATHS: Mapping[str, tuple[str, Patch]] = {
     "plain-not-stored": (
         "without a journal, a confirmed enqueue is never written",
-        partial(edited, "plain_moves, changed = moves, true", "plain_moves = moves", plain=True),
+        partial(edited, "bulk_moves, changed = moves, true", "bulk_moves = moves"),
     ),
     "cancel-not-stored": (
         "without a journal, a confirmed cancel or nack is never written",

@@ -18,23 +18,13 @@ Patch = Callable[[], AbstractContextManager[Any]]
 STANDBY_LATE_S = 5.0
 
 
-_PLAIN = "local function plain_task(id, expected)\n"
-_NO_PLAIN = f"{_PLAIN}  do return nil end\n"
-
-
-def edited(text: str, other: str, *, plain: bool = False) -> AbstractContextManager[Any]:
-    """Return a patch that replaces ``text`` with ``other`` in the Lua scripts.
-
-    Unless ``plain`` is set, the patch also disables the path for plain tasks, so that all tasks
-    take the general path, which has the mutation.
-    """
+def edited(text: str, other: str) -> AbstractContextManager[Any]:
+    """Return a patch that replaces ``text`` with ``other`` in the Lua scripts."""
     parse = scripts.parse_script
 
     def parse_script(name: str, _body: str, parts: Mapping[str, str]) -> scripts.Script:
         changed = {part: source.replace(text, other) for part, source in parts.items()}
         assert any(changed[part] != parts[part] for part in parts), f"{text!r} is in no script"
-        if not plain:
-            changed = {part: source.replace(_PLAIN, _NO_PLAIN) for part, source in changed.items()}
         return parse(name, changed[name], changed)
 
     return mock.patch.object(scripts, "parse_script", parse_script)
@@ -84,8 +74,8 @@ MISTAKES: Mapping[str, tuple[str, frozenset[str], str, Patch]] = {
         "api-killed",
         partial(
             edited,
-            "transition('lease', t, LEASED, expiry_ms)",
-            "transition('lease', t, LEASED, now + math.floor(lease_ms / 2))",
+            "transition('lease', t, LEASED, expiry_ms,",
+            "transition('lease', t, LEASED, now + math.floor(lease_ms / 2),",
         ),
     ),
     "token-unchecked": (
@@ -100,8 +90,8 @@ MISTAKES: Mapping[str, tuple[str, frozenset[str], str, Patch]] = {
         "api-killed",
         partial(
             edited,
-            "    transition('ack', t, SUCCEEDED, now)\n",
-            "    if t.revision % 8 ~= 0 then transition('ack', t, SUCCEEDED, now) end\n",
+            "    transition('ack', t,",
+            "    if t.revision % 8 == 0 then return 'OK', t.revision end\n    transition('ack', t,",
         ),
     ),
     "attempt-not-counted": (
@@ -135,8 +125,8 @@ MISTAKES: Mapping[str, tuple[str, frozenset[str], str, Patch]] = {
         "api-killed",
         partial(
             edited,
-            "add_lease(id, payload, state, expiry_ms)",
-            "add_lease(id, results[#results - 2] or payload, state, expiry_ms)",
+            "add_lease(id, payload, states[id],",
+            "add_lease(id, results[#results - 2] or payload, states[id],",
         ),
     ),
 }

@@ -11,7 +11,7 @@ OPTIONS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
     "deadline-unchecked": (
         "a Retrieve leases a task after its deadline, if no scheduler has expired it yet",
         frozenset({"G15", "E2E"}),
-        partial(edited, "elseif t and is_overdue(t) then", "elseif false then", plain=True),
+        partial(edited, "if t and is_overdue(t) then", "if false then"),
     ),
     "key-misses-a-shard": (
         "a cancel by key misses the second shard of a topic",
@@ -20,13 +20,12 @@ OPTIONS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
             edited,
             "local ids = done == 0 and",
             "local ids = done == 0 and K.by_key:sub(-3) ~= ':1}' and",
-            plain=True,
         ),
     ),
     "key-misses-a-move": (
         "a cancel by key misses a task that moves between two of its steps",
         frozenset({"G4", "E2E"}),
-        partial(edited, "t.origin <= cut", "t.revision <= cut", plain=True),
+        partial(edited, "t.origin <= cut", "t.revision <= cut"),
     ),
 }
 """Name → the description, the broken promises, and the patch."""

@@ -334,7 +334,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             frozenset({"G5"}),
             "workers-killed",
             Durability.QUORUM,
-            partial(edited, "if max_leased > 0 then free", "if false then free", plain=True),
+            partial(edited, "if max_leased > 0 then free", "if false then free"),
             variant=("limits",),
         ),
         SeededMutation(
@@ -344,7 +344,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             # The backlog after a failover is leased in a burst.
             "master-killed",
             Durability.QUORUM,
-            partial(edited, "paced = math.floor(", "paced = 1000 + math.floor(", plain=True),
+            partial(edited, "paced = math.floor(", "paced = 1000 + math.floor("),
             variant=("limits",),
         ),
         *(

@@ -11,7 +11,7 @@ SUCCESSORS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
     "expiry-drops-successor": (
         "a lease that expires does not schedule its successor",
         frozenset({"G2"}),
-        partial(edited, "\n  if is_followed then schedule_successor(id) end\n", "\n", plain=True),
+        partial(edited, "\n  if is_followed then schedule_successor(id) end\n", "\n"),
     ),
     "cancel-leaves-successor": (
         "a cancel that is rejected for a lease leaves the successor in place",
@@ -20,13 +20,12 @@ SUCCESSORS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
             edited,
             "FOLLOWED then\n    unfollow(t)",
             "FOLLOWED and revoke then\n    unfollow(t)",
-            plain=True,
         ),
     ),
     "successor-due-at-once": (
         "a successor is due when the lease ends, whatever its delay",
         frozenset({"G5"}),
-        partial(edited, "math.max(successor.due_ms, now)", "now", plain=True),
+        partial(edited, "math.max(successor.due_ms, now)", "now"),
     ),
 }
 """Name → the description, the broken promises, and the patch."""

@@ -494,12 +494,9 @@ BUGS: tuple[Bug, ...] = (
         "dramatiq: promotion in two steps duplicates (#431)",
         (
             (
-                "prelude/transitions",
-                "if INDEX[from] ~= INDEX[to] then set_score(INDEX[from], t.id, false) end",
-                (
-                    "if INDEX[from] ~= INDEX[to] and to ~= READY then "
-                    "set_score(INDEX[from], t.id, false) end"
-                ),
+                "prelude/changes",
+                "write_values('ZREM', bulk_moves.from, ids)",
+                "if bulk_moves.to ~= KEYS[3] then write_values('ZREM', bulk_moves.from, ids) end",
             ),
         ),
     ),
@@ -680,21 +677,21 @@ BUGS: tuple[Bug, ...] = (
         "statistics kept beside the transition",
         (
             (
-                "prelude/transitions",
-                "  count(NAME[to], 1)\n",
-                "  if to ~= LEASED then count(NAME[to], 1) end\n",
+                "prelude/changes",
+                "count(bulk_moves.entered, #ids)",
+                "if bulk_moves.entered ~= 'leased' then count(bulk_moves.entered, #ids) end",
             ),
         ),
     ),
     Bug(
-        "a batch of plain tasks is counted once",
+        "a batch of tasks is counted once",
         _set("G11"),
         "a counter moved beside the list of what moves",
         (
             (
                 "prelude/changes",
-                "count(plain_moves.entered, #ids)",
-                "count(plain_moves.entered, 1)",
+                "count(bulk_moves.entered, #ids)",
+                "count(bulk_moves.entered, 1)",
             ),
         ),
     ),
@@ -702,7 +699,13 @@ BUGS: tuple[Bug, ...] = (
         "an ack does not see an earlier one of its batch",
         _set("G11", "G13"),
         "records that are read once for a batch",
-        (("ack", "    hashes[K.states][id], hashes[K.payloads][id] = record, false\n", ""),),
+        (
+            (
+                "prelude/transitions",
+                "  hashes[hash][id] = record\n",
+                "  if moves.ends then return end\n  hashes[hash][id] = record\n",
+            ),
+        ),
     ),
     Bug(
         "bytes are not given back",
@@ -726,7 +729,7 @@ BUGS: tuple[Bug, ...] = (
         "payload outlives its task",
         _set("G2", "G11"),
         "orphans that fill the store",
-        (("prelude/transitions", "    set_field(K.payloads, t.id, false)\n", ""),),
+        (("prelude/transitions", "set_field(K.payloads, t.id, false)", ""),),
     ),
     Bug(
         "repeated retrieve leases again",
@@ -794,12 +797,12 @@ BUGS: tuple[Bug, ...] = (
         "",
     ),
     _in_script(
-        "the fast path ignores a successor",
-        _set("G2"),
-        "a shortcut that does not know a new field",
-        "prelude/plain",
-        "verdict ~= NONE",
-        "verdict ~= NONE and verdict ~= FOLLOWED",
+        "a late ack moves in bulk",
+        _set("G2", "G11"),
+        "a shortcut that assumes one state for the whole batch",
+        "ack",
+        "    transition('ack', t,",
+        "    t.state = LEASED\n    transition('ack', t,",
     ),
     _in_script(
         "cancel leaves the successor",
@@ -925,8 +928,8 @@ BUGS: tuple[Bug, ...] = (
         _set("G15"),
         "only a sweep looks at deadlines",
         "retrieve",
-        "elseif t and is_overdue(t) then",
-        "elseif false then",
+        "if t and is_overdue(t) then",
+        "if false then",
     ),
     _in_script(
         "the deadline counts from the enqueue",

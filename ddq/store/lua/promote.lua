@@ -28,17 +28,10 @@ if control.paused == 0 then
     if not read_ahead(due, at, 2) then break end
     local id = due[at]
     taken = taken + 1
-    local incarnation, promotion, attempt, run_number, due_ms = plain_task(id, SCHEDULED)
-    local t = not incarnation and examine(id, SCHEDULED)
-    if incarnation then
-      move_plain('promote', id, SCHEDULED, READY, due_ms,
-        incarnation, promotion + 1, attempt, run_number, due_ms, NONE, '', '', '')
-    elseif t then
-      due_ms = t.due_ms
+    local t = examine(id, SCHEDULED)
+    if t then
       t.promotion = t.promotion + 1
-      transition('promote', t, READY, due_ms)
-    end
-    if due_ms then
+      transition('promote', t, READY, t.due_ms, true)
       -- See create() for a score after the due time.
       if moved == 0 then late_ms = math.max(0, now - as_ms(due[at + 1])) end
       moved = moved + 1

@@ -95,21 +95,15 @@ if control.paused == 0 and not recall_only and most > 0 then
       break
     end
     local token = tokens:sub(TOKEN_BYTES * #granted + 1, TOKEN_BYTES * (#granted + 1))
-    local incarnation, promotion, attempt, run_number, due_ms = plain_task(id, READY)
-    local t = not incarnation and examine(id, READY)
-    if is_prefetch and (incarnation or t and not is_overdue(t))
-        and (attempt or t.attempt) + 1 >= unpack_bytes('>I4', packed_policy(payload)) then
+    local t = examine(id, READY)
+    if is_prefetch and t and t.attempt + 1 >= unpack_bytes('>I4', packed_policy(payload)) and not is_overdue(t) then
       status = 'LAST_ATTEMPT'
       break
     end
     taken = at
-    if incarnation then
-      local _
-      _, state = move_plain('lease', id, READY, LEASED, expiry_ms,
-        incarnation, promotion, attempt + 1, run_number, due_ms, NONE, token, '', '')
-    elseif t and is_overdue(t) then
+    if t and is_overdue(t) then
       expire_task(t)
-      t, bytes, envelopes = nil, bytes - size, envelopes - envelope
+      bytes, envelopes = bytes - size, envelopes - envelope
       if skipped < SKIPPED_MAX then
         -- Fetch a replacement for the expired task. Writes are buffered until finish(), so the ranks in the
         -- ready index have not shifted since the first read.
@@ -119,11 +113,8 @@ if control.paused == 0 and not recall_only and most > 0 then
     elseif t then
       t.attempt = t.attempt + 1
       t.token, t.settled_token, t.verdict = token, '', NONE
-      transition('lease', t, LEASED, expiry_ms)
-      state = states[id]
-    end
-    if incarnation or t then
-      add_lease(id, payload, state, expiry_ms)
+      transition('lease', t, LEASED, expiry_ms, true)
+      add_lease(id, payload, states[id], expiry_ms)
       granted[#granted + 1] = pack_bytes('>I2c0c0', #id, id, token)
     end
   end

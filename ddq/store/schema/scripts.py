@@ -19,7 +19,6 @@ PRELUDE = (
     "prelude/records",
     "prelude/options",
     "prelude/transitions",
-    "prelude/plain",
     "prelude/walks",
     "prelude/hints",
     "prelude/limits",

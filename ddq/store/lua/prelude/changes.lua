@@ -22,7 +22,7 @@ local scores = {}          -- sorted set key -> member -> buffered score, or fal
 local changed_sets = {}    -- sorted set key -> list of the members to write, possibly with duplicates
 local entries = {}         -- buffered entries for the journal, the stream that logs state changes
 local counts = {}          -- counter name -> amount that this script adds to the counter
-local plain_moves          -- buffered writes of the fast path (see place_plain); nil if there are none
+local bulk_moves           -- buffered moves of a batch (see place_in_bulk); nil if there are none
 local changed = false      -- true while there are buffered writes to flush
 
 local function count(name, by)
@@ -134,31 +134,30 @@ local function write_changes()
   if not changed then return end
   for key in pairs(changed_hashes) do check_types(key) end
   for key in pairs(changed_sets) do check_types(key) end
-  if plain_moves then
-    check_types(plain_moves.to)
-    if plain_moves.from then check_types(plain_moves.from) end
+  if bulk_moves then
+    check_types(bulk_moves.to)
+    if bulk_moves.from then check_types(bulk_moves.from) end
   end
   if entries[1] then check_types(entries[1][1]) end
   for _, entry in ipairs(entries) do redis.call('XADD', unpack(entry)) end
-  -- Flush the fast path's writes first. If the script changed a task on both paths, the fast path's change came
-  -- first, and the later change must overwrite it.
-  if plain_moves then
-    local ids, times, values = plain_moves.ids, plain_moves.scores, {}
+  -- Flush the bulk moves first, because any other change of the same task came later.
+  if bulk_moves then
+    local ids, times, values = bulk_moves.ids, bulk_moves.scores, {}
     -- Add the tasks in reverse order, which is faster. Redis stores a small sorted set as a list and searches
     -- it from the front for the insertion point.
     for at = #ids, 1, -1 do
       local count = #values
       values[count + 1], values[count + 2] = times[at], ids[at]
     end
-    write_values('ZADD', plain_moves.to, values)
-    write_values('HSET', plain_moves.hash, plain_moves.records)
-    if plain_moves.from then
-      write_values('ZREM', plain_moves.from, ids)
-      count(plain_moves.left, -#ids)
+    write_values('ZADD', bulk_moves.to, values)
+    write_values('HSET', bulk_moves.hash, bulk_moves.records)
+    if bulk_moves.from then
+      write_values('ZREM', bulk_moves.from, ids)
+      count(bulk_moves.left, -#ids)
     end
-    count(plain_moves.entered, #ids)
-    if plain_moves.ends then write_values('HDEL', KEYS[5], ids) end
-    plain_moves = nil
+    count(bulk_moves.entered, #ids)
+    if bulk_moves.ends then write_values('HDEL', KEYS[5], ids) end
+    bulk_moves = nil
   end
   for key, order in pairs(changed_hashes) do
     write_members(key, order, hashes[key], 'HSET', 'HDEL', false)

@@ -49,6 +49,8 @@ local first_deadline_ms   -- the shard's earliest task deadline, including those
 local function index_options(id, options, deadline_ms, from, state)
   local key = not (from and HELD[state]) and option(options, KEY)
   if key then set_score(K.by_key, key_member(key, id), HELD[state] and 0) end
+  -- A promotion leaves the deadline in the index, and a lease has already removed the deadline.
+  if from == SCHEDULED and state == READY or from == LEASED and state > READY then return end
   if deadline_ms > 0 and state > READY then
     set_score(K.deadlines, id, false)
   elseif deadline_ms > 0 then

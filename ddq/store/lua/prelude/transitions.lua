@@ -1,5 +1,4 @@
--- State changes of tasks. Every change to an existing task goes through transition(), except on the fast path
--- in plain.lua.
+-- State changes of tasks. Every change to an existing task goes through transition().
 
 -- Returns a public id for a shard's leader: a hash of its nonce. The nonce itself stays secret, because it
 -- authorizes moving tasks.
@@ -38,51 +37,57 @@ local function counted_bytes(id, incarnation)
   return record and math.max(0, #record - head_bytes(record)) or 0
 end
 
--- Moves a task to state `to`, and updates its indexes, the counters, its state record and the journal together.
--- `score` sorts the task in the new state's index: the due time if scheduled or ready, the lease expiry if
--- leased, and otherwise the current time.
-local function transition(op, t, to, score)
-  local from = t.cut_from or t.state
-  if control.max_bytes > 0 and HELD[from] and not HELD[to] then
-    count('bytes', -counted_bytes(t.id, t.incarnation))
-  end
-  if INDEX[from] ~= INDEX[to] then set_score(INDEX[from], t.id, false) end
-  set_score(INDEX[to], t.id, score)
-  if t.options ~= '' then index_options(t.id, t.options, t.deadline_ms, from, to) end
-  if HELD[from] then count(NAME[from], -1) end
-  count(NAME[to], 1)
-  control.sequence = control.sequence + 1
-  control.lineage = CALL.lineage
-  t.state, t.cut_from = to, nil
-  t.revision = control.sequence
-  t.updated_ms = now
-  if not HELD[to] then
-    -- The task is finished, so delete its payload. Its state record stays as a tombstone, which is enough to
-    -- reply correctly to a late cancel or a retried request.
-    set_field(K.payloads, t.id, false)
-    t.last_error = ''
-  end
-  set_field(K.states, t.id, pack_state(t))
-  journal(op, t, from)
-end
-
--- Buffers a fast-path write: moves the task from the index of state `from` (nil for a new task) to that of
--- `to`, and stores `record` in `hash`. The script must not have changed the task before, and all calls in one
--- script must have the same `from`, `to` and `hash`.
-local function place_plain(id, from, to, score, hash, record)
-  local moves = plain_moves
+-- Moves the task from the index of state `from` (nil for a new task) to that of `to`, and stores `record` in
+-- `hash`. This is cheaper than set_score() and set_field(), which track each member's latest change. The script
+-- must not have changed the task before, all calls in one script must have the same `from`, `to` and `hash`, and
+-- get_score() does not see the move.
+local function place_in_bulk(id, from, to, score, hash, record)
+  local moves = bulk_moves
   if not moves then
     moves = {
       from = from and INDEX[from], to = INDEX[to], hash = hash, ends = not HELD[to],
       left = from and NAME[from], entered = NAME[to], ids = {}, scores = {}, records = {},
     }
-    plain_moves, changed = moves, true
+    bulk_moves, changed = moves, true
     control.lineage = CALL.lineage
   end
   local ids, records = moves.ids, moves.records
   local last = #ids
   ids[last + 1], moves.scores[last + 1] = id, score
   records[2 * last + 1], records[2 * last + 2] = id, record
+  hashes[hash][id] = record
+  if moves.ends then hashes[K.payloads][id] = false end
+end
+
+-- Moves a task to state `to`, and updates its indexes, the counters, its state record and the journal together.
+-- `score` sorts the task in the new state's index: the due time if scheduled or ready, the lease expiry if
+-- leased, and otherwise the current time. Set `in_bulk` if the move meets the conditions of place_in_bulk().
+local function transition(op, t, to, score, in_bulk)
+  local from = t.cut_from or t.state
+  if control.max_bytes > 0 and HELD[from] and not HELD[to] then
+    count('bytes', -counted_bytes(t.id, t.incarnation))
+  end
+  if t.options ~= '' then index_options(t.id, t.options, t.deadline_ms, from, to) end
+  control.sequence = control.sequence + 1
+  t.state, t.cut_from = to, false
+  t.revision = control.sequence
+  t.updated_ms = now
+  -- A finished task loses its payload. Its state record stays as a tombstone, which is enough to reply correctly
+  -- to a late cancel or a retried request.
+  if not HELD[to] then t.last_error = '' end
+  -- A format upgrade may have renamed the task in this script.
+  if in_bulk and not control.moving then
+    place_in_bulk(t.id, from, to, score, K.states, pack_state(t))
+  else
+    if INDEX[from] ~= INDEX[to] then set_score(INDEX[from], t.id, false) end
+    set_score(INDEX[to], t.id, score)
+    if HELD[from] then count(NAME[from], -1) end
+    count(NAME[to], 1)
+    control.lineage = CALL.lineage
+    if not HELD[to] then set_field(K.payloads, t.id, false) end
+    set_field(K.states, t.id, pack_state(t))
+  end
+  if control.journal == 1 then journal(op, t, from) end
 end
 
 -- Creates a scheduled task under an id that is free. Returns its incarnation number, which is also its first
@@ -107,8 +112,7 @@ local function create(id, follows, since_ms, due_ms, head, digest, content, extr
     set_score(K.tasks, id, math.max(due_ms, now))
     count('scheduled', 1)
   else
-    place_plain(id, nil, SCHEDULED, due_ms, K.payloads, record)
-    hashes[K.payloads][id] = record
+    place_in_bulk(id, nil, SCHEDULED, due_ms, K.payloads, record)
   end
   count('enqueued', 1)
   if control.max_bytes > 0 then count('bytes', #content) end
