@@ -7,7 +7,7 @@ import re
 from datetime import UTC, datetime, timedelta
 
 from ddq.client import NewTask, OnConflict, RetryPolicy
-from ddq.client.codec.batch import full_item
+from ddq.client.codec.batch import full_item, plain_items
 from ddq.client.codec.tasks import refused, text
 from ddq.config import LIMITS, UNLIMITED_ATTEMPTS
 from ddq.durations import exact_span_text
@@ -38,7 +38,8 @@ def check_name(field: str, value: str, most_bytes: int = LIMITS.task_id_max_byte
 
 def check_task(task: NewTask, task_id: str) -> None:
     """Raise InvalidArgument or TypeError if the client or the server would reject the task."""
-    full_item(task, task_id)
+    if not plain_items("", [task], 0, bytes(10))[0]:
+        full_item(task, task_id)
     check_name("task.id", task_id)
     _check_content(task)
     _check_conflict(task)

@@ -15,19 +15,23 @@ from cpython.datetime cimport (
     timedelta_new,
     timedelta_seconds,
 )
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp
 
 from ddq.native.protobuf cimport (
+    FIXED64,
     LENGTH,
     VARINT,
     Reader,
+    field,
     has_more,
+    map_field,
     read_part,
     read_varint,
     reader_of,
     size_of_varint,
     skip,
+    text_field,
     write_bytes,
     write_tag,
     write_varint,
@@ -38,6 +42,7 @@ from datetime import UTC
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
     object PyUnicode_DecodeASCII(const char* text, Py_ssize_t size, const char* errors)
+    int PyFloat_Pack8(double value, char* at, int little_endian) except -1
     # As object.__setattr__, which also sets the fields of a frozen dataclass.
     int put "PyObject_GenericSetAttr"(object target, object name, object value) except -1
 
@@ -78,9 +83,56 @@ cdef object uuid7_text(uint64_t now_ms, const uint8_t* given):
     return PyUnicode_DecodeASCII(text, 36, NULL)
 
 
-def plain_item(task_id, payload, delay, due):
+cpdef bytes optional_fields(headers, retry_policy, options):
+    if Item is None:
+        complete()
+    cdef Py_ssize_t known_count = 0
+    try:
+        data = map_field(3, <dict?>headers)
+        if retry_policy is not None:
+            data += policy_field(retry_policy)
+        for name, number, is_name in OPTION_ROWS:
+            known_count += name in options
+            if (value := options.get(name)) is not None:
+                data += text_field(number, value) if is_name else span_field(number, value)
+    except (AttributeError, TypeError, ValueError, OverflowError):
+        return None
+    return data if known_count == len(options) else None
+
+
+cdef bytes policy_field(policy):
+    # Only exact types: protobuf decides what becomes of others, such as True.
+    cdef uint8_t part[16]
+    cdef bytes data = b""
+    if type(policy) is not RetryPolicy:
+        raise TypeError
+    if (value := policy.max_attempts) is not None:
+        if type(value) is not int:
+            raise TypeError
+        data = part[: write_varint(write_tag(part, 1, VARINT), <uint32_t>value) - part]
+    for number, value in ((2, policy.initial_backoff), (3, policy.max_backoff)):
+        if value is not None:
+            data += span_field(number, value)
+    for number, value in ((4, policy.multiplier), (5, policy.jitter)):
+        if type(value) is float or type(value) is int:
+            PyFloat_Pack8(value, <char*>write_tag(part, number, FIXED64), True)
+            data += part[:9]
+        elif value is not None:
+            raise TypeError
+    return field(6, data) if data else b""
+
+
+cdef bytes span_field(int number, value):
+    cdef uint8_t span[32]
+    cdef Py_ssize_t size = write_span(span, value) if type(value) is timedelta else -1
+    if size < 0:
+        raise ValueError
+    return field(number, span[:size])
+
+
+def plain_item(task_id, payload, delay, due, bytes optional=b""):
     # Not "str task_id": Cython refuses a StrEnum there.
-    if not isinstance(task_id, str) or type(payload) is not bytes:
+    if not isinstance(task_id, str) or type(payload) is not bytes or optional is None:
         return None
     if delay is not None and due is not None:
         return None
@@ -101,6 +153,9 @@ def plain_item(task_id, payload, delay, due):
     # The fields are read from the memory of a timedelta: a number there gives a random delay.
     if delay is not None and not isinstance(delay, timedelta):
         return None
+    # A subclass can override the fields. The digest of a task with optional fields has their values.
+    if optional and delay is not None and type(delay) is not timedelta:
+        return None
     if due is not None:
         if <int64_t>timedelta_days(delay) * SECONDS_PER_DAY > LATEST_S - SECONDS_PER_DAY:
             return None
@@ -109,7 +164,7 @@ def plain_item(task_id, payload, delay, due):
         if when_size < 0:
             return None
 
-    cdef Py_ssize_t task_size = 0
+    cdef Py_ssize_t task_size = len(optional)
     if id_size:
         task_size += 1 + size_of_varint(id_size) + id_size
     if payload_size:
@@ -131,20 +186,21 @@ def plain_item(task_id, payload, delay, due):
     if delay is not None:
         at = write_varint(write_tag(at, when_field, LENGTH), when_size)
         at = write_bytes(at, when, when_size)
+    at = write_bytes(at, PyBytes_AS_STRING(optional), len(optional))
     write_varint(write_tag(at, 2, VARINT), 1)
     return data
 
 
-def single_item(topic, task_id, payload, delay, due, uint64_t now_ms, bytes random):
-    return item_of(topic, task_id, payload, delay, due, now_ms, PyBytes_AS_STRING(random))
+def single_item(topic, task_id, payload, delay, due, uint64_t now_ms, bytes random, optional=b""):
+    return item_of(topic, task_id, payload, delay, due, now_ms, PyBytes_AS_STRING(random), optional)
 
 
-cdef object item_of(topic, task_id, payload, delay, due, uint64_t now_ms, const char* random):
+cdef object item_of(topic, task_id, payload, delay, due, uint64_t now_ms, const char* random, optional):
     if Item is None:
         complete()
     if task_id is None:
         task_id = uuid7_text(now_ms, <const uint8_t*>random)
-    data = plain_item(task_id, payload, delay, due) if task_id else None
+    data = plain_item(task_id, payload, delay, due, optional) if task_id else None
     if data is None:
         return None
     item = new(Item)
@@ -162,22 +218,22 @@ def plain_items(topic, tasks, uint64_t now_ms, bytes random):
     cdef list items = []
     cdef Py_ssize_t position = 0
     for task in tasks:
-        if not is_plain(task):
-            items.append(None)
-        else:
-            items.append(item_of(
-                topic, task.id, task.payload, task.delay, task.due,
-                now_ms, PyBytes_AS_STRING(random) + position,
-            ))
+        items.append(item_of(
+            topic, task.id, task.payload, task.delay, task.due,
+            now_ms, PyBytes_AS_STRING(random) + position, optional_fields_of(task),
+        ))
         position += 10
     return items
 
 
-cdef bint is_plain(task) except -1:
+cdef bytes optional_fields_of(task):
+    cdef dict options = {}
     for name, default in OTHER_FIELDS:
-        if getattr(task, name) is not default:
-            return False
-    return not task.headers
+        if (value := getattr(task, name)) is not default:
+            options[name] = value
+    if not options and not task.headers:
+        return b""
+    return optional_fields(task.headers, options.pop("retry_policy", None), options)
 
 
 cdef Py_ssize_t write_span(uint8_t* at, delay) except -2:
@@ -198,17 +254,24 @@ cdef Py_ssize_t write_span(uint8_t* at, delay) except -2:
 cdef object new = object.__new__
 cdef object Item = None
 cdef object ItemResult, DdqError, Enqueued, known_states, full_state, read_receipt
+cdef object RetryPolicy
 cdef tuple OTHER_FIELDS
+cdef list OPTION_ROWS
 
 
 cdef int complete() except -1:
     global Item, ItemResult, DdqError, Enqueued, OTHER_FIELDS, known_states, full_state, read_receipt
+    global RetryPolicy, OPTION_ROWS
     from ddq.client.codec import batch
     from ddq.client.codec.tasks import receipt_of, task_state
-    from ddq.client.types import Enqueued, ItemResult
+    from ddq.client.types import Enqueued, ItemResult, RetryPolicy
     from ddq.errors import DdqError
     from ddq.task import STATES
+    from ddq.task_options import OPTIONS, Kind
+    from ddq.v1.task_pb2 import TaskSpec
 
+    fields = TaskSpec.DESCRIPTOR.fields_by_name
+    OPTION_ROWS = [(each.name, fields[each.name].number, each.kind is Kind.NAME) for each in OPTIONS]
     OTHER_FIELDS = batch.OTHER_FIELDS
     known_states, full_state, read_receipt = STATES, task_state, receipt_of
     # Last, because other threads take it for the sign that all are set.

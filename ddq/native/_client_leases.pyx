@@ -59,7 +59,7 @@ cdef class Unread:
     cdef bytes data
     cdef Py_ssize_t payload_at, payload_size
     cdef bint has_due_time, has_deadline, early
-    cdef int64_t due_us
+    cdef int64_t due_us, deadline_us
     cdef uint64_t attempt, max_attempts
     cdef object message
 
@@ -72,12 +72,10 @@ cdef class Unread:
             return self.attempt
         if name == "is_last_attempt":
             return 0 < self.max_attempts <= self.attempt
-        if name == "deadline" and not self.has_deadline:
-            return None
+        if name == "deadline":
+            return EPOCH + timedelta(0, 0, self.deadline_us) if self.has_deadline else None
         if name == "due_time":
-            if not self.has_due_time:
-                return None
-            return EPOCH + timedelta(0, self.due_us // US_PER_S, self.due_us % US_PER_S)
+            return EPOCH + timedelta(0, 0, self.due_us) if self.has_due_time else None
         if self.message is None:
             self.message = LeasedTask.FromString(self.data)
         return read_field(self.message, name)
@@ -94,7 +92,8 @@ cdef int64_t moment_us(Reader moment) noexcept nogil:
             nanos = <int64_t>read_varint(&moment)
         else:
             skip(&moment, tag)
-    return seconds * US_PER_S + nanos // NANOS_PER_US
+    # A time beyond the range of datetime must not wrap around into that range.
+    return min(seconds, 1LL << 40) * US_PER_S + nanos // NANOS_PER_US
 
 
 cdef uint64_t max_attempts(Reader policy) noexcept nogil:
@@ -182,7 +181,7 @@ def leases_of_reply(reply):
                 content_bytes += <int64_t>read_varint(&task)
             elif tag == (20 << 3 | LENGTH):
                 unread.has_deadline = True
-                skip(&task, tag)
+                unread.deadline_us = moment_us(read_part(&task))
             else:
                 skip(&task, tag)
 

@@ -7,16 +7,20 @@ Each function has the name, the arguments and the result of a Python function, w
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
+from ddq.native._store cimport options_of
 from ddq.native.protobuf cimport (
     LENGTH,
     VARINT,
     Reader,
+    field,
     has_more,
+    map_field,
     read_part,
     read_varint,
     reader_of,
     size_of_varint,
     skip,
+    text_field,
     write_bytes,
     write_tag,
     write_varint,
@@ -26,7 +30,9 @@ from ddq.config import LIMITS
 from ddq.server.services import encode as wire
 from ddq.server.status import to_status
 from ddq.store.schema.types import Settlement
+from ddq.task_options import OPTION_NAMES
 from ddq.v1 import delay_queue_service_pb2 as pb
+from ddq.v1.task_pb2 import Task
 
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
@@ -35,6 +41,7 @@ cdef object new = tuple.__new__
 cdef Py_ssize_t ID_MAX_BYTES = LIMITS.task_id_max_bytes
 cdef Py_ssize_t TOKEN_BYTES = LIMITS.lease_token_bytes
 cdef Py_ssize_t ITEMS_MAX_COUNT = LIMITS.batch_max_items
+cdef list OPTION_FIELDS = [Task.DESCRIPTOR.fields_by_name[name].number for name in OPTION_NAMES]
 
 cdef enum:
     NANOS_PER_MS = 1_000_000
@@ -42,7 +49,7 @@ cdef enum:
     # Of the fields that are no texts, of a task or of its lease.
     NUMBERS_MAX_BYTES = 256
     # The first fields of a Task, which leased_task writes.
-    KNOWN_FIELDS_COUNT = 18
+    KNOWN_FIELDS_COUNT = 20
 
 
 # Acks -------------------------------------------------------------------------------------------
@@ -123,12 +130,6 @@ def settled_results(outcomes):
     return b"".join(results)
 
 
-cdef bytes field(int number, bytes value):
-    cdef uint8_t head[16]
-    cdef uint8_t* at = write_varint(write_tag(head, number, LENGTH), PyBytes_GET_SIZE(value))
-    return PyBytes_FromStringAndSize(<char*>head, at - head) + value
-
-
 # Leases -----------------------------------------------------------------------------------------
 
 
@@ -139,12 +140,6 @@ def leased_tasks(leases):
     for lease in leases:
         # A named tuple is not taken apart as fast as a tuple.
         task, token, expiry_ms, receipt, max_run_ms, is_limited = <tuple>lease
-        if task[14] or task[16] is None or len(token) > TOKEN_BYTES or has_other_fields(<tuple>task):
-            # Headers are a map, in any order; and only a damaged record has a longer token.
-            message = pb.RetrieveResponse()
-            wire.put_leased_tasks(message.tasks, (lease,))
-            tasks.append(message.SerializeToString())
-            continue
         if task[0] is not last_topic:
             last_topic = task[0]
             topic_field = field(1, last_topic.encode())
@@ -156,10 +151,18 @@ def leased_tasks(leases):
             policy_field = b""
             if last_policy is not None:
                 policy_field = field(15, wire.retry_policy(last_policy).SerializeToString())
-        tasks.append(leased_task(
-            task, token, expiry_ms, receipt.store_ms, max_run_ms, is_limited,
-            topic_field, receipt_field, policy_field,
-        ))
+        try:
+            data = leased_task(
+                task, token, expiry_ms, receipt.store_ms, max_run_ms, is_limited,
+                topic_field, receipt_field, policy_field,
+            )
+        except OverflowError:  # a time of a damaged record
+            data = None
+        if data is None:
+            message = pb.RetrieveResponse()
+            wire.put_leased_tasks(message.tasks, (lease,))
+            data = message.SerializeToString()
+        tasks.append(data)
     return b"".join(tasks)
 
 
@@ -184,15 +187,34 @@ cdef uint8_t* put_moment(uint8_t* at, int field, int64_t ms) noexcept nogil:
     return write_bytes(at, moment, end - moment)
 
 
+cdef bytes option_fields(bytes block):
+    cdef uint8_t span[32]
+    cdef bytes data = b""
+    cdef list values = options_of(block)
+    if values is None:
+        return None
+    for number, value in zip(OPTION_FIELDS, values):
+        if isinstance(value, str):
+            data += text_field(number, value)
+        elif value is not None:
+            data += span[: put_moment(span, number, value) - span]
+    return data
+
+
 cdef bytes leased_task(
     task, bytes token, int64_t expiry_ms, int64_t store_ms, int64_t max_run_ms, bint is_limited,
     bytes topic_field, bytes receipt_field, bytes policy_field,
 ):
     (
         _, id, state, revision, incarnation, promotion, attempt, run, due_ms, updated_ms,
-        last_error, snoozes, created_ms, lease_expiry_ms, _, _, payload, payload_size_bytes,
-        _, _, _, _,
+        last_error, snoozes, created_ms, lease_expiry_ms, headers, _, payload, payload_size_bytes,
+        block, deadline_ms, _, _,
     ) = <tuple>task
+    cdef bytes options = option_fields(block) if block else b""
+    # Only a damaged record has a longer token.
+    if options is None or payload is None or len(token) > TOKEN_BYTES or has_other_fields(<tuple>task):
+        return None
+    cdef bytes headers_field = map_field(4, headers) if headers else b""
     cdef Py_ssize_t id_size, error_size
     cdef const char* id_text = PyUnicode_AsUTF8AndSize(id, &id_size)
     cdef const char* error_text = PyUnicode_AsUTF8AndSize(last_error, &error_size)
@@ -217,9 +239,11 @@ cdef bytes leased_task(
     if lease_expiry_ms:
         at = put_moment(at, 14, lease_expiry_ms)
     cdef Py_ssize_t numbers_size = at - numbers
-    cdef uint8_t sizes[32]
+    cdef uint8_t sizes[64]
     at = put_number(sizes, 17, payload_size_bytes)
     at = put_number(at, 18, snoozes)
+    if deadline_ms:
+        at = put_moment(at, 20, deadline_ms)
     cdef Py_ssize_t sizes_size = at - sizes
 
     # What stands behind the task.
@@ -239,7 +263,7 @@ cdef bytes leased_task(
 
     cdef Py_ssize_t task_size = (
         topic_size + size_of_part(1, id_size) + size_of_part(1, payload_size) + numbers_size
-        + policy_size + size_of_part(2, error_size) + sizes_size
+        + policy_size + size_of_part(2, error_size) + sizes_size + len(headers_field) + len(options)
     )
     cdef Py_ssize_t size = size_of_part(1, task_size) + lease_size + receipt_size + bound_size
     cdef bytes data = PyBytes_FromStringAndSize(NULL, size_of_part(1, size))
@@ -248,10 +272,12 @@ cdef bytes leased_task(
     at = write_bytes(at, PyBytes_AS_STRING(topic_field), topic_size)
     at = write_part(at, 2, id_text, id_size)
     at = write_part(at, 3, PyBytes_AS_STRING(payload), payload_size)
+    at = write_bytes(at, PyBytes_AS_STRING(headers_field), len(headers_field))
     at = write_bytes(at, numbers, numbers_size)
     at = write_bytes(at, PyBytes_AS_STRING(policy_field), policy_size)
     at = write_part(at, 16, error_text, error_size)
     at = write_bytes(at, sizes, sizes_size)
+    at = write_bytes(at, PyBytes_AS_STRING(options), len(options))
     at = write_bytes(at, lease, lease_size)
     at = write_bytes(at, PyBytes_AS_STRING(receipt_field), receipt_size)
     write_bytes(at, bound, bound_size)

@@ -7,7 +7,7 @@ Each function has the name, the arguments and the result of a Python function, w
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
-from ddq.native._store cimport packed_id
+from ddq.native._store cimport number, options_of, packed_id
 
 from ddq.store.schema.keys import unpack_id
 from ddq.store.schema.types import ENVELOPE_BYTES, Changed, Leased
@@ -30,17 +30,11 @@ cdef enum:
     HAS_HEADERS = 64
     OWN_POLICY = 63
     COMPACT_HEAD_BYTES = 33
+    WITH_OPTIONS = 2
+    OPTIONS_HEAD_BYTES = 87
     POLICY_BYTES = 28
     STATE_HEAD_BYTES = 47
     FOLLOWED = 6
-
-
-cdef inline int64_t number(const uint8_t* at, int size) noexcept nogil:
-    cdef uint64_t value = 0
-    cdef int position
-    for position in range(size):
-        value = value << 8 | at[position]
-    return <int64_t>value
 
 
 cdef object text_of(bytes packed):
@@ -63,17 +57,17 @@ cdef object text_of(bytes packed):
 def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
     max_run_ms, is_limited = of_topic
     cdef list leases = []
-    cdef bytes packed, record, state
+    cdef bytes packed, record, state, options, packed_policy, last_policy = None
     cdef const uint8_t* at
     cdef const uint8_t* end
-    cdef int policy_number = -1
+    cdef uint64_t created_ms, deadline_ms
     cdef int own_number, position
     cdef Py_ssize_t head, headers_size, size
     policy = None
     for row in rows:
         packed, record, state, expiry_ms = row
-        # The state record: a head, four short texts of which the first is the token, the last error
-        # and how often the task was snoozed.
+        # The state record: a head, four short texts of which the first is the token, the last error,
+        # how often the task was snoozed, and the deadline.
         at = <const uint8_t*>PyBytes_AS_STRING(state)
         end = at + PyBytes_GET_SIZE(state)
         size = PyBytes_GET_SIZE(record)
@@ -84,39 +78,42 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
         for position in range(4):
             if at < end:
                 at += 1 + at[0]
-        if end - at != 2 or at[0] or at[1]:
+        deadline_ms = number(at + 6, 8) if end - at == 14 and not number(at + 2, 4) else 0
+        if end - at != (14 if deadline_ms else 2) or at[0] or at[1]:
             # A task that has failed or was snoozed before, or a record that is cut.
             leases.append(any_lease(row))
             continue
 
         at = <const uint8_t*>PyBytes_AS_STRING(record)
-        own_number = at[0] % HAS_HEADERS
-        if (
-            at[0] < COMPACT
-            or own_number == OWN_POLICY
-            or (own_number + 1) * POLICY_BYTES > PyBytes_GET_SIZE(policies)
-        ):
-            leases.append(any_lease(row))
-            continue
-        if own_number != policy_number:
-            policy = unpack_policy(
-                policies[own_number * POLICY_BYTES : (own_number + 1) * POLICY_BYTES]
-            )
-            policy_number = own_number
-        head, headers = COMPACT_HEAD_BYTES, NO_HEADERS
-        if at[0] >= COMPACT + HAS_HEADERS:
-            headers_size = number(at + head, 4) if size >= head + 4 else size
+        head, created_ms, options, packed_policy = COMPACT_HEAD_BYTES, 0, b"", b""
+        if at[0] == WITH_OPTIONS and size >= OPTIONS_HEAD_BYTES:
+            created_ms, packed_policy = number(at + 9, 8), at[25 : 25 + POLICY_BYTES]
+            head = OPTIONS_HEAD_BYTES + number(at + OPTIONS_HEAD_BYTES - 2, 2)
+            options = record[OPTIONS_HEAD_BYTES:head]
+        elif at[0] >= COMPACT:
+            created_ms = number(at + 1, 5) | <uint64_t>(at[11] >> 4) << 40
+            own_number = at[0] % HAS_HEADERS
+            if own_number == OWN_POLICY:
+                head += POLICY_BYTES
+                packed_policy = record[COMPACT_HEAD_BYTES:head]
+            else:
+                packed_policy = policies[own_number * POLICY_BYTES : (own_number + 1) * POLICY_BYTES]
+        headers = NO_HEADERS
+        if at[0] == WITH_OPTIONS or at[0] >= COMPACT + HAS_HEADERS:
+            headers_size = min(number(at + head, 4), <uint64_t>size) if size >= head + 4 else size
             head += 4
             try:
-                headers = unpack_headers(record[head : head + headers_size])
+                if headers_size:
+                    headers = unpack_headers(record[head : head + headers_size])
             except Exception:
                 # The full path says what is wrong.
                 headers_size = size
             head += headers_size
-            if head > size:
-                leases.append(any_lease(row))
-                continue
-        created_ms = number(at + 1, 5) | <int64_t>(at[11] >> 4) << 40
+        if head > size or len(packed_policy) != POLICY_BYTES or (options and not options_of(options)):
+            leases.append(any_lease(row))
+            continue
+        if packed_policy != last_policy:
+            policy, last_policy = unpack_policy(packed_policy), packed_policy
         payload = <bytes>at[head:size]
 
         at = <const uint8_t*>PyBytes_AS_STRING(state)
@@ -140,8 +137,8 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
             policy,
             payload,
             size - head,
-            b"",
-            0,
+            options,
+            deadline_ms,
             "",
             at[STATE_HEAD_BYTES - 1] == FOLLOWED,
         ))

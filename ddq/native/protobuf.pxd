@@ -3,7 +3,8 @@
 # A Reader stands on the bytes of one message. What it cannot read sets `failed`, and every read
 # after that returns 0, so that a caller checks once, at the end.
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.unicode cimport PyUnicode_AsUTF8String
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
 
@@ -108,3 +109,19 @@ cdef inline uint8_t* write_tag(uint8_t* at, int field, int kind) noexcept nogil:
 cdef inline uint8_t* write_bytes(uint8_t* at, const void* data, Py_ssize_t size) noexcept nogil:
     memcpy(at, data, size)
     return at + size
+
+
+cdef inline bytes field(int number, bytes value):
+    cdef uint8_t head[16]
+    cdef uint8_t* at = write_varint(write_tag(head, number, LENGTH), len(value))
+    return PyBytes_FromStringAndSize(<char*>head, at - head) + value
+
+
+cdef inline bytes text_field(int number, text):
+    return field(number, PyUnicode_AsUTF8String(text))
+
+
+cdef inline bytes map_field(int number, texts):
+    return b"".join([
+        field(number, text_field(1, key) + text_field(2, value)) for key, value in texts.items()
+    ])

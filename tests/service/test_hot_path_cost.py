@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import FrameType
 from typing import Any, cast
@@ -147,6 +147,22 @@ async def test_a_client_describes_a_task_with_few_calls() -> None:
 
     assert await calls_of(describe) <= (0.5 if TWINS else 7)
     await client.close()
+
+
+@pytest.mark.skipif(not TWINS, reason="ddq was installed without a C compiler")
+async def test_options_and_a_policy_cost_an_enqueue_few_calls(service: QueueService) -> None:
+    client, sent = Client("127.0.0.1:1"), mock.AsyncMock()
+    policy, hour = ddq.client.RetryPolicy(3), timedelta(hours=1)
+    with (
+        mock.patch.object(client, "_call_item", sent),
+        mock.patch.object(client, "_enqueue_item", side_effect=AssertionError),
+    ):
+        for n in range(COUNT):
+            await client.enqueue("mail", key=f"k{n}", expire_after=hour, retry_policy=policy)
+    await client.close()
+    request = pb.BatchEnqueueRequest(topic="mail")
+    request.MergeFromString(b"".join(call.args[1].message for call in sent.call_args_list))
+    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= 0.5
 
 
 async def test_a_client_reads_results_and_leases_with_few_calls() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import operator
 import shutil
 import subprocess
@@ -18,6 +19,7 @@ from hypothesis import strategies as st
 
 from ddq import entropy
 from ddq.client import NewTask as ClientTask
+from ddq.client import RetryPolicy
 from ddq.client.codec import batch as client_tasks
 from ddq.errors import TaskIdConflict, TopicFull
 from ddq.native import TWINS
@@ -34,6 +36,7 @@ from ddq.task import (
     Receipt,
     RetryOverrides,
     Schedule,
+    TopicSettings,
 )
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.unit.test_new_tasks import NOW_MS, Deviation, deviations, item
@@ -123,6 +126,7 @@ tasks = st.builds(
     schedule=st.builds(Schedule, NUMBERS, st.booleans()),
     retry_policy=st.sampled_from([NO_OVERRIDES, NO_OVERRIDES, RetryOverrides(3)]),
     digest=st.binary(min_size=16, max_size=16),
+    options=st.sampled_from([b"", b"\2\0\1k"]),
     on_conflict=st.sampled_from([OnConflict.FAIL, OnConflict.FAIL, OnConflict.DEBOUNCE]),
 )
 
@@ -130,6 +134,13 @@ tasks = st.builds(
 @given(st.lists(tasks, max_size=5))
 def test_arguments_of_a_script_are_made_alike(given_tasks: list[NewTask]) -> None:
     both("task_arguments", given_tasks, lambda task: [b"any", task.id])
+    policy = TopicSettings().retry_policy
+    both(
+        "task_arguments",
+        given_tasks + [t._replace(digest=t.digest + b"2" * 16) for t in given_tasks if t.options],
+        lambda task: codec._full_task_arguments(task, policy),
+        lambda overrides: codec._packed_policy(overrides, policy),
+    )
 
 
 @given(
@@ -238,6 +249,7 @@ new_tasks_of_a_client = st.builds(
     id=st.one_of(st.none(), st.just(""), IDS),
     headers=st.sampled_from([{}, {}, {"k": "v"}]),
     delay=st.one_of(st.none(), st.timedeltas()),
+    key=st.one_of(st.none(), IDS),
     expected_revision=st.sampled_from([None, None, 0]),
     on_conflict=st.sampled_from([OnConflict.FAIL, OnConflict.FAIL, OnConflict.DEBOUNCE]),
 )
@@ -252,6 +264,67 @@ def test_batches_of_tasks_are_described_alike(described: list[ClientTask], rando
         for twin in (python, native)
     )
     assert first == second
+
+
+SPANS = st.none() | st.timedeltas(min_value=timedelta(0))
+FACTORS = st.sampled_from([None, 0.0, -0.0, 1, 1.5, float("inf")])
+POLICY_FIELDS = {
+    "max_attempts": st.sampled_from([None, 0, 3, 2**32 - 1]),
+    "initial_backoff": SPANS,
+    "max_backoff": SPANS,
+    "multiplier": FACTORS,
+    "jitter": FACTORS,
+}
+
+
+def canonical(data: bytes) -> bytes:
+    return pb.BatchEnqueueRequest.FromString(data).SerializeToString(deterministic=True)
+
+
+def short_items(task: ClientTask) -> list[bytes | None]:
+    """Encode a task as a part of a batch, and with each implementation of a single call."""
+    (first,) = client_tasks.plain_items("t", [task], NOW_MS, bytes(10))
+    found = [first and first.message]
+    options = {"key": task.key, "expire_after": task.expire_after}
+    for at in range(2 if TWINS else 0):
+        optional = TWINS["optional_fields"][at](task.headers, task.retry_policy, options)
+        found.append(TWINS["plain_item"][at](task.id, task.payload, task.delay, None, optional))
+    return [data and canonical(data) for data in found]
+
+
+def full_item(task: ClientTask) -> bytes:
+    return canonical(client_tasks.packed(client_tasks.full_item(task, "a")))
+
+
+@given(
+    st.builds(
+        ClientTask,
+        id=st.just("a"),
+        delay=SPANS,
+        headers=st.dictionaries(TEXTS, TEXTS | st.just(""), max_size=3),
+        retry_policy=st.none() | st.builds(RetryPolicy, **POLICY_FIELDS),
+        expire_after=SPANS,
+        key=st.none() | st.just("") | IDS,
+    )
+)
+def test_options_headers_and_policies_take_the_short_encoder(task: ClientTask) -> None:
+    assert POLICY_FIELDS.keys() == {field.name for field in dataclasses.fields(RetryPolicy)}
+    assert set(short_items(task)) == {full_item(task)}
+
+
+class OwnSeconds(timedelta):
+    seconds = 7
+
+
+def test_the_short_encoder_accepts_only_values_that_the_full_one_encodes_alike() -> None:
+    others = [timedelta(-1), OwnSeconds(1), memoryview(b"k")]
+    for value in [None, 0, 1, 1.0, True, -1, 2**32, 10**400, "1", "\ud800", b"k", (), *others]:
+        cases: list[Any] = [{"headers": {"k": value}}, {"headers": {value: "v"}}]
+        cases += [{"retry_policy": RetryPolicy(**{name: value})} for name in POLICY_FIELDS]
+        cases += [{name: value} for name in ("headers", "retry_policy", "key", "expire_after")]
+        for fields in [*cases, {"delay": value}, {"payload": value}]:
+            task = ClientTask(id="a", **{"key": "k"} | fields)
+            assert all(data is None or data == full_item(task) for data in short_items(task))
 
 
 @given(NUMBERS.filter(lambda number: number < 2**48), st.binary(min_size=10, max_size=10))

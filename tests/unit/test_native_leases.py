@@ -9,7 +9,9 @@ import random
 import struct
 import uuid
 from typing import Any
+from unittest import mock
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,9 +21,11 @@ from ddq.native import TWINS
 from ddq.server.services import decode, encode
 from ddq.store.schema import codec
 from ddq.store.schema.keys import pack_id, unpack_id
+from ddq.store.schema.options import pack_options
 from ddq.store.schema.records import lease_token, pack_headers, pack_policy, unpack_task
 from ddq.store.schema.types import Changed, Leased, Settlement
 from ddq.task import Outcome, RetryPolicy, Task, TaskState
+from ddq.task_options import EXPIRE_AFTER, KEY
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 from tests.unit.test_native import RECEIPTS, both
@@ -31,6 +35,11 @@ POLICIES = [RetryPolicy(), RetryPolicy(3, 5, 7, 1.5, 0.25)]
 PACKED_POLICIES = b"".join(map(pack_policy, POLICIES))
 TEXTS = ["a", "a b", "ä", "x" * 256, "x" * 257, "\x01a", "\x02", "\x7f", "-" * 36, "1" * 36]
 UINT32 = 2**32 - 1
+
+
+def with_options(policy: RetryPolicy, options: bytes, headers: bytes, created_ms: int) -> bytes:
+    head = (2, 1, created_ms, 3, pack_policy(policy), b"d" * 16, 4, 5, len(options))
+    return struct.pack(">BQQQ28s16sQQH", *head) + options + len(headers).to_bytes(4) + headers
 
 
 class Draw(random.Random):
@@ -53,18 +62,25 @@ class Draw(random.Random):
         return self.randbytes(16)
 
     def headers(self) -> dict[str, str]:
-        return self.choice([{}, {}, {}, {"k": "v"}, {"ä": "ö" * 9}])
+        return self.choice([{}, {}, {}, {"k": "v"}, {"k": ""}, {"ä": "ö" * 99}])
+
+    def options(self) -> bytes:
+        values = {EXPIRE_AFTER: self.number(EXPIRE_AFTER.maximum), KEY: self.id()}
+        block = pack_options({each: values[each] for each in values if self.random() < 0.6})
+        return block + self.choice([b"", b"", b"", b"\x63\0\5later"])
 
     def cut(self, record: bytes, least: int) -> bytes:
         """A record that is sometimes too short."""
         return record[: self.randint(least, len(record))] if self.random() < 0.1 else record
 
     def payload_record(self) -> bytes:
-        """A compact one, which may refer to a policy that is not there."""
+        """A record with options, or a compact record, whose policy may be missing."""
         policy, headers = self.choice([0, 0, 0, 1, 2, 63]), pack_headers(self.headers())
         record = bytes([128 + policy + (64 if headers else 0)]) + self.randbytes(32)
         record += pack_policy(POLICIES[1]) if policy == 63 else b""
         record += struct.pack(">I", len(headers)) + headers if headers else b""
+        if self.random() < 0.5:
+            record = with_options(self.choice(POLICIES), self.options(), headers, self.number())
         return self.cut(record + self.randbytes(self.randint(0, 300)), 0)
 
     def state_record(self) -> bytes:
@@ -78,7 +94,8 @@ class Draw(random.Random):
             record += bytes([len(text)]) + text
         error = self.choice([b"", b"", b"", "ärger".encode(), b"\xff"])
         record += struct.pack(">H", len(error)) + error
-        return self.cut(record + self.choice([b"", b"", b"", b"\0\0\0\7"]), 48)
+        tail = struct.pack(">IQ", self.choice([0, 0, 7]), self.moment()) + b"why"
+        return self.cut(record + tail[: self.choice([0, 0, 4, 12, 12, 15])], 48)
 
     def task(self) -> Task:
         return Task(
@@ -100,6 +117,10 @@ class Draw(random.Random):
             retry_policy=self.choice([*POLICIES, None]),
             payload=self.randbytes(self.choice([0, 1, 200])),
             payload_size_bytes=self.number(),
+            options=self.options(),
+            deadline_ms=self.moment(),
+            snooze_reason=self.choice(["", "", "", "why"]),
+            has_successor=self.random() < 0.1,
         )
 
     def leases(self) -> list[Leased]:
@@ -138,25 +159,50 @@ def test_the_functions_are_compiled_where_the_others_are() -> None:
 # In the store
 
 
+def any_lease(row: Any) -> Leased | None:
+    raw_id, payload, state, expiry_ms = row
+    more = {"lease_expiry_ms": expiry_ms, "policies": PACKED_POLICIES}
+    try:
+        task = unpack_task("mail", unpack_id(raw_id), payload, state, **more)
+        return Leased(task, lease_token(state), expiry_ms, GIVEN[0], 7, True)
+    except StoreMalformed:
+        return None
+
+
+SHARD = ("mail", PACKED_POLICIES, GIVEN[0], (7, True))
+OPTIONS = pack_options({EXPIRE_AFTER: 1_500, KEY: "ключ"})
+RECORDS = [
+    with_options(POLICIES[1], OPTIONS, pack_headers({"a": "1", "b": ""}), 9) + b"payload",
+    bytes([128 + 63, *range(32)]) + pack_policy(POLICIES[1]) + b"payload",
+]
+STATE = struct.pack(">BBQQIIIQQBB16s5xIQ", 2, 3, 1, 2, 3, 4, 5, 6, 7, 0, 16, b"t" * 16, 0, 1_506)
+
+
+@pytest.mark.skipif(not TWINS, reason="ddq was installed without a C compiler")
+def test_leases_with_options_headers_and_policies_stay_in_compiled_code() -> None:
+    rows = [[b"a", record, STATE, 9] for record in RECORDS]
+    leases = codec.leases_of_rows(rows, *SHARD, lambda _: None)
+    assert leases == [any_lease(row) for row in rows]
+    with mock.patch.object(encode, "put_leased_tasks", side_effect=AssertionError):
+        reply = pb.RetrieveResponse.FromString(encode.leased_tasks(leases))
+    assert reply == pb.RetrieveResponse.FromString(TWINS["leased_tasks"][0](leases))
+
+
+def test_records_that_are_cut_or_damaged_at_any_byte_are_handled_alike() -> None:
+    def damaged(data: bytes) -> list[bytes]:
+        ends = [(data[:at], data[at + 1 :]) for at in range(len(data))]
+        changed = [a + bytes([byte]) + b for a, b in ends for byte in (0, 1, 2, 255)]
+        return changed + [a for a, _ in ends]
+
+    rows = [[b"a", each, STATE, 9] for record in RECORDS for each in damaged(record)]
+    rows += [[b"a", RECORDS[0], each, 9] for each in damaged(STATE)]
+    leases = [each for each in both("leases_of_rows", rows, *SHARD, any_lease) if each]
+    python, native = (pb.RetrieveResponse.FromString(f(leases)) for f in TWINS["leased_tasks"])
+    assert list(native.tasks) == list(python.tasks)
+
+
 @given(draws)
 def test_leases_of_a_script_are_read_alike(draw: Draw) -> None:
-    receipt = GIVEN[0]
-
-    def any_lease(row: Any) -> Leased | None:
-        raw_id, payload, state, expiry_ms = row
-        try:
-            task = unpack_task(
-                "mail",
-                unpack_id(raw_id),
-                payload,
-                state,
-                lease_expiry_ms=expiry_ms,
-                policies=PACKED_POLICIES,
-            )
-            return Leased(task, lease_token(state), expiry_ms, receipt, 7, True)
-        except StoreMalformed:
-            return None
-
     packed = [pack_id(task_id) for task_id in draw.ids()]
     rows = [
         [
@@ -167,7 +213,7 @@ def test_leases_of_a_script_are_read_alike(draw: Draw) -> None:
         ]
         for raw_id in packed
     ]
-    leases = both("leases_of_rows", rows, "mail", PACKED_POLICIES, receipt, (7, True), any_lease)
+    leases = both("leases_of_rows", rows, *SHARD, any_lease)
     assert len(leases) == len(rows)
 
 
@@ -229,6 +275,7 @@ def test_leases_of_a_reply_are_read_alike(draw: Draw) -> None:
     for lease, same in zip(found, python, strict=True):
         for name in ("payload", "due_time", "early", "headers", "attempt", "receipt", "max_run"):
             assert getattr(lease, name) == getattr(same, name)
+        assert lease.deadline == same.deadline
         assert lease.has_delivery_limits == same.has_delivery_limits
         policy = same.task.retry_policy
         is_last = policy is not None and 0 < (policy.max_attempts or 0) <= same.attempt

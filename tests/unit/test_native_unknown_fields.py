@@ -11,6 +11,7 @@ from ddq.server.services import decode, encode
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.unit.test_native import NOW_MS, RECEIPTS
 from tests.unit.test_native_leases import Draw
+from tests.unit.test_new_tasks import VALID
 
 pytestmark = pytest.mark.skipif(not TWINS, reason="ddq was installed without a C compiler")
 
@@ -74,7 +75,8 @@ def wire_types_of(field):
 def enqueue_request(draw):
     request = pb.BatchEnqueueRequest(topic="mail", request_id="r")
     for task_id in draw.ids():
-        task = request.items.add(task={"id": task_id, "payload": draw.token()}).task
+        more = {name: draw.choice(values) for name, values in VALID.items() if draw.random() < 0.4}
+        task = request.items.add(task={"id": task_id, "payload": draw.token(), **more}).task
         if draw.random() < 0.7:
             draw.choice([task.delay, task.due_time]).FromMilliseconds(draw.moment())
     return request
@@ -119,7 +121,8 @@ def test_every_compiled_reader_of_messages_is_covered():
 
 @pytest.mark.parametrize("kind", WIRE_TYPES, ids=["varint", "i64", "length", "group", "i32"])
 @pytest.mark.parametrize("name", MESSAGES)
-def test_unknown_fields_are_skipped(name, kind):
+def test_unknown_fields_are_skipped(name, kind, monkeypatch):
+    monkeypatch.setattr(decode, "plain_spec", TWINS["plain_spec"][0])
     more = (decode._topic_part("mail"), NOW_MS) if name == "plain_tasks" else ()
     for seed in range(100):
         draw = Draw(seed)
@@ -137,5 +140,5 @@ def test_unknown_fields_are_skipped(name, kind):
         assert found == expected, f"seed {seed}"
         if name == "leases_of_reply":
             for lease, same in zip(found[0], expected[0], strict=True):
-                for lazy in ("payload", "due_time", "early", "headers"):
+                for lazy in ("payload", "due_time", "deadline", "early", "headers"):
                     assert getattr(lease, lazy) == getattr(same, lazy), f"seed {seed}"

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
+import math
 from collections.abc import Callable
+from typing import Any
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -11,6 +14,7 @@ from hypothesis import strategies as st
 
 from ddq.config import LIMITS
 from ddq.entropy import SystemEntropy
+from ddq.native import TWINS
 from ddq.server.services import decode
 from ddq.server.services.decode import TaskReader
 from ddq.server.validation import Problems
@@ -36,7 +40,14 @@ def full(topic: str, item: pb.BatchEnqueueItem) -> tuple[NewTask, int]:
 
 
 def plain(topic: str, item: pb.BatchEnqueueItem) -> NewTask | None:
-    return decode._plain_task(decode._topic_part(topic), item, NOW_MS)
+    """Return the result of the short path, on which all its forms must agree."""
+    part = decode._topic_part(topic)
+    task = decode._plain_task(part, item, NOW_MS)
+    assert decode.plain_tasks(pb.BatchEnqueueRequest(items=[item]), part, NOW_MS) == [task]
+    if TWINS:
+        python, native = TWINS["plain_spec"]
+        assert python(item.task, part, NOW_MS) == native(item.task, part, NOW_MS)
+    return task
 
 
 NANOS = [-1_000_000_000, -1, 0, 1, 999_999, 1_000_000, 999_999_999, 1_000_000_000]
@@ -45,6 +56,38 @@ DELAY_S = [-1, 0, 1, LIMITS.delay_max_ms // 1_000 - 1, LIMITS.delay_max_ms // 1_
 LONG_ID = "x" * LIMITS.task_id_max_bytes
 IDS = ["", "a b", "é", "a\n", "\x7f", LONG_ID, LONG_ID + "x", LONG_ID[1:] + "é"]
 LARGE = b"p" * LIMITS.payload_max_bytes
+EXPIRY_S = LIMITS.expire_after_max_ms // 1_000
+SCHEDULES = [{}, {"delay": {}}, {"delay": {"nanos": 1}}, {"due_time": {}}]
+VALID: dict[str, list[Any]] = {
+    "headers": [
+        {"é": "", "b": "\0", "a": "ü"},
+        {"traceparent": "p"},
+        {"traceparent": "p", "tracestate": "s", "k": "v"},
+        {"tracestate": "s"},
+        {"k": "v" * (LIMITS.headers_max_bytes - 1)},
+        {str(n): "v" for n in range(LIMITS.headers_max_count)},
+    ],
+    "retry_policy": [
+        {},
+        {"jitter": 0.0},
+        {"jitter": -0.0},
+        {"max_attempts": 3, "initial_backoff": {}, "max_backoff": {"nanos": 1}, "multiplier": 1},
+    ],
+    "expire_after": [{"nanos": 1}, {"seconds": EXPIRY_S}],
+    "key": ["заказ\xa0 ~", LONG_ID],
+}
+INVALID: dict[str, list[Any]] = {
+    "headers": [
+        {"": "v"},
+        {"k" * (LIMITS.header_key_max_bytes + 1): ""},
+        {"k": "v" * LIMITS.headers_max_bytes},
+        {str(n): "v" for n in range(LIMITS.headers_max_count + 1)},
+    ],
+    "retry_policy": [{"max_attempts": 0}, {"jitter": math.nan}, {"max_backoff": {"nanos": -1}}],
+    "expire_after": [{}, {"seconds": -1}, {"nanos": 10**9}, {"seconds": EXPIRY_S, "nanos": 1}],
+    "key": ["", "\x1f", "\x7f", "a\x80", "\x9f", LONG_ID[1:] + "é"],
+}
+FIELDS = [{name: value} for name in VALID for value in VALID[name] + INVALID[name]]
 
 Deviation = Callable[[pb.BatchEnqueueItem], object]
 """Changes one thing about a plain item."""
@@ -59,14 +102,11 @@ deviations: st.SearchStrategy[Deviation] = st.one_of(
               st.sampled_from([LARGE, LARGE + b"p"])),
     st.builds(lambda mode: lambda i: setattr(i, "on_conflict", mode),
               st.sampled_from([1, 2, 3, 4, 5, 9, -1])),
+    st.builds(lambda spec: lambda i: i.MergeFrom(item(**spec)), st.sampled_from(FIELDS)),
     st.sampled_from([
-        lambda i: i.task.headers.update({"k": "v"}),
-        lambda i: i.task.retry_policy.SetInParent(),
-        lambda i: setattr(i.task.retry_policy, "max_attempts", 3),
         lambda i: setattr(i, "expected_revision", 0),
         lambda i: i.debounce_limit.FromSeconds(1),
-        lambda i: i.task.expire_after.FromSeconds(1),
-        lambda i: setattr(i.task, "key", "k"),
+        lambda i: i.requested_delay.FromSeconds(1),
     ]),
 )  # fmt: skip
 
@@ -96,3 +136,30 @@ def test_plain_tasks_take_the_short_path() -> None:
         {"id": "a", "due_time": Timestamp()},
     ):
         assert plain("mail", item(**spec)) is not None, spec
+
+
+def test_valid_options_headers_and_policies_take_the_short_path() -> None:
+    for schedule, *values in itertools.product(SCHEDULES, *([None, *v] for v in VALID.values())):
+        given_item = item(id="a", **schedule, **dict(zip(VALID, values, strict=True)))
+        assert full("mail", given_item) == (plain("mail", given_item), 0)
+
+
+def test_invalid_values_are_left_to_the_full_path() -> None:
+    for name, values in INVALID.items():
+        for value in values:
+            given_item = item(id="a", **{name: value})
+            assert plain("mail", given_item) is None
+            assert full("mail", given_item)[1]
+
+
+def test_unusual_encodings_are_read_as_the_full_path_reads_them() -> None:
+    for data in (
+        b"\x1a\x03\x0a\x01k",  # a header without a value
+        b"\x1a\x06\x12\x01v\x0a\x01k",  # the value first
+        b"\x1a\x08\x0a\x01k\x12\x01v\x18\x01",  # a third field
+        b"\x42\x01a\x3a\x02\x08\x01\x42\x01b",  # options out of order, and repeated
+    ):
+        given_item = item(id="a")
+        given_item.task.MergeFromString(data)
+        short = decode.plain_spec(given_item.task, decode._topic_part("mail"), NOW_MS)
+        assert short is None or full("mail", given_item) == (short, 0)

@@ -93,16 +93,16 @@ class TaskCalls(Invoker):
         """
         item = None
         if not (
-            options
-            or headers
-            or retry_policy
-            or on_conflict is not OnConflict.FAIL
+            on_conflict is not OnConflict.FAIL
             or expected_revision is not None
             or debounce_limit is not None
             or tracing.current is not None
         ):
             now_ms, random = self._timing.wall_ms(), self._entropy.token(10)
-            item = new_tasks.single_item(topic, task_id, payload, delay, due, now_ms, random)
+            more: bytes | None = b""
+            if options or headers or retry_policy:
+                more = new_tasks.optional_fields(headers or {}, retry_policy, options)
+            item = new_tasks.single_item(topic, task_id, payload, delay, due, now_ms, random, more)
         if item is None:
             check_option_names("enqueue", options)
             task = NewTask(
@@ -120,17 +120,19 @@ class TaskCalls(Invoker):
             # Retries of a replacement are known by the request that it was first sent in.
             request_id = None if on_conflict in _BY_ID else ""
             item = self._enqueue_item(topic, task, request_id)
-            if task.key is not None:
-                return await self._enqueue_with_key(item, task.key, timeout_s)
+        if options and (key := options.get("key")) is not None:
+            return await self._enqueue_with_key(item, key, timeout_s)
         return await self._call_item(_ENQUEUE, item, timeout_s)
 
     async def _enqueue_with_key(
         self, item: Item[bytes], key: str, timeout_s: float | None
     ) -> Enqueued:
-        def in_flight() -> asyncio.Future[Any]:
-            return self._coalescers[_ENQUEUE].in_flight(item.topic)
+        topic = convert.text("topic", item.topic)
 
-        with self._key_order.turn({(item.topic, key)}, in_flight=in_flight) as earlier:
+        def in_flight() -> asyncio.Future[Any]:
+            return self._coalescers[_ENQUEUE].in_flight(topic)
+
+        with self._key_order.turn({(topic, key)}, in_flight=in_flight) as earlier:
             return await self._call_item(_ENQUEUE, item, timeout_s, earlier)
 
     async def enqueue_batch(
@@ -168,20 +170,15 @@ class TaskCalls(Invoker):
         for task in tasks:
             if not isinstance(task, NewTask):
                 raise TypeError(f"tasks has an item of type {type(task).__name__}; give a NewTask")
-        keys: set[Key] = set()
-
-        def encoded(task: NewTask) -> Item[bytes]:
-            item = self._enqueue_item(topic, task)
-            if task.key is not None:
-                keys.add((topic, task.key))
-            return item
-
-        if tracing.current is not None:
-            return [encoded(task) for task in tasks], keys
-        random = self._entropy.token(10 * len(tasks))
-        topic = convert.text("topic", topic)
-        plain = new_tasks.plain_items(topic, tasks, self._timing.wall_ms(), random)
-        return [item or encoded(task) for item, task in zip(plain, tasks, strict=True)], keys
+        plain: list[Item[bytes] | None] = [None] * len(tasks)
+        if tracing.current is None:
+            random = self._entropy.token(10 * len(tasks))
+            topic = convert.text("topic", topic)
+            plain = new_tasks.plain_items(topic, tasks, self._timing.wall_ms(), random)
+        items = [
+            item or self._enqueue_item(topic, task) for item, task in zip(plain, tasks, strict=True)
+        ]
+        return items, {(topic, task.key) for task in tasks if task.key is not None}
 
     def _enqueue_item(
         self, topic: str, task: NewTask, request_id: str | None = None

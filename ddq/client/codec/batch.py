@@ -5,17 +5,18 @@ An enqueue item is kept serialized: copying a message into a request costs more 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar
 
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import wrong_type
-from ddq.client.types import Enqueued, ItemResult, Lease, LeaseRef, NewTask
+from ddq.client.types import Enqueued, ItemResult, Lease, LeaseRef, NewTask, RetryPolicy
 from ddq.entropy import uuid7_of
 from ddq.errors import DdqError, InvalidArgument
 from ddq.native import compiled
+from ddq.task_options import OPTION_NAMES
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 _OK = 0
@@ -47,7 +48,7 @@ OTHER_FIELDS = tuple(
     for field in fields(NewTask)
     if field.name not in {"id", "payload", "delay", "due", "headers"}
 )
-"""The fields of a NewTask that plain_item does not encode, with their defaults."""
+"""The fields of a NewTask that a plain task leaves at their defaults, with those defaults."""
 
 
 def is_plain(task: NewTask) -> bool:
@@ -86,11 +87,44 @@ def packed(message: pb.BatchEnqueueItem) -> bytes:
 
 
 @compiled("client")
-def plain_item(
-    task_id: object, payload: bytes, delay: timedelta | None, due: datetime | None
+def optional_fields(
+    headers: Mapping[str, str], retry_policy: RetryPolicy | None, options: Mapping[str, Any]
 ) -> bytes | None:
-    """Serialize an id, a payload and a schedule; return None if full_item is needed."""
-    if not isinstance(task_id, str):
+    """Serialize these fields of a TaskSpec; return None if full_item is needed.
+
+    The compiled function also leaves negative spans and values of unusual types to full_item.
+    """
+    if options.keys() - OPTION_NAMES:
+        return None
+    task = NewTask(headers=headers, retry_policy=retry_policy, **options)
+    try:
+        return convert.task_spec(task, "").SerializeToString()
+    except (InvalidArgument, TypeError, ValueError, OverflowError):
+        return None
+
+
+def _optional_fields_of(task: NewTask) -> bytes | None:
+    """Return the optional_fields of a task; None also if it sets a field outside TaskSpec."""
+    given = {
+        name: value for name, unset in OTHER_FIELDS if (value := getattr(task, name)) is not unset
+    }
+    return optional_fields(task.headers, given.pop("retry_policy", None), given)
+
+
+@compiled("client")
+def plain_item(
+    task_id: object,
+    payload: bytes,
+    delay: timedelta | None,
+    due: datetime | None,
+    optional: bytes | None = b"",
+) -> bytes | None:
+    """Serialize a task with the default conflict mode; return None if full_item is needed.
+
+    Args:
+        optional: from optional_fields.
+    """
+    if not isinstance(task_id, str) or optional is None:
         return None
     message = pb.BatchEnqueueItem(on_conflict=pb.ON_CONFLICT_FAIL)
     spec = message.task
@@ -100,6 +134,8 @@ def plain_item(
         convert.put_schedule(spec, delay, due)
     except (InvalidArgument, TypeError, ValueError):  # ValueError: the id is not valid UTF-8
         return None
+    if optional:
+        spec.MergeFromString(optional)
     # A span before now or 1970 takes the full path; its nanoseconds are negative, too.
     is_past = min(spec.delay.seconds, spec.delay.nanos, spec.due_time.seconds) < 0
     return None if is_past else pb.BatchEnqueueRequest(items=[message]).SerializeToString()
@@ -114,15 +150,16 @@ def single_item(
     due: datetime | None,
     now_ms: int,
     random: bytes,
+    optional: bytes | None = b"",
 ) -> Item[bytes] | None:
-    """Encode a task without options; return None if full_item is needed.
+    """Encode a task with plain_item; return None if full_item is needed.
 
     Args:
         random: 10 bytes, for the id of a task that has none.
     """
     if task_id is None:
         task_id = uuid7_of(now_ms, random)
-    message = plain_item(task_id, payload, delay, due) if task_id else None
+    message = plain_item(task_id, payload, delay, due, optional) if task_id else None
     return None if message is None else Item(topic, task_id, message, len(message))
 
 
@@ -137,11 +174,11 @@ def plain_items(
     """
     items: list[Item[bytes] | None] = []
     for position, task in enumerate(tasks):
-        item = None
-        if is_plain(task):
-            part = random[10 * position : 10 * position + 10]
-            item = single_item(topic, task.id, task.payload, task.delay, task.due, now_ms, part)
-        items.append(item)
+        part = random[10 * position : 10 * position + 10]
+        optional = b"" if is_plain(task) else _optional_fields_of(task)
+        items.append(
+            single_item(topic, task.id, task.payload, task.delay, task.due, now_ms, part, optional)
+        )
     return items
 
 

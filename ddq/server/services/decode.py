@@ -31,6 +31,7 @@ from ddq.store.schema.types import (
     SnoozeItem,
 )
 from ddq.task import NO_OVERRIDES, NewTask, OnConflict, Schedule
+from ddq.task_options import OPTION_NAMES
 from ddq.telemetry.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -211,14 +212,15 @@ def _other_fields(message: type[Message], *known: str) -> tuple[Any, ...]:
 
 # The short decoder names the fields that it reads. Any other field needs the full one.
 _OTHER_ITEM_FIELDS = _other_fields(pb.BatchEnqueueItem, "task", "on_conflict")
+_OPTIONAL_FIELDS: tuple[Any, ...] = ("retry_policy", *OPTION_NAMES)
 _OTHER_SPEC_FIELDS = _other_fields(
-    task_pb2.TaskSpec, "id", "payload", "headers", "delay", "due_time"
+    task_pb2.TaskSpec, "id", "payload", "headers", "delay", "due_time", *_OPTIONAL_FIELDS
 )
 
 
 class TaskReader:
-    """Decodes new tasks. A short decoder reads plain, valid tasks, and the full one all others;
-    tests/unit/test_new_tasks.py checks that they agree.
+    """Decodes new tasks. A short decoder reads valid tasks with the default conflict mode, and the
+    full one all others; tests/unit/test_new_tasks.py checks that they agree.
 
     Args:
         clock: for due times.
@@ -333,6 +335,7 @@ class TaskReader:
                 policy = check.retry_policy(problems, spec.retry_policy)
             values = check.options(problems, spec)
             options = b"" if problems else pack_options(values)
+            topic_part = _topic_part(topic)
             return NewTask(
                 id=spec.id or uuid7(now_ms, self._entropy),
                 payload=check.payload(problems, spec.payload),
@@ -340,7 +343,7 @@ class TaskReader:
                 schedule=check.schedule(problems, spec, now_ms),
                 retry_policy=policy,
                 # The digest of a task that is rejected is not used, and could take seconds.
-                digest=b"" if problems else _accepted_digests(topic, requested, options),
+                digest=b"" if problems else _accepted_digests(topic_part, requested, options),
                 on_conflict=mode,
                 expected_revision=expected_revision,
                 debounce_limit_ms=limit_ms,
@@ -378,14 +381,18 @@ def plain_tasks(
 def _plain_task(
     topic_part: bytes, item: pb.EnqueueRequest | pb.BatchEnqueueItem, now_ms: int
 ) -> NewTask | None:
-    """Decode a valid task with only an ASCII id, a payload and a schedule; else return None."""
-    spec = item.task
+    """Decode an item that has only a task, by the short path; else return None."""
+    if item.on_conflict not in _FAIL or any(map(item.HasField, _OTHER_ITEM_FIELDS)):
+        return None
+    return plain_spec(item.task, topic_part, now_ms)
+
+
+@compiled("server")
+def plain_spec(spec: task_pb2.TaskSpec, topic_part: bytes, now_ms: int) -> NewTask | None:
+    """Decode a valid task with an ASCII id; else return None."""
     task_id, payload = spec.id, spec.payload
     if (
-        item.on_conflict not in _FAIL
-        or any(map(item.HasField, _OTHER_ITEM_FIELDS))
-        or any(map(spec.HasField, _OTHER_SPEC_FIELDS))
-        or spec.headers
+        any(map(spec.HasField, _OTHER_SPEC_FIELDS))
         or not 1 <= len(task_id) <= LIMITS.task_id_max_bytes
         or not task_id.isascii()
         or not task_id.isprintable()
@@ -417,7 +424,17 @@ def _plain_task(
         when = _DELAY + digest_part(delay.SerializeToString(deterministic=True))
     else:
         schedule, when = Schedule(), _NO_SCHEDULE
-    digested = b"".join((topic_part, digest_part(payload), _NO_HEADERS, when, _NO_RETRY_POLICY))
+    if spec.headers or any(map(spec.HasField, _OPTIONAL_FIELDS)):
+        problems = Problems()
+        headers, values = check.headers(problems, spec.headers), check.options(problems, spec)
+        policy = check.retry_policy(problems, spec.retry_policy)
+        if problems:
+            return None
+        options = pack_options(values)
+        digest = _accepted_digests(topic_part, spec, options)
+        return NewTask(task_id, payload, headers, schedule, policy, digest, options=options)
+    size = len(payload).to_bytes(8, "big")  # digest_part, without its copy of the payload
+    digested = b"".join((topic_part, size, payload, _NO_HEADERS, when, _NO_RETRY_POLICY))
     digest = hashlib.sha256(digested).digest()[:DIGEST_BYTES]
     return NewTask(task_id, payload, {}, schedule, NO_OVERRIDES, digest)
 
@@ -442,7 +459,7 @@ def _digested_headers(headers: Mapping[str, str]) -> bytes:
 def task_digest(topic: str, spec: task_pb2.TaskSpec) -> bytes:
     """Hash a valid task as it was sent, so that a retry with the same delay matches."""
     options = pack_options(check.options(Problems(), spec))
-    return _digest(topic, spec, _digested_headers(spec.headers), options)
+    return _digest(_topic_part(topic), spec, _digested_headers(spec.headers), options)
 
 
 def _as_requested(
@@ -461,9 +478,9 @@ def _as_requested(
     return spec
 
 
-def _accepted_digests(topic: str, spec: task_pb2.TaskSpec, options: bytes) -> bytes:
+def _accepted_digests(topic_part: bytes, spec: task_pb2.TaskSpec, options: bytes) -> bytes:
     """Return the digest to store, followed by another that the same task may be stored with."""
-    digest = _digest(topic, spec, _digested_headers(spec.headers), options)
+    digest = _digest(topic_part, spec, _digested_headers(spec.headers), options)
     is_immediate = not (spec.HasField("due_time") or spec.delay.seconds or spec.delay.nanos)
     if is_immediate and spec.HasField("expire_after"):
         # To keep the deadline, an outbox sends a task without a schedule with requested_delay 0.
@@ -473,18 +490,17 @@ def _accepted_digests(topic: str, spec: task_pb2.TaskSpec, options: bytes) -> by
             other.ClearField("delay")
         else:
             other.delay.SetInParent()
-        digest += _digest(topic, other, _digested_headers(spec.headers), options)
+        digest += _digest(topic_part, other, _digested_headers(spec.headers), options)
     elif "traceparent" in spec.headers:
         # Early 0.2, which had no options, hashed the trace headers too.
-        digest += _digest(topic, spec, pack_headers(spec.headers), options)
+        digest += _digest(topic_part, spec, pack_headers(spec.headers), options)
     return digest
 
 
-def _digest(topic: str, spec: task_pb2.TaskSpec, headers: bytes, options: bytes) -> bytes:
+def _digest(topic_part: bytes, spec: task_pb2.TaskSpec, headers: bytes, options: bytes) -> bytes:
     kind = spec.WhichOneof("schedule") or ""
     when = getattr(spec, kind).SerializeToString(deterministic=True) if kind else b""
-    return content_digest(
-        topic.encode(),
+    parts = (
         spec.payload,
         headers,
         kind.encode(),
@@ -493,3 +509,4 @@ def _digest(topic: str, spec: task_pb2.TaskSpec, headers: bytes, options: bytes)
         # Not an empty part: a task without options keeps the digest of earlier releases.
         *([options] if options else []),
     )
+    return hashlib.sha256(b"".join([topic_part, *map(digest_part, parts)])).digest()[:DIGEST_BYTES]

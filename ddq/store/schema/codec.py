@@ -30,6 +30,7 @@ from ddq.task import (
     OnConflict,
     Outcome,
     Receipt,
+    RetryOverrides,
     RetryPolicy,
     Schedule,
     TaskState,
@@ -55,7 +56,11 @@ def arguments(tasks: Sequence[NewTask], of_topic: RetryPolicy) -> Args:
     """Return the enqueue script's arguments, given the topic's retry policy."""
     return [
         _plain_head(of_topic),
-        *task_arguments(tasks, lambda task: _full_task_arguments(task, of_topic)),
+        *task_arguments(
+            tasks,
+            lambda task: _full_task_arguments(task, of_topic),
+            lambda overrides: _packed_policy(overrides, of_topic),
+        ),
     ]
 
 
@@ -65,13 +70,20 @@ def _plain_head(of_topic: RetryPolicy) -> bytes:
 
 
 @compiled("store")
-def task_arguments(tasks: Sequence[NewTask], any_task: Callable[[NewTask], Args]) -> Args:
+def task_arguments(
+    tasks: Sequence[NewTask],
+    any_task: Callable[[NewTask], Args],
+    pack_overrides: Callable[[RetryOverrides], bytes] | None = None,
+) -> Args:
     """Return the script's arguments for each task.
 
     Args:
         any_task: the arguments for a task that is not plain: it has more than a payload and a
             schedule.
+        pack_overrides: packs a task's retry policy. Given this, the compiled function calls
+            ``any_task`` only for the conflict modes other than FAIL.
     """
+    del pack_overrides
     args: Args = []
     for task_id, task in zip(pack_ids([task.id for task in tasks]), tasks, strict=True):
         if (
@@ -91,8 +103,13 @@ def _when(schedule: Schedule) -> str | int:
     return schedule.value_ms if schedule.absolute else f"+{schedule.value_ms}"
 
 
+@lru_cache(maxsize=256)
+def _packed_policy(overrides: RetryOverrides, of_topic: RetryPolicy) -> bytes:
+    return pack_policy(overrides.over(of_topic))
+
+
 def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
-    head, content = pack_new_task(task, pack_policy(task.retry_policy.over(of_topic)))
+    head, content = pack_new_task(task, _packed_policy(task.retry_policy, of_topic))
     mode = _CONFLICT_MODES[task.on_conflict]
     expected = "" if task.expected_revision is None else task.expected_revision
     # A task may have a second digest, which is compared and never stored.
@@ -141,7 +158,7 @@ def leases_of_rows(
         policies: those of the shard; see records.py.
         of_topic: the last two fields of Leased.
         any_lease: reads any of them. The compiled function asks it for those alone that have failed
-            before, or have a retry policy of their own, and needs the other arguments for the rest.
+            before, were snoozed or have a wide record, and needs the other arguments for the rest.
     """
     del topic, policies, receipt, of_topic
     return [any_lease(row) for row in rows]
