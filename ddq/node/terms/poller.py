@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Generic, TypeVar
 
 from ddq.node.terms.link import Link, LinkError
+from ddq.store.topology.query_connection import RETRIES_MAX_COUNT
 
 T = TypeVar("T")
 
@@ -57,25 +58,25 @@ class Poller(Generic[T]):
 
     async def _retry(self, address: str) -> None:
         try:
-            while await self._try(address) is None:  # noqa: ASYNC110 - no event reports a return
+            while await self._try(address, 0) is None:  # noqa: ASYNC110 - no event reports it
                 await asyncio.sleep(RETRY_S)
         finally:
             if self._retries.get(address) is asyncio.current_task():
                 del self._retries[address]
 
-    async def _try(self, address: str) -> T | None:
+    async def _try(self, address: str, retries_count: int = RETRIES_MAX_COUNT) -> T | None:
         loop = asyncio.get_running_loop()
-        was_open, began_s = address in self._links, loop.time()
+        began_s = loop.time()
         try:
-            if not was_open:
+            if address not in self._links:
                 self._links[address] = await self._connect(address)
             response = await self._query(address, self._links[address])
         except LinkError as error:
             if link := self._links.pop(address, None):
                 link.close()
-            if was_open and loop.time() < began_s + RETRY_S:
+            if retries_count and loop.time() < began_s + RETRY_S:
                 # Sentinels and other guards close the connections of a healthy node.
-                return await self._try(address)
+                return await self._try(address, retries_count - 1)
             self.failures[address] = str(error)
             return None
         self.failures.pop(address, None)

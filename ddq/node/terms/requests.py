@@ -17,6 +17,7 @@ from ddq.store.schema.keys import TERM
 READY_TIMEOUT_S = 5.0
 DONE_TIMEOUT_S = 30.0
 _POLL_S = 0.2
+_ELECTIONS_MAX_COUNT = 3
 # The count orders this request after earlier stamps. New terms take their members from --peers.
 _REQUEST = """#!lua flags=allow-oom
 redis.call('HSET', KEYS[1], 'enabled', ARGV[1])
@@ -36,9 +37,23 @@ async def set_enabled(observer: Observer, *, enabled: bool) -> bool:
     Raises:
         TermsError: the store is not ready for the change, or the guards did not finish.
     """
+    was_tried = False
 
-    async def unready(group: Group, choice: Choice) -> str | None:
-        return await obstacle(observer, group, choice, needs_guards=enabled)
+    async def unsent(group: Group, choice: Choice) -> str | None:
+        nonlocal was_tried
+        if was_tried and group.stamp.enabled is enabled:
+            return None
+        if found := await obstacle(observer, group, choice, needs_guards=enabled):
+            return found
+        assert choice.named is not None
+        link = group.nodes[choice.named].link
+        arguments = (int(enabled), secrets.token_hex(8), int(group.has_terms))
+        try:
+            checked(await link.send(("EVAL", _REQUEST, 1, TERM, *arguments)))
+        except LinkError as error:
+            was_tried = True
+            return f"{choice.named} {error}; run the command again"
+        return None
 
     async def unfinished(group: Group, choice: Choice) -> str | None:
         if _is_set(group, enabled=enabled) and group.is_whole(choice.named):
@@ -48,13 +63,7 @@ async def set_enabled(observer: Observer, *, enabled: bool) -> bool:
     group, _ = await observer.observe()
     if _is_set(group, enabled=enabled):
         return False
-    group, choice = await _until_none(observer, unready, READY_TIMEOUT_S)
-    assert choice.named is not None
-    arguments = (int(enabled), secrets.token_hex(8), int(group.has_terms))
-    try:
-        checked(await group.nodes[choice.named].link.send(("EVAL", _REQUEST, 1, TERM, *arguments)))
-    except LinkError as error:
-        raise TermsError(f"{choice.named} {error}; run the command again") from error
+    await _until_none(observer, unsent, READY_TIMEOUT_S)
     await _until_none(observer, unfinished, DONE_TIMEOUT_S)
     return True
 
@@ -99,14 +108,13 @@ async def _until_none(
     observer: Observer,
     check: Callable[[Group, Choice], Awaitable[str | None]],
     timeout_s: float,
-) -> tuple[Group, Choice]:
+) -> None:
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s
-    while problem := await check(*(seen := await observer.observe())):
+    while problem := await check(*await observer.observe()):
         if loop.time() >= deadline_s:
             raise TermsError(problem)
         await asyncio.sleep(_POLL_S)
-    return seen
 
 
 def objection(group: Group, node: str) -> str | None:
@@ -133,10 +141,22 @@ async def elect(observer: Observer, node: str) -> str:
         TermsError: see ``objection``; or the node failed meanwhile.
     """
     group, _ = await observer.observe()
-    if found := objection(group, node):
-        raise TermsError(found)
-    change = TermChange(observer.peers, None, observer.access.replication_user, node, forced=True)
-    try:
-        return (await change.run(group.nodes.values()))[1]
-    except ChangeError as error:
-        raise TermsError(f"cannot restart the store from {node}: {error}") from error
+    waiting, user = set(group.nodes), observer.access.replication_user
+    # A Sentinel that reconfigures a node closes the link, and the change then fails or omits that
+    # node. No guard can admit the node while the store lacks a majority.
+    for _attempt in range(_ELECTIONS_MAX_COUNT):
+        if found := objection(group, node):
+            raise TermsError(found)
+        change, failure = TermChange(observer.peers, None, user, node, forced=True), None
+        try:
+            _, node = await change.run(group.nodes.values())
+        except ChangeError as error:
+            failure = error
+        group, _ = await observer.observe()
+        present = (each for at, each in group.nodes.items() if at in waiting)
+        is_complete = all(group.stamp.lists(each.run_id) for each in present)
+        if failure is None and (is_complete or group.is_working):
+            break
+    if failure:
+        raise TermsError(f"cannot restart the store from {node}: {failure}") from failure
+    return node

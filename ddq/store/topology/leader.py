@@ -17,6 +17,7 @@ from ddq.store.schema.keys import TERM
 from ddq.store.term import Stamp, awaited, describe_wait, is_majority
 from ddq.store.topology.info import info_fields
 from ddq.store.topology.node import Node
+from ddq.store.topology.query_connection import QueryConnection
 from ddq.store.topology.refresh import ANSWER_TIMEOUT_S, GAP_S, ask_all
 
 
@@ -36,7 +37,7 @@ async def ask_term(connection: Connection) -> TermReport:
         NotSentError: the node did not respond, or cannot be read now.
     """
     try:
-        _, stamp, reply = await connection.send(
+        _, stamp, reply = await QueryConnection(connection).send(
             [("SELECT", 0), ("HGETALL", TERM), ("INFO", "server", "replication")], ANSWER_TIMEOUT_S
         )
     except ReplyLostError as error:

@@ -30,6 +30,7 @@ from ddq.store.topology.election_query import ElectionQuery
 from ddq.store.topology.leader import Terms, ask_term
 from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
 from ddq.store.topology.node import Node
+from ddq.store.topology.query_connection import QueryConnection
 from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
 from ddq.store.topology.sentinel_events import RESUBSCRIBE_INTERVAL_S as RESUBSCRIBE_INTERVAL_S  # noqa: PLC0414 - re-exported
 from ddq.store.topology.sentinel_events import SentinelEvents
@@ -289,7 +290,7 @@ class SentinelTopology:
         """Start a task that checks the node's role on a new connection, which a hung node fails."""
 
         async def probe() -> None:
-            connection = self._connect(node)
+            connection = QueryConnection(self._connect(node))
             try:
                 try:
                     await ask_role(connection, node, PROBE_TIMEOUT_S)
@@ -397,7 +398,7 @@ class SentinelTopology:
         """See Topology.replicas."""
         views = [view for view in await self._views(deadline_s) if view.master == master]
         if not views and self.terms.is_on:
-            connection = self._connect(master)
+            connection = QueryConnection(self._connect(master))
             try:
                 role = await ask_role(connection, master, PROBE_TIMEOUT_S)
             except NotSentError as error:

@@ -11,6 +11,7 @@ from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.topology import Node, Topology, importing_slots, info_fields
 from ddq.store.topology.master import ask_role
+from ddq.store.topology.query_connection import QueryConnection
 
 T = TypeVar("T")
 
@@ -49,7 +50,7 @@ async def connected(
     topology: Topology, node: Node, deadline_s: float
 ) -> AsyncIterator[tuple[Connection, float]]:
     """Yield a new connection to a node, and the seconds left."""
-    connection = topology.look_at(node)
+    connection = QueryConnection(topology.look_at(node))
     try:
         yield connection, max(0.001, deadline_s - asyncio.get_running_loop().time())
     except (NotSentError, ReplyLostError) as error:
