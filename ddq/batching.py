@@ -2,7 +2,8 @@
 
 A call that finds a free slot is sent in the next turn of the event loop, with the other calls of
 its turn. Calls that find none wait, and leave together when a batch finishes. So batches grow with
-the load, and a lone call needs one task and no timer.
+the load, and a lone call needs one task and no timer. A policy with an interval also spaces out the
+small batches of a steady flow.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
+
+from ddq.pacing import Pace
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -25,6 +28,8 @@ SKIP_MAX_COUNT = 100
 """A batch is sent once this many entries did not fit; scanning all would take quadratic time."""
 SWEEP_S = 1.0
 """Only entries this close to their deadline get a timer, which costs more than sending them."""
+PACES_MAX_COUNT = 256
+"""Beyond this many keys, the batcher forgets their paces."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +43,7 @@ class BatchPolicy:
         expired: without ``wait_max_s``, makes the error for an entry that waits past its deadline.
         linger_s: after a batch of several entries, wait until none has arrived for this long.
         linger_max_s: limit for that wait.
+        interval_s: see Pace; applies while fewer than ``split_count`` entries are unfinished.
     """
 
     max_count: int
@@ -48,6 +54,7 @@ class BatchPolicy:
     expired: Callable[[], Exception] = TimeoutError
     linger_s: float = 0.0
     linger_max_s: float = 0.0
+    interval_s: float = 0.0
 
 
 @dataclass(eq=False, slots=True)
@@ -87,6 +94,15 @@ class Batcher(Generic[K, T]):
         self.policy = policy
         self.queues: dict[K, _Queue[K, T]] = {}
         self.is_busy = False
+        self._paces: dict[K, Pace] = {}
+
+    def pace_of(self, key: K) -> Pace:
+        """Return the key's pace, which outlives its queue."""
+        if key not in self._paces:
+            if len(self._paces) >= PACES_MAX_COUNT:
+                self._paces.clear()
+            self._paces[key] = Pace(self.policy.interval_s)
+        return self._paces[key]
 
     async def submit(self, key: K, entry: Entry[T]) -> Any:
         """Return the entry's result. Cancelling withdraws it, unless it is already in flight."""
@@ -119,21 +135,28 @@ class _Queue(Generic[K, T]):
         self._loop = loop
         self.waiting: OrderedDict[Entry[T], int] = OrderedDict()
         self.waiting_bytes = 0
-        self.in_flight: set[asyncio.Task[None]] = set()
+        self.in_flight: dict[asyncio.Task[None], int] = {}
+        """The number of entries in each batch."""
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._swept_until_s = -math.inf
+        self._swept_until_s = self._added_s = -math.inf
+        self._pace = batcher.pace_of(key)
+        self._hold: asyncio.Event | None = None
 
     def add(self, entry: Entry[T]) -> None:
         self.waiting[entry] = entry.size_bytes
         self.waiting_bytes += entry.size_bytes
         if entry.deadline_s <= self._swept_until_s:
             self._loop.call_at(entry.deadline_s, self._expire, entry)
+        if self._hold is not None:
+            self._added_s = self._loop.time()
+            if self._is_urgent(entry):
+                self._hold.set()
         self._schedule()
 
     def free_slot(self, task: asyncio.Task[Any]) -> None:
         if task in self.in_flight:
-            self.in_flight.remove(task)
+            del self.in_flight[task]
             self._schedule()
 
     def _schedule(self, *, force: bool = False) -> None:
@@ -168,6 +191,26 @@ class _Queue(Generic[K, T]):
         if entry in self.waiting and not entry.result.done():
             entry.result.set_exception(self._policy.expired())
 
+    def _is_urgent(self, entry: Entry[T]) -> bool:
+        """Return whether the entry has no time to wait, or the batches are large enough anyway."""
+        count = len(self.waiting) + sum(self.in_flight.values())
+        return count >= self._policy.split_count or entry.deadline_s < self._loop.time() + SWEEP_S
+
+    async def _keep_pace(self) -> None:
+        """Collect entries until the pace allows the next batch."""
+        from_s, until_s = self._loop.time(), self._pace.next_s
+        if until_s <= from_s or any(map(self._is_urgent, self.waiting)):
+            return
+        self._hold = asyncio.Event()
+        timer = self._loop.call_at(until_s, self._hold.set)
+        try:
+            await self._hold.wait()
+        finally:
+            self._hold = None
+            timer.cancel()
+        if self._loop.time() >= until_s:
+            self._pace.note_wait(was_useful=self._added_s > (from_s + until_s) / 2)
+
     async def _run(self, *, linger: bool) -> None:
         batcher, policy = self._batcher, self._policy
         if linger and batcher.is_busy and policy.linger_s:
@@ -175,11 +218,14 @@ class _Queue(Generic[K, T]):
             while len(self.waiting) > count and self._loop.time() < until_s:
                 count = len(self.waiting)
                 await asyncio.sleep(policy.linger_s)
+        if policy.interval_s:
+            await self._keep_pace()
         batch = self._take()
         batcher.is_busy = len(batch) > 1
         task, self._next = self._next, None
         assert task is not None
-        self.in_flight.add(task)
+        self.in_flight[task], began_s = len(batch), self._loop.time()
+        self._pace.note(len(batch), began_s)
         self._schedule(force=policy.wait_max_s is not None)
         try:
             if batch:
@@ -191,6 +237,7 @@ class _Queue(Generic[K, T]):
             if not isinstance(error, Exception):
                 raise
         finally:
+            self._pace.round_s = self._loop.time() - began_s
             self.free_slot(task)
 
     def _take(self) -> list[Entry[T]]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from ddq.pacing import Pace
 from ddq.scheduler.queue import Turn
 from ddq.store.scheduler_api import Leadership, NextWakeUp, StoreOffset
 from ddq.store.schema.keys import ShardId
@@ -23,6 +24,8 @@ MARGIN_S = 0.0001
 # A scheduler that failed to get a shard's leadership visits the shard this long after a due time,
 # so that the leader can go first. If the leader has died, tasks are late by this much, once.
 HOLD_BACK_S = 0.05
+# The interval between the promotions of a steady flow. Its tasks wait half as long on average.
+INTERVAL_S = 0.012
 
 
 @dataclass(eq=False, slots=True)
@@ -50,6 +53,7 @@ class Shard:
         counts: the task and event counters from the last scan.
         oldest_ready_ms: how long the oldest ready task had been due at the last scan.
         paused: whether the topic was paused at the last scan.
+        pace: spaces out the visits for a steady flow of due tasks.
     """
 
     id: ShardId
@@ -72,6 +76,7 @@ class Shard:
     counts: Mapping[str, int] = field(default_factory=dict)
     oldest_ready_ms: int = 0
     paused: bool = False
+    pace: Pace = field(default_factory=lambda: Pace(INTERVAL_S))
 
     @property
     def more(self) -> bool:
@@ -106,7 +111,7 @@ class Shard:
         """
         at_s = self.local_s(store_ms)
         if self.leadership is not None:
-            return at_s
+            return max(at_s, self.pace.next_s)
         if at_s < self.taken_until_s:
             self.postponed_s = min(self.postponed_s, at_s)
         return max(at_s + HOLD_BACK_S * self.turned_away, self.taken_until_s)

@@ -102,6 +102,8 @@ class Visitor:
             )
             if self._is_deposed(shard, moved, asked_s):
                 return True
+            shard.pace.note(moved.count, asked_s)
+            shard.pace.round_s = _now_s() - asked_s
             self._metrics.promoted.inc(moved.count)
             self._gauges.note_promoted(shard, moved.count)
             if moved.late_ms is not None:

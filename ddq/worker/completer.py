@@ -18,12 +18,13 @@ from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.config import LIMITS
 from ddq.durations import span_text
 from ddq.errors import DdqError, InvalidArgument, LeaseLost, NotFound, OutcomeUnknown, SnoozeLimit
+from ddq.pacing import Pace
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker.execution import BLOCKED_NOTE, End, Outcome, error_report, error_text, task_label
 from ddq.worker.heartbeater import REQUEST_MAX_S, StoreClock
 from ddq.worker.job import DeadLetter, Job, Retry, Snooze, Verdict
 from ddq.worker.options import WorkerOptions
-from ddq.worker.primitives import BackgroundTasks
+from ddq.worker.primitives import BackgroundTasks, Timer
 
 # The other modules of the worker share this logger, and so its filter.
 log = escaping_logger("ddq.worker")
@@ -41,6 +42,8 @@ PREFETCH_ACKS = dataclasses.replace(
     ACKS, slots=1, wait_max_s=0.02, linger_s=0.001, linger_max_s=0.005
 )
 """With prefetch no handler waits for a request, so fewer and larger ones are cheaper."""
+INTERVAL_S = 0.02
+"""The interval between the acks of a steady flow."""
 
 _UNSENDABLE = (TypeError, ValueError, AttributeError, OverflowError)
 """Raised when a value of the wrong type or size is put into a request."""
@@ -85,7 +88,9 @@ class Completer:
         self._acks = Batcher(self._send_acks, ACKS)
         self._prefetch_acks = Batcher(self._send_acks, PREFETCH_ACKS)
         self._loop = asyncio.get_running_loop()
-        self._is_aborted = False
+        self._is_aborted = self._is_prefetching = False
+        self._held: list[Job] = []
+        self._pace, self._timer = Pace(INTERVAL_S), Timer(self._ack_held)
         self.settled = settled
         self.store_clock = StoreClock()
         self.pending_count = 0
@@ -98,10 +103,27 @@ class Completer:
 
     # Plain acks, which share requests
 
-    def ack(self, jobs: Sequence[Job], *, is_prefetching: bool = False) -> None:
-        """Acknowledge jobs in the background, by topic: a shard that hangs delays only its own."""
+    def ack(
+        self, jobs: Sequence[Job], *, is_prefetching: bool = False, may_wait: bool = False
+    ) -> None:
+        """Acknowledge jobs in the background. With ``may_wait``, a steady flow forms batches."""
+        if not jobs:
+            return
         self.pending_count += len(jobs)
-        acks = self._prefetch_acks if is_prefetching else self._acks
+        self._held += jobs
+        self._is_prefetching = is_prefetching
+        # More pending acks would reduce the worker's credit.
+        is_full = len(self._held) >= self._options.concurrency
+        if may_wait and not is_full and self._loop.time() < self._pace.next_s:
+            self._timer.fire_by(self._pace.next_s)
+        else:
+            self._timer.fire()
+
+    def _ack_held(self) -> None:
+        """Queue the acks by topic: a shard that hangs delays only its own."""
+        jobs, self._held = self._held, []
+        self._pace.note(len(jobs), self._loop.time())
+        acks = self._prefetch_acks if self._is_prefetching else self._acks
         by_topic: dict[str, list[Job]] = {}
         for job in jobs:
             by_topic.setdefault(job.lease.topic, []).append(job)

@@ -200,7 +200,11 @@ class Executor:
             observer.ended(ends)
         # First, so that the credit for the next tasks is sent ahead of the acks.
         self._fill_slots()
-        self.completer.ack([each.job for each in succeeded], is_prefetching=self.prefetch.size > 0)
+        self.completer.ack(
+            [each.job for each in succeeded],
+            is_prefetching=self.prefetch.size > 0,
+            may_wait=self.prefetch.may_hold_acks,
+        )
 
     def release_prefetched(self) -> None:
         """Release the jobs that wait for a slot."""

@@ -9,6 +9,7 @@ import functools
 import inspect
 import queue
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -78,6 +79,7 @@ class Handlers:
         self._context = contextvars.copy_context()
         self._runs: dict[asyncio.Task[Any], Execution] = {}
         self._ended: list[Ended] = []
+        self._reported: deque[Ended] = deque()
         self._worker: Mailbox | None = None
         self._on_end: Callable[[Sequence[Ended]], None] = lambda _: None
         self.is_async = is_async(self._in_loop)
@@ -130,9 +132,15 @@ class Handlers:
 
     def _report(self, ended: Sequence[Ended]) -> None:
         assert self._worker is not None
+        self._reported.extend(ended)
         # An abandoned handler may finish after the worker's loop was closed.
         with contextlib.suppress(RuntimeError):
-            self._worker.post(self._on_end, ended)
+            self._worker.post(self._take_reported)
+
+    def _take_reported(self) -> None:
+        """Pass on the outcomes of all threads together. This runs in the worker's loop."""
+        if count := len(self._reported):
+            self._on_end([self._reported.popleft() for _ in range(count)])
 
     # In a handler's thread
 

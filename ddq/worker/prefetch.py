@@ -62,6 +62,11 @@ class Prefetch:
             return 0
         return self._sizing.size if self._sizing else self._options.prefetch or 0
 
+    @property
+    def may_hold_acks(self) -> bool:
+        """Whether acks may wait. Like prefetch, that uses up max_leased, and a crash an attempt."""
+        return self._sizing is not None and not (self._limited or self._sizing.is_cautious)
+
     def delivered(self, executions: Sequence[Execution]) -> None:
         """Learn from the tasks of one script run."""
         if self._options.prefetch == 0:

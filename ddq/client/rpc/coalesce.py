@@ -25,6 +25,8 @@ IN_FLIGHT_MAX_COUNT = 3
 """Requests in flight for one RPC and topic; more only make the batches smaller."""
 SHARE_MIN_COUNT = 25
 """Up to this many attempts stay in one request, which costs as much as about ten of them."""
+ENQUEUE_INTERVAL_S = 0.02
+"""The interval between the requests of a steady flow of enqueues."""
 WAITING_MAX_COUNT = 100_000
 """Calls of one RPC and topic that may wait to be sent."""
 WAITING_MAX_BYTES = 256 * MIB
@@ -40,9 +42,12 @@ class Coalescer(Generic[V]):
     Args:
         send: sends items that have the same topic and request_id.
         new_id: makes the request_id for items that need one.
+        interval_s: see BatchPolicy.
     """
 
-    def __init__(self, send: Attempt[Item[Any], V], new_id: Callable[[], str]) -> None:
+    def __init__(
+        self, send: Attempt[Item[Any], V], new_id: Callable[[], str], interval_s: float = 0.0
+    ) -> None:
         self._send = send
         self._new_id = new_id
         self._loop = asyncio.get_running_loop()
@@ -52,6 +57,7 @@ class Coalescer(Generic[V]):
             slots=IN_FLIGHT_MAX_COUNT,
             split_count=SHARE_MIN_COUNT,
             expired=_not_sent,
+            interval_s=interval_s,
         )
         self._batcher = Batcher(self._send_batch, policy)
 

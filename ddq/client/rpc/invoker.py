@@ -21,11 +21,11 @@ from ddq.client.codec.arguments import listed, seconds
 from ddq.client.codec.batch import Item, item_results
 from ddq.client.rpc.attempt_limit import AttemptLimits
 from ddq.client.rpc.clock import SystemTiming, Timing, store_time_ms
-from ddq.client.rpc.coalesce import Coalescer
+from ddq.client.rpc.coalesce import ENQUEUE_INTERVAL_S, Coalescer
 from ddq.client.rpc.connection import Connection, overdue_handler
 from ddq.client.rpc.hedge import Hedge, OnOverdue
 from ddq.client.rpc.items import ItemRpc, V, raise_shared_error, split
-from ddq.client.rpc.methods import EXTEND, RETRIEVE, Rpc
+from ddq.client.rpc.methods import ENQUEUE, EXTEND, RETRIEVE, Rpc
 from ddq.client.rpc.order import Calls, Key, KeyOrder, TaskLocks, wait_for_calls
 from ddq.client.rpc.retry import ATTEMPT_MIN_S, Backoff, Retrier
 from ddq.client.rpc.route import Route
@@ -222,7 +222,8 @@ class Invoker:
         coalescer: Coalescer[V] | None = self._coalescers.get(kind)
         if coalescer is None:
             send = functools.partial(self._attempt_items, kind)
-            coalescer = self._coalescers[kind] = Coalescer(send, self._new_id)
+            interval_s = ENQUEUE_INTERVAL_S if kind.rpc is ENQUEUE else 0.0
+            coalescer = self._coalescers[kind] = Coalescer(send, self._new_id, interval_s)
         # An extension that waited behind other calls would lose its lease.
         keys = () if kind.rpc is EXTEND else ((topic, item.id),)
         if keys and not self._locks.try_acquire(keys[0]):

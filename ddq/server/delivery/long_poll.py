@@ -36,11 +36,13 @@ class StreamWaiter:
     Attributes:
         is_repeat: the request_id of the last round had been answered before.
         current_until_s: until then, hints cover all that happened since every shard was queried.
+        renew: adds the credit that has arrived during a wait.
     """
 
     waiter: Waiter
     is_repeat: bool = False
     current_until_s: float = -math.inf
+    renew: Callable[[Wanted], Wanted] | None = None
 
     def note(self, found: QueryResults, shards: Shards, only: frozenset[ShardId]) -> None:
         """Record the results of a round over all shards, or over those in ``only``."""
@@ -152,6 +154,8 @@ class Retrieval:
                 await waiter.wait(min(left_s, SHARE_S if seeks_leases else SAFETY_S))
             if self.is_ending or fetch.cancel_token.cancelled:
                 return QueryResults()
+            if position.renew is not None:
+                fetch = fetch._replace(wanted=position.renew(fetch.wanted))
             found = await self._woken_round(fetch, position)
         if found.is_cut_short and not found.is_final:
             # An empty reply must mean that every shard is empty.

@@ -86,6 +86,18 @@ class Credit:
         self.bytes += request.add_credit_bytes
         self.changed.set()
 
+    def renew(self, wanted: Wanted) -> Wanted:
+        """Return the parameters of a round, with the limits of the current credit."""
+        return Wanted(
+            wanted.topics,
+            min(self.tasks, LIMITS.retrieve_max_tasks),
+            min(self.bytes, LIMITS.retrieve_max_bytes),
+            wanted.lease_ms,
+            wanted.wait_s,
+            wanted.attempt,
+            self.is_prefetch,
+        )
+
     def take(self, leases: Sequence[Leased]) -> None:
         """Deduct leases from the credit."""
         self.tasks -= len(leases)
@@ -183,12 +195,11 @@ class Streams:
                 )
                 wanted = Wanted(
                     subscription.topics,
-                    min(credit.tasks, LIMITS.retrieve_max_tasks),
-                    min(credit.bytes, LIMITS.retrieve_max_bytes),
-                    asked_lease_ms,
-                    min(ROUND_WAIT_S, liveness.check_s - loop.time()),
-                    attempt,
-                    credit.is_prefetch,
+                    max_tasks=0,
+                    max_bytes=0,
+                    lease_ms=asked_lease_ms,
+                    wait_s=min(ROUND_WAIT_S, liveness.check_s - loop.time()),
+                    attempt=attempt,
                 )
                 stem = subscription.request_id
                 round_id = f"{stem}/{replies_count + 1}" if stem else ""
@@ -225,7 +236,8 @@ class Streams:
         liveness: Liveness,
         write: Write,
     ) -> bool:
-        """Lease and send the next reply; return whether there was one."""
+        """Lease and send the next reply within the credit; return whether there was one."""
+        wanted, position.renew = credit.renew(wanted), credit.renew
         offers = self._retrieval.new_offers(wanted.lease_ms)
         leases = await self._retrieval.retrieve(wanted, call, credit.cancel_token, position, offers)
         if not leases:
