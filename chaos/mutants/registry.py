@@ -19,6 +19,7 @@ from chaos.mutants.operations import OPERATIONS
 from chaos.mutants.options import OPTIONS
 from chaos.mutants.progress import PROGRESS
 from chaos.mutants.successors import SUCCESSORS
+from ddq.client.codec import batch
 from ddq.client.codec import tasks as convert
 from ddq.errors import OutcomeUnknown
 from ddq.node.terms.change import TermChange
@@ -167,7 +168,8 @@ def _timeout_is_failure() -> AbstractContextManager[Any]:
     return mock.patch.object(OutcomeUnknown, "definite", True)
 
 
-def _client_clock() -> AbstractContextManager[Any]:
+@contextmanager
+def _client_clock() -> Iterator[None]:
     """Make the client compute due times itself, with a clock that is behind."""
     put = convert.put_schedule
 
@@ -177,7 +179,13 @@ def _client_clock() -> AbstractContextManager[Any]:
         else:
             put(message, None, datetime.now(UTC) - SLOW_CLOCK + delay)
 
-    return mock.patch.object(convert, "put_schedule", put_schedule)
+    # The compiled encoders do not call put_schedule.
+    with (
+        mock.patch.object(convert, "put_schedule", put_schedule),
+        mock.patch.object(batch, "single_item", return_value=None),
+        mock.patch.object(batch, "plain_items", lambda _topic, tasks, *_: [None] * len(tasks)),
+    ):
+        yield
 
 
 def _epoch_unchecked() -> AbstractContextManager[Any]:
