@@ -30,6 +30,7 @@ SHOWN = (
     ("p50_ms", "p50 ms"),
     ("p99_ms", "p99 ms"),
     ("p99_9_ms", "p99.9 ms"),
+    ("total_cpu_us", "CPU µs per task"),
     ("early_percent", "early %"),
     ("behind_ms", "producer late ms"),
     ("peak_bytes", "store peak B"),

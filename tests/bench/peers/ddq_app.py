@@ -6,11 +6,11 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from ddq.app import App
-from ddq.client import Client
+from ddq.client import Client, RetryPolicy
 from tests.bench.peers.ddq import TOPIC, drain
 from tests.bench.peers.driver import Deliveries, Job, Task, current, produce
 
-DEADLINE = timedelta(hours=1)
+OPTIONS = {"expire_after": timedelta(hours=1), "retry_policy": RetryPolicy(max_attempts=7)}
 
 
 async def main(job: Job) -> None:
@@ -32,7 +32,7 @@ async def main(job: Job) -> None:
 
     def with_options(task: Task):
         due = datetime.fromtimestamp(task.due_ms / 1_000, UTC)
-        keyed = {"key": f"order-{task.number}", "expire_after": DEADLINE} if job.keyed else {}
+        keyed = {"key": f"order-{task.number}", **OPTIONS} if job.keyed else {}
         return function.options(due=due, timeout_s=job.timeout_s, **keyed)
 
     async def one(task: Task) -> None:

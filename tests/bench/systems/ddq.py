@@ -154,7 +154,7 @@ class PlainFunction(Ddq):
     """ddq as in the README's example: a plain ``def`` under ``@app.task``.
 
     Attributes:
-        keyed: whether each task has a key and a deadline.
+        keyed: whether each task has a key, a deadline and a retry policy.
     """
 
     driver: str = "ddq_app"

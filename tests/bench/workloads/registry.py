@@ -28,6 +28,7 @@ WORKLOADS: dict[str, Workload] = {
         DRAIN_10,
         DRAIN_10_5MS,
         DRAIN,
+        steady(20, handlers=10),
         steady(100, handlers=10),
         steady(500, handlers=10),
         steady(2_000, alone=True),

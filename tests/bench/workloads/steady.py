@@ -16,7 +16,7 @@ LIMIT_S = 60.0
 
 
 async def measure(setting: Setting, *, rate: float, handlers: int) -> Figures:
-    """Percentiles of the lateness, and whether the rate was kept."""
+    """Percentiles of the lateness, the CPU time per task, and whether the rate was kept."""
     sizes = setting.sizes
     count = int(rate * sizes.steady_s)
     low_ms, high_ms = sizes.steady_delay_ms
@@ -49,6 +49,7 @@ async def measure(setting: Setting, *, rate: float, handlers: int) -> Figures:
         "left": left,
         **asdict(exactness),
         **used,
+        "total_cpu_us": sum(used.values()),
     }
 
 
@@ -56,7 +57,7 @@ def steady(rate: int, *, handlers: int = HANDLERS, alone: bool = False) -> Workl
     """The workload of a rate, in tasks per second."""
     return Workload(
         f"steady-{rate}",
-        f"{rate:,} tasks per second with random delays, {handlers} handlers: lateness",
+        f"{rate:,} tasks per second with random delays, {handlers} handlers: lateness and CPU",
         partial(measure, rate=rate, handlers=handlers),
         "p99_ms",
         more_is_better=False,
