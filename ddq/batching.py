@@ -66,6 +66,7 @@ class Entry(Generic[T]):
         deadline_s: in the event loop's time.
         result: set by the function that sends the batch.
         group: is the same for all entries of a batch.
+        is_urgent: its batch does not wait for the policy's interval.
     """
 
     item: T
@@ -74,6 +75,7 @@ class Entry(Generic[T]):
     deadline_s: float
     result: asyncio.Future[Any]
     group: str | None = None
+    is_urgent: bool = False
 
 
 class Batcher(Generic[K, T]):
@@ -150,7 +152,7 @@ class _Queue(Generic[K, T]):
             self._loop.call_at(entry.deadline_s, self._expire, entry)
         if self._hold is not None:
             self._added_s = self._loop.time()
-            if self._is_urgent(entry):
+            if self._ends_hold(entry):
                 self._hold.set()
         self._schedule()
 
@@ -191,15 +193,15 @@ class _Queue(Generic[K, T]):
         if entry in self.waiting and not entry.result.done():
             entry.result.set_exception(self._policy.expired())
 
-    def _is_urgent(self, entry: Entry[T]) -> bool:
-        """Return whether the entry has no time to wait, or the batches are large enough anyway."""
+    def _ends_hold(self, entry: Entry[T]) -> bool:
+        """Return whether the entry must not wait, or the batches are large enough anyway."""
         count = len(self.waiting) + sum(self.in_flight.values())
-        return count >= self._policy.split_count or entry.deadline_s < self._loop.time() + SWEEP_S
+        return entry.is_urgent or count >= self._policy.split_count
 
     async def _keep_pace(self) -> None:
         """Collect entries until the pace allows the next batch."""
         from_s, until_s = self._loop.time(), self._pace.next_s
-        if until_s <= from_s or any(map(self._is_urgent, self.waiting)):
+        if until_s <= from_s or any(map(self._ends_hold, self.waiting)):
             return
         self._hold = asyncio.Event()
         timer = self._loop.call_at(until_s, self._hold.set)

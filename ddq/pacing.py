@@ -15,8 +15,6 @@ MEMORY_S = 0.1
 """The time constant of the moving average of the flow."""
 COUNTED_MAX_COUNT = 8
 """A round adds at most this many tasks to the average, so that one burst is not a flow."""
-INTERVAL_MAX_ROUNDS = 8
-"""An interval lasts at most as long as this many rounds, so a fast machine waits less."""
 REST_MAX_S = 5.0
 """The longest time without waits after a series of useless waits."""
 
@@ -27,10 +25,12 @@ class Pace:
 
     Attributes:
         interval_s: the longest wait from the start of a round to the start of the next round.
+        rounds_count: the interval lasts at most this many rounds, so a fast machine waits less.
         round_s: the duration of the last round, for a loop that measures it.
     """
 
     interval_s: float
+    rounds_count: int = 4
     round_s: float = math.inf
     _began_s: float = -math.inf
     _shared_s: float = -math.inf
@@ -44,7 +44,7 @@ class Pace:
         """The earliest start of the next round, in the event loop's time."""
         if not self._is_busy:
             return -math.inf
-        return self._began_s + min(self.interval_s, INTERVAL_MAX_ROUNDS * self.round_s)
+        return self._began_s + min(self.interval_s, self.rounds_count * self.round_s)
 
     def note(self, count: int, began_s: float) -> None:
         """Record a round with this many tasks."""

@@ -76,7 +76,7 @@ class Shard:
     counts: Mapping[str, int] = field(default_factory=dict)
     oldest_ready_ms: int = 0
     paused: bool = False
-    pace: Pace = field(default_factory=lambda: Pace(INTERVAL_S))
+    pace: Pace = field(default_factory=lambda: Pace(INTERVAL_S, rounds_count=8))
 
     @property
     def more(self) -> bool:

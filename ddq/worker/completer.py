@@ -42,7 +42,7 @@ PREFETCH_ACKS = dataclasses.replace(
     ACKS, slots=1, wait_max_s=0.02, linger_s=0.001, linger_max_s=0.005
 )
 """With prefetch no handler waits for a request, so fewer and larger ones are cheaper."""
-INTERVAL_S = 0.02
+INTERVAL_S = 0.03
 """The interval between the acks of a steady flow."""
 
 _UNSENDABLE = (TypeError, ValueError, AttributeError, OverflowError)

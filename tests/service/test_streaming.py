@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from chaos.eventually import eventually
 from ddq.config import Settings
+from ddq.server.services.stream import Credit
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 from tests.support.rpc import DEADLINE_S, Producer, failure_of, seconds
@@ -213,3 +216,16 @@ async def test_a_call_without_a_message_is_refused(server: RunningServer) -> Non
     stream = Stream(server)
     await stream.close()
     assert (await stream.failure()).fields == ("subscribe",)
+
+
+async def test_credit_that_arrives_during_a_wait_counts_for_the_next_reply(server):
+    stream, producer = Stream(server), Producer(server.queue)
+    await stream.subscribe(tasks=2)
+    await producer.add("first")
+    assert await stream.ids(1) == ["first"]
+    with mock.patch.object(Credit, "add", autospec=True, side_effect=Credit.add) as add:
+        await stream.send(add_credit_tasks=2)
+        await eventually(lambda: add.called, DEADLINE_S)
+    items = [{"task": {"id": name}} for name in "abc"]
+    await server.queue.BatchEnqueue(pb.BatchEnqueueRequest(topic="jobs", items=items))
+    assert len((await stream.read()).tasks) == 3

@@ -153,3 +153,25 @@ def test_an_outage_during_prefetch_costs_no_attempt(world, after_s):
     world.outage(15)
     world.clock.run(20)
     assert [each.attempt for each in invariants.starts(world)] == [1] * 600
+
+
+@pytest.mark.parametrize(
+    ("limits", "attempts", "options", "waits"),
+    [
+        ({}, 3, {}, True),
+        ({"max_leased": 100}, 3, {}, False),
+        ({}, 1, {}, False),
+        ({}, 3, {"prefetch": 0}, False),
+        ({}, 3, {"concurrency": 3}, False),
+    ],
+    ids=["steady", "limited", "no attempt to spare", "turned off", "full batch"],
+)
+def test_the_acks_of_a_steady_flow_wait_briefly(world, limits, attempts, options, waits):
+    world.create_topic("flow", TopicSettings(**limits))
+    start(world, "flow", **{"concurrency": 20} | options)
+    for number in range(40):
+        world.enqueue("flow", 3, attempts=attempts, delay_s=1 + 0.006 * number)
+    world.clock.run(2)
+    waits_s = [each.acked_s - each.ended_s for each in invariants.deliveries(world)]
+    assert len(waits_s) == 120
+    assert (0.02 < max(waits_s) < 0.035) if waits else (max(waits_s) < 0.005)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any, Generic, TypeAlias
 
@@ -27,10 +28,15 @@ SHARE_MIN_COUNT = 25
 """Up to this many attempts stay in one request, which costs as much as about ten of them."""
 ENQUEUE_INTERVAL_S = 0.02
 """The interval between the requests of a steady flow of enqueues."""
+URGENT_S = 1.0
+"""A call with no more time left than this does not wait for that interval."""
 WAITING_MAX_COUNT = 100_000
 """Calls of one RPC and topic that may wait to be sent."""
 WAITING_MAX_BYTES = 256 * MIB
 """Limit for their total size; a single call may always wait."""
+
+blocks_thread = ContextVar("blocks_thread", default=False)
+"""Whether a thread waits for the current call. Any interval would slow that thread down."""
 
 _Entry: TypeAlias = Entry[tuple[Item[Any], int]]
 """An item with its ``not_after`` in ms."""
@@ -85,6 +91,7 @@ class Coalescer(Generic[V]):
             self._loop.create_future(),
             # A request has one request_id, so a retry joins only retries of the same request.
             item.request_id,
+            timeout_s <= URGENT_S or blocks_thread.get(),
         )
         return self._batcher.submit(item.topic, entry)
 
