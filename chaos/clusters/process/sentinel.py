@@ -435,13 +435,18 @@ class SentinelCluster(ProcessCluster):
         info = as_info(await self.command(await self.wait_for_master(), "INFO", "server"))
         return int(info.get("valkey_version", "0").partition(".")[0]) >= _FIRST_COORDINATED
 
+    @property
+    def failover_wait_s(self) -> float:
+        """Return the timeout of each step of a requested failover."""
+        return self.failover_timeout_ms / 1_000 * 2
+
     async def failover(self, *, coordinated: bool = True) -> StoreNode:
         """SENTINEL FAILOVER, with COORDINATED or without; returns the new master."""
         if coordinated and not await self.can_coordinate():
             raise NotAvailableError("this store has no coordinated failover; it came with Valkey 9")
         old = await self.master()
         words = ["SENTINEL", "FAILOVER", MASTER_NAME, *(["COORDINATED"] if coordinated else [])]
-        timeout_s = self.failover_timeout_ms / 1_000 * 2
+        timeout_s = self.failover_wait_s
 
         async def accepted() -> bool:
             for sentinel in self.sentinels:

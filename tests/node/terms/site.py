@@ -8,8 +8,9 @@ from pathlib import Path
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from chaos.clusters.process.launch import launch
-from chaos.clusters.resp import as_pairs
-from chaos.eventually import eventually
+from chaos.clusters.resp import ReplyError, as_info, as_pairs
+from chaos.eventually import NotYetError, eventually
+from chaos.runner.sentinel_rest import until_elections_end
 from ddq.config import Settings
 from ddq.errors import DdqError
 from ddq.store.runtime.lifecycle import store_call
@@ -19,9 +20,12 @@ from ddq.task import NO_OVERRIDES, NewTask, Schedule
 
 DDQ = str(Path(sys.executable).parent / "ddq")
 PATIENCE_S = 90
+RESETS_MAX_COUNT = 3
 
 
 class Site(SentinelCluster):
+    failover_wait_s = PATIENCE_S
+
     def __init__(self, folder, **options):
         usual = {"down_after_ms": 2_000, "failover_timeout_ms": 4_000, "appendfsync": "no"}
         super().__init__(
@@ -30,6 +34,26 @@ class Site(SentinelCluster):
         self.confirmed, self.error, self.ids = set(), "", itertools.count()
         settings = Settings(data_nodes=self.data_nodes)
         self.store = open_store(open_topology(parse_store_url(self.store_url)), settings)
+
+    async def send(self, node, *words, timeout_s=PATIENCE_S):
+        """Send one command once."""
+        return await super().command(node, *words, timeout_s=timeout_s)
+
+    async def command(self, node, *words, timeout_s=PATIENCE_S / 3):
+        """Send one command, and retry if a Sentinel or a guard closes the connection."""
+        for _ in range(RESETS_MAX_COUNT if node in self.data else 0):
+            with contextlib.suppress(ConnectionResetError, BrokenPipeError):
+                return await self.send(node, *words, timeout_s=timeout_s)
+        return await self.send(node, *words, timeout_s=timeout_s)
+
+    async def read(self, node, *words):
+        """Read a node's data, and wait while the node loads that data."""
+
+        async def attempt():
+            return [await self.command(node, *words)]
+
+        problem = f"{node.name} cannot be read"
+        return (await eventually(attempt, PATIENCE_S, problem, ignoring=(OSError, ReplyError)))[0]
 
     async def write(self):
         """Enqueue one task, and return whether it was confirmed."""
@@ -72,7 +96,35 @@ class Site(SentinelCluster):
             task.cancel()
 
     async def stamp(self, node):
-        return as_pairs(await self.command(node, "HGETALL", "ddq:term"))
+        return as_pairs(await self.read(node, "HGETALL", "ddq:term"))
+
+    async def until_settled(self):
+        """Wait until all nodes are in sync, and no Sentinel or guard has a change left to make."""
+
+        async def is_settled():
+            await self.wait_until_in_sync(PATIENCE_S)
+            await until_elections_end(self)
+            master = await self.wait_for_master(timeout_s=PATIENCE_S)
+            for node in self.data:
+                stamp = await self.stamp(node)
+                run_id = as_info(await self.command(node, "INFO", "server"))["run_id"]
+                field = "leader" if node == master else "members"
+                has_terms = stamp.get("enabled") == "1" and stamp.get("members")
+                if has_terms and run_id not in stamp[field]:
+                    raise NotYetError(f"{node.name} is not in the field {field} of {stamp}")
+            return await self.in_sync(master, [node for node in self.data if node != master])
+
+        await self.until(is_settled, PATIENCE_S, "the store does not settle", 0.1)
+
+    async def until_saved(self):
+        """Wait for the rewrite after a full synchronization, before which a kill loses the copy."""
+
+        async def is_saved():
+            infos = [as_info(await self.command(n, "INFO", "persistence")) for n in self.data]
+            names = ("aof_rewrite_in_progress", "aof_rewrite_scheduled")
+            return all(info[name] == "0" for info in infos for name in names)
+
+        await self.until(is_saved, PATIENCE_S, "a rewrite does not end", 0.1)
 
     async def assert_whole(self):
         """Wait until all nodes are in sync, and find each confirmed task on each node."""
@@ -80,7 +132,7 @@ class Site(SentinelCluster):
         confirmed, stored = set(self.confirmed), []
 
         async def read():
-            await self.wait_until_in_sync(PATIENCE_S)
+            await self.until_settled()
             stored[:] = [await self.command(n, "HKEYS", "ddq:payloads:{orders}") for n in self.data]
             return True
 
@@ -88,7 +140,9 @@ class Site(SentinelCluster):
         assert [confirmed - set(ids) for ids in stored] == [set()] * len(self.data)
 
     async def roles(self):
-        """Return the master, followed by the replicas."""
+        """Return the master, followed by the replicas, once any of them may be killed."""
+        await self.until_settled()
+        await self.until_saved()
         master = await self.wait_for_master(timeout_s=PATIENCE_S)
         return [master, *(node for node in self.data if node != master)]
 
@@ -131,6 +185,8 @@ async def running(folder, *, has_terms=True, kind=Site, **options):
         if has_terms:
             await site.until(have_stamps, PATIENCE_S, "the store has no terms", 0.1)
         await site.until_written(3)
+        await site.until_settled()
+        await site.until_saved()
         yield site
         assert not any("Traceback" in site.log(node).read_text() for node in site.data)
     finally:

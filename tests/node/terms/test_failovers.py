@@ -72,7 +72,8 @@ async def test_a_master_that_restarts_at_once_waits_to_be_replaced(tmp_path):
         await site.kill(master)
         await site.restart(master)
         await site.until_it_says(master, "still name this node as master\n", PATIENCE_S)
-        await site.set_down_after(2_000)
+        # An election could end in a split vote, and the node does not wait for a second election.
+        await site.failover(coordinated=False)
         await site.assert_whole()
         assert await site.master() != master
 
@@ -204,7 +205,7 @@ async def test_a_forced_master_admits_a_node_that_starts_later(tmp_path):
         await site.until_it_says(master, "started term 1000000", PATIENCE_S)
         await site.restart(late)
         await site.until_written()
-        assert site.confirmed <= set(await site.command(late, "HKEYS", "ddq:payloads:{orders}"))
+        assert site.confirmed <= set(await site.read(late, "HKEYS", "ddq:payloads:{orders}"))
 
 
 def test_the_keeper_closes_a_connection_that_the_gate_left_open():

@@ -42,7 +42,7 @@ def decoded(reply):
 class Secured(Site):
     context, renamed = None, ()
 
-    async def command(self, node, *words, timeout_s=PATIENCE_S):
+    async def send(self, node, *words, timeout_s=PATIENCE_S):
         renamed = {name: f"MY{name}" for name in self.renamed if node in self.data}
         transport, _ = await asyncio.get_running_loop().create_connection(
             asyncio.Protocol, node.ip, node.port, ssl=self.context
@@ -51,7 +51,7 @@ class Secured(Site):
             with contextlib.closing(SocketLink(transport, renamed)) as link:
                 replies = await link.send(("AUTH", *self.login), words, timeout_s=timeout_s)
         except LinkError as error:
-            raise ConnectionError(str(error)) from error
+            raise ConnectionResetError(str(error)) from error
         return decoded(replies)[1]
 
     async def until(self, condition, timeout_s, otherwise, poll_s=0.2):
@@ -217,7 +217,7 @@ async def test_restricted_users_and_fsync_with_a_reloaded_and_a_saved_acl_file(t
     async with running(tmp_path, kind=WithUsers) as site:
         leader, *_ = await site.roles()
         with contextlib.suppress(ConnectionError):
-            await site.command(leader, "ACL", "LOAD")
+            await site.send(leader, "ACL", "LOAD")
         await site.assert_whole()
         assert await site.command(leader, "ACL", "DRYRUN", "copier", "PSYNC", "?", "-1") != "OK"
         leader, *_ = await site.roles()
