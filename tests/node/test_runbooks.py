@@ -18,7 +18,7 @@ import pytest
 
 from chaos.clusters.process.launch import Child, launch
 from chaos.clusters.process.loopback import LoopbackNet
-from chaos.eventually import eventually
+from chaos.eventually import NotYetError, eventually
 from ddq.client import Client
 from ddq.errors import DdqError
 from ddq.store.runtime.binary import wheel_server
@@ -98,13 +98,39 @@ class Site:
 
     async def write_through(self) -> None:
         """Make SIGKILL of all hosts lose nothing: everysec postpones writes during a slow sync."""
+        await self.until_settled()
         for host in self.running.keys() & self.hosts:
             login = f"-h {host} -p 7000 -a {self.password}"
             assert "OK" in await self.run(f"valkey-cli {login} config set appendfsync no")
 
     async def master(self) -> str:
-        asked = f"sentinel {self.hosts[0]} sentinel get-master-addr-by-name mymaster"
-        return (await self.run(asked)).split()[0]
+        """Wait until the running Sentinels agree on a running master, and return its host.
+
+        After a split vote, the guards restore the writes while the Sentinels name a lost host.
+        """
+
+        async def agreed() -> str | None:
+            hosts, named = self.running.keys() & self.hosts, set()
+            for host in hosts:
+                said = await self.run(f"sentinel {host} sentinel master mymaster || :")
+                view = dict(re.findall(r"(.*)\n(.*)\n", said))
+                named.add(view["ip"] if view.get("flags") == "master" else None)
+            return named.pop() if len(named) == 1 and named <= hosts else None
+
+        return await eventually(agreed, PATIENCE_S, "the Sentinels do not agree", poll_s=0.5)
+
+    async def until_settled(self) -> None:
+        """Wait for the last term change, which would close the connection of valkey-cli."""
+
+        async def is_settled() -> bool:
+            states = dict.fromkeys(self.running.keys() & self.hosts, "replica")
+            states[await self.master()] = "leader"
+            said = await self.run("ddq terms status || :")
+            if dict(re.findall(r"(\S+):7000 +(leader|replica) +\d", said)) != states:
+                raise NotYetError(said)
+            return True
+
+        await eventually(is_settled, PATIENCE_S, "the term is not complete", poll_s=1)
 
     async def serve(self, command: str) -> None:
         await self.switch_off("server")
@@ -126,6 +152,7 @@ class Site:
 
 async def replace_the_masters_host(site: Site, new: str) -> None:
     serve, forget, check = blocks("Replace a host")
+    await site.until_settled()
     old = await site.master()
     await site.switch_off(old)
     await site.assert_writable()
@@ -145,6 +172,7 @@ async def grow(site: Site, new_hosts: list[str]) -> None:
     for host in new_hosts:
         await site.add(host, await site.master())
         await site.assert_writable()
+    await site.until_settled()
     for host in old_hosts:
         await site.run(raise_replicas, host)
     await site.run(check)
@@ -174,6 +202,7 @@ async def cold_start_without_the_master(site: Site) -> None:
 async def change_the_password(site: Site, serve: str) -> None:
     both, remove = blocks("Change the password")
     old, new = site.password, "4567ef"
+    await site.until_settled()
     await site.run(both, NEW=new)
     await site.assert_writable()
     site.password = new
@@ -184,6 +213,7 @@ async def change_the_password(site: Site, serve: str) -> None:
     await site.switch_off(restarted)
     await site.boot(restarted)
     await site.run(remove.splitlines()[-1])
+    await site.until_settled()
     for host in site.hosts:
         for port in (7000, 26379):
             said = await site.run(f"valkey-cli -h {host} -p {port} auth {old}")
