@@ -51,6 +51,7 @@ class Command:
         for function in functions:
             call = b'{"function":"%b","arguments":{}}' % function.encode()
             self.client.enqueue("unruly", call, retry_policy=RetryPolicy(max_attempts=attempts))
+            time.sleep(0.002)  # Due times are whole milliseconds, and set the order.
 
     def pids(self, event):
         return [int(line.split()[1]) for line in self.lines if line.startswith(f"{event} ")]

@@ -120,18 +120,22 @@ async def test_a_hung_thread_gives_up_its_slot(client, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_a_task_that_blocks_the_loop_dies_alone(client, server):
+async def test_a_task_that_blocks_the_loop_dies_alone(client, server, monkeypatch):
+    monkeypatch.setattr("ddq.worker.executor.CLEAN_UP_S", 0.1)
     await add(client, ["bad", "x", "y"], 2)
+    running, all_began = [], asyncio.Barrier(3)
 
     async def handler(job):
-        await asyncio.sleep(0.1)
-        if job.id == "bad":
-            time.sleep(2)  # noqa: ASYNC251
-        await asyncio.sleep(0.1)
+        running.append(job)
+        await (all_began.wait() if job.attempt == 1 else asyncio.sleep(0.1))
+        while job.id == "bad" and not all(each.is_given_up for each in running):
+            time.sleep(0.01)  # noqa: ASYNC251
+        await asyncio.sleep(600 if job.attempt == 1 else 0.1)
+        running.remove(job)
 
     async def work():
         async with Client(server.address) as own:
-            await Worker(own, "mail", handler, max_run=1_000 * MS, max_jobs=6).run()
+            await Worker(own, "mail", handler, max_run=2_000 * MS, max_jobs=6).run()
 
     await asyncio.to_thread(asyncio.run, work())
     assert [task.id async for task in client.list_dead("mail")] == ["bad"]
