@@ -142,6 +142,7 @@ async def elect(observer: Observer, node: str) -> str:
     """
     group, _ = await observer.observe()
     waiting, user = set(group.nodes), observer.access.replication_user
+    failure: ChangeError | None = None
     # A Sentinel that reconfigures a node closes the link, and the change then fails or omits that
     # node. No guard can admit the node while the store lacks a majority.
     for _attempt in range(_ELECTIONS_MAX_COUNT):
