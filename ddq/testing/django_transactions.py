@@ -1,92 +1,69 @@
 """Tell which of the application's Django transactions has written an outbox row.
 
-Under TestCase, the application's transactions are savepoints in a transaction that never ends.
-A block that is still open when the test relays the rows therefore counts as the test's own.
+Django has no object for a transaction, and under TestCase the application's transactions are only
+savepoints. Rows count as one transaction unless a boundary between them was seen.
 """
 
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import Any
 
 from django.conf import settings
 from django.db import connections, transaction
 
 
-class _Blocks:
-    """An execute wrapper that follows the atomic blocks of one connection.
+class _Boundaries:
+    """An execute wrapper that counts the starts of transactions on one connection."""
 
-    Attributes:
-        savepoints: the names of the open savepoints, outermost first.
-        boundary_count: grows whenever a later row cannot share a transaction with an earlier row.
-    """
-
-    def __init__(self) -> None:
-        self.savepoints: list[str] = []
-        self.boundary_count = 0
+    def __init__(self, alias: str) -> None:
+        self._alias = alias
+        self._has_test_case = _is_only_in_test_case(alias)
+        self.count = 0
 
     def __call__(self, execute: Callable[..., object], sql: object, *rest: object) -> object:
-        result = execute(sql, *rest)
-        match str(sql).split(maxsplit=3):
-            case ["BEGIN", *_]:
-                self.note_boundary()
-            case ["SAVEPOINT", name]:
-                self.savepoints.append(name)
-            case ["RELEASE", "SAVEPOINT", name] if name in self.savepoints:
-                del self.savepoints[self.savepoints.index(name) :]
-        return result
-
-    def note_boundary(self) -> None:
-        self.boundary_count += 1
+        if isinstance(sql, str):
+            # Without a TestCase, a check at this point could end the block that is being opened.
+            if self._has_test_case and sql.startswith("SAVEPOINT"):
+                self.count += _is_only_in_test_case(self._alias)
+            self.count += sql.startswith("BEGIN")
+        return execute(sql, *rest)
 
 
 class DjangoTransactions:
-    """Groups rows by transaction. It adds no commit callback that a TestCase could capture."""
+    """Groups rows by transaction. It adds no query, and no callback that a test could capture."""
 
     def __init__(self) -> None:
-        self._watched: dict[Any, _Blocks] = {}
-        self._others: dict[Any, _Blocks] = {}
+        self._boundaries: dict[object, _Boundaries] = {}
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Follow the connections of this thread, without opening any."""
         with contextlib.ExitStack() as stack:
             for alias in settings.DATABASES:
-                blocks = self._watched[connections[alias]] = _Blocks()
-                stack.enter_context(connections[alias].execute_wrapper(blocks))
+                stack.enter_context(connections[alias].execute_wrapper(self._of(alias)))
             yield
 
-    def current(self, alias: str, server_id: object) -> Callable[[], object]:
-        """Return a function that identifies the current transaction when the rows are relayed.
+    def current(self, alias: str, server_id: int) -> object:
+        """Return a value that is equal for all rows of the current transaction.
 
         Args:
             server_id: PostgreSQL's id of the transaction, whose BEGIN no wrapper sees.
         """
-        connection = connections[alias]
-        blocks = self._watched.get(connection) or self._others.setdefault(connection, _Blocks())
-        if not _is_in_applications_block(alias):
-            blocks.note_boundary()
-            own = object()
-            return lambda: own
-        top = (blocks, blocks.boundary_count, server_id)
-        if connection in self._others:
-            transaction.on_commit(blocks.note_boundary, alias)
-        savepoints = [*blocks.savepoints]
+        boundaries = self._of(alias)
+        if transaction.get_autocommit(alias) or _is_only_in_test_case(alias):
+            boundaries.count += 1
+            return object()
+        return boundaries, boundaries.count, server_id
 
-        def identify() -> object:
-            if transaction.get_autocommit(alias):
-                return top
-            closed = [name for name in savepoints if name not in blocks.savepoints]
-            return top, *(closed[:1] or savepoints)
-
-        return identify
+    def _of(self, alias: str) -> _Boundaries:
+        return self._boundaries.setdefault(connections[alias], _Boundaries(alias))
 
 
-def _is_in_applications_block(alias: str) -> bool:
-    """Django rejects a durable block inside any other block, except those of TestCase."""
-    if transaction.get_autocommit(alias):
-        return False
+def _is_only_in_test_case(alias: str) -> bool:
+    """Return whether the innermost atomic block is that of a TestCase."""
     try:
+        # The first call fails outside any block, and the second inside the application's blocks.
+        transaction.get_rollback(alias)
         with transaction.atomic(alias, savepoint=False, durable=True):
-            return False
-    except RuntimeError:
-        return True
+            return True
+    except (transaction.TransactionManagementError, RuntimeError):
+        return False

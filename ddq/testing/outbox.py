@@ -6,7 +6,7 @@ import functools
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -30,7 +30,7 @@ class _Written(NamedTuple):
     """When a row was written, by the test's clock, and in which transaction."""
 
     time: datetime
-    transaction: Callable[[], object]
+    transaction: object
 
 
 class _RowsOfTest(RelayTable):
@@ -61,7 +61,7 @@ class _RowsOfTest(RelayTable):
         ids, keys = set[object](), set[object]()
         offered = []
         for row in reversed(self._rows.values()):
-            transaction = self._written[row.id].transaction()
+            transaction = self._written[row.id].transaction
             if count := self._failures[row.id]:
                 # A row that has failed twice stays, or the test would hang on a full topic.
                 offer = row._replace(is_claimed=row.is_claimed or count > 1)
@@ -125,12 +125,11 @@ class OutboxRows:
     ) -> None:
         """Note where a row is written, and when by the test's clock."""
         self._tables[database, request.topic] = True
-        identify = (
-            self._django.current(database.name, transaction)
-            if isinstance(transaction, int)
-            else lambda: transaction
+        if isinstance(transaction, int):
+            transaction = self._django.current(database.name, transaction)
+        self._written.setdefault(database.name, {})[row_id] = _Written(
+            datetime.now(UTC), transaction
         )
-        self._written.setdefault(database.name, {})[row_id] = _Written(datetime.now(UTC), identify)
 
     def relay(self, client: SyncClient) -> None:
         """Send all rows that the calling thread can see."""

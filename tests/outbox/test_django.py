@@ -46,9 +46,8 @@ with pytest.raises(ValueError, match="DjangoOutbox.'default', 'other', 'third'")
 
 TESTS = """
 from datetime import timedelta
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from django.db import connection
+from django.db import transaction
 from django.db.transaction import atomic
 from django.test import TestCase, TransactionTestCase
 from ddq.testing import temporary_queue
@@ -64,7 +63,7 @@ def renew(name, outer, inner):
 def renew_all():
     renew("one block", atomic, nullcontext)
     renew("nested", atomic, atomic)
-    renew("no savepoint", lambda: atomic(savepoint=False), nullcontext)
+    renew("no savepoint", lambda: atomic(savepoint=False), atomic)
     renew("two blocks", nullcontext, atomic)
     renew("no block", nullcontext, nullcontext)
 
@@ -81,11 +80,13 @@ class Committing(Base, TransactionTestCase):
         renew_all()
         self.assert_only_single_transactions_renew()
 
-    def test_transactions_of_another_thread(self):
-        with ThreadPoolExecutor(1) as thread:
-            thread.submit(renew_all).result()
-            thread.submit(lambda: connection.close())
-        self.assert_only_single_transactions_renew()
+    def test_manual_commit(self):
+        transaction.set_autocommit(False)
+        renew("a", nullcontext, nullcontext)
+        renew("b", nullcontext, atomic)
+        transaction.commit()
+        transaction.set_autocommit(True)
+        assert len(self.queue.tasks("shop")) == 2
 
 class Test(Base, TestCase):
     def test_transactions(self):
