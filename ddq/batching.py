@@ -120,6 +120,10 @@ class Batcher(Generic[K, T]):
         """Queue an entry without waiting for its result."""
         (self.queues.get(key) or _Queue(self, key, entry.result.get_loop())).add(entry)
 
+    def flush(self) -> list[asyncio.Task[None]]:
+        """End the waits for the interval. Return the tasks whose batches may have waited."""
+        return [task for queue in self.queues.values() for task in queue.flush()]
+
     def free_slot(self, key: K, task: asyncio.Task[Any]) -> None:
         """Let the next batch go, although the task that runs ``send`` has not finished."""
         if (queue := self.queues.get(key)) is not None:
@@ -143,6 +147,7 @@ class _Queue(Generic[K, T]):
         self._timer: asyncio.TimerHandle | None = None
         self._swept_until_s = self._added_s = -math.inf
         self._pace = batcher.pace_of(key)
+        self._delayed: set[asyncio.Task[None]] = set()
         self._hold: asyncio.Event | None = None
 
     def add(self, entry: Entry[T]) -> None:
@@ -159,7 +164,13 @@ class _Queue(Generic[K, T]):
     def free_slot(self, task: asyncio.Task[Any]) -> None:
         if task in self.in_flight:
             del self.in_flight[task]
+            self._delayed.discard(task)
             self._schedule()
+
+    def flush(self) -> list[asyncio.Task[None]]:
+        if self._hold is not None:
+            self._hold.set()
+        return [*self._delayed]
 
     def _schedule(self, *, force: bool = False) -> None:
         """Start the next batch, wait for a slot, or remove this queue if it is idle."""
@@ -201,8 +212,10 @@ class _Queue(Generic[K, T]):
     async def _keep_pace(self) -> None:
         """Collect entries until the pace allows the next batch."""
         from_s, until_s = self._loop.time(), self._pace.next_s
-        if until_s <= from_s or any(map(self._ends_hold, self.waiting)):
+        if not self._pace.must_wait(from_s) or any(map(self._ends_hold, self.waiting)):
             return
+        assert self._next is not None
+        self._delayed.add(self._next)
         self._hold = asyncio.Event()
         timer = self._loop.call_at(until_s, self._hold.set)
         try:

@@ -27,33 +27,38 @@ class Pace:
         interval_s: the longest wait from the start of a round to the start of the next round.
         rounds_count: the interval lasts at most this many rounds, so a fast machine waits less.
         round_s: the duration of the last round, for a loop that measures it.
+        is_busy: whether the last round was part of a steady flow.
     """
 
     interval_s: float
     rounds_count: int = 4
     round_s: float = math.inf
+    is_busy: bool = False
     _began_s: float = -math.inf
     _shared_s: float = -math.inf
     _per_s: float = 0.0
-    _is_busy: bool = False
     _rest_s: float = 0.0
     _rest_until_s: float = -math.inf
 
     @property
     def next_s(self) -> float:
         """The earliest start of the next round, in the event loop's time."""
-        if not self._is_busy:
+        if not self.is_busy:
             return -math.inf
         return self._began_s + min(self.interval_s, self.rounds_count * self.round_s)
 
+    def must_wait(self, now_s: float) -> bool:
+        """Return whether a round is too early; never if a test has frozen or rewound the clock."""
+        return self._began_s < now_s < self.next_s
+
     def note(self, count: int, began_s: float) -> None:
         """Record a round with this many tasks."""
-        self._per_s *= math.exp((self._began_s - began_s) / MEMORY_S)
+        self._per_s *= math.exp(-abs(began_s - self._began_s) / MEMORY_S)
         if count > 1:
             self._shared_s = began_s
         # Rounds of one task may be those of a lone caller, however fast they follow each other.
         may_wait = self._rest_until_s <= began_s < self._shared_s + MEMORY_S
-        self._is_busy = may_wait and self._per_s >= BUSY_PER_S
+        self.is_busy = may_wait and self._per_s >= BUSY_PER_S
         self._per_s += min(count, COUNTED_MAX_COUNT) / MEMORY_S
         self._began_s = began_s
 

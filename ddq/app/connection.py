@@ -5,11 +5,13 @@ import contextlib
 import contextvars
 import os
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
 from ddq.client import Access, Client, SyncClient
+from ddq.client.rpc.coalesce import note_call
 from ddq.worker.bridge import call_in
 
 R = TypeVar("R")
@@ -57,6 +59,8 @@ class Connection:
             bridge = self._thread.bridge = _Bridge(loop, self.client)
         result: asyncio.Future[R] = loop.create_future()
         call = _Call(request, contextvars.copy_context(), result)
+        # The client sees only a copy of the caller's context.
+        note_call(time.monotonic())
         bridge.add(call)
         try:
             return await result

@@ -6,6 +6,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import functools
+import math
 import os
 import queue
 import sys
@@ -21,7 +22,7 @@ from ddq.client.access import Access
 from ddq.client.aio import Client
 from ddq.client.fork_guard import check_process, claim_process
 from ddq.client.loop_pool import return_loop, take_loop
-from ddq.client.rpc.coalesce import blocks_thread
+from ddq.client.rpc.coalesce import urgent_until_s
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 
 END_S = 1.0
@@ -173,7 +174,7 @@ class SyncClient:
 
         def start() -> None:
             nonlocal task
-            blocks_thread.set(True)
+            urgent_until_s.set(math.inf)
             task = self._loop.create_task(work)
             task.add_done_callback(finished.put)
 

@@ -114,7 +114,7 @@ class Completer:
         self._is_prefetching = is_prefetching
         # More pending acks would reduce the worker's credit.
         is_full = len(self._held) >= self._options.concurrency
-        if may_wait and not is_full and self._loop.time() < self._pace.next_s:
+        if may_wait and not is_full and self._pace.must_wait(self._loop.time()):
             self._timer.fire_by(self._pace.next_s)
         else:
             self._timer.fire()

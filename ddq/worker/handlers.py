@@ -7,6 +7,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import math
 import queue
 import threading
 from collections import deque
@@ -16,6 +17,7 @@ from datetime import timedelta
 from typing import Any, TypeAlias
 
 from ddq.client.codec.arguments import wrong_type
+from ddq.client.rpc.coalesce import urgent_until_s
 from ddq.telemetry import tracing
 from ddq.worker.bridge import Mailbox, Outbox, call_in
 from ddq.worker.execution import (
@@ -77,6 +79,7 @@ class Handlers:
         self._app_loop = mailbox.loop
         # Each run of the handler gets a copy, like an asyncio task of the application.
         self._context = contextvars.copy_context()
+        self._context.run(urgent_until_s.set, math.inf)
         self._runs: dict[asyncio.Task[Any], Execution] = {}
         self._ended: list[Ended] = []
         self._reported: deque[Ended] = deque()

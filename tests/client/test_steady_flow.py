@@ -1,13 +1,24 @@
 """A steady flow of enqueues shares requests, and other callers do not wait for that."""
 
 import asyncio
+import math
 import random
+import time
 
 import pytest
 
-from ddq.client import SyncClient
+from ddq.app.connection import Connection
+from ddq.client import Access, Client, SyncClient
 from ddq.client.codec.batch import Item
-from ddq.client.rpc.coalesce import ENQUEUE_INTERVAL_S, SHARE_MIN_COUNT, Coalescer, blocks_thread
+from ddq.client.rpc.coalesce import (
+    ENQUEUE_INTERVAL_S,
+    SHARE_MIN_COUNT,
+    Coalescer,
+    note_call,
+    urgent_until_s,
+)
+from ddq.pacing import Pace
+from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.stateful.virtual import run_virtually
 
 TRIP_S = 0.005
@@ -59,7 +70,7 @@ def test_callers_that_wait_for_their_replies_keep_their_rate(callers_count, lost
         producer = Producer(trip_s)
 
         async def caller(name):
-            return sum([await producer.call(name) for _ in range(400)])
+            return sum([await asyncio.create_task(producer.call(name)) for _ in range(400)])
 
         lost_s = max(await asyncio.gather(*map(caller, range(callers_count))))
         assert lost_s <= lost_share * 400 * trip_s
@@ -68,8 +79,12 @@ def test_callers_that_wait_for_their_replies_keep_their_rate(callers_count, lost
 
 
 async def blocking(producer):
-    blocks_thread.set(True)
+    urgent_until_s.set(math.inf)
     return await producer.call("own")
+
+
+async def series(producer):
+    return max([await producer.call("own") for _ in range(5)][1:])
 
 
 async def full_batch(producer):
@@ -80,6 +95,7 @@ async def full_batch(producer):
     "probe",
     [
         blocking,
+        series,
         full_batch,
         lambda producer: producer.call("own", topic="idle"),
         lambda producer: producer.call("own", timeout_s=1),
@@ -90,7 +106,8 @@ def test_these_calls_do_not_wait_beside_a_busy_flow(probe):
         producer = Producer()
         flow = asyncio.create_task(producer.flow(500))
         await asyncio.sleep(1)
-        assert await producer.call("usual") > 0
+        assert await asyncio.create_task(producer.call("usual")) > 0
+        await asyncio.sleep(0.001)
         assert await probe(producer) == 0
         await flow
 
@@ -99,7 +116,39 @@ def test_these_calls_do_not_wait_beside_a_busy_flow(probe):
 
 def test_a_blocking_client_marks_only_its_own_calls():
     async def read():
-        return blocks_thread.get()
+        return urgent_until_s.get()
 
     with SyncClient("unix:unused.sock") as client:
-        assert (client.run(read()), blocks_thread.get()) == (True, False)
+        assert (client.run(read()), urgent_until_s.get()) == (math.inf, -math.inf)
+
+
+async def test_an_app_recognizes_calls_in_series(monkeypatch):
+    async def is_urgent(_):
+        return note_call(time.monotonic())
+
+    monkeypatch.setattr("ddq.client.rpc.coalesce.SERIES_S", 600)
+    connection = Connection("unix:unused.sock", Access())
+    with connection.client:
+        assert [await connection.call_async(is_urgent) for _ in range(2)] == [False, True]
+
+
+def test_a_frozen_or_rewound_clock_causes_no_wait():
+    pace = Pace(0.02)
+    for _ in range(10):
+        pace.note(5, 2e9)
+    assert [*map(pace.must_wait, (2e9 + 0.001, 2e9, 100))] == [True, False, False]
+    pace.note(5, 100)
+    assert not pace.is_busy
+
+
+async def test_close_sends_the_calls_that_wait_for_the_interval(server, monkeypatch):
+    monkeypatch.setattr("ddq.client.rpc.invoker.FLUSH_TIMEOUT_S", 60)
+    server.script["Enqueue"] = [pb.EnqueueResponse(result={"created": True, "state": 1})]
+    async with Client(server.address) as client:
+        await asyncio.create_task(client.enqueue("t"))
+        is_waiting = asyncio.Event()
+        monkeypatch.setattr(Pace, "must_wait", lambda *_: is_waiting.set() or True)
+        monkeypatch.setattr(Pace, "next_s", time.monotonic() + 600)
+        call = asyncio.create_task(client.enqueue("t"))
+        await is_waiting.wait()
+    assert (await call).created

@@ -7,6 +7,7 @@ own deadline, retries and outcome.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import replace
@@ -30,16 +31,27 @@ ENQUEUE_INTERVAL_S = 0.02
 """The interval between the requests of a steady flow of enqueues."""
 URGENT_S = 1.0
 """A call with no more time left than this does not wait for that interval."""
+SERIES_S = 0.25
+"""A caller that calls again within this time makes its calls in series."""
 WAITING_MAX_COUNT = 100_000
 """Calls of one RPC and topic that may wait to be sent."""
 WAITING_MAX_BYTES = 256 * MIB
 """Limit for their total size; a single call may always wait."""
 
-blocks_thread = ContextVar("blocks_thread", default=False)
-"""Whether a thread waits for the current call. Any interval would slow that thread down."""
+urgent_until_s = ContextVar("urgent_until_s", default=-math.inf)
+"""Until then, this context's calls do not wait for the interval, because further work waits for
+each call: a blocked thread, a worker's slot, or the caller's own next call."""
 
 _Entry: TypeAlias = Entry[tuple[Item[Any], int]]
 """An item with its ``not_after`` in ms."""
+
+
+def note_call(now_s: float) -> bool:
+    """Record a call of the current context, and return whether the call is urgent."""
+    until_s = urgent_until_s.get()
+    if until_s < now_s + SERIES_S:
+        urgent_until_s.set(now_s + SERIES_S)
+    return now_s < until_s
 
 
 class Coalescer(Generic[V]):
@@ -66,6 +78,7 @@ class Coalescer(Generic[V]):
             interval_s=interval_s,
         )
         self._batcher = Batcher(self._send_batch, policy)
+        self.flush = self._batcher.flush
 
     def admit(self, topic: str) -> None:
         """Raise Overloaded if too many calls wait. Not for retries: the error is definite."""
@@ -82,16 +95,16 @@ class Coalescer(Generic[V]):
         self, items: Sequence[Item[Any]], not_after_ms: int, timeout_s: float
     ) -> Awaitable[Sequence[V | Failure]]:
         """Make an attempt for one item; see retry.Attempt."""
-        (item,) = items
+        (item,), now_s = items, self._loop.time()
         entry = Entry(
             (item, not_after_ms),
             item.id,
             item.size_bytes,
-            self._loop.time() + timeout_s,
+            now_s + timeout_s,
             self._loop.create_future(),
             # A request has one request_id, so a retry joins only retries of the same request.
             item.request_id,
-            timeout_s <= URGENT_S or blocks_thread.get(),
+            note_call(now_s) or timeout_s <= URGENT_S,
         )
         return self._batcher.submit(item.topic, entry)
 

@@ -40,6 +40,7 @@ from ddq.v1 import delay_queue_service_pb2 as pb
 Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
 
+FLUSH_TIMEOUT_S = 1.0
 DEFAULT_TIMEOUT_S = 15.0
 
 latest_deadline_s: ContextVar[float] = ContextVar("ddq deadline", default=math.inf)
@@ -119,7 +120,12 @@ class Invoker:
         A write that may already have taken effect raises OutcomeUnknown.
         """
         self._retrier.close()
-        await self._connection.close()
+        try:
+            # Without the interval of a steady flow, these calls might have finished already.
+            if delayed := [task for each in self._coalescers.values() for task in each.flush()]:
+                await asyncio.wait(delayed, timeout=FLUSH_TIMEOUT_S)
+        finally:
+            await self._connection.close()
 
     async def connect(self, *, timeout_s: float | None = None) -> None:
         """Connect to the server now, and raise if the first attempt fails.
