@@ -233,14 +233,15 @@ class _Queue(Generic[K, T]):
             while len(self.waiting) > count and self._loop.time() < until_s:
                 count = len(self.waiting)
                 await asyncio.sleep(policy.linger_s)
-        if policy.interval_s:
+        if self._pace.is_busy:
             await self._keep_pace()
         batch = self._take()
         batcher.is_busy = len(batch) > 1
         task, self._next = self._next, None
         assert task is not None
         self.in_flight[task], began_s = len(batch), self._loop.time()
-        self._pace.note(len(batch), began_s)
+        if policy.interval_s:
+            self._pace.note(len(batch), began_s)
         self._schedule(force=policy.wait_max_s is not None)
         try:
             if batch:

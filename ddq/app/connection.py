@@ -119,8 +119,9 @@ class _Bridge:
         for call in calls:
             assert call.task is not None
             # Read even if the caller has left, or asyncio would log the exception as lost.
-            error = None if call.task.cancelled() else call.task.exception()
-            if call.task.cancelled() or call.result.done():
+            is_cancelled = call.task.cancelled()
+            error = None if is_cancelled else call.task.exception()
+            if is_cancelled or call.result.done():
                 call.result.cancel()
             elif error is not None:
                 call.result.set_exception(error)
@@ -130,11 +131,11 @@ class _Bridge:
     # In the client's loop
 
     def _start(self, calls: list[_Call]) -> None:
-        loop, client = asyncio.get_running_loop(), self._client.client
+        loop, client, finish = asyncio.get_running_loop(), self._client.client, self._finish
         for call in calls:
             task = call.task = loop.create_task(call.request(client), context=call.context)
             self._running[task] = call
-            task.add_done_callback(self._finish)
+            task.add_done_callback(finish, context=call.context)
 
     def _finish(self, task: asyncio.Task[Any]) -> None:
         self._finished.append(self._running.pop(task))

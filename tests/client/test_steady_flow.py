@@ -148,6 +148,7 @@ async def test_close_sends_the_calls_that_wait_for_the_interval(server, monkeypa
         await asyncio.create_task(client.enqueue("t"))
         is_waiting = asyncio.Event()
         monkeypatch.setattr(Pace, "must_wait", lambda *_: is_waiting.set() or True)
+        monkeypatch.setattr(Pace, "is_busy", property(lambda _: True, lambda *_: None))
         monkeypatch.setattr(Pace, "next_s", time.monotonic() + 600)
         call = asyncio.create_task(client.enqueue("t"))
         await is_waiting.wait()

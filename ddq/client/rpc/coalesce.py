@@ -31,7 +31,7 @@ ENQUEUE_INTERVAL_S = 0.02
 """The interval between the requests of a steady flow of enqueues."""
 URGENT_S = 1.0
 """A call with no more time left than this does not wait for that interval."""
-SERIES_S = 0.25
+SERIES_S = 0.1
 """A caller that calls again within this time makes its calls in series."""
 WAITING_MAX_COUNT = 100_000
 """Calls of one RPC and topic that may wait to be sent."""
@@ -50,7 +50,8 @@ def note_call(now_s: float) -> bool:
     """Record a call of the current context, and return whether the call is urgent."""
     until_s = urgent_until_s.get()
     if until_s < now_s + SERIES_S:
-        urgent_until_s.set(now_s + SERIES_S)
+        # Twice as far, so that a busy caller rarely pays for changing its context.
+        urgent_until_s.set(now_s + 2 * SERIES_S)
     return now_s < until_s
 
 

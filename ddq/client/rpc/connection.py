@@ -229,16 +229,21 @@ class Connection:
         Raises:
             AttemptFailedError: it failed.
         """
-        channel, move = self._channel, asyncio.timeout(None)
+        channel, move, on_overdue = self._channel, None, overdue_handler.get()
+        if on_overdue is None:
+            move = asyncio.timeout(None)
+            on_overdue = partial(move.reschedule, 0)
         size_bytes = request.ByteSize()
         self._in_flight_bytes += size_bytes
-        on_overdue = overdue_handler.get() or partial(move.reschedule, 0)
         stop_timers = self._watch(request, timeout_s, on_overdue)
         if not probes:
             stop_timers()
         try:
-            async with move:
+            if move is None:
                 response = await method(request, timeout=timeout_s, metadata=metadata)
+            else:
+                async with move:
+                    response = await method(request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
             drop_frames(error)
             failure = failure_of_rpc_error(error)

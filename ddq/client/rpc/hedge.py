@@ -65,8 +65,9 @@ class Hedge(Generic[V]):
                 raise
         finally:
             self._wants_copy = False
-            for finished in [copy for copy in self._copies if not copy.cancel()]:
-                finished.result()
+            if self._copies:
+                for finished in [copy for copy in self._copies if not copy.cancel()]:
+                    finished.result()
         if not self._replies:
             raise AttemptFailedError(self._best(self._failures))
         return [*map(self._best, self._by_item())] if self._copies else self._replies[0]
