@@ -18,6 +18,7 @@ from ddq.client import Client, LeaseRef, SyncClient
 from ddq.client.codec.batch import Item
 from ddq.client.rpc import coalesce, methods
 from ddq.client.rpc.coalesce import IN_FLIGHT_MAX_COUNT, SHARE_MIN_COUNT, Coalescer
+from ddq.client.rpc.connection import overdue_handler
 from ddq.client.rpc.items import BODY_MAX_BYTES
 from ddq.client.rpc.retry import History
 from ddq.client.rpc.status import AttemptFailedError, Failure, failure_of_status
@@ -654,3 +655,18 @@ async def test_a_rejection_covers_no_attempt_that_may_outlive_its_record(other_m
     assert wire.dates_ms == [60_000, other_ms]
     assert history.record(unknown, 1.0) is None
     assert isinstance(history.record(rejected, 2.0), expected)
+
+
+async def test_the_cancelled_timers_of_a_finished_call_do_not_keep_its_request(server):
+    server.script["Enqueue"] = [pb.EnqueueResponse(result={"created": True, "state": 1})]
+    contexts, loop = [], asyncio.get_running_loop()
+    call_at = loop.call_at
+
+    def note(*arguments, **options):
+        contexts.append(overdue_handler.get())
+        return call_at(*arguments, **options)
+
+    async with Client(server.address) as client:
+        with mock.patch.object(loop, "call_at", note):
+            await client.enqueue("t")
+    assert set(contexts) == {None}

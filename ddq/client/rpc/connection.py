@@ -230,6 +230,8 @@ class Connection:
             AttemptFailedError: it failed.
         """
         channel, move, on_overdue = self._channel, None, overdue_handler.get()
+        # Even a cancelled timer keeps its context, and the handler refers to request and reply.
+        overdue_handler.set(None)
         if on_overdue is None:
             move = asyncio.timeout(None)
             on_overdue = partial(move.reschedule, 0)

@@ -393,8 +393,6 @@ class Invoker:
             except AttemptFailedError as failed:
                 failed.failure = self._route.classify(failed.failure)
                 raise
-            finally:
-                overdue_handler.set(None)
             if reply is None:
                 # gRPC's value for bytes that it could not parse.
                 raise AttemptFailedError(unreadable_reply())
