@@ -368,7 +368,7 @@ BUGS: tuple[Bug, ...] = (
         (
             (
                 "prelude/records",
-                "get_field(K.states, id)\n",
+                "cached_states[id]\n",
                 "redis.call('HGET', K.states, id)\n",
             ),
         ),
@@ -918,7 +918,7 @@ BUGS: tuple[Bug, ...] = (
         (
             (
                 "enqueue",
-                "ARGV[at + 2] == t.digest or",
+                "ARGV[at + 2] == digest or",
                 "true or",
             ),
         ),

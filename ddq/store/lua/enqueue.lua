@@ -106,7 +106,8 @@ local results = each_item(ARGS + 3, 5, function(id, at)
   elseif done == false or t == false then
     return 'MALFORMED', 0, 0, 0, 0
   elseif t and not replacing then
-    local same = ARGV[at + 2] == t.digest or old_digest ~= '' and old_digest == t.digest
+    local digest = task_digest(t)
+    local same = ARGV[at + 2] == digest or old_digest ~= '' and old_digest == digest
     return describe((same or mode == 'existing') and 'EXISTS' or 'CONFLICT', t)
   elseif t and refuse_replacement(mode, t, expected) then
     return describe(refuse_replacement(mode, t, expected), t)

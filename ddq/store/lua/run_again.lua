@@ -46,7 +46,7 @@ local results = each_item(ARGS + 1, 5, function(id, at)
     } or nil
     local policy, length, digest = packed_policy(t.record), nil, nil
     if content == '' then
-      length, digest = struct.pack('>I4', headers_bytes(t.record)), t.digest
+      length, digest = struct.pack('>I4', headers_bytes(t.record)), task_digest(t)
       content = t.record:sub(head_bytes(t.record) + 1)
     else
       length, digest = content:sub(LENGTH_AT, CONTENT_AT - 1), content:sub(1, LENGTH_AT - 1)

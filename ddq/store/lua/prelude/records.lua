@@ -148,9 +148,14 @@ end
 -- since its enqueue has no state record.
 local STATE_RECORD = '>BBI8I8I4I4I4I8I8BBc0Bc0Bc0Bc0I2c0'
 
+-- Returns the content digest of a loaded task, from its payload record or else from its tombstone.
+local function task_digest(t)
+  return t.record ~= '' and digest_of(t.record) or t.digest
+end
+
 local function pack_state(t)
   -- Store the content digest only after the task's payload record, which also has it, is deleted.
-  local digest = HELD[t.state] and '' or t.digest
+  local digest = HELD[t.state] and '' or task_digest(t)
   local record = pack_bytes(STATE_RECORD, RECORD, t.state, t.revision,
     t.incarnation, t.promotion, t.attempt, t.run, t.due_ms, t.updated_ms, t.verdict,
     #t.token, t.token, #t.settled_token, t.settled_token, #digest, digest,
@@ -167,13 +172,13 @@ end
 
 -- Unpacks a state record into the task table `t` and returns `t`, or nil if the record is damaged.
 local function unpack_state(t, record)
-  if byte(record, 1) ~= RECORD then return nil end
   -- Use pcall, because struct.unpack raises an error on a truncated record.
-  local whole, at, _
-  whole, _, t.state, t.revision, t.incarnation, t.promotion, t.attempt, t.run, t.due_ms, t.updated_ms,
+  local whole, form, at
+  whole, form, t.state, t.revision, t.incarnation, t.promotion, t.attempt, t.run, t.due_ms, t.updated_ms,
     t.verdict, t.token, t.settled_token, t.digest, t.request_id, t.last_error, at =
     pcall(unpack_bytes, STATE_RECORD, record)
-  if not whole or not NAME[t.state] or t.revision > MAX_MS or t.incarnation > MAX_MS then return nil end
+  if not whole or form ~= RECORD or not NAME[t.state] then return nil end
+  if t.revision > MAX_MS or t.incarnation > MAX_MS then return nil end
   t.snoozes = #record >= at + 3 and unpack_bytes('>I4', record, at) or 0
   t.deadline_ms, t.snooze_reason = 0, ''
   if #record >= at + 11 then
@@ -190,6 +195,7 @@ local LOAD_BOUND = 4194304
 -- Task records are read in groups of AHEAD. The first read, and any read after a task above LARGE_BYTES,
 -- fetches a single task. A script therefore exceeds LOAD_BOUND by at most one group.
 local AHEAD, LARGE_BYTES = 16, 16384
+local cached_payloads, cached_states = hashes[K.payloads], hashes[K.states]
 local ahead = 1
 local loaded_bytes = 0
 
@@ -223,7 +229,7 @@ end
 -- Makes sure that the records of the id at list[first] are cached. Returns false if the script has reached its
 -- read limit (LOAD_BOUND) and must leave the task for the next call.
 local function read_ahead(list, first, width)
-  if hashes[K.payloads][list[first]] ~= nil then return true end
+  if cached_payloads[list[first]] ~= nil then return true end
   if loaded_bytes >= LOAD_BOUND then return false end
   read_records(list, first, width)
   return true
@@ -242,8 +248,9 @@ local task   -- the task table that every call of load() reuses
 -- Every call returns the same table, because allocating a table costs more than reading the records. Copy any
 -- field that you need after the next load().
 local function load(id)
-  if hashes[K.payloads][id] == nil then read_records({ id }, 1, 1) end
-  local record, state = hashes[K.payloads][id], get_field(K.states, id)
+  if cached_payloads[id] == nil then read_records({ id }, 1, 1) end
+  local record, state = cached_payloads[id], cached_states[id]
+  if state == nil then state = get_field(K.states, id) end
   if not record and not state then return nil end
   local t = task
   if not t then
@@ -267,7 +274,7 @@ local function load(id)
       t.deadline_ms, t.snooze_reason = has_options and unpack_bytes('>I8', record, 78) or 0, ''
     end
     if has_options then t.origin, _, t.options = unpack_bytes('>I8I8I2c0', record, 70) end
-    t.record, t.digest = record, digest_of(record)
+    t.record = record
     if is_cut(incarnation) then t.cut_from, t.state = t.state, PURGED end
   end
   return t

@@ -211,7 +211,7 @@ local function examine(id, expected)
       t = {
         id = id, state = expected, incarnation = incarnation, promotion = 0,
         attempt = 0, run = 1, due_ms = due_ms, verdict = NONE, token = '',
-        settled_token = '', digest = digest_of(record), request_id = '', snoozes = 0,
+        settled_token = '', record = record, request_id = '', snoozes = 0,
         last_error = 'the state record could not be read', options = '', deadline_ms = 0,
       }
       if has_options then t.deadline_ms, t.options = unpack_bytes('>I8I2c0', record, 78) end
