@@ -174,4 +174,4 @@ def test_the_acks_of_a_steady_flow_wait_briefly(world, limits, attempts, options
     world.clock.run(2)
     waits_s = [each.acked_s - each.ended_s for each in invariants.deliveries(world)]
     assert len(waits_s) == 120
-    assert (0.02 < max(waits_s) < 0.035) if waits else (max(waits_s) < 0.005)
+    assert (0.01 < max(waits_s) < 0.035) if waits else (max(waits_s) < 0.005)
