@@ -7,7 +7,6 @@ savepoints. Rows count as one transaction unless a boundary between them was see
 import contextlib
 from collections.abc import Callable, Iterator
 
-from django.conf import settings
 from django.db import connections, transaction
 
 
@@ -38,7 +37,7 @@ class DjangoTransactions:
     def watching(self) -> Iterator[None]:
         """Follow the connections of this thread, without opening any."""
         with contextlib.ExitStack() as stack:
-            for alias in settings.DATABASES:
+            for alias in connections:
                 stack.enter_context(connections[alias].execute_wrapper(self._of(alias)))
             yield
 
