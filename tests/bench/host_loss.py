@@ -236,7 +236,9 @@ async def run_store(
     losses: deque[Loss], outcomes: list[Outcome], folder: Path, starting: asyncio.Lock
 ) -> None:
     """Start a store with a server and a scheduler, and take losses until none is left."""
-    cluster = SentinelCluster(folder=folder / "store", down_after_ms=2_000, as_shipped=True)
+    cluster = SentinelCluster(
+        folder=folder / "store", down_after_ms=2_000, as_shipped=True, terms=True
+    )
     options = SystemOptions(apis=1, schedulers=1, leader_lease_ms=Settings().leader_lease_ms)
     system = ProcessSystem(cluster, folder / "ddq", options)
     async with AsyncExitStack() as stack:

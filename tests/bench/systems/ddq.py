@@ -124,7 +124,7 @@ class Ddq:
 
 @dataclass
 class ThreeNodes(Ddq):
-    """ddq on a master with two replicas that three Sentinels watch.
+    """ddq on a master with two replicas that three Sentinels watch, with terms.
 
     Attributes:
         durability: what a reply waits for: fast, quorum or all.
@@ -134,7 +134,7 @@ class ThreeNodes(Ddq):
 
     @asynccontextmanager
     async def _backend(self, folder: Path) -> AsyncIterator[Backend]:
-        cluster = SentinelCluster(folder=folder / "nodes")
+        cluster = SentinelCluster(folder=folder / "nodes", as_shipped=True, terms=True)
         await cluster.start()
         try:
             master = cluster.data[0]
