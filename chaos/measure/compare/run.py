@@ -114,8 +114,15 @@ class Comparison:
     @contextlib.asynccontextmanager
     async def _deployed(self) -> AsyncIterator[tuple[SentinelCluster, Application]]:
         async with contextlib.AsyncExitStack() as stack:
-            # Every queue gets the same plain Sentinel deployment, so ddq runs without terms.
-            cluster = SentinelCluster(folder=self.folder / "store", down_after_ms=DOWN_AFTER_MS)
+            # Every queue gets the same settings for its data nodes and Sentinels. The guards are
+            # part of ddq, so only its nodes run under `ddq node` and have terms.
+            is_ddq = self.queue.durability is not None
+            cluster = SentinelCluster(
+                folder=self.folder / "store",
+                down_after_ms=DOWN_AFTER_MS,
+                as_shipped=is_ddq,
+                terms=is_ddq or None,
+            )
             stack.push_async_callback(cluster.stop)
             await cluster.start()
             # Clients ask the first Sentinel first. At every third seed it is on the master's host.
