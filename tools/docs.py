@@ -22,6 +22,7 @@ from hypothesis import settings as hypothesis_settings
 
 from chaos.measure.compare import report as comparison
 from chaos.measure.matrix import table as matrix_table
+from chaos.measure.matrix.columns import COLUMNS
 from chaos.measure.matrix.table import Cell
 from chaos.mutants.registry import MUTATIONS
 from ddq import errors
@@ -353,13 +354,22 @@ def durability_matrix_in_short() -> str:
         return f"{lost:,} of {acked:,}" if cells else "-"
 
     rows = []
-    for mode, rule in matrix_table.COLUMNS:
-        cells = [c for c in _measured() if (c.mode, c.rule) == (mode.value, rule) and c.steps]
+    for column in COLUMNS:
+        cells = [c for c in _measured() if c.column == column and c.steps]
         covered = [cell for cell in cells if cell.claimed]
         others = [cell for cell in cells if not cell.claimed]
-        name = matrix_table.heading(mode, rule)
-        rows.append((name, str(len(covered)), losses(covered), losses(others)))
-    return table(("mode", "faults covered", "lost under those", "lost under the others"), rows)
+        trials = sum(cell.steps for cell in covered)
+        rows.append(
+            (column.heading, str(len(covered)), str(trials), losses(covered), losses(others))
+        )
+    headings = (
+        "mode",
+        "faults covered",
+        "their trials",
+        "lost under those",
+        "lost under the others",
+    )
+    return table(headings, rows)
 
 
 PARTS: Mapping[str, Callable[[], str]] = {

@@ -15,18 +15,10 @@ from rich.markdown import Markdown
 
 from chaos.checker.verdict import HARNESS_FAILED
 from chaos.cli.options import ClusterKind, DownAfter, LocalCluster, Steps
-from chaos.faults import Mode
+from chaos.measure.matrix.columns import COLUMNS, CONTROL, Column
 from chaos.measure.matrix.rows import ROWS, MatrixRow, row
 from chaos.measure.matrix.run import MatrixPlan, measure_matrix
-from chaos.measure.matrix.table import (
-    COLUMNS,
-    Cell,
-    heading,
-    markdown,
-    merged,
-    read_cells,
-    write_cells,
-)
+from chaos.measure.matrix.table import Cell, markdown, merged, read_cells, write_cells
 from chaos.runner.deployment import choose_backend
 from chaos.runner.folders import RUNS
 
@@ -40,8 +32,8 @@ Columns = Annotated[
     list[str] | None,
     typer.Option(
         "--column",
-        help="Durability level to measure: fast, quorum, all, or rule-off (quorum without the "
-        "barrier rule, as a control). Repeatable.",
+        help="Durability level to measure: terms (quorum in a store with terms), quorum (with the "
+        "timing rule), fast, all, or rule-off (a plain WAIT, as a control). Repeatable.",
     ),
 ]
 Folder = Annotated[
@@ -68,7 +60,7 @@ Update = Annotated[
     ),
 ]
 
-_BY_NAME = {"rule-off" if not rule else mode.value: (mode, rule) for mode, rule in COLUMNS}
+_BY_NAME = {column.name: column for column in COLUMNS}
 
 
 def exit_code(cells: Sequence[Cell]) -> int:
@@ -83,6 +75,10 @@ def exit_code(cells: Sequence[Cell]) -> int:
 
 
 def _perform(plan: MatrixPlan, out: Console, *, fresh: bool, update: Path | None = None) -> None:
+    if not any(each.applies_to(column) for each in plan.rows for column in plan.columns):
+        raise typer.BadParameter(
+            f"the store of {plan.rows[0].name} cannot have terms; use --column quorum"
+        )
     if update is not None:
         # Before hours of measuring.
         _saved_cells(update)
@@ -92,17 +88,17 @@ def _perform(plan: MatrixPlan, out: Console, *, fresh: bool, update: Path | None
     out.print(Markdown(markdown(found, plan.command)))
     for cell in found:
         if cell.broken:
-            where = f"{cell.row} in {cell.mode.upper()}"
+            where = f"{cell.row} in {cell.column.heading}"
             out.print(f"[red]INVALID[/]: {where} lost {cell.lost:,} of {cell.acked:,}")
     controls = [cell for cell in found if not cell.rule]
     if controls:
         lost = sum(cell.lost for cell in controls)
-        out.print(f"control ({heading(*_BY_NAME['rule-off'])}): {lost:,} lost")
+        out.print(f"control ({CONTROL.heading}): {lost:,} lost")
     out.print(f"table: {plan.folder / 'matrix.md'}", highlight=False, soft_wrap=True)
     if update is not None:
         # The folder can also hold steps of an earlier command.
-        asked = {(r.name, mode.value, rule) for r in plan.rows for mode, rule in plan.columns}
-        new = [cell for cell in found if (cell.row, cell.mode, cell.rule) in asked]
+        asked = {(r.name, column) for r in plan.rows for column in plan.columns}
+        new = [cell for cell in found if (cell.row, cell.column) in asked]
         write_cells(update, merged(_saved_cells(update), new))
         count = sum(cell.steps > 0 for cell in new)
         out.print(f"updated {count} cells in {update}", highlight=False, soft_wrap=True)
@@ -127,7 +123,7 @@ def _rows(names: Sequence[str] | None) -> list[MatrixRow]:
         raise typer.BadParameter(str(error)) from None
 
 
-def _columns(names: Sequence[str] | None) -> list[tuple[Mode, bool]]:
+def _columns(names: Sequence[str] | None) -> list[Column]:
     try:
         return [_BY_NAME[name] for name in names or _BY_NAME]
     except KeyError as error:

@@ -8,8 +8,10 @@ from functools import partial
 
 from chaos.clusters import Ability
 from chaos.faults import KINDS, Mode
+from chaos.faults.events import Event
 from chaos.faults.model import ALL, EVERY, NO_MODE, QUORUM
 from chaos.faults.nemesis import Schedule, Step
+from chaos.measure.matrix.columns import Column
 from chaos.plan.scenarios.scenario import scaled, step
 
 SHORTEST, LONGEST = 1.0, 3.0
@@ -28,13 +30,15 @@ class MatrixRow:
     """One fault.
 
     Attributes:
-        claimed: modes that promise to lose nothing under it.
+        claimed: modes that promise to lose nothing under it, even without terms.
         tracks: of the step at this share of the row, 0 to 1; times in thousandths of down-after.
         steps: of a cell whose mode does not claim it.
         sharded: on a Cluster instead of Sentinel.
         fsync: replies wait for the disks too.
         hold_min_ms: the shortest hold, whatever down-after is.
-        terms: False for a row that shows a weakness of stores without terms.
+        terms: False if the row's store cannot have terms.
+        down_after_min_ms: the shortest down-after at which the fault can lose writes.
+        watch_s: how long writes go on after the last fault, for a failover that it causes late.
     """
 
     name: str
@@ -46,6 +50,19 @@ class MatrixRow:
     fsync: bool = False
     hold_min_ms: int = 0
     terms: bool = True
+    down_after_min_ms: int = 0
+    watch_s: float = 0.0
+
+    def applies_to(self, column: Column) -> bool:
+        """Return whether the fault can be played on this column's store."""
+        return self.terms or not column.terms
+
+    def is_claimed_by(self, column: Column) -> bool:
+        """Return whether this column promises to lose nothing under the fault."""
+        if column.terms:
+            # Terms cover the same faults as ALL, except a power loss of several hosts.
+            return self.terms and Mode.ALL in self.claimed and not self.fsync
+        return column.rule and column.mode in self.claimed
 
     def schedule(self, n: int, of: int, down_after_ms: int) -> Schedule:
         """Of step ``n`` of ``of``."""
@@ -83,6 +100,17 @@ def _cold_start(at: float) -> list[list[Step]]:
     ahead_ms = round((2 * at - 1) * BOOT_GAP_MS)
     order = "stale,master,current" if ahead_ms > 0 else "master,stale,current"
     return [[_step("cold-start", "all-hosts", 15.0, order=order, gap_ms=abs(ahead_ms))]]
+
+
+def _crash_then_cut(wait: float, at: float) -> list[list[Step]]:
+    """Crash the master, and cut off a replica's host ``wait`` after the old master has rejoined.
+
+    The cut is long enough for that host's Sentinel to begin an election, and ends in time for the
+    Sentinel to win. A Sentinel that led the failover has no old reports, so the host varies.
+    """
+    crash = replace(_step("kill", "master", 3.0), until=Event.ELECTION, rejoin=True)
+    cut = _step("partition-host", "replica-host", 2.2, wait=wait, direction="both", clients="both")
+    return [[crash, replace(cut, pick=round(at))]]
 
 
 ROWS: tuple[MatrixRow, ...] = (
@@ -239,6 +267,26 @@ ROWS: tuple[MatrixRow, ...] = (
         ],
     ),
     MatrixRow(
+        "cut-after-failover",
+        "master killed and replaced; as soon as it has rejoined, a replica's host cut off for "
+        "2.2 down-afters",
+        ALL,
+        partial(_crash_then_cut, 0.0),
+        steps=10,
+        down_after_min_ms=2_000,
+        watch_s=6.0,
+    ),
+    MatrixRow(
+        "outdated-report",
+        "the same cut 3 down-afters later, when only a Sentinel of Valkey 9.1 still counts the "
+        "reports about the old master",
+        ALL,
+        partial(_crash_then_cut, 3.0),
+        steps=10,
+        down_after_min_ms=2_000,
+        watch_s=6.0,
+    ),
+    MatrixRow(
         "cut-through-host",
         "{master + one replica} cut from the rest for 6 down-afters",
         ALL,
@@ -282,6 +330,7 @@ ROWS: tuple[MatrixRow, ...] = (
         ALL,
         lambda _: [[_step("partition-through", "master", 6.0, sentinels=0, clients="both")]],
         sharded=True,
+        terms=False,
     ),
 )
 """In the order of the table."""

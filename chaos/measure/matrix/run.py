@@ -17,9 +17,10 @@ from chaos.clusters import ClusterError
 from chaos.clusters.process import ShardedCluster
 from chaos.clusters.resp import ReplyError
 from chaos.faults import Mode
+from chaos.measure.matrix.columns import RULE_OFF, Column
 from chaos.measure.matrix.rows import MatrixRow
 from chaos.measure.matrix.step import StepResult, measure
-from chaos.measure.matrix.table import Cell, cells, heading, markdown, write_cells
+from chaos.measure.matrix.table import Cell, cells, markdown, write_cells
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
 from chaos.runner.deployment import Deployment, open_deployment
@@ -27,8 +28,6 @@ from chaos.runner.errors import leaves
 from ddq.client import Client
 from ddq.errors import DdqError
 
-RULE_OFF = "rule-off"
-"""The seeded mutation that counts any majority: the control."""
 CLAIMED_STEPS = 20
 """A fault that loses writes in one step of seven is then seen with a probability of 95 %."""
 
@@ -45,7 +44,7 @@ class MatrixPlan:
     """
 
     rows: Sequence[MatrixRow]
-    columns: Sequence[tuple[Mode, bool]]
+    columns: Sequence[Column]
     folder: Path
     command: str
     steps: int = 0
@@ -54,9 +53,13 @@ class MatrixPlan:
     jobs: int = 1
     rate: float = 0.0
 
-    def of(self, row: MatrixRow, mode: Mode, *, rule: bool) -> int:
+    def of(self, row: MatrixRow, column: Column) -> int:
         """How many steps a cell has."""
-        return self.steps or (CLAIMED_STEPS if rule and mode in row.claimed else row.steps)
+        return self.steps or (CLAIMED_STEPS if row.is_claimed_by(column) else row.steps)
+
+    def down_after_ms_of(self, row: MatrixRow) -> int:
+        """Return the down-after of a row's Sentinels."""
+        return max(self.down_after_ms, row.down_after_min_ms)
 
     @property
     def log(self) -> Path:
@@ -67,14 +70,13 @@ class MatrixPlan:
 @dataclass(frozen=True, slots=True)
 class _Job:
     row: MatrixRow
-    mode: Mode
-    rule: bool
+    column: Column
     number: int
     of: int
 
     @property
-    def key(self) -> tuple[str, str, bool, int, int]:
-        return (self.row.name, self.mode.value, self.rule, self.number, self.of)
+    def key(self) -> tuple[str, Column, int, int]:
+        return (self.row.name, self.column, self.number, self.of)
 
 
 async def measure_matrix(plan: MatrixPlan, console: Console) -> list[Cell]:
@@ -101,10 +103,10 @@ async def measure_matrix(plan: MatrixPlan, console: Console) -> list[Cell]:
 
 def _missing_by_cell(plan: MatrixPlan, done: Sequence[StepResult]) -> Iterator[deque[_Job]]:
     keys = {step.key for step in done if step.counts}
-    for mode, rule in plan.columns:
-        for row in plan.rows:
-            of = plan.of(row, mode, rule=rule)
-            jobs = (_Job(row, mode, rule, number, of) for number in range(of))
+    for column in plan.columns:
+        for row in (each for each in plan.rows if each.applies_to(column)):
+            of = plan.of(row, column)
+            jobs = (_Job(row, column, number, of) for number in range(of))
             yield deque(job for job in jobs if job.key not in keys)
 
 
@@ -117,18 +119,18 @@ async def _run_on_one_deployment(
 ) -> None:
     """Runs and removes the jobs of a cell, at least one, until the cluster does not recover."""
     job = jobs.popleft()
-    column = job.mode.value if job.rule else RULE_OFF
+    column = job.column.name
     folder = plan.folder / "deployments" / f"{time.strftime('%H-%M-%S')}-{job.row.name}-{column}"
     run = RunPlan(
         "durability-matrix",
         0,
-        job.mode,
+        job.column.mode,
         # Nothing is synchronized at FAST, and a server refuses fsync there.
-        fsync=job.row.fsync and job.mode is not Mode.FAST,
+        fsync=job.row.fsync and job.column.mode is not Mode.FAST,
         cluster=plan.cluster,
-        down_after_ms=plan.down_after_ms,
-        mutation="" if job.rule else RULE_OFF,
-    ).with_terms(job.rule and job.row.terms and not job.row.sharded)
+        down_after_ms=plan.down_after_ms_of(job.row),
+        mutation="" if job.column.rule else RULE_OFF,
+    ).with_terms(job.column.terms)
     needs = Needs(job.row.needs, sharded=job.row.sharded)
     try:
         async with AsyncExitStack() as stack:
@@ -150,12 +152,20 @@ async def _run_on_one_deployment(
 async def _run_step(
     plan: MatrixPlan, job: _Job, deployment: Deployment, clients: Sequence[Client]
 ) -> StepResult:
-    schedule = job.row.schedule(job.number, job.of, plan.down_after_ms)
+    schedule = job.row.schedule(job.number, job.of, plan.down_after_ms_of(job.row))
     topic = _topic(deployment, f"matrix-{time.monotonic_ns()}")
     problem = ""
     step: StepResult | None = None
     try:
-        step = await measure(deployment, clients, schedule, topic, job.mode, rate=plan.rate)
+        step = await measure(
+            deployment,
+            clients,
+            schedule,
+            topic,
+            job.column.mode,
+            rate=plan.rate,
+            watch_s=job.row.watch_s,
+        )
         step = _named(step, job)
     except* (ClusterError, DdqError, OSError, ReplyError) as errors:
         problem = "; ".join(str(error) for error in leaves(errors))
@@ -163,20 +173,21 @@ async def _run_step(
 
 
 def _named(step: StepResult, job: _Job) -> StepResult:
-    step.row, step.mode, step.rule = job.row.name, job.mode.value, job.rule
-    step.number, step.of = job.number, job.of
+    step.row, step.mode, step.rule = job.row.name, job.column.mode.value, job.column.rule
+    step.terms, step.number, step.of = job.column.terms, job.number, job.of
     return step
 
 
 def _failed(job: _Job, problem: str) -> StepResult:
     return StepResult(
         job.row.name,
-        job.mode.value,
-        job.rule,
+        job.column.mode.value,
+        job.column.rule,
         job.number,
         job.of,
         happened=False,
         problem=problem or "it failed",
+        terms=job.column.terms,
     )
 
 
@@ -197,7 +208,7 @@ def _keep(plan: MatrixPlan, done: list[StepResult], step: StepResult, console: C
     done.append(step)
     with plan.log.open("ab") as log:
         log.write(msgspec.json.encode(step) + b"\n")
-    where = f"{heading(Mode(step.mode), step.rule)}, {step.row}, step {step.number + 1}/{step.of}"
+    where = f"{step.column.heading}, {step.row}, step {step.number + 1}/{step.of}"
     if step.problem:
         outcome = f"failed: {step.problem}"
     else:

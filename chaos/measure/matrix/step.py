@@ -18,6 +18,7 @@ from chaos.clusters.resp import ReplyError
 from chaos.eventually import eventually
 from chaos.faults import Mode
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, play
+from chaos.measure.matrix.columns import Column
 from chaos.runner.deployment import Deployment
 from chaos.runner.lifecycle import Driver, Timing
 from chaos.runner.run import run_lifecycle
@@ -59,6 +60,12 @@ class StepResult(msgspec.Struct):
     refused: dict[str, int] = {}
     did_not_happen: list[str] = []
     problem: str = ""
+    terms: bool = False
+
+    @property
+    def column(self) -> Column:
+        """Return the column that the step belongs to."""
+        return Column(Mode(self.mode), self.rule, self.terms)
 
     @property
     def counts(self) -> bool:
@@ -66,9 +73,9 @@ class StepResult(msgspec.Struct):
         return self.lost > 0 or (self.happened and not self.problem)
 
     @property
-    def key(self) -> tuple[str, str, bool, int, int]:
+    def key(self) -> tuple[str, Column, int, int]:
         """Names it among all."""
-        return (self.row, self.mode, self.rule, self.number, self.of)
+        return (self.row, self.column, self.number, self.of)
 
 
 @dataclass(slots=True)
@@ -185,6 +192,7 @@ async def measure(
     mode: Mode,
     *,
     rate: float,
+    watch_s: float = 0.0,
 ) -> StepResult:
     """Plays one schedule under writes; returns what was seen, without the names.
 
@@ -192,13 +200,14 @@ async def measure(
         ClusterError: the cluster did not recover.
     """
     session = StepSession(deployment, clients, topic, mode, rate)
-    await run_lifecycle(session, _nemesis(schedule), TIMING)
+    await run_lifecycle(session, _nemesis(schedule, watch_s), TIMING)
     return session.result
 
 
-def _nemesis(schedule: Schedule) -> Driver[StepSession]:
+def _nemesis(schedule: Schedule, watch_s: float) -> Driver[StepSession]:
     async def drive(session: StepSession) -> None:
         await play(schedule, session.deployment.context, session.record)
+        await asyncio.sleep(watch_s)
 
     return drive
 

@@ -10,16 +10,9 @@ import msgspec
 
 from chaos.checker.facts.quantiles import quantile
 from chaos.faults import Mode
+from chaos.measure.matrix.columns import COLUMNS, Column
 from chaos.measure.matrix.rows import ROWS, MatrixRow
 from chaos.measure.matrix.step import StepResult
-
-COLUMNS: tuple[tuple[Mode, bool], ...] = (
-    (Mode.FAST, True),
-    (Mode.QUORUM, True),
-    (Mode.QUORUM, False),
-    (Mode.ALL, True),
-)
-"""Mode, and whether the unbroken-barrier rule is on."""
 
 
 class Cell(msgspec.Struct):
@@ -33,7 +26,7 @@ class Cell(msgspec.Struct):
     """
 
     row: str
-    mode: str
+    mode: Mode
     rule: bool
     claimed: bool
     steps: int
@@ -46,6 +39,12 @@ class Cell(msgspec.Struct):
     back_p95_s: float | None
     did_not_happen: int
     failed: int
+    terms: bool = False
+
+    @property
+    def column(self) -> Column:
+        """Return the column that the cell belongs to."""
+        return Column(self.mode, self.rule, self.terms)
 
     @property
     def kept(self) -> bool:
@@ -60,14 +59,14 @@ class Cell(msgspec.Struct):
 
 def cells(results: Iterable[StepResult]) -> list[Cell]:
     """In the order of the table; only those of which there is a step."""
-    by_cell: dict[tuple[str, str, bool], list[StepResult]] = {}
+    by_cell: dict[tuple[str, Column], list[StepResult]] = {}
     for result in results:
-        by_cell.setdefault((result.row, result.mode, result.rule), []).append(result)
+        by_cell.setdefault((result.row, result.column), []).append(result)
     return [
-        _cell(row, mode, rule, by_cell[row.name, mode.value, rule])
+        _cell(row, column, by_cell[row.name, column])
         for row in ROWS
-        for mode, rule in COLUMNS
-        if (row.name, mode.value, rule) in by_cell
+        for column in COLUMNS
+        if (row.name, column) in by_cell
     ]
 
 
@@ -77,8 +76,8 @@ def merged(saved: Iterable[Cell], measured: Iterable[Cell]) -> list[Cell]:
     A cell without a step that counts replaces nothing.
     """
     newest = [*saved, *(cell for cell in measured if cell.steps)]
-    by_key = {(cell.row, cell.mode, cell.rule): cell for cell in newest}
-    order = [(row.name, mode.value, rule) for row in ROWS for mode, rule in COLUMNS]
+    by_key = {(cell.row, cell.column): cell for cell in newest}
+    order = [(row.name, column) for row in ROWS for column in COLUMNS]
     return [*(by_key.pop(key) for key in order if key in by_key), *by_key.values()]
 
 
@@ -96,15 +95,16 @@ def write_cells(path: Path, found: Sequence[Cell]) -> None:
     path.write_bytes(msgspec.json.format(msgspec.json.encode(found)) + b"\n")
 
 
-def _cell(row: MatrixRow, mode: Mode, rule: bool, steps: Sequence[StepResult]) -> Cell:
+def _cell(row: MatrixRow, column: Column, steps: Sequence[StepResult]) -> Cell:
     counted = [step for step in steps if step.counts]
     outages = sorted(step.outage_s for step in counted)
     backs = sorted(step.back_s for step in counted if step.back_s is not None)
     return Cell(
         row=row.name,
-        mode=mode.value,
-        rule=rule,
-        claimed=rule and mode in row.claimed,
+        mode=column.mode,
+        rule=column.rule,
+        terms=column.terms,
+        claimed=row.is_claimed_by(column),
         steps=len(counted),
         acked=sum(step.acked for step in counted),
         unknown=sum(step.unknown for step in counted),
@@ -118,27 +118,25 @@ def _cell(row: MatrixRow, mode: Mode, rule: bool, steps: Sequence[StepResult]) -
     )
 
 
-def heading(mode: Mode, rule: bool) -> str:
-    """The heading of a column."""
-    return mode.value.upper() if rule else f"{mode.value.upper()} without the rule"
-
-
 def markdown(found: Sequence[Cell], command: str) -> str:
     """Return the table of docs/reference/durability.md."""
-    at = {(cell.row, cell.mode, cell.rule): cell for cell in found}
-    columns = [c for c in COLUMNS if any((cell.mode, cell.rule) == (c[0], c[1]) for cell in found)]
+    at = {(cell.row, cell.column): cell for cell in found}
+    columns = [c for c in COLUMNS if any(cell.column == c for cell in found)]
     lines = [
         f"Measured by `{command}`. A step is one injection of the fault. A cell gives the",
         "confirmed enqueues that were kept or lost, then the longest time without a confirmation",
         "in the median and the worst step. *Back* is the p95 of the time from a new master's",
         "election to the next confirmation. **Bold**: the mode promises to lose nothing.",
         "",
-        "| fault | " + " | ".join(heading(*column) for column in columns) + " |",
+        "| fault | " + " | ".join(column.heading for column in columns) + " |",
         "|---" * (len(columns) + 1) + "|",
     ]
     for row in ROWS:
         if any(cell.row == row.name for cell in found):
-            texts = [_cell_text(at.get((row.name, mode.value, rule))) for mode, rule in columns]
+            texts = [
+                _cell_text(at.get((row.name, column))) if row.applies_to(column) else "no terms"
+                for column in columns
+            ]
             lines.append(f"| {row.name}: {row.doc} | " + " | ".join(texts) + " |")
     return "\n".join([*lines, ""])
 

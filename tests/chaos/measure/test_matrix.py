@@ -19,10 +19,14 @@ from chaos.clusters import ClusterError
 from chaos.faults import Mode
 from chaos.faults.model import NO_MODE
 from chaos.measure.matrix import run
+from chaos.measure.matrix.columns import COLUMNS, TERMS, Column
 from chaos.measure.matrix.rows import ROWS, row
 from chaos.measure.matrix.run import MatrixPlan, measure_matrix
 from chaos.measure.matrix.step import StepResult
 from chaos.measure.matrix.table import cells, markdown, read_cells, write_cells
+from tools.repo import ROOT
+
+MATRIX = ROOT / "docs" / "durability-matrix.json"
 
 
 def step(
@@ -48,6 +52,7 @@ def test_the_rows_are_all_that_the_issue_names_and_claim_what_the_contract_does(
         "failover-plain", "empty-disk-unguarded", "cut-through-host",
         "cut-through-host-and-sentinel", "stray-replica", "unequal-priorities", "cluster-cut",
         "power-loss-everywhere", "power-loss-everywhere-fsync",
+        "cut-after-failover", "outdated-report",
     }  # fmt: skip
     with pytest.raises(ValueError, match="no row is called 'x'"):
         row("x")
@@ -100,9 +105,11 @@ class FakeDeployments:
         self.outcomes: dict[tuple[str, int], dict[str, Any]] = {}
         self.started_count = self.open_count = self.most_open_count = 0
         self.fail_to_end = False
+        self.plans: list[Any] = []
 
     @asynccontextmanager
-    async def open(self, *_: object) -> AsyncIterator[object]:
+    async def open(self, plan: Any, *_: object) -> AsyncIterator[object]:
+        self.plans.append(plan)
         self.started_count += 1
         self.open_count += 1
         self.most_open_count = max(self.most_open_count, self.open_count)
@@ -117,7 +124,7 @@ class FakeDeployments:
         key = job.row.name, job.number
         self.asked.append(key)
         await asyncio.sleep(0)
-        return step(job.row.name, number=job.number, **self.outcomes.pop(key, {}))
+        return run._named(step(**self.outcomes.pop(key, {})), job)
 
 
 @pytest.fixture
@@ -131,13 +138,13 @@ def deployments(monkeypatch: pytest.MonkeyPatch) -> FakeDeployments:
 @pytest.fixture
 def plan(tmp_path: Path) -> MatrixPlan:
     rows = [row("pause"), row("cut"), row("kill")]
-    return MatrixPlan(rows, [(Mode.QUORUM, True)], tmp_path, "make durability-matrix", 2)
+    return MatrixPlan(rows, [Column(Mode.QUORUM)], tmp_path, "make durability-matrix", 2)
 
 
 def test_every_claimed_cell_has_twenty_steps_by_default(plan: MatrixPlan) -> None:
     whole = replace(plan, steps=0)
-    assert {whole.of(each, mode, rule=True) for each in ROWS for mode in each.claimed} == {20}
-    assert whole.of(row("kill"), Mode.FAST, rule=True) == 3
+    assert {whole.of(each, Column(mode)) for each in ROWS for mode in each.claimed} == {20}
+    assert whole.of(row("kill"), Column(Mode.FAST)) == 3
 
 
 async def test_a_matrix_continues_with_the_steps_that_failed_or_did_not_happen(
@@ -191,7 +198,7 @@ def test_a_cold_start_varies_the_first_two_boots_and_keeps_the_current_replica_l
 def test_a_row_that_was_measured_in_one_mode_says_so_for_the_others() -> None:
     text = markdown(cells([step(mode="fast"), step(), step("cold-start")]), "make")
     (line,) = (line for line in text.splitlines() if line.startswith("| cold-start: "))
-    assert "| not measured | **kept (100 in 1 steps)**" in line
+    assert line.endswith("| **kept (100 in 1 steps)**; 1.0 s, 1.0 s | not measured |")
     assert "silent-host" not in text
 
 
@@ -225,3 +232,51 @@ def test_a_file_that_cannot_be_updated_is_rejected_before_any_step(
     assert main(["durability-matrix", "kill", f"--folder={tmp_path}", f"--update={saved}"]) == 3
     assert f"cannot read {saved} as a durability matrix" in capsys.readouterr().err
     assert not deployments.asked
+
+
+def test_terms_cover_every_choice_of_the_sentinels_but_no_power_loss_of_all_hosts():
+    assert {each.name for each in ROWS if not each.is_claimed_by(TERMS)} == {
+        "power-loss-everywhere", "power-loss-everywhere-fsync", "empty-disk-unguarded",
+        "cluster-cut",
+    }  # fmt: skip
+    assert exit_code(cells([step("outdated-report", lost=1)])) == 0
+    assert exit_code(cells([step("outdated-report", lost=1, terms=True)])) == 1
+
+
+def test_only_the_column_for_terms_starts_a_store_with_terms(tmp_path, deployments):
+    main(["durability-matrix", "kill", "--steps=1", f"--folder={tmp_path}"])
+    expected = [True, False, False, False, False]
+    assert [each.has_terms for each in deployments.plans] == expected
+    assert [cell.terms for cell in read_cells(tmp_path / "matrix.json")] == expected
+
+
+def test_a_saved_step_that_does_not_mention_terms_belongs_to_the_timing_rule(tmp_path, deployments):
+    (tmp_path / "steps.jsonl").write_text(
+        '{"row":"kill","mode":"quorum","rule":true,"number":0,"of":1,"happened":true}\n'
+    )
+    options = ["--column=quorum", "--column=terms", "--steps=1", f"--folder={tmp_path}"]
+    assert main(["durability-matrix", "kill", *options]) == 0
+    assert [each.has_terms for each in deployments.plans] == [True]
+
+
+def test_a_row_whose_store_cannot_have_terms_is_not_measured_with_them(
+    tmp_path, deployments, capsys
+):
+    command = ["durability-matrix", "cluster-cut", "--steps=1", f"--folder={tmp_path}"]
+    assert main([*command, "--column=terms"]) == 3
+    assert "use --column quorum" in capsys.readouterr().err
+    assert main([*command, "--column=quorum"]) == 0
+    assert main([*command, "kill", "--column=terms"]) == 0
+    assert deployments.asked == [("cluster-cut", 0), ("kill", 0)]
+    assert "node-timeouts | no terms | kept" in (tmp_path / "matrix.md").read_text()
+
+
+def test_the_published_table_has_every_cell_and_no_broken_promise():
+    published = {(cell.row, cell.column): cell for cell in read_cells(MATRIX) if cell.steps}
+    assert {key: cell.claimed for key, cell in published.items()} == {
+        (each.name, column): each.is_claimed_by(column)
+        for each in ROWS
+        for column in COLUMNS
+        if each.applies_to(column)
+    }
+    assert not any(cell.broken for cell in published.values())
