@@ -119,11 +119,15 @@ class Kubelet:
             self._image, *container.get("command", [""])[1:], *container.get("args", []),
         )  # fmt: skip
 
+    def execute(self, pod: str, *command: str) -> str:
+        """Run a command in a pod, as `kubectl exec` does, and return its output."""
+        return run("docker", "exec", self._named(pod), *command)
+
     def stop(self, pod: str) -> None:
         """A planned end: the hook, SIGTERM, and no trace but the disk."""
         (container,) = self.pods[pod]["template"]["spec"]["containers"]
         if hook := container.get("lifecycle", {}).get("preStop"):
-            run("docker", "exec", self._named(pod), *hook["exec"]["command"])
+            self.execute(pod, *hook["exec"]["command"])
         run("docker", "stop", "--time", "60", self._named(pod))
         self.remove(pod)
 

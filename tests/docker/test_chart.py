@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from chaos.eventually import eventually
 from tests.docker.compose import BIN, run
-from tests.docker.kubelet import Kubelet
+from tests.docker.kubelet import READY_S, Kubelet
 from tools.chart import CHART
 from tools.repo import ROOT
 
@@ -61,6 +62,13 @@ async def test_tasks_survive_an_update_and_the_loss_of_all_pods(tmp_path: Path) 
             cluster.start(pod)
         await cluster.wait_until_ready(*cluster.pods)
         assert "starting as MASTER: --bootstrap" in cluster.log("ddq-data-0")
+        await eventually(
+            lambda: "started term" in "".join(map(cluster.log, DATA)),
+            READY_S,
+            "the store has no terms",
+            poll_s=1.0,
+        )
+        assert "uses terms" in cluster.execute("ddq-data-0", "ddq", "terms", "enable")
         ddq("enqueue", "orders", "1", "--id", "1")
 
         # An update: one after the other, the first master last.
@@ -79,7 +87,7 @@ async def test_tasks_survive_an_update_and_the_loss_of_all_pods(tmp_path: Path) 
             cluster.start(pod)
         await cluster.wait_until_ready(*cluster.pods)
         logs = "".join(map(cluster.log, DATA))
-        assert "it has the newest data" in logs
-        assert "starting as MASTER: --" not in logs
+        assert "started term" in logs
+        assert "starting as MASTER" not in logs
         worked = ddq("work", "orders", "--count", "4")
         assert sorted(line.split(": ")[1] for line in worked.splitlines()) == ["1", *DATA]
