@@ -97,7 +97,8 @@ def test_it_works_at_both_ends_of_its_version_ranges(resolution, python, wheel):
     install(python, "--no-deps", wheel)
     assert "delivered" in run(python, TRY, "pure")
     install(python, "--constraints", ROOT / "requirements.lock", *TEST_TOOLS)
-    run(python, "-m", "pytest", "-q", "-pno:anyio", "-m", "not slow", *TESTS, cwd=ROOT)
+    without_mypy = ["-k", "not test_a_type_checker_sees_the_arguments"]
+    run(python, "-m", "pytest", "-q", "-pno:anyio", *without_mypy, *TESTS, cwd=ROOT)
 
 
 def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):
