@@ -34,7 +34,7 @@ hand_over() {
     exit 1
 }
 
-for service in server scheduler sentinel1 sentinel2 sentinel3; do
+for service in server scheduler console sentinel1 sentinel2 sentinel3; do
     echo "upgrade: $service"
     replace "$service"
 done

@@ -74,6 +74,11 @@ def test_everything_knows_the_nodes_by_their_addresses() -> None:
         assert f"{sentinel}:26379" in own["DDQ_NODE_SENTINELS"]
 
 
+def test_the_upgrade_script_names_every_service() -> None:
+    loops = re.findall(r"^for \w+ in (.*); do$", (FOLDER / "upgrade.sh").read_text(), re.MULTILINE)
+    assert sorted(" ".join(loops).split()) == sorted(services("sentinel"))
+
+
 @pytest.fixture
 def prepared(tmp_path: Path) -> Path:
     """A folder like deploy/compose, after prepare.sh."""
