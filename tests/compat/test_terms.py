@@ -1,8 +1,8 @@
-"""Servers and data nodes of the last release without terms, on a store that gets terms."""
+"""The changelog's upgrade from the last release without terms, and stores with both releases."""
 
 import contextlib
 import itertools
-import sys
+import re
 from datetime import timedelta
 
 import pytest
@@ -11,67 +11,69 @@ from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
 from ddq.client import Client
 from ddq.errors import DdqError
+from tests.compat.deployment import Deployment, old_ddq
 from tests.compat.test_data_nodes import source
-from tests.compat.version import CLI
-from tests.node.terms.site import PATIENCE_S, Site, running
+from tests.node.terms.site import PATIENCE_S, running
 from tests.topology.test_real_tls import free_port
+from tools.documents import CHANGELOG, parse_changelog
+from tools.repo import ROOT
 
 __all__ = ["source"]
-pytestmark = [pytest.mark.parametrize("commit", ["0d9d3b04"]), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.parametrize("commit", ["0d9d3b04"]), pytest.mark.timeout(600)]
 
 
-def old_ddq(source):
-    return [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(source)!r}); {CLI}"]
+def read_steps():
+    """Return the commands of each step without containers, followed by those of the way back."""
+    _, releases = parse_changelog((ROOT / CHANGELOG).read_text())
+    (body,) = (each.body for each in releases if each.title == "0.7.0")
+    assert body.lstrip().startswith("**Upgrading from 0.6.0**")
+    texts = re.findall(r"(?:- Otherwise:|To go back,)(.*?)(?:\n\d\. |\n\n)", body, re.DOTALL)
+    *steps, back = (re.findall(r"`((?:ddq|SENTINEL) [^`]+)`", text) for text in texts)
+    repeated = int(re.search(r"Then repeat step (\d) with 0\.6\.0", texts[-1])[1])
+    return [*steps, back + steps[repeated - 1]]
 
 
-class Mixed(Site):
-    """A store whose nodes run the old release unless they are in ``upgraded``."""
+async def test_the_changelogs_steps_lead_to_terms_and_back(source, tmp_path):
+    replace, switch, back = read_steps()
+    async with running(tmp_path, has_terms=False, kind=Deployment, source=source) as site:
+        await site.start_application()
+        await site.follow(replace[:-1], is_upgrade=True)
+        await assert_an_old_node_prevents_terms(site)
+        await site.follow([replace[-1], *switch], is_upgrade=True)
+        assert site.upgraded == {"serve", "scheduler", *site.data}
+        assert "The store is in term" in (await site.ddq("terms", "status"))[1]
+        await assert_terms_exclude_an_old_node(site)
 
-    def __init__(self, folder, source):
-        super().__init__(folder)
-        self.source, self.upgraded = source, set()
-
-    def entrypoint(self, node):
-        command = super().entrypoint(node)
-        return command if node in self.upgraded else [*old_ddq(self.source), *command[1:]]
-
-    async def switch_release(self, node):
-        self.upgraded ^= {node}
-        await self.kill(node)
-        await self.restart(node)
+        await site.follow(back, is_upgrade=False)
+        assert not site.upgraded
+        assert "The store has no terms" in (await site.ddq("terms", "status"))[1]
+        await site.assert_application_lost_nothing()
 
 
-async def test_terms_need_every_node_upgraded_and_exclude_an_old_node(source, tmp_path):
-    async with running(tmp_path, has_terms=False, kind=Mixed, source=source) as site:
-        for node in reversed(site.data):
-            if node == site.data[0]:
-                status, said = await site.ddq("terms", "enable")
-                assert status
-                assert f"no guard with these --peers runs on {node.address}, or" in said
-                assert not await site.stamp(node)
-            await site.switch_release(node)
-            await site.assert_whole()
-        assert await site.ddq("terms", "enable") == (0, "the store now uses terms")
+async def assert_an_old_node_prevents_terms(site):
+    (old,) = set(site.data) - site.upgraded
+    status, said = await site.ddq("terms", "enable")
+    assert status
+    assert f"no guard with these --peers runs on {old.address}, or" in said
+    assert not await site.stamp(old)
 
-        leader, old, _ = await site.roles()
-        await site.switch_release(old)
 
-        async def is_denied():
-            return any("psync" in entry for entry in await site.command(leader, "ACL", "LOG"))
+async def assert_terms_exclude_an_old_node(site):
+    leader, old, _ = await site.roles()
+    await site.switch_release(old)
 
-        await site.until(is_denied, PATIENCE_S, "the old node is not denied replication", 0.2)
-        await site.until_written()
-        assert (await site.replication(leader))["connected_slaves"] == "1"
-        status, said = await site.ddq("terms", "disable")
-        assert status
-        assert old.address in said
-        assert "this release" in said
-        await site.switch_release(old)
-        await site.assert_whole()
+    async def is_denied():
+        return any("psync" in entry for entry in await site.command(leader, "ACL", "LOG"))
 
-        assert await site.ddq("terms", "disable") == (0, "the store now uses the timing rule")
-        await site.switch_release(old)
-        await site.assert_whole()
+    await site.until(is_denied, PATIENCE_S, "the old node is not denied replication", 0.2)
+    await site.until_written()
+    assert (await site.replication(leader))["connected_slaves"] == "1"
+    status, said = await site.ddq("terms", "disable")
+    assert status
+    assert old.address in said
+    assert "this release" in said
+    await site.switch_release(old)
+    await site.assert_whole()
 
 
 async def test_tasks_of_an_old_server_survive_the_promotion_of_a_stale_replica(source, tmp_path):
