@@ -31,7 +31,7 @@ COPY tools/conda_install.py ./
 RUN pip install py-rattler==0.28.0 \
  && python conda_install.py /opt/valkey 'valkey-server=9.1' \
  && rm -rf /opt/valkey/include /opt/valkey/bin/valkey-benchmark /opt/valkey/bin/valkey-cli
-# A Sentinel of Valkey 9.1 can start a failover alone, which loses writes; see docs/GUARANTEES.md.
+# A Sentinel of Valkey 9.1 can start a failover alone, which loses writes without terms.
 RUN python conda_install.py /opt/sentinel 'valkey-server=9.0' \
  && cp --remove-destination /opt/sentinel/bin/valkey-server /opt/valkey/bin/valkey-sentinel \
  && /opt/valkey/bin/valkey-sentinel --version

@@ -190,7 +190,8 @@ ALERTS = (
         "DdqStoreFull", "critical", 0, _errors("STORE_FULL"),
         "the store has reached its `maxmemory` and rejects new tasks",
         "raise `maxmemory`, let tasks finish, or shorten `--tombstone-retention`: each finished "
-        "task uses about 211 bytes for that long, even after a purge",
+        "task uses memory for that long, even after a purge. After an outage that outlasts the "
+        "retention, an outbox row can take effect twice",
         fires=_error("STORE_FULL"), quiet=OTHER_ERROR,
     ),
     Alert(

@@ -114,7 +114,7 @@ DOWN_AFTER_S = 2.0
 _SETTLING = 1.8, 2.8
 _ELECTION = 17.8, 19.0
 _AT_ONCE = 0.0, 2.0
-"""The shortest and the longest wait, as docs/GUARANTEES.md states them. The longest includes the
+"""The shortest and the longest wait, as the manual states them. The longest includes the
 intervals of ddq's retries. An import from ddq would let a wrong value excuse itself."""
 
 

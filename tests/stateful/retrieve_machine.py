@@ -25,7 +25,7 @@ from tests.support.shards import FIRST, RETRY, FakeShards, Mode, stream
 
 UNDECLARED = 0
 SILENT_S, LEASING_S, READ_S = 0.1, 5.0, 1.0
-"""The delays in GUARANTEES.md. The servers' constants are not imported, as they could be wrong."""
+"""The delays in promises.md. The servers' constants are not imported, as they could be wrong."""
 MARGIN_S = 0.1
 LAYOUTS = [{"a": 3}, {"a": 2, "b": 2}, {"a": 12}]
 SERVERS, PICKS, WAITS_S = st.integers(0, 1), st.integers(0, 11), st.sampled_from([0.0, 2.0])

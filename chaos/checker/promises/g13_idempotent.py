@@ -100,7 +100,7 @@ def _retrieves(view: RunView, found: Found) -> None:
 def _leased_twice(view: RunView, found: Found, granting: list[Op]) -> None:
     """Report overlapping attempts that together returned more than one attempt can have leased."""
     for first, op in combinations(granting, 2):
-        # The id of a stream's reply has no claim (docs/GUARANTEES.md, "Retries of a Retrieve").
+        # The id of a stream's reply has no claim (docs/reference/promises.md).
         if op.begin_ns > first.end_ns or "/" in op.request.request_id:
             continue
         leases = {each.token: each for each in (*first.reply.leases, *op.reply.leases)}.values()

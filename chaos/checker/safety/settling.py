@@ -18,7 +18,7 @@ from chaos.checker.view import MS, RunView, seconds
 from chaos.history.reader import Op
 
 SETTLING_NS = 1_800 * MS
-"""As docs/GUARANTEES.md states it. An import from ddq would let a wrong value excuse itself."""
+"""As timing-rule.md states it. An import from ddq would let a wrong value excuse itself."""
 TOLERANCE_NS = 250 * MS
 """One period of the samples, in which a replica can attach and leave unseen."""
 SAMPLES_MIN_COUNT = 4
