@@ -78,7 +78,7 @@ def store_error(script: Script, error: redis.exceptions.RedisError) -> DdqError:
     if isinstance(error, redis.exceptions.OutOfMemoryError) or "OOM" in text:
         return StoreFull(
             "the store is at its maxmemory and takes no new tasks; raise maxmemory, or let tasks "
-            "finish. The id of each finished task takes about 211 bytes until its topic's "
+            "finish. The id of each finished task takes memory until its topic's "
             "tombstone retention is over, even after a purge: see `ddq topics update "
             "--tombstone-retention`"
         )
