@@ -47,3 +47,15 @@ def test_other_pages_only_link_to_the_explanation_of_suspects():
     link = r"\[[^\]]*\]\([./]*WORKERS\.md[^)]*\)"
     pages = [name for name, text in MANUAL.items() if "suspect" in re.sub(link, "", text)]
     assert pages == ["docs/WORKERS.md"]
+
+
+def test_the_figures_are_of_one_release_and_the_readme_only_repeats_them():
+    page = (ROOT / "docs/PERFORMANCE.md").read_text()
+    assert len(re.findall(r"\b0\.\d+\.\d+\b", page)) == 1
+
+    def rates(text):
+        table = re.search(r"(?m)^\|---.*\n((?:\|.*\n)+)", text)[1]
+        return [tuple(line.split("|")[2:-1]) for line in table.splitlines()]
+
+    repeated = rates(MANUAL["README.md"].partition("## Figures")[2])
+    assert set(zip(*repeated, strict=True)) <= set(rates(page))
