@@ -20,7 +20,7 @@ class Deployment(Site):
     """Data nodes, "serve" and "scheduler" run the old release unless they are in ``upgraded``."""
 
     def __init__(self, folder, source):
-        super().__init__(folder)
+        super().__init__(folder, appendfsync="everysec")
         self.source, self.upgraded, self.processes = source, set(), {}
         self.api_address = f"127.0.0.1:{free_port()}"
 

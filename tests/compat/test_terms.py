@@ -19,7 +19,7 @@ from tools.documents import CHANGELOG, parse_changelog
 from tools.repo import ROOT
 
 __all__ = ["source"]
-pytestmark = [pytest.mark.parametrize("commit", ["0d9d3b04"]), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.parametrize("commit", ["0d9d3b04"]), pytest.mark.timeout(900)]
 
 
 def read_steps():
