@@ -21,6 +21,10 @@ is_master() {
     compose exec --no-TTY "$1" valkey-cli -p 7000 info replication | grep -E 'role:master|failover-in-progress' >/dev/null
 }
 
+is_in_sync() {
+    compose exec --no-TTY "$1" valkey-cli -p 7000 info replication | grep -E 'role:master|master_link_status:up' >/dev/null
+}
+
 # The Sentinel can crash if the old master stops before the Sentinel has seen the promotion.
 is_promoting() { compose exec --no-TTY sentinel1 valkey-cli -p 26379 sentinel master mymaster | grep wait_promotion >/dev/null; }
 
@@ -40,6 +44,10 @@ for service in server scheduler console sentinel1 sentinel2 sentinel3; do
 done
 
 echo "upgrade: the data nodes, the master last"
+# A node that is down comes first: without it, the restart of the other replica would stop all writes.
+for node in data1 data2 data3; do
+    is_in_sync "$node" || replace "$node"
+done
 master=
 for node in data1 data2 data3; do
     if is_master "$node"; then master=$node; else replace "$node"; fi

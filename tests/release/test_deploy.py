@@ -76,7 +76,7 @@ def test_everything_knows_the_nodes_by_their_addresses() -> None:
 
 def test_the_upgrade_script_names_every_service() -> None:
     loops = re.findall(r"^for \w+ in (.*); do$", (FOLDER / "upgrade.sh").read_text(), re.MULTILINE)
-    assert sorted(" ".join(loops).split()) == sorted(services("sentinel"))
+    assert set(" ".join(loops).split()) == set(services("sentinel"))
 
 
 @pytest.fixture
