@@ -105,7 +105,8 @@ groups:
     annotations:
       summary: The store has reached its `maxmemory` and rejects new tasks.
       action: 'Raise `maxmemory`, let tasks finish, or shorten `--tombstone-retention`: each finished
-        task uses about 211 bytes for that long, even after a purge.'
+        task uses memory for that long, even after a purge. After an outage that outlasts the retention,
+        an outbox row can take effect twice.'
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreNodeMissing
     expr: max by (kind) (ddq_store_nodes_missing) > 0
