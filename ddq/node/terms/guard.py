@@ -27,6 +27,12 @@ CALM_INTERVAL_S = 0.5
 BUSY_INTERVAL_S = 0.1
 TURN_S = 0.7
 """The interval between the turns of two guards. A term change usually takes a tenth of that."""
+CHANGE_ROUNDS_COUNT = 15
+"""A term change takes at most about as long as this many observations of the store.
+
+On slow hosts a turn lasts that long too. Otherwise each guard would interrupt the others' changes,
+and writes would wait until a change happened to get through.
+"""
 BACKOFF_MAX_S = 2.0
 WORKING_BACKOFF_MAX_S = 10.0
 """The longest pause before an action is repeated on a store that confirms writes without it."""
@@ -65,8 +71,10 @@ class Guard:
 
     async def step(self) -> float:
         """Observe the store once, take the actions that are due, and return the pause to make."""
-        observer = self._observer
+        observer, clock = self._observer, asyncio.get_running_loop().time
+        began_s = clock()
         group, choice = await observer.observe()
+        turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
         self._report(problem(observer, group, choice))
         if observer.own in group.foreign or observer.own not in group.members:
             return CALM_INTERVAL_S
@@ -75,7 +83,7 @@ class Guard:
             actions = [
                 Change("this node was started with --force-master", observer.own, forced=True)
             ]
-        for action in self._due(actions, group, choice):
+        for action in self._due(actions, group, turn_s * self._turn(group, choice)):
             self._attempts[action.why] += 1
             del self._planned_s[action.why]
             if isinstance(action, Repair):
@@ -95,7 +103,7 @@ class Guard:
             return False
         return any(not group.stamp.lists(node.run_id) for node in group.nodes.values())
 
-    def _due(self, actions: list[Action], group: Group, choice: Choice) -> list[Action]:
+    def _due(self, actions: list[Action], group: Group, delay_s: float) -> list[Action]:
         now_s = asyncio.get_running_loop().time()
         promise = max((node.promise or 0 for node in group.nodes.values()), default=0)
         if promise != self._promise:
@@ -104,7 +112,6 @@ class Guard:
         self._planned_s = {each.why: self._planned_s.get(each.why, now_s) for each in actions}
         if not actions and group.is_working:
             self._attempts.clear()
-        delay_s = TURN_S * self._turn(group, choice)
         limit_s = WORKING_BACKOFF_MAX_S if group.is_working else BACKOFF_MAX_S
 
         def due_s(action: Action) -> float:

@@ -32,11 +32,11 @@ class GuardProcess:
         own, peers = address(host), [*map(address, store.peers[host])]
         self.access = FakeAccess(store, host, guard_name(own, peers))
         self._observer = Observer(self.access, peers, own)
-        self._guard, self._loop, self._task = Guard(self._observer), store.loop, None
+        self.guard, self._loop, self._task = Guard(self._observer), store.loop, None
 
     def step(self):
         if not self._is_busy():
-            self._task = self._loop.create_task(self._guard.step())
+            self._task = self._loop.create_task(self.guard.step())
 
     def kill(self):
         if self._is_busy():
@@ -237,11 +237,11 @@ class FakeStore:
         self.name(named)
         for host in self.guards:
             self.allow(host)
-        self.run_until(lambda: self._is_led_by(self.nodes[named]))
+        self.run_until(lambda: self.is_led_by(self.nodes[named]))
         if lost := self.confirmed.keys() - set(self.nodes[named].data.writes):
             raise LostWriteError(f"the leader lacks the writes {lost}")
 
-    def _is_led_by(self, leader):
+    def is_led_by(self, leader):
         stamp, running = leader.data.stamp, set(self.members) - self.down
         copying = {leader.address, *(each.replica for each in leader.streams if each.is_up)}
         return (
