@@ -11,7 +11,8 @@ from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
 from ddq.client import Client
 from ddq.errors import DdqError
-from tests.compat.deployment import Deployment, old_ddq
+from tests.compat.application import old_ddq
+from tests.compat.deployment import Deployment
 from tests.compat.test_data_nodes import source
 from tests.node.terms.site import PATIENCE_S, running
 from tests.topology.test_real_tls import free_port
@@ -22,11 +23,16 @@ __all__ = ["source"]
 pytestmark = [pytest.mark.parametrize("commit", ["0d9d3b04"]), pytest.mark.timeout(900)]
 
 
-def read_steps():
-    """Return the commands of each step without containers, followed by those of the way back."""
+def read_release():
     _, releases = parse_changelog((ROOT / CHANGELOG).read_text())
     (body,) = (each.body for each in releases if each.title == "0.7.0")
     assert body.lstrip().startswith("**Upgrading from 0.6.0**")
+    return body
+
+
+def read_steps():
+    """Return the commands of each step without containers, followed by those of the way back."""
+    body = read_release()
     texts = re.findall(r"(?:- Otherwise:|To go back,)(.*?)(?:\n\d\. |\n\n)", body, re.DOTALL)
     *steps, back = (re.findall(r"`((?:ddq|SENTINEL) [^`]+)`", text) for text in texts)
     repeated = int(re.search(r"Then repeat step (\d) with 0\.6\.0", texts[-1])[1])
