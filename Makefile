@@ -318,7 +318,7 @@ CHAOS_FLAGS = $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(RATE),--rate $(RAT
 
 # Containers run what is built in, so it is built first: always the code of this folder. Without
 # CLUSTER the program takes containers where an engine answers, and says what is missing where not.
-# Local processes need Toxiproxy, which Go builds; without it some faults are not available.
+# Local processes need Toxiproxy, which Go builds; without it the program names the faults that it lacks.
 .PHONY: chaos-image
 chaos-image:
 ifeq ($(CLUSTER),docker)
@@ -327,7 +327,7 @@ else ifeq ($(CLUSTER),)
 	@tools/image.sh --if-engine chaos=ddq-chaos:local || true
 endif
 ifneq ($(CLUSTER),docker)
-	@tools/gotool.sh server >/dev/null || true
+	@! command -v go >/dev/null || tools/gotool.sh server >/dev/null || true
 endif
 
 .PHONY: chaos
