@@ -5,15 +5,31 @@ set -euo pipefail
 
 cd "$(dirname "$0")"
 
+# Two runs at once would stop two data nodes together. macOS has no flock.
+if command -v flock >/dev/null; then
+    exec 9<.
+    flock --nonblock 9 || { echo "upgrade: waiting for another upgrade.sh to end" >&2 && flock 9; }
+fi
+
 compose() { docker compose --file sentinel.yaml "$@"; }
 
 replace() {
-    compose up --detach --wait --no-deps "$1" 2>.upgrade.log || {
+    compose up --detach --wait --no-deps "${@:2}" "$1" 2>.upgrade.log || {
         cat .upgrade.log >&2
         echo "upgrade: $1 is not healthy; what follows it was not replaced" >&2
         exit 1
     }
     rm -f .upgrade.log
+}
+
+# Compose replaces all containers of a service at once, so the last container is replaced ahead of the others.
+replace_last_container() {
+    local last
+    last=$(compose ps --all --quiet "$1" | sed 1d | tail -n 1)
+    [ -n "$last" ] || return 0
+    docker stop "$last" >/dev/null
+    docker rm "$last" >/dev/null
+    replace "$1" --no-recreate
 }
 
 # The node reports the role of a replica before a guard has completed the failover.
@@ -38,8 +54,31 @@ hand_over() {
     exit 1
 }
 
+has_terms() { compose exec --no-TTY "$1" valkey-cli -p 7000 config get masteruser 2>/dev/null | grep ddq-term- >/dev/null; }
+
+# An image that does not run at all is reported when the first service is replaced.
+image_lacks_terms() {
+    local commands
+    commands=$(compose run --rm --no-deps --no-TTY server --help 2>/dev/null) && ! grep --word-regexp terms <<<"$commands" >/dev/null
+}
+
+compose config --quiet || {
+    echo "upgrade: nothing was replaced. In a new checkout, copy .env and secrets/ from the deployment to $PWD;" \
+        "prepare.sh would make new ones that the deployment does not know" >&2
+    exit 1
+}
+
+for node in data1 data2 data3; do
+    has_terms "$node" || continue
+    image_lacks_terms || break
+    echo "upgrade: nothing was replaced: the store uses terms, and the image in .env is too old to replicate from it. First run:" >&2
+    echo "  docker compose --file $(printf %q "$PWD/sentinel.yaml") exec $node ddq terms disable" >&2
+    exit 1
+done
+
 for service in server scheduler console sentinel1 sentinel2 sentinel3; do
     echo "upgrade: $service"
+    replace_last_container "$service"
     replace "$service"
 done
 

@@ -1,5 +1,6 @@
-"""The order in which upgrade.sh replaces the data nodes, with a stand-in for Docker."""
+"""When upgrade.sh replaces which container, with a stand-in for Docker."""
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -14,9 +15,25 @@ case "$*" in
     echo "${!#}" >>replaced
     grep -qs role:master "${!#}" || echo master_link_status:up >"${!#}" ;;
 *"info replication") cat "$6" ;;
+*"config get masteruser") cat "$6.user" ;;
+*"--help") cat help ;;
+*"config --quiet") [ -e .env ] ;;
+*"ps --all --quiet server") printf 'server-1\\nserver-2\\n' ;;
+"rm "*) echo "$2" >>replaced ;;
 *"failover"*) echo master_link_status:up >data1 ;;
 esac
 """
+FILES = {".env": "", "docker": DOCKER, "data1": "role:master", "data2": "master_link_status:up"}
+
+
+def start_upgrade(folder, files):
+    for name, text in (FILES | files).items():
+        if text is not None:
+            (folder / name).write_text(text)
+    (folder / "docker").chmod(0o755)
+    script = shutil.copy(ROOT / "deploy/compose/upgrade.sh", folder)
+    env = {"PATH": f"{folder}:{os.environ['PATH']}"}
+    return subprocess.Popen([script], env=env, stderr=subprocess.PIPE, text=True)
 
 
 @pytest.mark.parametrize(
@@ -28,12 +45,52 @@ esac
     ],
 )
 def test_a_node_that_is_down_is_replaced_before_the_only_working_replica(tmp_path, third, order):
-    files = {"docker": DOCKER, "data1": "role:master", "data2": "master_link_status:up"}
-    for name, text in (files | ({"data3": third} if third else {})).items():
-        (tmp_path / name).write_text(text)
-    (tmp_path / "docker").chmod(0o755)
-    script = shutil.copy(ROOT / "deploy/compose/upgrade.sh", tmp_path)
-    subprocess.run([script], env={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, check=True)
+    with start_upgrade(tmp_path, {"data3": third}) as upgrade:
+        assert upgrade.wait() == 0
     # Compose leaves a container alone that already runs the new image.
     replaced = dict.fromkeys((tmp_path / "replaced").read_text().split())
     assert [name for name in replaced if name.startswith("data")] == order
+
+
+@pytest.mark.parametrize(
+    ("files", "is_refused"),
+    [
+        ({"data1.user": "ddq-term-3", "help": "node serve"}, True),
+        ({"data3.user": "ddq-term-3", "help": "node serve"}, True),
+        ({"data1.user": "ddq-term-3", "help": "node serve terms"}, False),
+        ({"data1.user": "default", "help": "node serve"}, False),
+    ],
+)
+def test_a_store_with_terms_gets_no_image_without_them(tmp_path, files, is_refused):
+    with start_upgrade(tmp_path, files) as upgrade:
+        _, said = upgrade.communicate()
+    assert upgrade.returncode == is_refused
+    assert (tmp_path / "replaced").exists() != is_refused
+    running = next(iter(files)).removesuffix(".user")
+    assert (f"exec {running} ddq terms disable" in said) == is_refused
+
+
+def test_a_second_run_waits_for_the_first(tmp_path):
+    first = os.open(tmp_path, os.O_RDONLY)
+    fcntl.flock(first, fcntl.LOCK_EX)
+    with start_upgrade(tmp_path, {}) as upgrade:
+        try:
+            assert "waiting for another" in upgrade.stderr.readline()
+            assert not (tmp_path / "replaced").exists()
+        finally:
+            os.close(first)
+        assert upgrade.wait() == 0
+    assert (tmp_path / "replaced").exists()
+
+
+def test_one_server_is_replaced_before_the_other_stops(tmp_path):
+    with start_upgrade(tmp_path, {}) as upgrade:
+        assert upgrade.wait() == 0
+    assert (tmp_path / "replaced").read_text().split()[:3] == ["server-2", "server", "server"]
+
+
+def test_a_new_checkout_needs_the_files_of_the_deployment(tmp_path):
+    with start_upgrade(tmp_path, {".env": None}) as upgrade:
+        assert "copy .env and secrets/" in upgrade.communicate()[1]
+    assert upgrade.returncode == 1
+    assert not (tmp_path / "replaced").exists()

@@ -1,0 +1,124 @@
+"""The changelog's upgrade of a Compose deployment, and the way back, under an old application."""
+
+import re
+import secrets
+import subprocess
+
+import pytest
+
+from tests.compat.application import Application
+from tests.compat.test_terms import read_release
+from tests.docker.compose import PUBLISHED, Composed, copied, free_ports, run, with_compose
+from tools.repo import ROOT
+
+IMAGE = "ddq:local"
+IMAGE_WITHOUT_DDQ = "debian:trixie-slim"
+RELEASE = "0d9d3b04"
+NETWORKS = 251
+pytestmark = pytest.mark.timeout(1_800)
+
+
+class Operator:
+    """Runs commands in a folder that stands for a checkout."""
+
+    def __init__(self, root):
+        self.root, self.port = root, free_ports()
+        project = f"ddq-test-{secrets.token_hex(4)}"
+        self.deployment = Composed(root / "deploy/compose", "sentinel.yaml", project)
+        self.settings = dict.fromkeys(PUBLISHED, "127.0.0.1:") | with_compose(root)
+        self.settings["DDQ_PUBLISH"] = f"127.0.0.1:{self.port}-{self.port + 1}"
+        self.settings["COMPOSE_PROJECT_NAME"] = project
+
+    def check_out(self, source):
+        copied(self.deployment.folder, NETWORKS, source, networks_count=1)
+
+    def set_image(self, image):
+        file = self.deployment.folder / ".env"
+        file.write_text(re.sub(r"DDQ_IMAGE=.*\n", "", file.read_text()) + f"DDQ_IMAGE={image}\n")
+
+    def run(self, command):
+        return run("sh", "-c", f'cd "$0" && {command}', str(self.root), **self.settings)
+
+    def compose(self, words):
+        return self.run(f"docker compose --file deploy/compose/sentinel.yaml {words}")
+
+    def images(self):
+        return set(self.compose("ps --format '{{.Image}}'").split())
+
+
+@pytest.fixture
+def old_release(tmp_path):
+    """Return a checkout of the previous release, and the name of its image."""
+    folder, image = tmp_path / "release", f"ddq:old-{secrets.token_hex(4)}"
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    subprocess.run([folder / "tools/image.sh", f"ddq={image}"], check=True)
+    yield folder, image
+    # The layers stay, so that the next run need not build them.
+    run("docker", "rmi", "--no-prune", image)
+
+
+@pytest.fixture
+def operator(tmp_path, old_release):
+    source, image = old_release
+    operator = Operator(tmp_path / "checkout")
+    operator.check_out(source)
+    operator.run("deploy/compose/prepare.sh")
+    operator.set_image(image)
+    yield operator
+    print(operator.compose("logs --tail 15"))
+    operator.compose("down --volumes --timeout 5")
+
+
+def assert_a_broken_image_leaves_a_server(operator, upgrade, old_image):
+    operator.set_image(IMAGE_WITHOUT_DDQ)
+    with pytest.raises(AssertionError, match="server is not healthy"):
+        operator.run(upgrade)
+    servers = operator.compose("ps --format '{{.Image}} {{.Health}}' server")
+    assert f"{old_image} healthy" in servers
+
+
+async def test_the_changelogs_steps_lead_to_terms_and_back(tmp_path, operator, old_release):
+    source, old_image = old_release
+    first, second = re.findall(r"- Compose: (.*)", read_release())
+    *_, upgrade = re.findall(r"run `([^`]+)`", first)
+    (enable,) = re.findall(r"`([^`]+)`", second)
+
+    token = operator.deployment.create_token("shop", "shop:produce,consume")
+    operator.compose("up --detach --wait")
+    names = operator.compose("ps --format '{{.Name}}'")
+    application = Application(tmp_path, source)
+    try:
+        await application.start(
+            DDQ_ADDRESS=f"127.0.0.1:{operator.port}",
+            DDQ_TLS_CA=str(operator.deployment.folder / "secrets/ca.pem"),
+            DDQ_TOKEN_FILE=str(token),
+        )
+        operator.check_out(ROOT)
+        assert_a_broken_image_leaves_a_server(operator, upgrade, old_image)
+        operator.set_image(IMAGE)
+        operator.run(upgrade)
+        assert operator.images() == {IMAGE}
+        assert operator.compose("ps --format '{{.Name}}'") == names
+        await application.until_working()
+        assert "now uses terms" in operator.run(enable)
+        await application.until_working()
+
+        operator.set_image(old_image)
+        with pytest.raises(AssertionError, match="nothing was replaced") as refusal:
+            operator.run(upgrade)
+        assert operator.images() == {IMAGE}
+        advice = re.search(r"First run:\n +(.*)", str(refusal.value))[1]
+        assert "now uses the timing rule" in operator.run(advice)
+        operator.run(upgrade)
+        assert operator.images() == {old_image}
+        await application.until_working()
+
+        kept = application.noted("kept")
+        await application.assert_only_due_tasks_ran()
+    finally:
+        await application.stop()
+    for node in ("data1", "data2", "data3"):
+        stored = operator.compose(f"exec {node} valkey-cli -p 7000 hkeys 'ddq:payloads:{{shop}}'")
+        assert not kept - set(stored.split())
