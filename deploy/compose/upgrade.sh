@@ -76,6 +76,13 @@ for node in data1 data2 data3; do
     exit 1
 done
 
+# No server is healthy while the store waits for a stopped data node. A node that cannot start is reported at its turn.
+compose up --detach --no-deps --no-recreate data1 data2 data3 2>/dev/null || true
+for _ in $(seq 30); do
+    compose ps server scheduler | grep unhealthy >/dev/null || break
+    sleep 1
+done
+
 for service in server scheduler console sentinel1 sentinel2 sentinel3; do
     echo "upgrade: $service"
     replace_last_container "$service"

@@ -9,6 +9,7 @@ import pytest
 from tests.compat.application import Application
 from tests.compat.test_terms import read_release
 from tests.docker.compose import PUBLISHED, Composed, copied, free_ports, run, with_compose
+from tests.docker.test_compose import wait_until
 from tools.repo import ROOT
 
 IMAGE = "ddq:local"
@@ -79,6 +80,12 @@ def assert_a_broken_image_leaves_a_server(operator, upgrade, old_image):
     assert f"{old_image} healthy" in servers
 
 
+def assert_another_run_starts_stopped_nodes(operator, upgrade):
+    operator.compose("kill data2 data3")
+    wait_until(lambda: "unhealthy" in operator.compose("ps server"))
+    operator.run(upgrade)
+
+
 async def test_the_changelogs_steps_lead_to_terms_and_back(tmp_path, operator, old_release):
     source, old_image = old_release
     first, second = re.findall(r"- Compose: (.*)", read_release())
@@ -103,6 +110,8 @@ async def test_the_changelogs_steps_lead_to_terms_and_back(tmp_path, operator, o
         assert operator.compose("ps --format '{{.Name}}'") == names
         await application.until_working()
         assert "now uses terms" in operator.run(enable)
+        await application.until_working()
+        assert_another_run_starts_stopped_nodes(operator, upgrade)
         await application.until_working()
 
         operator.set_image(old_image)

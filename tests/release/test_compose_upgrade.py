@@ -11,6 +11,7 @@ from tools.repo import ROOT
 
 DOCKER = """#!/bin/bash
 case "$*" in
+*"--no-recreate data1 data2 data3") ;;
 *" up "*)
     echo "${!#}" >>replaced
     grep -qs role:master "${!#}" || echo master_link_status:up >"${!#}" ;;

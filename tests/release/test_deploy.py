@@ -75,7 +75,9 @@ def test_everything_knows_the_nodes_by_their_addresses() -> None:
 
 
 def test_the_upgrade_script_names_every_service() -> None:
-    loops = re.findall(r"^for \w+ in (.*); do$", (FOLDER / "upgrade.sh").read_text(), re.MULTILINE)
+    loops = re.findall(
+        r"^for [a-z]+ in (.*); do$", (FOLDER / "upgrade.sh").read_text(), re.MULTILINE
+    )
     assert set(" ".join(loops).split()) == set(services("sentinel"))
 
 
