@@ -35,12 +35,13 @@ def test_the_old_tests_pass(folder, language):
 FILES = {
     "tests/a/conftest.py": "",
     "tests/a/test_imports.py": "from tests.support.cases import CASES",
-    "tests/a/test_reads.py": 'read("PAGE.md"), read("tasks.py")',
+    "tests/a/test_reads.py": 'read("PAGE.md"), read("table.md"), read("tasks.py")',
     "tests/a/tasks.py": "",
     "tests/a/unused.py": "",
     "tests/support/cases.py": "from tests.support import (\n    values,\n)",
     "tests/support/values.py": "",
     "docs/PAGE.md": "",
+    "docs/reference/table.md": "",
     "clients/go/a_test.go": "",
     "clients/typescript/test/fake.ts": "",
 }
@@ -54,6 +55,7 @@ FILES = {
         ("tests/a/test_reads.py", ["tests/a/test_reads.py"]),
         ("tests/a/tasks.py", ["tests/a/test_reads.py"]),
         ("docs/PAGE.md", ["tests/a/test_reads.py"]),
+        ("docs/reference/table.md", ["tests/a/test_reads.py"]),
         ("tests/support/values.py", ["tests/a/test_imports.py"]),
         ("tests/a/conftest.py", ["tests/a/test_imports.py", "tests/a/test_reads.py"]),
         ("clients/go/a_test.go", ["go"]),

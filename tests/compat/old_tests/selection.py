@@ -44,6 +44,16 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
+_HELP = "tests/cli/test_help.py"
+_COMMANDS_WITH_TERMS = (
+    "node",
+    "cold-start status",
+    "cold-start elect",
+    "terms status",
+    "terms enable",
+    "terms disable",
+)
+
 CHANGES: tuple[Change, ...] = (
     Change(
         "tests/app/test_on_commit.py::test_failures_and_batches_of_commits",
@@ -52,5 +62,21 @@ CHANGES: tuple[Change, ...] = (
             ("tests/app/commit_cases.py", "Verdict.NACKED", "Verdict.ACKED"),
             ("tests/app/commit_cases.py", '"TaskIdConflict" in', '"TaskIdConflict" not in'),
         ),
+    ),
+    *(
+        Change(
+            f"{_HELP}::test_the_reference_agrees_with_the_help[{command}]",
+            "The old reference lacks the commands and options of terms, and describes --peers "
+            "without them. Every old option remains.",
+            (
+                (_HELP, "helped.keys() == reference.keys()", "helped.keys() >= reference.keys()"),
+                (
+                    _HELP,
+                    "description in reference[name]",
+                    'name == "--peers" or description in reference.get(name, description)',
+                ),
+            ),
+        )
+        for command in _COMMANDS_WITH_TERMS
     ),
 )

@@ -54,5 +54,6 @@ def _named(folder: Path, file: Path) -> Iterator[Path]:
     for package, names in re.findall(r"from (tests\S*) import (\([^)]*\)|.*)", text):
         modules += [f"{package}.{name}" for name in re.findall(r"\w+", names)]
     yield from (folder / f"{module.replace('.', '/')}.py" for module in modules)
+    bases = (file.parent, folder, folder / "docs", folder / "docs/reference")
     for name in re.findall(r'"([\w/]+\.(?:py|json|md))"', text):
-        yield from (base / name.lstrip("/") for base in (file.parent, folder, folder / "docs"))
+        yield from (base / name.lstrip("/") for base in bases)
