@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
+from ddq.store.sickness import SETTINGS, Sickness, sickness_of
 from ddq.store.term import Stamp
 from ddq.store.topology.info import info_fields
 
@@ -23,7 +24,7 @@ end
 return words
 """
 _LAST_COUNT = 2**53
-_SETTINGS = ("masteruser", "masterauth", "requirepass", "min-replicas-to-write")
+_SETTINGS = ("masteruser", "masterauth", "requirepass", "min-replicas-to-write", *SETTINGS)
 _REPLICA = re.compile(r"ip=([^,]*),port=(\d+),state=online,offset=\d+,lag=[012]\b")
 
 
@@ -101,6 +102,11 @@ class NodeState:
     def is_failing_over(self) -> bool:
         """Return whether the command FAILOVER is at work on this node."""
         return self.info["master_failover_state"] != "no-failover"
+
+    @property
+    def sickness(self) -> Sickness | None:
+        """Return why the node cannot do its whole job; None if it is healthy."""
+        return sickness_of(self.info, self.config)
 
     @property
     def has_disk_error(self) -> bool:

@@ -132,7 +132,7 @@ class FakeNode:
 
     def _config(self, client, verb, *words):
         if verb == "GET":
-            return encoded(word for name in words for word in (name, self.config[name]))
+            return encoded(word for name in words for word in (name, self.config.get(name, "")))
         if verb == "REWRITE":
             self.saved_user = self.config["masteruser"]
         self.config.update(zip(words[::2], words[1::2], strict=True))

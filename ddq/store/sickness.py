@@ -1,0 +1,52 @@
+"""Tells why a data node that responds cannot do its whole job. Uses no I/O and no clock.
+
+The guards' plan and every diagnosis read a node through ``sickness_of``, so they always agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum
+
+REPORT_SETTING = "cluster-announce-hostname"
+"""The setting in which a node's own guard reports a sickness that INFO does not show.
+
+A replica or a node with a full disk can store no key. This setting has no effect outside a Cluster.
+"""
+SETTINGS = ("save", "stop-writes-on-bgsave-error", REPORT_SETTING)
+"""The settings that ``sickness_of`` reads."""
+SLOW_S = 1.0
+"""A disk is slow if storing a promise, which takes two syncs, lasts longer than this."""
+
+
+class Sickness(Enum):
+    """The cause for which a running node is *sick*."""
+
+    NO_WRITES = "no-writes"
+    """After a disk error, the server rejects all writes, and no node can begin to copy it."""
+    NO_PROMISE = "no-promise"
+    """The node cannot create a file in its data folder, so it cannot store a promise."""
+    SLOW_DISK = "slow-disk"
+    """Storing a promise would block the server for longer than SLOW_S."""
+    FAILING_COPY = "failing-copy"
+    """The node's copies of its master's data keep failing."""
+    FAILED_REWRITE = "failed-rewrite"
+    """The last rewrite of the append-only file failed."""
+
+    @property
+    def report(self) -> str:
+        """Return the value of REPORT_SETTING that stands for this sickness."""
+        return f"ddq-sick-{self.value}"
+
+
+def sickness_of(info: Mapping[str, str], config: Mapping[str, str]) -> Sickness | None:
+    """Return a node's gravest sickness, given its INFO persistence and its SETTINGS; or None."""
+    needs_snapshot = config.get("save") and config.get("stop-writes-on-bgsave-error") == "yes"
+    lacks_snapshot = needs_snapshot and info.get("rdb_last_bgsave_status") == "err"
+    has_log = info.get("aof_enabled") != "0"
+    if lacks_snapshot or (has_log and info.get("aof_last_write_status") == "err"):
+        return Sickness.NO_WRITES
+    for sickness in Sickness:
+        if config.get(REPORT_SETTING) == sickness.report:
+            return sickness
+    return Sickness.FAILED_REWRITE if info.get("aof_last_bgrewrite_status") == "err" else None
