@@ -34,6 +34,9 @@ return stamp[2]
 """
 """The *tick*: raises the stamp's count on the leader's process, and returns the members."""
 
+PRIORITY_MARK = 1_000_000_000
+"""Guards add this to the replica-priority of a node that lacks the leader's data."""
+
 ENABLE_ADVICE = "start each data node with `ddq node --peers`, and run `ddq terms enable`"
 
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding
+from ddq.store.term import PRIORITY_MARK
 from ddq.store.topology import Node
 
 MAX_LAG_S = 2
@@ -121,7 +122,8 @@ def of_node(
 
 def of_priorities(priorities: Mapping[Node, str]) -> list[Finding]:
     """Check that no replica is preferred to one with newer data."""
-    if len(set(priorities.values())) <= 1 and "0" not in priorities.values():
+    unmarked = {int(value) % PRIORITY_MARK for value in priorities.values()}
+    if len(unmarked) <= 1 and "0" not in priorities.values():
         return []
     said = ", ".join(f"{node} {value}" for node, value in priorities.items())
     return [
