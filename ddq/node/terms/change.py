@@ -72,6 +72,7 @@ class TermChange:
         hands_over: if another node leads, that node confirms nothing, so ``wanted`` catches up.
         forced: start the term however many nodes are missing. This can lose confirmed writes.
         imposed: with ``forced``, let ``wanted`` lead even if another node is further.
+        shrinks: with ``forced``, drop the members that are not in ``peers``.
     """
 
     peers: Collection[str]
@@ -81,6 +82,7 @@ class TermChange:
     hands_over: bool = False
     forced: bool = False
     imposed: bool = False
+    shrinks: bool = False
     _calls: dict[str, list[int]] = field(default_factory=dict)
     _failures: list[str] = field(default_factory=list)
 
@@ -123,7 +125,7 @@ class TermChange:
         return await self._run(node, _DISCONNECT_OTHERS)
 
     def _enough(self, nodes: Iterable[NodeState]) -> Group:
-        group = group_of(nodes, self.peers, self.own)
+        group = group_of(nodes, self.peers, self.own, self.shrinks)
         if (self.wanted not in group.nodes) if self.forced else (group.awaited or not group.nodes):
             raise ChangeError("; ".join(self._failures) or "too few data nodes respond")
         return group

@@ -83,12 +83,15 @@ class Group:
         )
 
 
-def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | None) -> Group:
+def group_of(
+    states: Iterable[NodeState], peers: Collection[str], own: str | None, shrinks: bool = False
+) -> Group:
     """Return the group as a guard sees it.
 
     Args:
         peers: the guard's list of all data nodes.
         own: the guard's node; None for a caller that speaks for all nodes in ``peers``.
+        shrinks: whether an operator has given up the members that are not in ``peers``.
     """
     found = {node.address: node for node in states}
     store = _store_id(found.values())
@@ -105,7 +108,7 @@ def group_of(states: Iterable[NodeState], peers: Collection[str], own: str | Non
     # A replaced host that returns with its data would displace its successor during any cut.
     new = {at for at, node in nodes.items() if at not in {*members, *node.stamp.members}}
     proposes = (own in new if own else bool(new)) and nodes.keys() <= proposed.keys()
-    if not members or (proposes and _has_moved(nodes, proposed)):
+    if not members or shrinks or (proposes and _has_moved(nodes, proposed)):
         members, is_committed = proposed, True
     elif proposes and is_committed and _may_replace(members, proposed, nodes):
         members, is_committed = proposed, False

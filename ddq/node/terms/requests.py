@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from ddq.node.terms.advice import newest
 from ddq.node.terms.change import ChangeError, TermChange
@@ -83,7 +84,10 @@ async def obstacle(
     if missing := sorted(group.members.keys() - group.nodes.keys()):
         causes = "; ".join(f"{at} {observer.cause(at, group)}" for at in missing)
         if group.has_terms:
-            causes += ". Until terms are disabled, each node needs this release of `ddq node`"
+            causes += (
+                ". Until terms are disabled, each node needs `ddq node` 0.7.0 or later. For hosts "
+                'that are gone, see the runbooks "Replace a host" and "Lose two of five hosts"'
+            )
         return f"every data node must be running: {causes}"
     if needs_guards and group.has_terms and group.stamp.enabled is False:
         # A guard's release of a node could arrive after that node's next promise.
@@ -131,8 +135,27 @@ def objection(group: Group, node: str) -> str | None:
     return None
 
 
+async def _has_shrunk(observer: Observer) -> bool:
+    """Return whether the running nodes are set up as the smaller store of ``observer.peers``."""
+    peers = dict.fromkeys(observer.peers, "")
+    # The guard of a node that has just started needs a moment to connect.
+    for _ in range(round(READY_TIMEOUT_S / _POLL_S)):
+        group, _choice = await observer.observe()
+        needed = {node.config["min-replicas-to-write"] for node in group.nodes.values()}
+        is_smaller = group.nodes.keys() == peers.keys() < group.members.keys()
+        if not is_smaller or len(peers) < NODES_MIN_COUNT or needed != {str(len(peers) // 2)}:
+            return False
+        if not await unguarded(replace(group, members=peers)):
+            return True
+        await asyncio.sleep(_POLL_S)
+    return False
+
+
 async def elect(observer: Observer, node: str) -> str:
     """Start a term without the missing nodes. Writes that only those nodes have are lost.
+
+    The missing nodes stay members, unless all other nodes were started with the caller's shorter
+    ``--peers``, and have the ``min-replicas-to-write`` of that smaller store.
 
     Returns:
         The leader. That is another node if it is further by writes without a tick.
@@ -140,6 +163,7 @@ async def elect(observer: Observer, node: str) -> str:
     Raises:
         TermsError: see ``objection``; or the node failed meanwhile.
     """
+    shrinks = await _has_shrunk(observer)
     group, _ = await observer.observe()
     waiting, user = set(group.nodes), observer.access.replication_user
     failure: ChangeError | None = None
@@ -148,7 +172,8 @@ async def elect(observer: Observer, node: str) -> str:
     for _attempt in range(_ELECTIONS_MAX_COUNT):
         if found := objection(group, node):
             raise TermsError(found)
-        change, failure = TermChange(observer.peers, None, user, node, forced=True), None
+        change = TermChange(observer.peers, None, user, node, forced=True, shrinks=shrinks)
+        failure = None
         try:
             _, node = await change.run(group.nodes.values())
         except ChangeError as error:
