@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
+from typing import NamedTuple
 
 REPORT_SETTING = "cluster-announce-hostname"
 """The setting in which a node's own guard reports a sickness that INFO does not show.
 
 A replica or a node with a full disk can store no key. This setting has no effect outside a Cluster.
 """
+REPORT_PREFIX = "ddq-sick-"
 SETTINGS = ("save", "stop-writes-on-bgsave-error", REPORT_SETTING)
 """The settings that ``sickness_of`` reads."""
 SLOW_S = 1.0
@@ -36,7 +38,48 @@ class Sickness(Enum):
     @property
     def report(self) -> str:
         """Return the value of REPORT_SETTING that stands for this sickness."""
-        return f"ddq-sick-{self.value}"
+        return f"{REPORT_PREFIX}{self.value}"
+
+    @property
+    def cause(self) -> str:
+        """Return what is wrong, as the rest of a sentence about the node."""
+        return _TEXTS[self].cause
+
+    @property
+    def remedy(self) -> str:
+        """Return what an operator can do."""
+        return _TEXTS[self].remedy
+
+
+class _Text(NamedTuple):
+    cause: str
+    remedy: str
+
+
+_TEXTS = {
+    Sickness.NO_WRITES: _Text(
+        "cannot write to its disk",
+        "free some space on that disk, or fix the error in the node's log",
+    ),
+    Sickness.NO_PROMISE: _Text(
+        "cannot store a promise, because it cannot write a new file to its disk",
+        "check the free space, the free inodes and the permissions of its data folder",
+    ),
+    Sickness.SLOW_DISK: _Text(
+        f"needs over {SLOW_S:g} s to sync a file to its disk",
+        "if that lasts, take other load off that disk, or replace the disk",
+    ),
+    Sickness.FAILING_COPY: _Text(
+        "fails again and again to copy its master's data",
+        "read its log and the master's log: enlarge the disk if its disk has no space, or raise "
+        "client-output-buffer-limit or repl-timeout if the link is closed",
+    ),
+    Sickness.FAILED_REWRITE: _Text(
+        "cannot write to its disk when it rewrites its append-only file",
+        "free some space on that disk, or fix the error in the node's log; then run BGREWRITEAOF "
+        "on the node",
+    ),
+}
 
 
 def sickness_of(info: Mapping[str, str], config: Mapping[str, str]) -> Sickness | None:

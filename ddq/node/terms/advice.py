@@ -41,8 +41,8 @@ def _about_running(observer: Observer, group: Group, choice: Choice) -> str | No
             f"The Sentinels name {choice.named}, which is not a data node. If that lasts, give "
             f"them new files that monitor {newest(group)}."
         )
-    failing = ", ".join(at for at, node in group.nodes.items() if node.has_disk_error)
-    return f"{failing} cannot write to its disk; check the free space." if failing else None
+    sick = {at: node.sickness for at, node in group.nodes.items() if node.sickness}
+    return " ".join(f"{at} {each.cause}; {each.remedy}." for at, each in sick.items()) or None
 
 
 def _about_waiting(observer: Observer, group: Group) -> str:

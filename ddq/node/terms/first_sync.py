@@ -12,6 +12,7 @@ from ddq.node.hidden import has_synchronized, is_rewriting
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.sync_watch import DiskWatch
 from ddq.node.terms.access import Access
+from ddq.node.terms.disk_probe import in_daemon_thread
 from ddq.node.terms.link import Link, checked
 from ddq.node.terms.poller import Poller
 from ddq.store.topology.info import info_fields
@@ -26,7 +27,7 @@ async def watch_first_sync(access: Access, own: str, data: Path) -> None:
         while True:
             info = (await poller.poll([own])).get(own)
             if info:
-                disk.sample(info, shutil.disk_usage(data).free)
+                disk.sample(info, await in_daemon_thread(lambda: shutil.disk_usage(data).free))
                 if disk.problem:
                     log.waiting(disk.problem)
                 elif info["role"] == "master" or (

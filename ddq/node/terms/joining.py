@@ -27,6 +27,7 @@ from ddq.node.terms.guard import Guard
 from ddq.node.terms.link import Link, LinkError, split_address
 from ddq.node.terms.observer import Observer, guard_name
 from ddq.node.terms.plan import ELECTION_S
+from ddq.node.terms.self_check import SelfCheck
 from ddq.node.terms.settings import obstacles
 from ddq.node.terms.state import read_state, term_of
 from ddq.store.schema.keys import TERM
@@ -164,5 +165,6 @@ class Joining:
         guard = Guard(Observer(self.access, self.peers, self.own), forced=self.forced and is_first)
         async with asyncio.TaskGroup() as group:
             group.create_task(guard.run())
+            group.create_task(SelfCheck(self.access.to_node, self.own, self.data).run())
             if self.promise is not None:
                 group.create_task(watch_first_sync(self.access, self.own, self.data))

@@ -1,0 +1,95 @@
+"""A guard's check of its own node, for the sicknesses that only that node's host can see."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import NoReturn
+
+from ddq.node.terms.copy_watch import CopyWatch
+from ddq.node.terms.disk_probe import DiskProbe
+from ddq.node.terms.link import Link, LinkError, as_pairs, checked
+from ddq.node.terms.poller import Poller
+from ddq.node.terms.state import term_of
+from ddq.store.sickness import REPORT_PREFIX, REPORT_SETTING, Sickness
+from ddq.store.topology.info import info_fields
+
+INTERVAL_S = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+class SelfCheck:
+    """Keeps a node's REPORT_SETTING up to date, and stores a promise that is only in memory."""
+
+    def __init__(self, connect: Callable[[str], Awaitable[Link]], own: str, data: Path) -> None:
+        self._own, self._poller = own, Poller(connect, _read)
+        self._disk, self._copies = DiskProbe(data), CopyWatch()
+        self._was_unstored = False
+        self._rewrite_error = ""
+        self._usual = ""
+        """The value that the operator has given REPORT_SETTING."""
+
+    async def run(self) -> NoReturn:
+        """Check the node until cancelled."""
+        with contextlib.closing(self._poller):
+            while True:
+                # The guard's own loop reports a node that is unreachable.
+                with contextlib.suppress(LinkError):
+                    await self.step()
+                await asyncio.sleep(INTERVAL_S)
+
+    async def step(self) -> None:
+        """Check the node once, or raise LinkError."""
+        sickness = await self._disk.run()
+        response = (await self._poller.poll([self._own])).get(self._own)
+        if response is None:
+            return
+        link, info, config = response
+        self._copies.sample(info, config["masteruser"])
+        await self._store(link, term_of(config["masteruser"]), is_disk_healthy=sickness is None)
+        if self._rewrite_error:
+            sickness = Sickness.NO_PROMISE
+        elif sickness is None and self._copies.is_failing:
+            sickness = Sickness.FAILING_COPY
+        await self._report(link, sickness, config.get(REPORT_SETTING, ""))
+
+    async def _store(self, link: Link, promise: int | None, *, is_disk_healthy: bool) -> None:
+        is_unstored = promise != self._disk.promise
+        # A single difference may be a term change between the probe and the query.
+        is_due, self._was_unstored = is_unstored and self._was_unstored, is_unstored
+        if not is_unstored:
+            self._rewrite_error = ""
+        elif is_due and is_disk_healthy:
+            (reply,) = await link.send(("CONFIG", "REWRITE"))
+            self._rewrite_error = str(reply) if isinstance(reply, Exception) else ""
+
+    async def _report(self, link: Link, sickness: Sickness | None, reported: str) -> None:
+        if not reported.startswith(REPORT_PREFIX):
+            self._usual = reported
+        wanted = sickness.report if sickness else self._usual
+        if wanted == reported:
+            return
+        checked(await link.send(("CONFIG", "SET", REPORT_SETTING, wanted)))
+        if sickness is None:
+            _log.info("this data node passes its self-check again")
+            return
+        error = self._disk.error or self._rewrite_error
+        cause = f"{sickness.cause} ({error})" if error else sickness.cause
+        _log.warning(
+            "this data node is sick: %(node)s %(cause)s; %(remedy)s",
+            {"node": self._own, "cause": cause, "remedy": sickness.remedy},
+        )
+
+
+async def _read(_address: str, link: Link) -> tuple[Link, dict[str, str], dict[str, str]]:
+    info, config = checked(
+        await link.send(
+            ("INFO", "persistence", "stats", "replication"),
+            ("CONFIG", "GET", "masteruser", REPORT_SETTING),
+        )
+    )
+    return link, info_fields(info), as_pairs(config)
