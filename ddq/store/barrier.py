@@ -108,9 +108,11 @@ class Answer:
         answered_s: when its reply arrived, in event loop time.
         acked_count: the number of replicas that have all earlier writes of this connection.
         attached: the addresses of the node's replicas, as ROLE reported them.
+        has_shared_address: whether ROLE listed an address more than once.
     """
 
     sent_s: float
     answered_s: float
     acked_count: int
     attached: AbstractSet[tuple[str, int]]
+    has_shared_address: bool = False

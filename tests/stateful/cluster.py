@@ -146,6 +146,7 @@ class Cluster:
 
     def role(self, node: Node) -> Reply:
         """As the node itself sees it: a deposed one does not know yet."""
+        # Without offsets, as in some managed stores, only WAIT protects a write.
         attached = [[name.encode(), b"1", b"0"] for name in node.replicas]
         return [b"master", len(node.log), attached]
 

@@ -160,7 +160,7 @@ def test_after_a_quiet_time_a_healthy_store_answers_at_once(down_after_s: float)
         await connection.close()
         return took_s
 
-    assert in_virtual_time(play()) == pytest.approx(3 * MOMENT_S)
+    assert in_virtual_time(play()) == pytest.approx(4 * MOMENT_S)
 
 
 def test_a_barrier_leaves_the_send_time_for_its_answer() -> None:
@@ -328,7 +328,7 @@ def test_a_new_connection_to_a_healthy_store_needs_two_round_trips():
         await connection.close()
         return took_s
 
-    assert in_virtual_time(play()) == pytest.approx(6 * MOMENT_S)
+    assert in_virtual_time(play()) == pytest.approx(7 * MOMENT_S)
 
 
 class LostHost(FakeTopology):

@@ -266,7 +266,7 @@ async def test_a_reply_is_held_until_a_heartbeat_finds_all_replicas() -> None:
     commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.01))
     assert await run(commit, "x") == Committed("x", 2)
     kinds = [[command[0] for command in commands] for commands in connection.sent]
-    assert kinds == [["EVALSHA", "WAIT", "ROLE"], *[["EVAL", "WAIT", "ROLE"]] * 2]
+    assert kinds == [[name, "ROLE", "WAIT", "ROLE"] for name in ("EVALSHA", "EVAL", "EVAL")]
     assert [commands[0][1:] for commands in connection.sent[1:]] == [
         (HEARTBEAT.source, 1, "ddq:heartbeat:{key}")
     ] * 2

@@ -100,6 +100,7 @@ class BarrierSender:
         self._question: asyncio.Task[None] | None = None
         self._ask_again_s = float("-inf")
         self._wanted_count = 0
+        self._has_shared_address = False
         self._beat_s = self._retry_s = self._keep_until_s = float("-inf")
 
     @property
@@ -187,7 +188,15 @@ class BarrierSender:
         own = replies[: len(batch)]
         # Without a batch, the barrier covers the heartbeat's write, which is the first reply.
         written = replies[: max(1, len(batch))]
-        answer = read_barrier(replies, own, sent_s, loop.time(), fsync=self._policy.fsync)
+        answer = read_barrier(
+            replies,
+            own,
+            sent_s,
+            loop.time(),
+            fsync=self._policy.fsync,
+            unique_addresses=bool(self._policy.nodes.addresses),
+        )
+        self._has_shared_address = answer.has_shared_address
         self._notice_suspension()
         for request, reply in zip(batch, own, strict=True):
             if not (self._heartbeat_key and isinstance(reply, redis.exceptions.RedisError)):
@@ -262,7 +271,9 @@ class BarrierSender:
         if alone:
             assert self._heartbeat is not None
             commands.append(("EVAL", self._heartbeat.source, 1, self._heartbeat_key))
-        return commands + wait_commands(replicas, wait_s, fsync=policy.fsync)
+        return commands + wait_commands(
+            replicas, wait_s, fsync=policy.fsync, has_shared_address=self._has_shared_address
+        )
 
     # The chain -----------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ from ddq.errors import StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.pending import PendingRequest
+from ddq.store.pipeline.replica_count import count_nodes
 from ddq.store.topology import is_lost_role
 
 RETRY_S = 0.25
@@ -40,6 +41,7 @@ TIMEOUT_SHARE = 0.5
 
 A barrier that gets too few confirmations must return before the connection times out.
 """
+_ROLE = ("ROLE",)
 
 
 class Sources(IntEnum):
@@ -105,12 +107,28 @@ async def exchange(
         raise WriteOutcomeUnknown(f"the store's reply was lost: {error}") from error
 
 
-def wait_commands(replicas_count: int, wait_s: float, *, fsync: bool) -> list[Command]:
-    """Return the commands that wait for this many replicas, and list the attached replicas."""
+def wait_commands(
+    replicas_count: int, wait_s: float, *, fsync: bool, has_shared_address: bool = False
+) -> list[Command]:
+    """Return the commands that wait for this many replicas, and list the attached replicas.
+
+    One link is always one node. To tell several nodes apart, replica_count.py needs a ROLE before
+    the wait too.
+
+    Args:
+        has_shared_address: whether the last barrier found several links with one address.
+    """
     wait_ms = max(1, round(wait_s * MS_PER_SECOND))
-    if not fsync:
-        return [("WAIT", replicas_count, wait_ms), ("ROLE",)]
-    return [*(("WAITAOF", 1, replicas_count, ms) for ms in fsync_steps_ms(wait_ms)), ("ROLE",)]
+    waits: list[Command] = [("WAIT", replicas_count, wait_ms)]
+    if fsync:
+        waits = [("WAITAOF", 1, replicas_count, ms) for ms in fsync_steps_ms(wait_ms)]
+    if replicas_count <= 1 and not has_shared_address:
+        return [*waits, _ROLE]
+    if fsync:
+        # ROLE does not show which links have synced. A second count leaves out a dead link that
+        # closed between the first count and its ROLE.
+        waits += [_ROLE, ("WAITAOF", 1, replicas_count, 1)]
+    return [_ROLE, *waits, _ROLE]
 
 
 def _commands(batch: Sequence[PendingRequest], sources: Sources) -> list[Command]:
@@ -166,11 +184,13 @@ def read_barrier(
     answered_s: float,
     *,
     fsync: bool,
+    unique_addresses: bool = False,
 ) -> Answer:
-    """Parse the barrier's two replies, which are the last of ``replies``: WAIT(AOF) and ROLE.
+    """Parse the replies to ``wait_commands``, which are the last of ``replies``.
 
     Args:
         own: the scripts' replies, to attach to a DemotedError.
+        unique_addresses: see ``count_nodes``.
 
     Raises:
         DemotedError: the node was demoted, rejected the barrier, or sent an unexpected reply.
@@ -188,11 +208,23 @@ def read_barrier(
         raise DemotedError(
             f"the store rejects ROLE ({role}); add +role to the ACL of ddq's user", own
         )
-    if not isinstance(acked, int) or not isinstance(role, list) or role[0] != b"master":
+    if not isinstance(acked, int) or not _is_role(role):
         raise DemotedError(
             "the store node was demoted and is no longer the master; its reply to WAIT: "
             f"{acked!r:.80}",
             own,
         )
     attached = frozenset((host.decode(), int(port)) for host, port, _ in role[2])
-    return Answer(sent_s, answered_s, acked, attached)
+    if acked > 1:
+        before = next(filter(_is_role, replies[len(own) : -2]), None)
+        acked = count_nodes(acked, before, role, unique_addresses=unique_addresses)
+        if fsync and before:
+            synced, between = replies[-4:-2]
+            first = synced[1] if isinstance(synced, list) and _is_role(between) else 0
+            first = count_nodes(first, before, between, unique_addresses=unique_addresses)
+            acked = min(acked, first)
+    return Answer(sent_s, answered_s, acked, attached, len(attached) < len(role[2]))
+
+
+def _is_role(reply: Reply) -> bool:
+    return isinstance(reply, list) and reply[:1] == [b"master"]

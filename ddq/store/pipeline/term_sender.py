@@ -111,7 +111,9 @@ class TermSender:
         barrier = [_TICK, *wait_commands(self._needed_count(), wait_s, fsync=fsync)]
         replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
         own, tick = replies[: len(batch)], replies[len(batch)]
-        answer = self._last = read_barrier(replies, own, sent_s, loop.time(), fsync=fsync)
+        answer = self._last = read_barrier(
+            replies, own, sent_s, loop.time(), fsync=fsync, unique_addresses=True
+        )
         if isinstance(tick, redis.exceptions.RedisError):
             if str(tick).startswith(_PASSING):
                 return Sent(own, 0, confirmed=False)

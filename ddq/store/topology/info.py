@@ -7,7 +7,9 @@ import re
 from ddq.store.connection import Reply
 
 INFO_REPLICATION = ("INFO", "replication")
-_ONLINE_REPLICA = re.compile(rb"^slave\d+:ip=([^,]*),port=(\d+),state=online", re.MULTILINE)
+_ONLINE_REPLICA = re.compile(
+    rb"^slave\d+:ip=([^,]*),port=(\d+),state=online(?:,offset=(\d+))?", re.MULTILINE
+)
 
 
 def info_fields(reply: Reply) -> dict[str, str]:
@@ -17,8 +19,10 @@ def info_fields(reply: Reply) -> dict[str, str]:
 
 
 def role_from_info(reply: Reply) -> Reply:
-    """Convert a reply to INFO into ROLE's format, with zero offsets. Pass errors through."""
-    role = info_fields(reply).get("role")
-    if role is None:
+    """Convert a reply to INFO into ROLE's format; a missing offset is 0. Pass errors through."""
+    fields = info_fields(reply)
+    if "role" not in fields:
         return reply
-    return [role.encode(), 0, [[host, port, 0] for host, port in _ONLINE_REPLICA.findall(reply)]]
+    links = [[host, port, int(acked or 0)] for host, port, acked in _ONLINE_REPLICA.findall(reply)]
+    offset = fields.get("master_repl_offset", "")
+    return [fields["role"].encode(), int(offset) if offset.isdecimal() else 0, links]
