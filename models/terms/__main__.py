@@ -21,17 +21,29 @@ def main(words: list[str] | None = None) -> int:
         ("--writes", 2, "the number of writes"),
         ("--restarts", 0, "the number of restarts"),
         ("--guards", 1, "the number of concurrent guards"),
+        ("--sick", 0, "the number of nodes that may have their promise in memory only"),
     ):
         parser.add_argument(
             flag, type=int, choices=range(10), metavar="0-9", default=default, help=meaning
         )
+    parser.add_argument(
+        "--nodes", type=int, choices=(3, 5), default=3, help="the number of data nodes"
+    )
     rules = "; ".join(f"{name}: {meaning}" for name, meaning in RULES.items())
     parser.add_argument(
         "--without", choices=RULES, metavar="RULE", help=f"the rule to leave out. {rules}"
     )
     parser.add_argument("--states", type=int, default=2_000_000, help="the limit on states")
     options = parser.parse_args(words)
-    model = Model(options.terms, options.writes, options.restarts, options.guards, options.without)
+    model = Model(
+        options.terms,
+        options.writes,
+        options.restarts,
+        options.guards,
+        options.without,
+        options.nodes,
+        options.sick,
+    )
     found = search(model, options.states)
     for line in found.schedule:
         print(line)

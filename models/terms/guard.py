@@ -1,12 +1,12 @@
 """The steps of a term change, as in ddq/node/terms/change.py.
 
 A guard starts at any time, reaches any nodes, takes one step on one node at a time, and may die
-after any step.
+after any step. A sick node is fenced in memory only, and takes part like any other node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from models.terms.state import NAMES, Model, Node, Stage, State, Step, Visit, term_of, up_to_stamp
 
@@ -30,7 +30,8 @@ def candidates(readings: Mapping[int, Visit], model: Model) -> list[int]:
     """Return the nodes that may lead after these readings. Any node may win a tie."""
     if not _is_enough(readings.values(), model):
         return []
-    prefers = _has_intact_majority(readings.values()) or not model.has("prefer-only-majority")
+    intact = (visit.is_intact for visit in readings.values())
+    prefers = _is_majority(intact, model) or not model.has("prefer-only-majority")
 
     def rank(visit: Visit) -> tuple[int, ...]:
         if not model.has("furthest"):
@@ -44,14 +45,17 @@ def candidates(readings: Mapping[int, Visit], model: Model) -> list[int]:
     return [at for at, visit in readings.items() if rank(visit) == best]
 
 
-def _has_intact_majority(visits: Collection[Visit]) -> bool:
-    return sum(visit.is_intact for visit in visits) > len(NAMES) // 2
+def _is_majority(votes: Iterable[bool], model: Model) -> bool:
+    return sum(votes) > model.nodes // 2
 
 
 def _is_enough(visits: Collection[Visit], model: Model) -> bool:
+    """Return whether an intact majority stored the promise, or any majority with all fenced."""
     if not model.has("majority"):
         return bool(visits)
-    return len(visits) == len(NAMES) or _has_intact_majority(visits)
+    stored = [visit for visit in visits if visit.is_stored or not model.has("stored-majority")]
+    has_all = len(visits) == model.nodes or not model.has("all-fenced")
+    return _is_majority((has_all or visit.is_intact for visit in stored), model)
 
 
 def _lock(state: State, guard: int, model: Model) -> Iterator[Step]:
@@ -79,14 +83,18 @@ def _lock(state: State, guard: int, model: Model) -> Iterator[Step]:
 def _change(state: State, guard: int, model: Model) -> Iterator[Step]:
     term, visits = state.chosen[guard], [node.visits[guard] for node in state.nodes]
     leaders = candidates({at: v for at, v in enumerate(visits) if v.stage is Stage.READ}, model)
-    for at, (name, node, visit) in enumerate(zip(NAMES, state.nodes, visits, strict=True)):
+    for at, (name, node, visit) in enumerate(zip(NAMES, state.nodes, visits, strict=False)):
         if not visit.is_open:
             continue
         if visit.stage is Stage.LOCKED:
             yield f"fences {name}", state.with_node(at, _fence(node, guard, term, model))
+            if node.fallbacks or sum(bool(each.fallbacks) for each in state.nodes) < model.sick:
+                sick = _fence(node, guard, term, model, is_stored=False)
+                yield f"fences {name} in memory", state.with_node(at, sick)
         elif visit.stage is Stage.FENCED:
             cut = node._replace(old_links=()) if model.has("cut-link") else node
-            yield f"reads {name}", state.with_node(at, _visited(cut, guard, read(node, model)))
+            reading = read(node, model)._replace(is_stored=visit.is_stored)
+            yield f"reads {name}", state.with_node(at, _visited(cut, guard, reading))
         elif at in leaders:
             yield f"stamps {name}", _stamp(state, guard, at, model)
         elif visit.stage is Stage.STAMPED:
@@ -94,12 +102,17 @@ def _change(state: State, guard: int, model: Model) -> Iterator[Step]:
             yield f"adds the user on {name}", after._replace(sent=state.sent | {node.log})
 
 
-def _fence(node: Node, guard: int, term: int, model: Model) -> Node:
+def _fence(node: Node, guard: int, term: int, model: Model, *, is_stored: bool = True) -> Node:
     if model.has("promise"):
-        node = node._replace(promise=term, old_links=tuple(sorted({*node.old_links, node.promise})))
+        node = node._replace(
+            promise=term,
+            old_links=() if node.needs_login else tuple(sorted({*node.old_links, node.promise})),
+            fallbacks=() if is_stored else (*node.fallbacks, node.promise),
+            needs_login=False,
+        )
     if model.has("delete-user"):
         node = node._replace(user=0)
-    return _visited(node, guard, Visit(Stage.FENCED, is_open=True))
+    return _visited(node, guard, Visit(Stage.FENCED, is_open=True, is_stored=is_stored))
 
 
 def _stamp(state: State, guard: int, at: int, model: Model) -> State:

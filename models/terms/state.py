@@ -13,7 +13,7 @@ from functools import cache
 from string import ascii_lowercase
 from typing import NamedTuple, TypeAlias
 
-NAMES = "ABC"
+NAMES = "ABCDE"
 RULES = {
     "login": "a node copies only a node that has the user of the promised term",
     "only-leader-ticks": "a tick succeeds only on the process that the stamp names",
@@ -32,6 +32,10 @@ RULES = {
     "disconnect-clients": "a new leader closes the connections of servers",
     "user-ends-with-process": "a restart deletes the term's user",
     "promise-on-disk": "a restart keeps the promise",
+    "stored-majority": "a promise counts towards a majority only if the node has stored it",
+    "all-fenced": "without an intact majority that stored the promise, every node is fenced",
+    "count-nodes": "a replica counts once, however many of its links acknowledge a write",
+    "no-older-image": "no node restarts from an older image of its disk, with an older promise",
     "one-disk-at-a-time": "only one node at a time has lost data",
 }
 
@@ -43,6 +47,7 @@ class Model:
     Attributes:
         terms: the highest term, at most 9. The store starts in term 1.
         guards: the number of concurrent guards. Each may die and start again without limit.
+        sick: how many nodes at a time may have their promise in memory only.
     """
 
     terms: int = 2
@@ -50,6 +55,8 @@ class Model:
     restarts: int = 0
     guards: int = 1
     without: str | None = None
+    nodes: int = 3
+    sick: int = 0
 
     def has(self, rule: str) -> bool:
         """Return whether this key of RULES applies."""
@@ -75,6 +82,7 @@ class Visit(NamedTuple):
     is_intact: bool = False
     log: str = ""
     knows_run_id: bool = False
+    is_stored: bool = True
 
 
 class Node(NamedTuple):
@@ -88,6 +96,11 @@ class Node(NamedTuple):
         leads: the log up to the stamp that names this process as leader.
         waiting: the log up to each write whose server still waits on this node.
         is_damaged: whether the node has lost data, and is not intact again yet.
+        fallbacks: the earlier promises that the disk may have instead of ``promise``. A sick node
+            may store its promise at any time, so a restart finds any of them, or ``promise``.
+        needs_login: whether the node restarted with an earlier promise, and has had no link since.
+        acked: the unconfirmed writes that the node has acknowledged. A master still counts the
+            acknowledgement on a dead link, so this outlasts a restart.
     """
 
     visits: tuple[Visit, ...]
@@ -99,6 +112,9 @@ class Node(NamedTuple):
     leads: str = ""
     waiting: tuple[str, ...] = ()
     is_damaged: bool = False
+    fallbacks: tuple[int, ...] = ()
+    needs_login: bool = False
+    acked: tuple[str, ...] = ()
 
     @property
     def is_intact(self) -> bool:
@@ -133,7 +149,8 @@ Step: TypeAlias = tuple[str, State]
 def initial(model: Model) -> State:
     """Return a healthy store in term 1, which A leads."""
     replica = Node((Visit(),) * model.guards, log="1", promise=1, joined=("1",))
-    return State((replica._replace(user=1, leads="1"), replica, replica), (0,) * model.guards)
+    leader = replica._replace(user=1, leads="1")
+    return State((leader, *[replica] * (model.nodes - 1)), (0,) * model.guards)
 
 
 def up_to_stamp(log: str) -> str:

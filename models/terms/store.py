@@ -10,7 +10,7 @@ from models.terms.state import NAMES, Model, Node, State, Step, prefixes, term_o
 
 def steps(state: State, model: Model) -> Iterator[Step]:
     """Yield every action of a server or a data node."""
-    for at in range(len(NAMES)):
+    for at in range(model.nodes):
         if state.writes_count < model.writes:
             yield from _write(state, at, model)
         yield from _copy(state, at, model)
@@ -35,12 +35,16 @@ def _copy(state: State, at: int, model: Model) -> Iterator[Step]:
     for source, master in enumerate(state.nodes):
         if source != at and (0 < master.user == node.promise or not model.has("login")):
             after = state.with_node(at, _loaded(node, master.log, ()))
-            yield f"{NAMES[at]} copies {NAMES[source]}", _acknowledge(after, source, master.log)
+            yield f"{NAMES[at]} copies {NAMES[source]}", _acknowledge(after, at, source, model)
+            if node.needs_login:
+                yield f"{NAMES[at]} logs in", state.with_node(at, node._replace(needs_login=False))
 
 
 def _receive(state: State, at: int, model: Model) -> Iterator[Step]:
     """Deliver data late or in part, even if its leader is gone."""
     node = state.nodes[at]
+    if node.needs_login:
+        return
     for sent in sorted(state.sent):
         term = term_of(sent)
         if term == node.user or term not in (node.promise, *node.old_links):
@@ -52,24 +56,34 @@ def _receive(state: State, at: int, model: Model) -> Iterator[Step]:
             after = state.with_node(at, _loaded(node, log, () if term == node.promise else (term,)))
             for source, master in enumerate(state.nodes):
                 if master.user == term and master.log.startswith(log):
-                    after = _acknowledge(after, source, log)
+                    after = _acknowledge(after, at, source, model)
             yield f"{NAMES[at]} receives {log} in term {term}", after
 
 
 def _loaded(node: Node, log: str, old_links: tuple[int, ...]) -> Node:
-    node = node._replace(log=log, old_links=old_links)
+    node = node._replace(log=log, old_links=old_links, needs_login=False)
     return node._replace(is_damaged=False) if node.is_damaged and node.is_intact else node
 
 
-def _acknowledge(state: State, source: int, log: str) -> State:
-    """Confirm the writes that wait on the source. Like WAIT, compare only the offsets."""
-    master = state.nodes[source]
-    done = {write for write in master.waiting if len(write) <= len(log)}
-    if not done:
+def _acknowledge(state: State, at: int, source: int, model: Model) -> State:
+    """Acknowledge the writes that wait on the source. Like WAIT, compare only the offsets."""
+    node = state.nodes[at]
+    writes = [write for write in state.nodes[source].waiting if len(write) <= len(node.log)]
+    if model.has("count-nodes"):
+        writes = [write for write in writes if write not in node.acked]
+    if not writes:
         return state
-    waiting = tuple(write for write in master.waiting if write not in done)
-    after = state.with_node(source, master._replace(waiting=waiting))
-    return after._replace(confirmed=state.confirmed | done)
+    state = state.with_node(at, node._replace(acked=tuple(sorted((*node.acked, *writes)))))
+    acked = [write for each in state.nodes for write in each.acked]
+    done = {write for write in writes if acked.count(write) >= model.nodes // 2}
+    nodes = tuple(
+        each._replace(
+            waiting=tuple(write for write in each.waiting if write not in done),
+            acked=tuple(write for write in each.acked if write not in done),
+        )
+        for each in state.nodes
+    )
+    return state._replace(nodes=nodes, confirmed=state.confirmed | done)
 
 
 def _restart(state: State, at: int, model: Model) -> Iterator[Step]:
@@ -81,8 +95,15 @@ def _restart(state: State, at: int, model: Model) -> Iterator[Step]:
         promise=old.promise if model.has("promise-on-disk") else 1,
         user=0 if model.has("user-ends-with-process") else old.user,
         is_damaged=old.is_damaged,
+        needs_login=old.needs_login,
+        acked=old.acked,
     )
-    yield f"{name} restarts", state.with_node(at, node)
+    starts = {f"{name} restarts": node}
+    for promise in old.fallbacks:
+        fallen = node._replace(promise=promise, needs_login=True)
+        starts[f"{name} restarts under promise {promise}"] = fallen
+    for action, started in starts.items():
+        yield action, state.with_node(at, started)
     others = state.nodes[:at] + state.nodes[at + 1 :]
     if model.has("one-disk-at-a-time") and any(other.is_damaged for other in others):
         return
@@ -90,6 +111,13 @@ def _restart(state: State, at: int, model: Model) -> Iterator[Step]:
     is_damaged = state.restarts_count < model.restarts
     earlier = (log for log in state.sent if term_of(log) < term_of(old.log))
     for log in sorted({*prefixes(old.log)[:-1], *earlier}):
-        older = node._replace(log=log, is_damaged=is_damaged)
-        yield f"{name} restarts with {log or 'only its promise'}", state.with_node(at, older)
-    yield f"{name} restarts empty", state.with_node(at, Node(node.visits, is_damaged=is_damaged))
+        for action, started in starts.items():
+            older = started._replace(log=log, is_damaged=is_damaged)
+            yield f"{action} with {log or 'only its promise'}", state.with_node(at, older)
+        if log and not model.has("no-older-image"):
+            image = node._replace(
+                log=log, promise=term_of(log), is_damaged=is_damaged, needs_login=True
+            )
+            yield f"{name} restarts from an image with {log}", state.with_node(at, image)
+    empty = Node(node.visits, is_damaged=is_damaged, acked=node.acked)
+    yield f"{name} restarts empty", state.with_node(at, empty)

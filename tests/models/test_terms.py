@@ -21,6 +21,10 @@ def fence(nodes, guard=1):
     return [f"guard {guard} {verb} {node}" for node in nodes for verb in ("fences", "reads")]
 
 
+def fence_in_memory(nodes):
+    return [step + " in memory" * ("fences" in step) for step in fence(nodes)]
+
+
 def lead(node, guard=1):
     return [f"guard {guard} stamps {node}", f"guard {guard} adds the user on {node}"]
 
@@ -44,10 +48,20 @@ SEARCHED = {
     "user-ends-with-process": Model(terms=1, restarts=1),
     "prefer-only-majority": Model(terms=1, restarts=2),
     "one-disk-at-a-time": Model(terms=1, restarts=2),
+    "all-fenced": Model(terms=1, restarts=1),
+    "count-nodes": Model(terms=1, nodes=5),
 }
 REPLAYED = {
     "term-before-count": ["A writes", "A writes", *change("BC"), "B writes", "C copies B"],
     "promise-on-disk": [*change("BC"), "C restarts", "A writes", "C copies A"],
+    "no-older-image": [
+        *(*change("BC"), "C copies B", "B writes", "C copies B"),
+        *("C restarts from an image with 1", "A writes", "C copies A"),
+    ],
+    "stored-majority": [
+        *(*lock("BC"), *fence("B"), *fence_in_memory("C"), *lead("B")),
+        *("C restarts under promise 1", "A writes", "C copies A"),
+    ],
     "majority-before-fence": [
         *(*change("BC"), "C restarts empty"),
         *(*lock("C"), *fence("C"), "A writes", "C copies A"),
@@ -76,7 +90,15 @@ def loses(schedule, model):
 
 
 @pytest.mark.parametrize(
-    "model", [Model(writes=3), Model(restarts=1), Model(terms=1, writes=2, restarts=3)], ids=str
+    "model",
+    [
+        Model(writes=3),
+        Model(restarts=1),
+        Model(terms=1, writes=2, restarts=3),
+        Model(terms=1, restarts=1, nodes=5),
+        pytest.param(Model(restarts=1, sick=3), marks=pytest.mark.slow),
+    ],
+    ids=str,
 )
 def test_no_schedule_loses_a_write(model):
     found = search(model, STATES_MAX_COUNT)
@@ -87,10 +109,55 @@ def test_no_schedule_loses_a_write(model):
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_write_is_lost_without_each_rule(rule):
-    model = SEARCHED.get(rule, Model(terms=3, writes=3, restarts=1, guards=2))
+    model = SEARCHED.get(rule, Model(terms=3, writes=3, restarts=1, guards=2, sick=1))
     control = replace(model, without=rule)
     schedule = search(control, STATES_MAX_COUNT).schedule if rule in SEARCHED else REPLAYED[rule]
     assert loses(schedule, control)
+    assert not loses(schedule, model)
+
+
+def play(schedule, model):
+    """Return the state after a schedule, in which every step is possible and loses nothing."""
+    state = initial(model)
+    for name in schedule:
+        state = dict(steps(state, model))[name]
+        assert not lost(state, model)
+    return state
+
+
+def test_an_emptied_node_cannot_revive_a_deposed_leader():
+    model = Model(writes=2, restarts=1)
+    state = play([*REPLAYED["no-older-image"][:-3], "C restarts empty", "A writes"], model)
+    assert "C copies A" not in dict(steps(state, model))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "restarted", "stored", "sick", "starts"),
+    [
+        (3, "C", "BC", "A", True),
+        (3, "", "B", "A", False),
+        (3, "", "C", "AB", False),
+        (5, "", "BCD", "A", True),
+        (5, "D", "BCD", "A", False),
+        (5, "D", "BCD", "AE", True),
+        (5, "", "BC", "ADE", False),
+    ],
+)
+def test_a_sick_node_may_lead_if_enough_others_store(nodes, restarted, stored, sick, starts):
+    model = Model(restarts=1, nodes=nodes, sick=nodes)
+    schedule = [f"{node} restarts" for node in restarted]
+    schedule += [*lock(stored + sick), *fence(stored), *fence_in_memory(sick)]
+    assert ("guard 1 stamps A" in dict(steps(play(schedule, model), model))) == starts
+    if starts:
+        schedule += [*lead("A"), "A writes", "B copies A", "C copies A"]
+        assert play(schedule, model).confirmed == {"12a"}
+
+
+def test_five_nodes_need_the_stored_majority_too():
+    schedule = [*lock("CDE"), *fence("CD"), *fence_in_memory("E"), *lead("C")]
+    schedule += ["E restarts under promise 1", "A writes", "B copies A", "E copies A"]
+    model = Model(restarts=1, nodes=5, sick=1)
+    assert loses(schedule, replace(model, without="stored-majority"))
     assert not loses(schedule, model)
 
 
