@@ -35,6 +35,7 @@ class HiddenServer:
 
     Attributes:
         config_lines: the settings that close the server's port and add a user for this process.
+        has_tls: whether the data port uses TLS.
         renamed: the new name of each renamed command.
 
     Raises:
@@ -42,7 +43,7 @@ class HiddenServer:
     """
 
     def __init__(self, directives: Directives, data: Path, *, tls: bool = False) -> None:
-        self._port_setting = "tls-port" if tls else "port"
+        self.has_tls = tls
         self.renamed = directives.renamed
         self._socket = directives.value("unixsocket") or _SOCKET
         self.config_lines = ["port 0", "tls-port 0"] if tls else ["port 0"]
@@ -175,7 +176,7 @@ class HiddenServer:
         if self._acl_copy is not None:
             self._acl_copy.link_to_original()
         await self._pause("UNPAUSE")
-        await self.call("CONFIG", "SET", self._port_setting, port)
+        await self.call("CONFIG", "SET", "tls-port" if self.has_tls else "port", port)
         # Ignore errors: deleting the user closes this connection, and Sentinel may have closed it
         # already.
         with contextlib.suppress(redis.exceptions.RedisError):

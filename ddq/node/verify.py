@@ -19,34 +19,54 @@ from ddq.node.position import State
 from ddq.node.sentinels import Sentinels
 from ddq.node.tls import Tls
 from ddq.store.barrier import DataNodes
-from ddq.store.runtime.checks.node_settings import config_set, of_node
+from ddq.store.runtime.checks.node_settings import config_set, of_hazards, of_node
+from ddq.store.runtime.checks.server_settings import HAZARDS, QUERIED
 from ddq.store.topology import Node
-
-# For each setting: the harmful value, its effect, and the right value.
-_HARMFUL = {
-    "replica-priority": ("0", "the Sentinels never promote this node", "100"),
-    "replica-announced": ("no", "the Sentinels hide this node from ddq", "yes"),
-    "replica-read-only": ("no", "a demoted master accepts writes and then loses them", "yes"),
-}
-_PATTERNS = ("append*", "maxmemory-policy", "min-replicas-*", "repl-diskless-*", *_HARMFUL)
 
 _log = logging.getLogger(__name__)
 
 
 async def verify_server(server: HiddenServer, directives: Directives, nodes_count: int) -> None:
-    """Log each setting that ddq relies on and that is not in effect.
+    """Override or log each unsafe setting. Call this before the server replicates.
 
     Args:
         nodes_count: the number of data nodes; 0 if it is not known.
     """
-    config = await server.settings(*_PATTERNS)
+    config = await server.settings(*QUERIED)
+    for hazard in HAZARDS:
+        if hazard.response == "override" and hazard.is_in(config):
+            await server.call("CONFIG", "SET", hazard.name, hazard.safe)
+            config[hazard.name] = hazard.safe
+            _log.warning(
+                "this data node overrides its configuration with `%(setting)s`, because otherwise "
+                "%(why)s. Set that value on all nodes. If the store has run without it: %(remedy)s",
+                {
+                    "setting": f"{hazard.name} {hazard.safe}",
+                    "why": hazard.why,
+                    "remedy": hazard.repair,
+                },
+            )
+    if not directives.default_password and await _is_open(server, directives):
+        _log.warning(
+            "this data node needs no password, so anyone who reaches its port can read and delete "
+            "all tasks; set DDQ_NODE_PASSWORD. For a running store, follow docs/SECURITY.md"
+        )
     for problem in [*await _of_logins(server, directives), *_of_settings(config, nodes_count)]:
         _log.warning("this data node has an unsafe setting: %(problem)s", {"problem": problem})
 
 
+async def _is_open(server: HiddenServer, directives: Directives) -> bool:
+    """Return whether the data port will serve a client with no password and no certificate."""
+    needs_certificate = (directives.value("tls-auth-clients") or "yes").lower() == "yes"
+    return not (server.has_tls and needs_certificate) and await server.is_open_to_anyone()
+
+
 def _of_settings(config: dict[str, str], nodes_count: int) -> Iterator[str]:
     nodes = DataNodes(nodes_count or 2 * int(config["min-replicas-to-write"]) + 1)
-    for finding in of_node(Node("this node"), config, nodes, Settings()):
+    node = Node("this node")
+    # A node under Sentinels can become a replica, even if its settings suggest a single node.
+    hazards = of_hazards(node, config, has_replicas=True)
+    for finding in dict.fromkeys([*of_node(node, config, nodes, Settings()), *hazards]):
         remedy = finding.remedy
         if nodes_count and finding.found.startswith("min-replicas-to-write"):
             remedy = (
@@ -54,9 +74,8 @@ def _of_settings(config: dict[str, str], nodes_count: int) -> Iterator[str]:
                 f"wrong, correct --peers and keep the setting; otherwise: {remedy}"
             )
         yield f"{finding.found}; {finding.why}; {remedy}"
-    for name, (harmful, why, right) in _HARMFUL.items():
-        if config.get(name) == harmful:
-            yield f"{name} is {harmful}; {why}; {config_set(name, right)}"
+    if config.get(name := "replica-priority") == "0":
+        yield f"{name} is 0; the Sentinels never promote this node; {config_set(name, 100)}"
 
 
 async def _of_logins(server: HiddenServer, directives: Directives) -> list[str]:

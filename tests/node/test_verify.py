@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from math import inf
 
 import pytest
+import redis
 
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.launch import launch
@@ -138,3 +139,13 @@ def test_advice_that_depends_on_the_peers_says_so() -> None:
 def test_status_does_not_promise_that_a_node_with_another_password_joins() -> None:
     advice = Survey(A, {A: State.RUNNING, B: State.DENIED}).advice()
     assert advice.startswith(f"The password is rejected by {B}.")
+
+
+@pytest.mark.slow
+async def test_dual_channel_replication_is_turned_off_in_an_included_file_too(tmp_path) -> None:
+    port, name = free_port(), "dual-channel-replication-enabled"
+    (tmp_path / "base.conf").write_text(f"{name} yes\n")
+    async with master(tmp_path, port, f"include {tmp_path}/base.conf") as log:
+        assert re.search(f"`{name} no`, because .* BGREWRITEAOF", log)
+        with redis.Redis("127.0.0.1", port, password="secret") as client:
+            assert client.config_get(name) == {name: "no"}

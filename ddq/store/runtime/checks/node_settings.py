@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding
+from ddq.store.runtime.checks.server_settings import HAZARDS, NEEDS_RESTART
 from ddq.store.term import PRIORITY_MARK
 from ddq.store.topology import Node
 
@@ -15,6 +16,8 @@ MAX_LAG_S = 2
 
 def config_set(name: str, value: object) -> str:
     """Return the advice to change a node's setting so that it survives a restart."""
+    if name in NEEDS_RESTART:
+        return f"set `{name} {value}` in the node's configuration file, and restart the node"
     return f"CONFIG SET {name} {value}, and set it in the node's configuration file"
 
 
@@ -117,7 +120,22 @@ def of_node(
                 config_set("min-replicas-max-lag", MAX_LAG_S),
             )
         )  # fmt: skip
-    return findings
+    return findings + of_hazards(node, config, has_replicas=nodes.replicas_count > 0)
+
+
+def of_hazards(node: Node, config: Mapping[str, str], *, has_replicas: bool) -> list[Finding]:
+    """Report the values in HAZARDS. None of them stops a server or a scheduler."""
+    has_terms = config.get("masteruser", "").startswith("ddq-term-")
+    has = {None: True, "replicas": has_replicas, "terms": has_terms}
+    return [
+        Finding(
+            str(node), f"{each.name} is {config[each.name]}", each.why,
+            "; ".join(filter(None, [config_set(each.name, each.safe), each.repair])),
+            advisory=each.response == "warn", risk=each.response != "warn",
+        )
+        for each in HAZARDS
+        if has[each.needs] and each.is_in(config)
+    ]  # fmt: skip
 
 
 def of_priorities(priorities: Mapping[Node, str]) -> list[Finding]:

@@ -9,27 +9,12 @@ from typing import TypeVar
 
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.store.runtime.checks.server_settings import QUERIED
 from ddq.store.topology import Node, Topology, importing_slots, info_fields
 from ddq.store.topology.master import ask_role
 from ddq.store.topology.query_connection import QueryConnection
 
 T = TypeVar("T")
-
-_ASKED = (
-    "appendonly",
-    "appendfsync",
-    "maxmemory-policy",
-    "min-replicas-to-write",
-    "min-replicas-max-lag",
-    "repl-diskless-sync-delay",
-    "replica-priority",
-    "replica-announce-ip",
-    "replica-announce-port",
-    "bind-source-addr",
-    "cluster-node-timeout",
-    "cluster-allow-replica-migration",
-    "cluster-replica-no-failover",
-)
 
 
 async def query_each(asks: Iterable[Awaitable[T]]) -> list[T | StoreUnreachable]:
@@ -70,8 +55,8 @@ async def query(topology: Topology, node: Node, command: Command, deadline_s: fl
 
 async def read_config(topology: Topology, node: Node, deadline_s: float) -> dict[str, str]:
     """Return the settings that a node shows through CONFIG or, failing that, INFO."""
-    reply = await query(topology, node, ("CONFIG", "GET", *_ASKED), deadline_s)
-    words = [word.decode() for word in reply] if isinstance(reply, list) else []
+    reply = await query(topology, node, ("CONFIG", "GET", *QUERIED), deadline_s)
+    words = [word.decode(errors="replace") for word in reply] if isinstance(reply, list) else []
     config = dict(zip(words[::2], words[1::2], strict=True))
     if not {"appendonly", "maxmemory-policy"} <= config.keys():
         info = info_fields(await query(topology, node, ("INFO",), deadline_s))
