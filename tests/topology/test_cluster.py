@@ -552,3 +552,21 @@ async def test_a_master_that_is_reported_during_a_refresh_is_probed_before_it_is
     found, failed = await asyncio.gather(scene.find(LOW), other, return_exceptions=True)
     assert found == scene.low.node
     assert isinstance(failed, StoreUnreachable)
+
+
+async def test_a_forgotten_node_of_the_url_is_left_alone_until_it_is_listed(scene: Scene) -> None:
+    async def is_contacted() -> bool:
+        for _ in range(3):
+            scene.replica.commands.clear()
+            scene.topology.suspect(scene.low.node, "lost")
+            await scene.find(LOW)
+        return bool(scene.replica.commands)
+
+    await scene.topology.close()
+    scene.open(f"cluster://{hosts(scene.nodes)}")
+    scene.replica.error = ReplyError("ERR a stranger")
+    assert await is_contacted()
+    scene.map.ranges[0] = (0, HALF - 1, scene.low.node, ())
+    assert not await is_contacted()
+    scene.share(scene.low, scene.high)
+    assert await is_contacted()

@@ -141,6 +141,26 @@ async def test_one_that_is_known_by_no_sentinel_any_more_is_asked_no_more(scene:
     assert len(await scene.topology.sentinel_settings(asyncio.get_running_loop().time() + 20)) == 2
 
 
+async def test_a_replaced_sentinel_of_the_url_is_left_alone_until_it_is_listed(scene, monkeypatch):
+    monkeypatch.setattr(refresh, "GRACE_S", 60.0)
+    old, *kept = scene.sentinels
+
+    async def is_contacted(group):
+        for each in group:
+            each.others = [other.node for other in group if other is not each]
+        for _ in range(4):
+            old.commands.clear()
+            await scene.topology.sentinel_settings(asyncio.get_running_loop().time() + 20)
+        return bool(old.commands)
+
+    async with running(new := FakeSentinel()):
+        old.error = ReplyError("ERR a stranger")
+        assert await is_contacted([old, *kept, new])
+        assert await is_contacted(kept)
+        assert not await is_contacted([*kept, new])
+        assert await is_contacted([old, *kept, new])
+
+
 async def test_one_that_hangs_does_not_block_the_others(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:

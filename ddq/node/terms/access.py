@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
-import mmap
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from ddq.node.config import Directives, Login
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, checked
+from ddq.node.terms.memory import Memory
 from ddq.node.terms.state import PREFIX
 from ddq.node.tls import Tls
 from ddq.store.connection import Command
@@ -44,7 +42,6 @@ GUARD_COMMANDS: tuple[Command, ...] = (
 """An example of each command that a guard needs on the data nodes."""
 LOGIN_ADVICE = "give --guard-username and DDQ_NODE_GUARD_PASSWORD of a user with `~ddq:* +@all`"
 _REJECTED = ("invalid username-password", "Authentication required")
-_LEARNED_MAX_BYTES = 65_536
 
 
 class RejectedError(LinkError):
@@ -59,6 +56,7 @@ class Access:
 
     Attributes:
         client_name: the name of the links in CLIENT LIST.
+        roster_memory: the Roster of this node's guards.
         routes: maps a node's announced address to the address that is used instead.
         source_ip: the local address of the links, which is that of the server's own connections.
     """
@@ -78,21 +76,20 @@ class Access:
         self._shares_password = sentinels.password in {*self._passwords, None}
         self._sentinel_context: ssl.SSLContext | None = None
         self._accepted: dict[str, Login] = {}
-        # Forked processes share this memory. CONFIG SET leaves a new password in no file.
-        self._learned = mmap.mmap(-1, _LEARNED_MAX_BYTES)
+        # CONFIG SET leaves a new password in no file.
+        self._learned = Memory()
+        self.roster_memory = Memory()
 
     def learn(self, passwords: Iterable[str | None]) -> None:
         """Also try these passwords, which are in the settings of a running node."""
         for password in passwords:
             if password and password not in self._passwords and not password.startswith(PREFIX):
                 self._passwords.insert(0, password)
-                line = f"{json.dumps(self._passwords)}\n".encode()[:_LEARNED_MAX_BYTES]
-                self._learned[: len(line)] = line
+                self._learned.write(self._passwords)
 
     def recall(self) -> None:
         """Also try the passwords that this node's earlier guards have learned."""
-        with contextlib.suppress(ValueError):
-            self._passwords = json.loads(self._learned[: self._learned.find(b"\n", 0) + 1])
+        self._passwords = self._learned.read() or self._passwords
 
     async def to_node(self, address: str) -> Link:
         """Return a link with administrative rights, or raise LinkError."""

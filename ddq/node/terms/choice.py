@@ -9,7 +9,17 @@ from dataclasses import dataclass, replace
 from ddq.config import MS_PER_SECOND
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 
+_DOWN = frozenset({"s_down", "disconnected"})
 _PROMOTING = ("select_slave", "send_slaveof_noone", "wait_promotion")
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A Sentinel, as another Sentinel lists it."""
+
+    address: str
+    run_id: str
+    is_up: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +34,8 @@ class Choice:
         sentinel: the address of a Sentinel that names that node; an idle Sentinel if possible.
         is_idle: whether that Sentinel runs no failover.
         rivals: the other nodes that Sentinels name in the same epoch.
+        run_id, peers: that Sentinel's id and the other Sentinels; empty if it does not show them.
+        replicas: the replicas that it knows, including those that are down.
     """
 
     named: str | None = None
@@ -34,16 +46,28 @@ class Choice:
     sentinel: str = ""
     is_idle: bool = True
     rivals: frozenset[str | None] = frozenset()
+    run_id: str = ""
+    peers: tuple[Peer, ...] = ()
+    replicas: frozenset[str] = frozenset()
 
 
 async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
     """Return one Sentinel's report, or raise LinkError."""
-    address, reply = await link.send(
+    address, reply, *identities = await link.send(
         ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", master_name),
         ("SENTINEL", "MASTER", master_name),
+        ("SENTINEL", "MYID"),
+        ("SENTINEL", "SENTINELS", master_name),
+        ("SENTINEL", "REPLICAS", master_name),
         timeout_s=QUERY_TIMEOUT_S,
     )
     state = as_pairs(*checked([reply]))
+    run_id, others, replicas = "", [], []
+    # The guard's user may lack the permission for the last three queries.
+    match identities:
+        case [bytes(own), list(sentinels), list(nodes)]:
+            run_id = own.decode()
+            others, replicas = list(map(as_pairs, sentinels)), list(map(as_pairs, nodes))
     # Only the first reply has the new master while a failover waits for the other replicas.
     has_address = isinstance(address, list)
     return Choice(
@@ -53,6 +77,16 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
         is_promoting=state.get("failover-state") in _PROMOTING,
         sentinel=sentinel,
         is_idle="failover-state" not in state,
+        run_id=run_id,
+        peers=tuple(
+            Peer(
+                f"{each['ip']}:{each['port']}",
+                each["runid"],
+                _DOWN.isdisjoint(each["flags"].split(",")),
+            )
+            for each in others
+        ),
+        replicas=frozenset(f"{each['ip']}:{each['port']}" for each in replicas),
     )
 
 

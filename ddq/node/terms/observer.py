@@ -14,6 +14,7 @@ from ddq.node.terms.choice import Choice, combine, read_choice
 from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.membership import NODES_MIN_COUNT, Group, group_of
 from ddq.node.terms.poller import Poller
+from ddq.node.terms.roster import Roster
 from ddq.node.terms.state import NodeState, read_state
 
 _GUARD = re.compile(rb" name=(ddq-guard/\S+)")
@@ -53,32 +54,44 @@ class Observer:
         self.sentinels = Poller(
             access.to_sentinel, partial(read_choice, access.sentinels.master_name)
         )
-        self._members: Collection[str] = ()
+        self._roster = Roster(
+            (f"{host}:{port}" for host, port in access.sentinels.addresses),
+            getattr(access, "roster_memory", None) if own else None,
+        )
 
     async def observe(self) -> tuple[Group, Choice]:
         """Return the state of the data nodes, and the Sentinels' choice."""
-        sentinels = [f"{host}:{port}" for host, port in self.access.sentinels.addresses]
+        roster = self._roster
         # The --peers of a member may list a replaced host, whose address has another use by now.
-        asked = {*self._members, *(() if self.own in self._members else self.peers)}
-        states, reports = await asyncio.gather(
-            self.nodes.poll(asked), self.sentinels.poll(sentinels)
+        asked = {*roster.members, *(() if self.own in roster.members else self.peers)}
+        states, responses = await asyncio.gather(
+            self._poll(asked), self.sentinels.poll(roster.sentinels)
         )
-        choice = combine(reports.values(), len(sentinels))
+        reports = roster.hear_sentinels(responses)
+        choice = combine(reports, roster.sentinels_count)
         if choice.named and len(asked) <= 1:
-            states = await self.nodes.poll(asked := {*asked, choice.named})
+            states = await self._poll(asked := {*asked, choice.named})
             replicas = [at for node in states.values() for at in node.replicas]
             if not self.peers:
-                states = await self.nodes.poll(asked := {*asked, *replicas})
+                states = await self._poll(asked := {*asked, *replicas})
         while True:
             group = group_of(states.values(), self.peers or asked, self.own)
             if states:
-                self._members = self._to_query(group.stamp.members)
-            if asked >= set(self._members):
+                roster.members = set(self._to_query(group.stamp.members))
+            if asked >= roster.members:
                 break
-            states = await self.nodes.poll(asked := {*asked, *self._members})
+            states = await self._poll(asked := {*asked, *roster.members})
         for node in group.nodes.values():
             self.access.learn([node.config["masterauth"], node.config["requirepass"]])
+        if group.has_terms:
+            roster.nodes.retired.clear()
+        elif self.own:
+            roster.hear_nodes({self.own, *states}, reports)
+        roster.save()
         return group, choice
+
+    async def _poll(self, nodes: set[str]) -> dict[str, NodeState]:
+        return await self.nodes.poll(nodes - self._roster.nodes.retired)
 
     def _to_query(self, members: Collection[str]) -> Collection[str]:
         # A store at entirely new addresses may be a copy, and must leave its original alone.

@@ -31,6 +31,7 @@ from ddq.store.topology.cluster_report import ClusterReport, Link, ask_links, as
 from ddq.store.topology.master import MasterConnection, ask_role
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import GAP_S, SharedRefresh, ask_all
+from ddq.store.topology.retirement import Retirements
 from ddq.store.topology.single import replicas_by_role
 from ddq.store.topology.url import StoreUrl
 
@@ -77,6 +78,7 @@ class ClusterTopology:
         """Masters that have gained slots through MOVED replies since the last refresh."""
         self._others: tuple[Node, ...] = ()
         """The nodes that the Cluster has reported. They are queried along with the URL's nodes."""
+        self._retirements = Retirements()
         self._said = ""
         self._suspects: dict[Node, _Suspicion] = {}
         self._hints_node: Node | None = None
@@ -196,6 +198,13 @@ class ClusterTopology:
             )
         self._said = str(answers)
         self._adopt(view)
+        # Only some nodes were queried, so any other address that is in use counts as responding.
+        in_use = self._retirements.announced - self._retirements.retired
+        self._retirements.update(
+            set(map(str, view.nodes)),
+            in_use - set(map(str, answers.failures)),
+            is_complete=view.ok and len(view.nodes) >= view.known_count,
+        )
 
     def _adopt(self, view: ClusterReport) -> None:
         slots: list[Node | None] = [None] * REDIS_CLUSTER_HASH_SLOTS
@@ -226,7 +235,9 @@ class ClusterTopology:
 
     def _asked(self) -> list[Node]:
         """Return the nodes to query. The selection rotates, so dead nodes cannot hide the rest."""
-        known = list(dict.fromkeys((*sorted(self._epochs), *self._url.seeds, *self._others)))
+        seeds = (at for at in self._url.seeds if str(at) not in self._retirements.retired)
+        known = list(dict.fromkeys((*sorted(self._epochs), *seeds, *self._others)))
+        known = known or list(self._url.seeds)
         turn = next(self._turn)
         # Shift by one after each cycle, so that any two neighbours are eventually queried together.
         start = (turn * ASKED_COUNT + turn // len(known)) % len(known)

@@ -34,12 +34,14 @@ class ClusterReport:
         ranges: the slot ranges that have a master.
         mastery_epochs: maps each master to the epoch of the failover or migration that gave it its
             slots.
+        known_count: the number of nodes that it knows, including those that are down.
     """
 
     ok: bool
     epoch: int
     ranges: tuple[Range, ...]
     mastery_epochs: dict[Node, int]
+    known_count: int = 0
 
     @property
     def slots_count(self) -> int:
@@ -89,6 +91,7 @@ async def ask_node(connection: Connection, asked: Node) -> ClusterReport:
             epoch=int(fields["cluster_current_epoch"]),
             ranges=tuple(_ranges(slots, asked)),
             mastery_epochs=masters,
+            known_count=len(epochs),
         )
     except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error

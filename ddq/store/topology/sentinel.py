@@ -32,6 +32,7 @@ from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
 from ddq.store.topology.node import Node
 from ddq.store.topology.query_connection import QueryConnection
 from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
+from ddq.store.topology.retirement import Retirements, is_whole
 from ddq.store.topology.sentinel_events import RESUBSCRIBE_INTERVAL_S as RESUBSCRIBE_INTERVAL_S  # noqa: PLC0414 - re-exported
 from ddq.store.topology.sentinel_events import SentinelEvents
 from ddq.store.topology.sentinel_report import SentinelReport, ask_sentinel, ask_tilt
@@ -77,6 +78,7 @@ class SentinelTopology:
             node: self._connect_sentinel(node)
             for node in dict.fromkeys(map(url.address_map.reach, url.seeds))
         }
+        self._retirements = Retirements()
         self.terms = Terms(self._connect)
         self.has_terms = False
         """Whether the store had terms when its master was last found."""
@@ -354,7 +356,13 @@ class SentinelTopology:
                 others = [
                     self._url.address_map.reach(node) for view in views for node in view.others
                 ]
-                if len(_by_run_id(answers)) == 1:
+                count = len(_by_run_id(answers))
+                self._retirements.update(
+                    set(map(str, others)),
+                    set(map(str, answers.given)),
+                    is_complete=is_whole(count, [len(view.others) + 1 for view in views]),
+                )
+                if count == 1:
                     # A Sentinel lists only its peers, so keep the single Sentinel that responded.
                     others += answers.given
                 await self._know_sentinels(others)
@@ -369,8 +377,9 @@ class SentinelTopology:
         return lambda: ask_sentinel(connection, sentinel, self._name)
 
     async def _know_sentinels(self, others: Iterable[Node]) -> None:
-        """Keep connections to exactly the URL's Sentinels and ``others`` (mapped addresses)."""
-        known = dict.fromkeys((*map(self._url.address_map.reach, self._url.seeds), *others))
+        """Keep connections to ``others`` (mapped addresses) and the URL's unretired Sentinels."""
+        nodes = (*map(self._url.address_map.reach, self._url.seeds), *others)
+        known = dict.fromkeys(at for at in nodes if str(at) not in self._retirements.retired)
         for node in self._sentinels.keys() - known.keys():
             await self._sentinels.pop(node).close()
         for node in known.keys() - self._sentinels.keys():

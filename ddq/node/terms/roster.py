@@ -1,0 +1,82 @@
+"""Follows the store's hosts as they are replaced, so that a retired address gets no password."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Mapping
+
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.link import split_address
+from ddq.node.terms.memory import Memory
+from ddq.store.topology.node import Node
+from ddq.store.topology.retirement import Retirements, is_whole
+
+_log = logging.getLogger(__name__)
+
+
+class Roster:
+    """The addresses that an observer queries.
+
+    Args:
+        memory: keeps the roster for a restarted guard, whose flags may list retired hosts.
+
+    Attributes:
+        sentinels_count: the size of the Sentinels' group, including those that are down.
+        members: the data nodes of the last stamp that was read.
+        nodes: the retirements of data nodes, while the store has no terms.
+    """
+
+    def __init__(self, sentinels: Iterable[str], memory: Memory | None = None) -> None:
+        self._known, self._candidates = set(sentinels), set[str]()
+        self._retirements, self._memory = Retirements(), memory
+        self.sentinels_count = len(self._known)
+        self.members, self.nodes = set[str](), Retirements()
+        if memory and (saved := memory.read()):
+            self.sentinels_count, *lists = saved
+            self._known, self.members, *rest = (set(each) for each in lists)
+            self._retirements, self.nodes = Retirements(*rest[:2]), Retirements(*rest[2:])
+
+    def save(self) -> None:
+        """Write the roster to its memory, if it has any."""
+        if self._memory:
+            rest = [s for r in (self._retirements, self.nodes) for s in (r.announced, r.retired)]
+            self._memory.write([self.sentinels_count, self._known, self.members, *rest])
+
+    @property
+    def sentinels(self) -> set[str]:
+        """Return the addresses of the Sentinels to query."""
+        return (self._known | self._candidates) - self._retirements.retired
+
+    def hear_sentinels(self, reports: Mapping[str, Choice]) -> list[Choice]:
+        """Take in the report from each address, and return one report for each Sentinel."""
+        by_id = {report.run_id or at: report for at, report in reports.items()}
+        peers = [peer for report in reports.values() for peer in report.peers]
+        listed = {peer.address for peer in peers}
+        self._known |= reports.keys()
+        self._candidates = {p.address for p in peers if p.is_up and p.run_id not in by_id}
+        is_complete = is_whole(len(by_id), [len(each.peers) + 1 for each in by_id.values()])
+        self.sentinels_count = len(by_id) if is_complete else max(self.sentinels_count, len(by_id))
+        if is_complete and listed == reports.keys():
+            # No address is translated, so a silent IP address was retired before this start.
+            self._retirements.announced |= {a for a in self._known if Node(*split_address(a)).is_ip}
+        before = self.sentinels
+        self._retirements.update(listed, set(reports), is_complete=is_complete)
+        self._report(before - self.sentinels, "--sentinels")
+        return list(by_id.values())
+
+    def hear_nodes(self, responding: set[str], reports: Collection[Choice]) -> None:
+        """Take in the data nodes of a store without terms, which only the Sentinels list."""
+        lists = [{report.named or "", *report.replicas} for report in reports]
+        listed, before = set[str]().union(*lists), set(self.nodes.retired)
+        is_complete = is_whole(len(listed), [len(each) for each in lists])
+        self.nodes.update(listed, responding, is_complete=is_complete)
+        self._report(self.nodes.retired - before, "--peers")
+
+    def _report(self, retired: set[str], flag: str) -> None:
+        # Only a guard has a memory. A command shows the silent address in its own output.
+        for address in sorted(retired) if self._memory else ():
+            _log.info(
+                "the guard stops contacting %(address)s until the store lists it again; if that "
+                "host is gone for good, remove it from %(flag)s",
+                {"address": address, "flag": flag},
+            )
