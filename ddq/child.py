@@ -22,13 +22,15 @@ os.execv(sys.argv[2], sys.argv[2:])
 """
 
 
-def launched(command: Sequence[str]) -> list[str]:
+def launched(command: Sequence[str], *, private: bool = False) -> list[str]:
     """The command line that starts ``command`` as a child of this process, in its own session.
 
     Args:
         command: the path of a program, and its arguments.
+        private: whether only this user may use the files that the program creates.
     """
-    return [sys.executable, "-I", "-S", "-c", _LAUNCHER, str(os.getpid()), *command]
+    script = f"import os; os.umask(0o077){_LAUNCHER}" if private else _LAUNCHER
+    return [sys.executable, "-I", "-S", "-c", script, str(os.getpid()), *command]
 
 
 def reap_orphans(own: Collection[int]) -> None:

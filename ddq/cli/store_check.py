@@ -24,18 +24,20 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
 
     async def run() -> bool:
         from ddq.store.runtime.checks import Finding  # noqa: PLC0415 - loaded when used
-        from ddq.store.runtime.checks.passwords import examine_passwords  # noqa: PLC0415
+        from ddq.store.runtime.checks.passwords import (  # noqa: PLC0415
+            examine_files,
+            examine_passwords,
+        )
         from ddq.store.runtime.checks.topics import examine_topics  # noqa: PLC0415
         from ddq.store.runtime.lifecycle import check_options, examine_store  # noqa: PLC0415
 
         async with opened_store(store, settings) as (opened, _):
             examination = await examine_store(opened)
             topics = await examine_topics(opened.router.topology, opened.router.nodes, settings)
-            unprotected = await examine_passwords(
-                check_options(settings, store),
-                opened.router.topology,
-                settings.store_timeout_ms / MS_PER_SECOND,
-            )
+            url, topology = check_options(settings, store), opened.router.topology
+            timeout_s = settings.store_timeout_ms / MS_PER_SECOND
+            unprotected = await examine_passwords(url, topology, timeout_s)
+            unprotected += await examine_files(topology, timeout_s)
         findings = [*examination.findings, *examination.risks, *topics]
         for reason in examination.masters_away:
             remedy = "bring it back, and check again"

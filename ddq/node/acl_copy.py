@@ -38,7 +38,9 @@ class AclCopy:
         users = self._original.read_bytes()
         self._remove()
         self._folder.mkdir(mode=0o700)
-        (self._folder / self._original.name).write_bytes(b"%s\n%s\n" % (users, user_line.encode()))
+        copy = self._folder / self._original.name
+        copy.touch(0o600)
+        copy.write_bytes(b"%s\n%s\n" % (users, user_line.encode()))
 
     def link_to_original(self) -> None:
         """Replace the copy with a symlink. Call this after the server has read the copy."""

@@ -89,9 +89,10 @@ def write_config(
         lines.append(f"replicaof {ip} {master_port}")
     path = data / NAME
     fresh = data / f".{NAME}.new"
+    # The file may contain a password. A later chmod would not stop a reader who has opened it.
+    fresh.unlink(missing_ok=True)
+    fresh.touch(0o600)
     with fresh.open("w", encoding="utf-8") as file:
-        # The file may contain a password.
-        fresh.chmod(0o600)
         file.write("\n".join([*lines, *extra_lines, ""]))
         file.flush()
         os.fsync(file.fileno())
@@ -187,6 +188,11 @@ class Directives:
         return list(dict.fromkeys([replication, (None, self.default_password)]))
 
     @property
+    def included(self) -> list[Path]:
+        """Return the included files, at any depth."""
+        return [path for words in self.every("include") if words for path in _matching(words[0])]
+
+    @property
     def renamed(self) -> dict[str, str]:
         """Return the new name of each renamed command, which is empty for a disabled command."""
         return {words[0].upper(): words[-1] for words in self.every("rename-command") if words}
@@ -214,13 +220,17 @@ def _parse(text: str, depth: int) -> Iterator[list[str]]:
         if words[1:] and words[0].lower() == "include" and depth:
             for included in _included(words[1]):
                 yield from _parse(included, depth - 1)
-        elif words:
+        if words:
             yield words
 
 
+def _matching(pattern: str) -> Iterator[Path]:
+    return map(Path, sorted(glob.glob(pattern)))  # noqa: PTH207 - the pattern may be absolute
+
+
 def _included(pattern: str) -> Iterator[str]:
-    for name in sorted(glob.glob(pattern)):  # noqa: PTH207 - the pattern may be absolute
-        yield Path(name).read_text(encoding="utf-8", errors="replace")
+    for path in _matching(pattern):
+        yield path.read_text(encoding="utf-8", errors="replace")
 
 
 def _directive(line: str) -> str:

@@ -24,6 +24,7 @@ from ddq.node.config import (
     write_config,
 )
 from ddq.node.decision import Follow, Lead, Refuse, Wait, decide, named_master
+from ddq.node.file_modes import protect_files, warn_of_exposure
 from ddq.node.gate import Gate, listen
 from ddq.node.hidden import HiddenServer
 from ddq.node.reasons import WaitLog
@@ -129,7 +130,7 @@ def become_server(options: NodeOptions, role: Follow | Lead) -> NoReturn:
     """
     try:
         data = options.data.absolute()
-        data.mkdir(parents=True, exist_ok=True)
+        data.mkdir(0o700, parents=True, exist_ok=True)
         # --bootstrap is not final: the gate decides again after it has seen the other nodes' data.
         final = options.force_master or not options.bootstrap
         master = role.master if isinstance(role, Follow) and role.master != options.own else None
@@ -232,6 +233,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None, master: st
     # Bind the port first, so that starting a running node again fails before it changes the data
     # folder.
     listeners = listen(settings.directives, options.port)
+    protect_files(data, settings.directives)
     repair_log(settings.directives, settings.tls, data, master)
     terms = _joining(options, settings, data, listeners)
     server = HiddenServer(settings.directives, data, tls=tls)
@@ -249,6 +251,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None, master: st
         forced=forced,
         terms=terms,
     )
+    warn_of_exposure(data, settings.directives, options.config)
     # Start without a master. The gate sets the master after it has read the position of the local
     # data, which replication would overwrite.
     write(Lead("hidden"), server.config_lines)

@@ -11,13 +11,18 @@ name: ddq-cluster
 
 # ddq node is for Sentinels. A master that returns before its loss was noticed would stay master with what
 # is left on its disk, so it waits for longer than twice cluster-node-timeout. The first start waits too.
+# The configuration has the password, so it is kept in a private folder outside the volume.
+# New task files are private too, unless other users can read the existing files.
 x-node: &node
   extends: { file: common.yaml, service: data }
   entrypoint: ["sh", "-c"]
   command:
     - |
       sleep 5
-      cat >node.conf <<END
+      find appendonlydir -type f -perm /044 2>/dev/null | grep -q . || umask 077
+      rm -f node.conf
+      private=$$(mktemp -d)
+      cat >$$private/node.conf <<END
       port 7000
       protected-mode no
       requirepass $$REDISCLI_AUTH
@@ -34,7 +39,7 @@ x-node: &node
       cluster-allow-replica-migration no
       cluster-require-full-coverage no
       END
-      exec valkey-server node.conf
+      exec valkey-server $$private/node.conf
 
 x-store: &store
   DDQ_STORE: "cluster://:${DDQ_STORE_PASSWORD}@198.18.201.11:7000,198.18.201.12:7000,198.18.201.13:7000"

@@ -30,6 +30,7 @@ x-sentinel: &sentinel
   entrypoint: ["sh", "-c"]
   command:
     - |
+      umask 077
       [ -e sentinel.conf ] || down_after=$$(for n in 21 22 23; do
         timeout 1 valkey-cli -h 198.18.200.$$n -p 26379 sentinel master mymaster 2>/dev/null &
       done | sed -n '/^down-after-milliseconds/{n;p;q}')

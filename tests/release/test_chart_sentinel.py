@@ -40,7 +40,8 @@ def start(tmp_path):
             "DDQ_NODE_SENTINELS": "10.0.1.1:26379,10.0.1.2:26379,10.0.1.3:26379",
             "REDISCLI_AUTH": "changed",
         }
-        subprocess.run(["sh", "-c", script], env=environment, check=True)
+        subprocess.run(["sh", "-c", script], env=environment, check=True, umask=0o022)
+        assert (tmp_path / "sentinel.conf").stat().st_mode & 0o077 == 0
         return (tmp_path / "sentinel.conf").read_text().splitlines()
 
     return run

@@ -26,6 +26,7 @@ from ddq.child import launched, send_signal
 from ddq.store.runtime.append_only import AllZerosError, trim_zeros
 from ddq.store.runtime.binary import StoreStartError as StoreStartError  # noqa: PLC0414 - re-exported
 from ddq.store.runtime.binary import wheel_server
+from ddq.store.runtime.privacy import is_shared
 
 log = logging.getLogger("ddq.store.embedded")
 
@@ -102,9 +103,10 @@ class EmbeddedStore:
         try:
             self.socket_path.unlink(missing_ok=True)
             log = (self.folder / "valkey.log").open("ab")
+            command = [str(self._server), *self._options()]
             with log:
                 self._process = await asyncio.create_subprocess_exec(
-                    *launched([str(self._server), *self._options()]),
+                    *launched(command, private=not is_shared(self.folder)),
                     stdin=asyncio.subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
@@ -119,7 +121,7 @@ class EmbeddedStore:
         import fcntl  # noqa: PLC0415 - Windows has none
 
         try:
-            self.folder.mkdir(parents=True, exist_ok=True)
+            self.folder.mkdir(0o700, parents=True, exist_ok=True)
             # Two servers on one append-only file would destroy it.
             self._lock = (self.folder / "lock").open("w")
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

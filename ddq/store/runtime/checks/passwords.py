@@ -1,4 +1,4 @@
-"""Checks that the store's nodes and Sentinels reject a client without credentials.
+"""Checks that the store's nodes and Sentinels need credentials, and keep their files private.
 
 Only `ddq store check` runs this, because a store may log or alert on each rejected client.
 """
@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import redis.exceptions
 from redis.asyncio.connection import AbstractConnection
@@ -17,9 +19,10 @@ from redis.asyncio.connection import AbstractConnection
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, NotSentError, RedisConnection, ReplyLostError
 from ddq.store.runtime.checks.findings import Finding, listed
-from ddq.store.runtime.checks.queries import query_each
+from ddq.store.runtime.checks.queries import query, query_each
+from ddq.store.runtime.privacy import closing_advice, exposes_password, exposes_tasks
 from ddq.store.schema.keys import TOPICS
-from ddq.store.topology import Node, StoreUrl, Topology
+from ddq.store.topology import Node, StoreUrl, Topology, info_fields
 from ddq.store.topology.url import Access
 
 _REMEDY = (
@@ -57,6 +60,37 @@ async def examine_passwords(url: StoreUrl, topology: Topology, timeout_s: float)
         )
         if found
     ]
+
+
+async def examine_files(topology: Topology, timeout_s: float) -> list[Finding]:
+    """Warn about the data nodes' files that are on this host, and that every user can read."""
+    nodes = await _data_nodes(topology, timeout_s)
+    deadline_s = asyncio.get_running_loop().time() + timeout_s
+    results = await query_each(_exposed(topology, node, deadline_s) for node in nodes)
+    exposed = {pair for each in results if isinstance(each, dict) for pair in each.items()}
+    return [
+        Finding(
+            str(path), "other users of this host can read it", f"it holds {secret}",
+            closing_advice(path), advisory=True,
+        )
+        for path, secret in sorted(exposed)
+    ]  # fmt: skip
+
+
+async def _exposed(topology: Topology, node: Node, deadline_s: float) -> dict[Path, str]:
+    command = ("CONFIG", "GET", "dir", "appenddirname", "aclfile")
+    reply = await query(topology, node, command, deadline_s)
+    words = list(map(os.fsdecode, reply)) if isinstance(reply, list) else []
+    config = dict(zip(words[::2], words[1::2], strict=True))
+    if not config.get("dir"):
+        return {}
+    data = Path(config["dir"])
+    info = info_fields(await query(topology, node, ("INFO", "server"), deadline_s))
+    files = [data / name for name in (info.get("config_file"), config.get("aclfile")) if name]
+    exposed = dict.fromkeys(filter(exposes_password, files), "a password of the store")
+    if exposes_tasks(data, config.get("appenddirname")):
+        exposed[data] = "the tasks"
+    return exposed
 
 
 def _anonymous(access: Access) -> Access:

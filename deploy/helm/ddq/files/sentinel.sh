@@ -1,5 +1,7 @@
 # Start a Sentinel. It writes what it learns into its configuration, which is kept while the Services keep their addresses.
 set -eu
+# The configuration has the password.
+umask 077
 address=$(printenv "ADDRESS_${HOSTNAME##*-}")
 case $DDQ_NODE_SENTINELS$DDQ_NODE_PEERS in
     *[!0-9a-f.:,]*) echo "the Services of the store are not known here yet" >&2 && exit 1 ;;
