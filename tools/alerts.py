@@ -198,7 +198,7 @@ ALERTS = (
         "DdqStoreNodeMissing", "warning", 2,
         "max by (kind) (ddq_store_nodes_missing) > 0",
         "a replica is out of sync or a Sentinel is down, so one more failure can stop the queue",
-        "run `ddq store check` to find the node, then restart or replace it",
+        "run `ddq store check` to find the node; unless it is sick, restart or replace it",
         fires={
             'ddq_store_nodes_missing{kind="replica", instance="a"}': constant(1),
             'ddq_store_nodes_missing{kind="sentinel", instance="a"}': constant(0),
@@ -206,6 +206,23 @@ ALERTS = (
         # A node that is restarted is back within a minute.
         quiet={'ddq_store_nodes_missing{kind="replica"}': f"0x{SAMPLES_COUNT - 4} 1x4"},
         labels={"kind": "replica"},
+    ),
+    Alert(
+        "DdqStoreNodeSick", "warning", 2,
+        "max by (node, cause) (max_over_time(ddq_store_node_sick[1m])) > 0",
+        "a data node responds, but its disk fails or is slow, or it cannot copy its master",
+        "run `ddq store check`, which gives the remedy for this node and cause",
+        # A sick node does not respond to every query.
+        fires={
+            'ddq_store_node_sick{node="10.0.0.1:7000", cause="slow-disk"}':
+                f"1x{SAMPLES_COUNT - 3} 0 1x2",
+            'ddq_store_node_sick{node="10.0.0.1:7000", cause="no-writes"}': constant(0),
+        },
+        quiet={
+            'ddq_store_node_sick{node="10.0.0.1:7000", cause="slow-disk"}':
+                f"0x{SAMPLES_COUNT - 3} 1 0x2",
+        },
+        labels={"node": "10.0.0.1:7000", "cause": "slow-disk"},
     ),
     Alert(
         "DdqStoreWaitsForNode", "critical", 1,

@@ -248,6 +248,22 @@ class StoreConnection:
 
 
 @dataclass(frozen=True, slots=True)
+class StoreSickNode:
+    """A data node that responds, but cannot do its whole job.
+
+    Attributes:
+        cause: "no-writes", "no-promise", "slow-disk", "failing-copy" or "failed-rewrite".
+        description: what is wrong, as the rest of a sentence that begins with the address.
+        remedy: what an operator can do.
+    """
+
+    address: str
+    cause: str
+    description: str
+    remedy: str
+
+
+@dataclass(frozen=True, slots=True)
 class StoreStatus:
     """The nodes of the store, as seen by one server process.
 
@@ -256,6 +272,7 @@ class StoreStatus:
         data_nodes: the configured number of data nodes per master, including the master.
         error: why the masters could not be determined. Empty on success.
         next_page_token: the ``page_token`` for the next page of masters. Empty on the last page.
+        sick_nodes: the sick data nodes. In a Cluster, only those of this page.
     """
 
     topology: str
@@ -264,6 +281,7 @@ class StoreStatus:
     data_nodes: int
     error: str
     next_page_token: str
+    sick_nodes: tuple[StoreSickNode, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

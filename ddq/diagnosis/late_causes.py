@@ -165,6 +165,9 @@ def _store_failure(error: DdqError, store: StoreStatus | None) -> Explanation | 
             remedy = "restart or reconnect the missing replicas"
             # After a mere timeout, missing replicas are the cause only if no majority is left.
             is_certain |= connected[fewest] < store.data_nodes // 2
+        if store.sick_nodes:
+            sick = "; ".join(f"{each.address} {each.description}" for each in store.sick_nodes)
+            remedy = f"{sick}; run `ddq store check` for the remedy"
     if not is_certain:
         return None
     sentence = f"Deliveries are held up because the store is not confirming writes ({detail})"

@@ -5,7 +5,8 @@ The guards' plan and every diagnosis read a node through ``sickness_of``, so the
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
@@ -93,3 +94,37 @@ def sickness_of(info: Mapping[str, str], config: Mapping[str, str]) -> Sickness 
         if config.get(REPORT_SETTING) == sickness.report:
             return sickness
     return Sickness.FAILED_REWRITE if info.get("aof_last_bgrewrite_status") == "err" else None
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """A node's sickness, with the cause and the remedy that fit this node; see Sickness."""
+
+    sickness: Sickness
+    cause: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.cause}; {self.remedy}"
+
+
+def diagnose(
+    sickness: Sickness, info: Mapping[str, str], others: Collection[Mapping[str, str]]
+) -> Diagnosis:
+    """Explain a sickness, given the INFO of the sick node and of the store's other nodes."""
+    cause, remedy = sickness.cause, sickness.remedy
+    masters = [each for each in others if each.get("role") == "master"]
+    versions = {_version(each) for each in masters or others} - {_version(info)}
+    if sickness is Sickness.FAILING_COPY and versions:
+        theirs = " and ".join(sorted(versions))
+        cause += f", and the server versions differ ({_version(info)} here, {theirs} there)"
+        remedy = (
+            "an older server may be unable to read a newer server's data, so follow the runbook "
+            f'"Upgrade the store\'s server"; otherwise {remedy}'
+        )
+    return Diagnosis(sickness, cause, remedy)
+
+
+def _version(info: Mapping[str, str]) -> str:
+    valkey = info.get("valkey_version")
+    return f"Valkey {valkey}" if valkey else f"Redis {info.get('redis_version')}"

@@ -209,6 +209,12 @@ class Metrics:
         "1 for a missing data node without which no new term can start; checked every 5 s",
         "all", ("node",), several="max",
     )  # fmt: skip
+    node_sick: Gauge = metric(
+        "ddq_store_node_sick",
+        "1 for a data node that responds but is sick, by cause: no-writes, no-promise, slow-disk, "
+        "failing-copy or failed-rewrite; checked every 5 s",
+        "all", ("node", "cause"), several="max",
+    )  # fmt: skip
 
     shards: Gauge = metric(
         "ddq_scheduler_shards",

@@ -1361,6 +1361,7 @@ class GetStoreStatusResponse(_message.Message):
     DATA_NODES_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    SICK_NODES_FIELD_NUMBER: _builtins.int
     topology: _builtins.str
     """How the store is deployed: "single", "sentinel" or "cluster"."""
     data_nodes: _builtins.int
@@ -1379,6 +1380,12 @@ class GetStoreStatusResponse(_message.Message):
         durability.
         """
 
+    @_builtins.property
+    def sick_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoreSickNode]:
+        """The sick data nodes, also in a store without a master. In a Cluster, those
+        among this page's masters and their replicas.
+        """
+
     def __init__(
         self,
         *,
@@ -1388,10 +1395,11 @@ class GetStoreStatusResponse(_message.Message):
         data_nodes: _builtins.int = ...,
         error: _builtins.str = ...,
         next_page_token: _builtins.str = ...,
+        sick_nodes: _abc.Iterable[Global___StoreSickNode] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "data_nodes", b"data_nodes", "error", b"error", "masters", b"masters", "next_page_token", b"next_page_token", "topology", b"topology"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "data_nodes", b"data_nodes", "error", b"error", "masters", b"masters", "next_page_token", b"next_page_token", "sick_nodes", b"sick_nodes", "topology", b"topology"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1496,3 +1504,38 @@ class StoreConnection(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StoreConnection: _TypeAlias = StoreConnection  # noqa: Y015
+
+@_typing.final
+class StoreSickNode(_message.Message):
+    """A data node that responds, but cannot do its whole job."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    cause: _builtins.str
+    """"no-writes", "no-promise", "slow-disk", "failing-copy" or "failed-rewrite".
+    Later releases may add values.
+    """
+    description: _builtins.str
+    """What is wrong, as the rest of a sentence that begins with the address."""
+    remedy: _builtins.str
+    """What an operator can do."""
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        cause: _builtins.str = ...,
+        description: _builtins.str = ...,
+        remedy: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cause", b"cause", "description", b"description", "remedy", b"remedy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoreSickNode: _TypeAlias = StoreSickNode  # noqa: Y015

@@ -305,7 +305,7 @@ tests:
         severity: warning
       exp_annotations:
         summary: A replica is out of sync or a Sentinel is down, so one more failure can stop the queue.
-        action: Run `ddq store check` to find the node, then restart or replace it.
+        action: Run `ddq store check` to find the node; unless it is sick, restart or replace it.
         runbook: docs/OPERATIONS.md#what-to-alert-on
 - name: DdqStoreNodeMissing does not fire
   interval: 15s
@@ -315,6 +315,34 @@ tests:
   alert_rule_test:
   - eval_time: 15m
     alertname: DdqStoreNodeMissing
+    exp_alerts: []
+- name: DdqStoreNodeSick fires
+  interval: 15s
+  input_series:
+  - series: ddq_store_node_sick{node="10.0.0.1:7000", cause="slow-disk"}
+    values: 1x57 0 1x2
+  - series: ddq_store_node_sick{node="10.0.0.1:7000", cause="no-writes"}
+    values: '0x60'
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqStoreNodeSick
+    exp_alerts:
+    - exp_labels:
+        node: 10.0.0.1:7000
+        cause: slow-disk
+        severity: warning
+      exp_annotations:
+        summary: A data node responds, but its disk fails or is slow, or it cannot copy its master.
+        action: Run `ddq store check`, which gives the remedy for this node and cause.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqStoreNodeSick does not fire
+  interval: 15s
+  input_series:
+  - series: ddq_store_node_sick{node="10.0.0.1:7000", cause="slow-disk"}
+    values: 0x57 1 0x2
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqStoreNodeSick
     exp_alerts: []
 - name: DdqStoreWaitsForNode fires
   interval: 15s

@@ -115,7 +115,16 @@ groups:
       severity: warning
     annotations:
       summary: A replica is out of sync or a Sentinel is down, so one more failure can stop the queue.
-      action: Run `ddq store check` to find the node, then restart or replace it.
+      action: Run `ddq store check` to find the node; unless it is sick, restart or replace it.
+      runbook: docs/OPERATIONS.md#what-to-alert-on
+  - alert: DdqStoreNodeSick
+    expr: max by (node, cause) (max_over_time(ddq_store_node_sick[1m])) > 0
+    for: 2m
+    labels:
+      severity: warning
+    annotations:
+      summary: A data node responds, but its disk fails or is slow, or it cannot copy its master.
+      action: Run `ddq store check`, which gives the remedy for this node and cause.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreWaitsForNode
     expr: max by (node) (ddq_store_node_awaited) > 0

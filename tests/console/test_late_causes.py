@@ -18,6 +18,7 @@ from ddq.client import (
     StoreConnection,
     StoreMaster,
     StoreReplica,
+    StoreSickNode,
     StoreStatus,
     TaskCounts,
     Topic,
@@ -290,6 +291,13 @@ def test_a_failed_reading_names_the_store(error, status, words):
     found = explain(error, store=status)
     assert found.cause is Cause.STORE_NOT_CONFIRMING
     assert words in found.sentence
+
+
+def test_a_sick_node_is_not_sent_to_restart():
+    sick = StoreSickNode("r0", "no-writes", "cannot write to its disk", "free some space")
+    sentence = explain(TIMEOUT, store=replace(store(0), sick_nodes=(sick,))).sentence
+    assert "r0 cannot write to its disk" in sentence
+    assert "restart" not in sentence
 
 
 def test_the_store_is_not_blamed_without_evidence():

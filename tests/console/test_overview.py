@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 from chaos.eventually import eventually
-from ddq.client import Client, RetryPolicy, TopicSettings, WorkerList
+from ddq.client import Client, RetryPolicy, StoreSickNode, TopicSettings, WorkerList
 from ddq.console import overview
 from ddq.console.sampling import sample_topics
 from ddq.console.series import Series
@@ -172,3 +172,14 @@ async def test_memory_is_shown_against_maxmemory(server, monkeypatch, used, most
     monkeypatch.setattr(Client, "store_status", returning(replace(store(2), masters=(master,))))
     async with console(server.address) as visitor:
         assert text in words(await visitor.get("/store"))
+
+
+@pytest.mark.parametrize("masters", [store(1).masters, ()], ids=["a master", "no master"])
+async def test_a_sick_node_is_named(server, monkeypatch, masters):
+    sick = StoreSickNode("r1", "no-writes", "cannot write to its disk", "free some space")
+    status = replace(store(1), masters=masters, sick_nodes=(sick,))
+    monkeypatch.setattr(Client, "store_status", returning(status))
+    async with console(server.address) as visitor:
+        said = words(await visitor.get("/store"))
+    assert "r1 cannot write to its disk. Remedy: free some space." in said
+    assert "not connected" not in said

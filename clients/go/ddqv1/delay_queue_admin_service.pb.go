@@ -2723,6 +2723,9 @@ type GetStoreStatusResponse struct {
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	// Pass this as page_token to get the next page. Empty on the last page.
 	NextPageToken string `protobuf:"bytes,6,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The sick data nodes, also in a store without a master. In a Cluster, those
+	// among this page's masters and their replicas.
+	SickNodes     []*StoreSickNode `protobuf:"bytes,7,rep,name=sick_nodes,json=sickNodes,proto3" json:"sick_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2797,6 +2800,13 @@ func (x *GetStoreStatusResponse) GetNextPageToken() string {
 		return x.NextPageToken
 	}
 	return ""
+}
+
+func (x *GetStoreStatusResponse) GetSickNodes() []*StoreSickNode {
+	if x != nil {
+		return x.SickNodes
+	}
+	return nil
 }
 
 // A master node of the store, and its replicas.
@@ -3014,6 +3024,79 @@ func (x *StoreConnection) GetBrokenBecause() string {
 	return ""
 }
 
+// A data node that responds, but cannot do its whole job.
+type StoreSickNode struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// "no-writes", "no-promise", "slow-disk", "failing-copy" or "failed-rewrite".
+	// Later releases may add values.
+	Cause string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	// What is wrong, as the rest of a sentence that begins with the address.
+	Description string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
+	// What an operator can do.
+	Remedy        string `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreSickNode) Reset() {
+	*x = StoreSickNode{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreSickNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreSickNode) ProtoMessage() {}
+
+func (x *StoreSickNode) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreSickNode.ProtoReflect.Descriptor instead.
+func (*StoreSickNode) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *StoreSickNode) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *StoreSickNode) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *StoreSickNode) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *StoreSickNode) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 var File_ddq_v1_delay_queue_admin_service_proto protoreflect.FileDescriptor
 
 const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
@@ -3223,7 +3306,7 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\x15GetStoreStatusRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\"\xfb\x01\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"\xb1\x02\n" +
 	"\x16GetStoreStatusResponse\x12\x1a\n" +
 	"\btopology\x18\x01 \x01(\tR\btopology\x12-\n" +
 	"\amasters\x18\x02 \x03(\v2\x13.ddq.v1.StoreMasterR\amasters\x129\n" +
@@ -3231,7 +3314,9 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\n" +
 	"data_nodes\x18\x04 \x01(\rR\tdataNodes\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12&\n" +
-	"\x0fnext_page_token\x18\x06 \x01(\tR\rnextPageToken\"\xc5\x01\n" +
+	"\x0fnext_page_token\x18\x06 \x01(\tR\rnextPageToken\x124\n" +
+	"\n" +
+	"sick_nodes\x18\a \x03(\v2\x15.ddq.v1.StoreSickNodeR\tsickNodes\"\xc5\x01\n" +
 	"\vStoreMaster\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x120\n" +
 	"\breplicas\x18\x02 \x03(\v2\x14.ddq.v1.StoreReplicaR\breplicas\x12\x14\n" +
@@ -3248,7 +3333,12 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"durability\x12\x14\n" +
 	"\x05fsync\x18\x03 \x01(\bR\x05fsync\x12/\n" +
 	"\x13unconfirmed_replies\x18\x04 \x01(\rR\x12unconfirmedReplies\x12%\n" +
-	"\x0ebroken_because\x18\x05 \x01(\tR\rbrokenBecause2\xcb\t\n" +
+	"\x0ebroken_because\x18\x05 \x01(\tR\rbrokenBecause\"y\n" +
+	"\rStoreSickNode\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
+	"\x05cause\x18\x02 \x01(\tR\x05cause\x12 \n" +
+	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x16\n" +
+	"\x06remedy\x18\x04 \x01(\tR\x06remedy2\xcb\t\n" +
 	"\x16DelayQueueAdminService\x12F\n" +
 	"\vCreateTopic\x12\x1a.ddq.v1.CreateTopicRequest\x1a\x1b.ddq.v1.CreateTopicResponse\x12=\n" +
 	"\bGetTopic\x12\x17.ddq.v1.GetTopicRequest\x1a\x18.ddq.v1.GetTopicResponse\x12C\n" +
@@ -3283,7 +3373,7 @@ func file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP() []byte {
 	return file_ddq_v1_delay_queue_admin_service_proto_rawDescData
 }
 
-var file_ddq_v1_delay_queue_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_ddq_v1_delay_queue_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_ddq_v1_delay_queue_admin_service_proto_goTypes = []any{
 	(*CreateTopicRequest)(nil),       // 0: ddq.v1.CreateTopicRequest
 	(*CreateTopicResponse)(nil),      // 1: ddq.v1.CreateTopicResponse
@@ -3328,106 +3418,108 @@ var file_ddq_v1_delay_queue_admin_service_proto_goTypes = []any{
 	(*StoreMaster)(nil),              // 40: ddq.v1.StoreMaster
 	(*StoreReplica)(nil),             // 41: ddq.v1.StoreReplica
 	(*StoreConnection)(nil),          // 42: ddq.v1.StoreConnection
-	(*TopicSettings)(nil),            // 43: ddq.v1.TopicSettings
-	(*timestamppb.Timestamp)(nil),    // 44: google.protobuf.Timestamp
-	(*Topic)(nil),                    // 45: ddq.v1.Topic
-	(*fieldmaskpb.FieldMask)(nil),    // 46: google.protobuf.FieldMask
-	(TaskView)(0),                    // 47: ddq.v1.TaskView
-	(*Task)(nil),                     // 48: ddq.v1.Task
-	(*status.Status)(nil),            // 49: google.rpc.Status
-	(*Receipt)(nil),                  // 50: ddq.v1.Receipt
-	(*durationpb.Duration)(nil),      // 51: google.protobuf.Duration
-	(TaskState)(0),                   // 52: ddq.v1.TaskState
-	(Durability)(0),                  // 53: ddq.v1.Durability
+	(*StoreSickNode)(nil),            // 43: ddq.v1.StoreSickNode
+	(*TopicSettings)(nil),            // 44: ddq.v1.TopicSettings
+	(*timestamppb.Timestamp)(nil),    // 45: google.protobuf.Timestamp
+	(*Topic)(nil),                    // 46: ddq.v1.Topic
+	(*fieldmaskpb.FieldMask)(nil),    // 47: google.protobuf.FieldMask
+	(TaskView)(0),                    // 48: ddq.v1.TaskView
+	(*Task)(nil),                     // 49: ddq.v1.Task
+	(*status.Status)(nil),            // 50: google.rpc.Status
+	(*Receipt)(nil),                  // 51: ddq.v1.Receipt
+	(*durationpb.Duration)(nil),      // 52: google.protobuf.Duration
+	(TaskState)(0),                   // 53: ddq.v1.TaskState
+	(Durability)(0),                  // 54: ddq.v1.Durability
 }
 var file_ddq_v1_delay_queue_admin_service_proto_depIdxs = []int32{
-	43, // 0: ddq.v1.CreateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
-	44, // 1: ddq.v1.CreateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	45, // 2: ddq.v1.CreateTopicResponse.topic:type_name -> ddq.v1.Topic
-	45, // 3: ddq.v1.GetTopicResponse.topic:type_name -> ddq.v1.Topic
-	45, // 4: ddq.v1.ListTopicsResponse.topics:type_name -> ddq.v1.Topic
-	43, // 5: ddq.v1.UpdateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
-	46, // 6: ddq.v1.UpdateTopicRequest.update_mask:type_name -> google.protobuf.FieldMask
-	44, // 7: ddq.v1.UpdateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	45, // 8: ddq.v1.UpdateTopicResponse.topic:type_name -> ddq.v1.Topic
-	44, // 9: ddq.v1.DeleteTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	44, // 10: ddq.v1.PauseTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	45, // 11: ddq.v1.PauseTopicResponse.topic:type_name -> ddq.v1.Topic
-	44, // 12: ddq.v1.ResumeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	45, // 13: ddq.v1.ResumeTopicResponse.topic:type_name -> ddq.v1.Topic
-	44, // 14: ddq.v1.PurgeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	47, // 15: ddq.v1.ListDeadTasksRequest.view:type_name -> ddq.v1.TaskView
-	48, // 16: ddq.v1.ListDeadTasksResponse.tasks:type_name -> ddq.v1.Task
-	44, // 17: ddq.v1.RedriveDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
+	44, // 0: ddq.v1.CreateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
+	45, // 1: ddq.v1.CreateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	46, // 2: ddq.v1.CreateTopicResponse.topic:type_name -> ddq.v1.Topic
+	46, // 3: ddq.v1.GetTopicResponse.topic:type_name -> ddq.v1.Topic
+	46, // 4: ddq.v1.ListTopicsResponse.topics:type_name -> ddq.v1.Topic
+	44, // 5: ddq.v1.UpdateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
+	47, // 6: ddq.v1.UpdateTopicRequest.update_mask:type_name -> google.protobuf.FieldMask
+	45, // 7: ddq.v1.UpdateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	46, // 8: ddq.v1.UpdateTopicResponse.topic:type_name -> ddq.v1.Topic
+	45, // 9: ddq.v1.DeleteTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	45, // 10: ddq.v1.PauseTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	46, // 11: ddq.v1.PauseTopicResponse.topic:type_name -> ddq.v1.Topic
+	45, // 12: ddq.v1.ResumeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	46, // 13: ddq.v1.ResumeTopicResponse.topic:type_name -> ddq.v1.Topic
+	45, // 14: ddq.v1.PurgeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	48, // 15: ddq.v1.ListDeadTasksRequest.view:type_name -> ddq.v1.TaskView
+	49, // 16: ddq.v1.ListDeadTasksResponse.tasks:type_name -> ddq.v1.Task
+	45, // 17: ddq.v1.RedriveDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
 	20, // 18: ddq.v1.RedriveDeadTasksResponse.results:type_name -> ddq.v1.RedriveResult
-	49, // 19: ddq.v1.RedriveResult.status:type_name -> google.rpc.Status
-	44, // 20: ddq.v1.DeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
-	50, // 21: ddq.v1.DeleteDeadTaskResponse.receipt:type_name -> ddq.v1.Receipt
-	44, // 22: ddq.v1.DeleteDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
+	50, // 19: ddq.v1.RedriveResult.status:type_name -> google.rpc.Status
+	45, // 20: ddq.v1.DeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
+	51, // 21: ddq.v1.DeleteDeadTaskResponse.receipt:type_name -> ddq.v1.Receipt
+	45, // 22: ddq.v1.DeleteDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
 	25, // 23: ddq.v1.DeleteDeadTasksResponse.results:type_name -> ddq.v1.DeleteDeadResult
-	49, // 24: ddq.v1.DeleteDeadResult.status:type_name -> google.rpc.Status
+	50, // 24: ddq.v1.DeleteDeadResult.status:type_name -> google.rpc.Status
 	28, // 25: ddq.v1.GetTopicStatsResponse.counts:type_name -> ddq.v1.TaskCounts
 	30, // 26: ddq.v1.GetTopicStatsResponse.shards:type_name -> ddq.v1.ShardStats
 	29, // 27: ddq.v1.GetTopicStatsResponse.events:type_name -> ddq.v1.TaskEvents
 	28, // 28: ddq.v1.ShardStats.counts:type_name -> ddq.v1.TaskCounts
-	44, // 29: ddq.v1.ShardStats.next_due_time:type_name -> google.protobuf.Timestamp
-	44, // 30: ddq.v1.ShardStats.next_lease_expire_time:type_name -> google.protobuf.Timestamp
-	51, // 31: ddq.v1.ShardStats.oldest_ready_age:type_name -> google.protobuf.Duration
-	50, // 32: ddq.v1.ShardStats.receipt:type_name -> ddq.v1.Receipt
-	44, // 33: ddq.v1.ShardStats.leader_expire_time:type_name -> google.protobuf.Timestamp
+	45, // 29: ddq.v1.ShardStats.next_due_time:type_name -> google.protobuf.Timestamp
+	45, // 30: ddq.v1.ShardStats.next_lease_expire_time:type_name -> google.protobuf.Timestamp
+	52, // 31: ddq.v1.ShardStats.oldest_ready_age:type_name -> google.protobuf.Duration
+	51, // 32: ddq.v1.ShardStats.receipt:type_name -> ddq.v1.Receipt
+	45, // 33: ddq.v1.ShardStats.leader_expire_time:type_name -> google.protobuf.Timestamp
 	29, // 34: ddq.v1.ShardStats.events:type_name -> ddq.v1.TaskEvents
 	33, // 35: ddq.v1.ListTransitionsResponse.transitions:type_name -> ddq.v1.Transition
-	44, // 36: ddq.v1.ListTransitionsResponse.searched_until:type_name -> google.protobuf.Timestamp
-	52, // 37: ddq.v1.Transition.from_state:type_name -> ddq.v1.TaskState
-	52, // 38: ddq.v1.Transition.to_state:type_name -> ddq.v1.TaskState
-	44, // 39: ddq.v1.Transition.time:type_name -> google.protobuf.Timestamp
-	44, // 40: ddq.v1.Transition.due_time:type_name -> google.protobuf.Timestamp
+	45, // 36: ddq.v1.ListTransitionsResponse.searched_until:type_name -> google.protobuf.Timestamp
+	53, // 37: ddq.v1.Transition.from_state:type_name -> ddq.v1.TaskState
+	53, // 38: ddq.v1.Transition.to_state:type_name -> ddq.v1.TaskState
+	45, // 39: ddq.v1.Transition.time:type_name -> google.protobuf.Timestamp
+	45, // 40: ddq.v1.Transition.due_time:type_name -> google.protobuf.Timestamp
 	36, // 41: ddq.v1.ListWorkersResponse.workers:type_name -> ddq.v1.WorkerInfo
-	44, // 42: ddq.v1.ListWorkersResponse.list_time:type_name -> google.protobuf.Timestamp
-	44, // 43: ddq.v1.WorkerInfo.last_seen_time:type_name -> google.protobuf.Timestamp
+	45, // 42: ddq.v1.ListWorkersResponse.list_time:type_name -> google.protobuf.Timestamp
+	45, // 43: ddq.v1.WorkerInfo.last_seen_time:type_name -> google.protobuf.Timestamp
 	37, // 44: ddq.v1.WorkerInfo.tasks:type_name -> ddq.v1.HeldTask
-	44, // 45: ddq.v1.HeldTask.since_time:type_name -> google.protobuf.Timestamp
+	45, // 45: ddq.v1.HeldTask.since_time:type_name -> google.protobuf.Timestamp
 	40, // 46: ddq.v1.GetStoreStatusResponse.masters:type_name -> ddq.v1.StoreMaster
 	42, // 47: ddq.v1.GetStoreStatusResponse.connections:type_name -> ddq.v1.StoreConnection
-	41, // 48: ddq.v1.StoreMaster.replicas:type_name -> ddq.v1.StoreReplica
-	53, // 49: ddq.v1.StoreConnection.durability:type_name -> ddq.v1.Durability
-	0,  // 50: ddq.v1.DelayQueueAdminService.CreateTopic:input_type -> ddq.v1.CreateTopicRequest
-	2,  // 51: ddq.v1.DelayQueueAdminService.GetTopic:input_type -> ddq.v1.GetTopicRequest
-	4,  // 52: ddq.v1.DelayQueueAdminService.ListTopics:input_type -> ddq.v1.ListTopicsRequest
-	6,  // 53: ddq.v1.DelayQueueAdminService.UpdateTopic:input_type -> ddq.v1.UpdateTopicRequest
-	8,  // 54: ddq.v1.DelayQueueAdminService.DeleteTopic:input_type -> ddq.v1.DeleteTopicRequest
-	10, // 55: ddq.v1.DelayQueueAdminService.PauseTopic:input_type -> ddq.v1.PauseTopicRequest
-	12, // 56: ddq.v1.DelayQueueAdminService.ResumeTopic:input_type -> ddq.v1.ResumeTopicRequest
-	14, // 57: ddq.v1.DelayQueueAdminService.PurgeTopic:input_type -> ddq.v1.PurgeTopicRequest
-	16, // 58: ddq.v1.DelayQueueAdminService.ListDeadTasks:input_type -> ddq.v1.ListDeadTasksRequest
-	18, // 59: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:input_type -> ddq.v1.RedriveDeadTasksRequest
-	21, // 60: ddq.v1.DelayQueueAdminService.DeleteDeadTask:input_type -> ddq.v1.DeleteDeadTaskRequest
-	23, // 61: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:input_type -> ddq.v1.DeleteDeadTasksRequest
-	26, // 62: ddq.v1.DelayQueueAdminService.GetTopicStats:input_type -> ddq.v1.GetTopicStatsRequest
-	31, // 63: ddq.v1.DelayQueueAdminService.ListTransitions:input_type -> ddq.v1.ListTransitionsRequest
-	34, // 64: ddq.v1.DelayQueueAdminService.ListWorkers:input_type -> ddq.v1.ListWorkersRequest
-	38, // 65: ddq.v1.DelayQueueAdminService.GetStoreStatus:input_type -> ddq.v1.GetStoreStatusRequest
-	1,  // 66: ddq.v1.DelayQueueAdminService.CreateTopic:output_type -> ddq.v1.CreateTopicResponse
-	3,  // 67: ddq.v1.DelayQueueAdminService.GetTopic:output_type -> ddq.v1.GetTopicResponse
-	5,  // 68: ddq.v1.DelayQueueAdminService.ListTopics:output_type -> ddq.v1.ListTopicsResponse
-	7,  // 69: ddq.v1.DelayQueueAdminService.UpdateTopic:output_type -> ddq.v1.UpdateTopicResponse
-	9,  // 70: ddq.v1.DelayQueueAdminService.DeleteTopic:output_type -> ddq.v1.DeleteTopicResponse
-	11, // 71: ddq.v1.DelayQueueAdminService.PauseTopic:output_type -> ddq.v1.PauseTopicResponse
-	13, // 72: ddq.v1.DelayQueueAdminService.ResumeTopic:output_type -> ddq.v1.ResumeTopicResponse
-	15, // 73: ddq.v1.DelayQueueAdminService.PurgeTopic:output_type -> ddq.v1.PurgeTopicResponse
-	17, // 74: ddq.v1.DelayQueueAdminService.ListDeadTasks:output_type -> ddq.v1.ListDeadTasksResponse
-	19, // 75: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:output_type -> ddq.v1.RedriveDeadTasksResponse
-	22, // 76: ddq.v1.DelayQueueAdminService.DeleteDeadTask:output_type -> ddq.v1.DeleteDeadTaskResponse
-	24, // 77: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:output_type -> ddq.v1.DeleteDeadTasksResponse
-	27, // 78: ddq.v1.DelayQueueAdminService.GetTopicStats:output_type -> ddq.v1.GetTopicStatsResponse
-	32, // 79: ddq.v1.DelayQueueAdminService.ListTransitions:output_type -> ddq.v1.ListTransitionsResponse
-	35, // 80: ddq.v1.DelayQueueAdminService.ListWorkers:output_type -> ddq.v1.ListWorkersResponse
-	39, // 81: ddq.v1.DelayQueueAdminService.GetStoreStatus:output_type -> ddq.v1.GetStoreStatusResponse
-	66, // [66:82] is the sub-list for method output_type
-	50, // [50:66] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	43, // 48: ddq.v1.GetStoreStatusResponse.sick_nodes:type_name -> ddq.v1.StoreSickNode
+	41, // 49: ddq.v1.StoreMaster.replicas:type_name -> ddq.v1.StoreReplica
+	54, // 50: ddq.v1.StoreConnection.durability:type_name -> ddq.v1.Durability
+	0,  // 51: ddq.v1.DelayQueueAdminService.CreateTopic:input_type -> ddq.v1.CreateTopicRequest
+	2,  // 52: ddq.v1.DelayQueueAdminService.GetTopic:input_type -> ddq.v1.GetTopicRequest
+	4,  // 53: ddq.v1.DelayQueueAdminService.ListTopics:input_type -> ddq.v1.ListTopicsRequest
+	6,  // 54: ddq.v1.DelayQueueAdminService.UpdateTopic:input_type -> ddq.v1.UpdateTopicRequest
+	8,  // 55: ddq.v1.DelayQueueAdminService.DeleteTopic:input_type -> ddq.v1.DeleteTopicRequest
+	10, // 56: ddq.v1.DelayQueueAdminService.PauseTopic:input_type -> ddq.v1.PauseTopicRequest
+	12, // 57: ddq.v1.DelayQueueAdminService.ResumeTopic:input_type -> ddq.v1.ResumeTopicRequest
+	14, // 58: ddq.v1.DelayQueueAdminService.PurgeTopic:input_type -> ddq.v1.PurgeTopicRequest
+	16, // 59: ddq.v1.DelayQueueAdminService.ListDeadTasks:input_type -> ddq.v1.ListDeadTasksRequest
+	18, // 60: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:input_type -> ddq.v1.RedriveDeadTasksRequest
+	21, // 61: ddq.v1.DelayQueueAdminService.DeleteDeadTask:input_type -> ddq.v1.DeleteDeadTaskRequest
+	23, // 62: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:input_type -> ddq.v1.DeleteDeadTasksRequest
+	26, // 63: ddq.v1.DelayQueueAdminService.GetTopicStats:input_type -> ddq.v1.GetTopicStatsRequest
+	31, // 64: ddq.v1.DelayQueueAdminService.ListTransitions:input_type -> ddq.v1.ListTransitionsRequest
+	34, // 65: ddq.v1.DelayQueueAdminService.ListWorkers:input_type -> ddq.v1.ListWorkersRequest
+	38, // 66: ddq.v1.DelayQueueAdminService.GetStoreStatus:input_type -> ddq.v1.GetStoreStatusRequest
+	1,  // 67: ddq.v1.DelayQueueAdminService.CreateTopic:output_type -> ddq.v1.CreateTopicResponse
+	3,  // 68: ddq.v1.DelayQueueAdminService.GetTopic:output_type -> ddq.v1.GetTopicResponse
+	5,  // 69: ddq.v1.DelayQueueAdminService.ListTopics:output_type -> ddq.v1.ListTopicsResponse
+	7,  // 70: ddq.v1.DelayQueueAdminService.UpdateTopic:output_type -> ddq.v1.UpdateTopicResponse
+	9,  // 71: ddq.v1.DelayQueueAdminService.DeleteTopic:output_type -> ddq.v1.DeleteTopicResponse
+	11, // 72: ddq.v1.DelayQueueAdminService.PauseTopic:output_type -> ddq.v1.PauseTopicResponse
+	13, // 73: ddq.v1.DelayQueueAdminService.ResumeTopic:output_type -> ddq.v1.ResumeTopicResponse
+	15, // 74: ddq.v1.DelayQueueAdminService.PurgeTopic:output_type -> ddq.v1.PurgeTopicResponse
+	17, // 75: ddq.v1.DelayQueueAdminService.ListDeadTasks:output_type -> ddq.v1.ListDeadTasksResponse
+	19, // 76: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:output_type -> ddq.v1.RedriveDeadTasksResponse
+	22, // 77: ddq.v1.DelayQueueAdminService.DeleteDeadTask:output_type -> ddq.v1.DeleteDeadTaskResponse
+	24, // 78: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:output_type -> ddq.v1.DeleteDeadTasksResponse
+	27, // 79: ddq.v1.DelayQueueAdminService.GetTopicStats:output_type -> ddq.v1.GetTopicStatsResponse
+	32, // 80: ddq.v1.DelayQueueAdminService.ListTransitions:output_type -> ddq.v1.ListTransitionsResponse
+	35, // 81: ddq.v1.DelayQueueAdminService.ListWorkers:output_type -> ddq.v1.ListWorkersResponse
+	39, // 82: ddq.v1.DelayQueueAdminService.GetStoreStatus:output_type -> ddq.v1.GetStoreStatusResponse
+	67, // [67:83] is the sub-list for method output_type
+	51, // [51:67] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_delay_queue_admin_service_proto_init() }
@@ -3447,7 +3539,7 @@ func file_ddq_v1_delay_queue_admin_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ddq_v1_delay_queue_admin_service_proto_rawDesc), len(file_ddq_v1_delay_queue_admin_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

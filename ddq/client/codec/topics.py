@@ -203,6 +203,10 @@ def store_status(message: admin_pb.GetStoreStatusResponse) -> topic_types.StoreS
             )
             for each in message.connections
         ),
+        sick_nodes=tuple(
+            topic_types.StoreSickNode(each.address, each.cause, each.description, each.remedy)
+            for each in message.sick_nodes
+        ),
         data_nodes=message.data_nodes,
         error=message.error,
         next_page_token=message.next_page_token,

@@ -6,7 +6,9 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer
 from ddq.node.terms.plan import lacks_most_disks
+from ddq.store.sickness import Sickness, diagnose
 from ddq.store.term import is_majority
+from ddq.store.topology.replica_links import replica_lags_s
 
 
 def newest(group: Group) -> str:
@@ -16,6 +18,41 @@ def newest(group: Group) -> str:
 
 def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
     """Return what the guards cannot resolve by themselves, with the next step; or None."""
+    return (
+        " ".join(filter(None, [*node_problems(group), store_problem(observer, group, choice)]))
+        or None
+    )
+
+
+def confirms_writes(group: Group) -> bool:
+    """Return whether the leader has a majority, and nothing keeps servers from using it."""
+    leader = group.leader
+    can_write = leader is not None and leader.sickness is not Sickness.NO_WRITES
+    return can_write and group.is_working and not _unexpected_replicas(group)
+
+
+def node_problems(group: Group) -> list[str]:
+    """Return a sentence with the remedy for each sick node and each unexpected replica."""
+    infos = [node.info for node in group.nodes.values()]
+    sick = [
+        f"{at} {diagnose(node.sickness, node.info, infos)}."
+        for at, node in group.nodes.items()
+        if node.sickness
+    ]
+    return sick + [
+        f"{at} copies the leader but is not a data node, so no write is confirmed; stop it, then "
+        "run SENTINEL RESET on one Sentinel after the other."
+        for at in _unexpected_replicas(group)
+    ]
+
+
+def _unexpected_replicas(group: Group) -> list[str]:
+    attached = replica_lags_s(group.leader.info) if group.leader else ()
+    return sorted({f"{node.host}:{node.port}" for node in attached} - group.stamp.members.keys())
+
+
+def store_problem(observer: Observer, group: Group, choice: Choice) -> str | None:
+    """Return the part of ``problem`` that concerns the members and the Sentinels; or None."""
     own = observer.own
     if own is not None and (own in group.foreign or not group.nodes):
         return f"{own} {observer.cause(own, group)}."
@@ -41,8 +78,7 @@ def _about_running(observer: Observer, group: Group, choice: Choice) -> str | No
             f"The Sentinels name {choice.named}, which is not a data node. If that lasts, give "
             f"them new files that monitor {newest(group)}."
         )
-    sick = {at: node.sickness for at, node in group.nodes.items() if node.sickness}
-    return " ".join(f"{at} {each.cause}; {each.remedy}." for at, each in sick.items()) or None
+    return None
 
 
 def _about_waiting(observer: Observer, group: Group) -> str:
@@ -55,7 +91,8 @@ def _about_waiting(observer: Observer, group: Group) -> str:
     causes = " ".join(f"{at} {observer.cause(at, group)}." for at in group.awaited)
     start = f"{causes} Start {', '.join(group.awaited)}."
     if group.is_working:
-        return f"{start} Writes continue, but until then the leader cannot be replaced."
+        until = "Writes continue, but until" if confirms_writes(group) else "Until"
+        return f"{start} {until} then the leader cannot be replaced."
     if not is_majority(group.nodes, group.members):
         start += " If they are running, repair the network instead: they may be confirming writes."
     return (

@@ -291,6 +291,15 @@ def store_status(value: StoreStatus) -> admin_pb2.GetStoreStatusResponse:
             )
             for each in value.connections
         ],
+        sick_nodes=[
+            admin_pb2.StoreSickNode(
+                address=str(node),
+                cause=each.sickness.value,
+                description=each.cause,
+                remedy=each.remedy,
+            )
+            for node, each in value.sick.items()
+        ],
         data_nodes=value.data_nodes_count,
         error=value.error,
         next_page_token=page_token(

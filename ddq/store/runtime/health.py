@@ -12,11 +12,13 @@ from ddq.errors import DdqError, StoreMalformed
 from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
+from ddq.store.runtime.checks.sick_nodes import survey_store
 from ddq.store.runtime.checks.terms import awaited_nodes
 from ddq.store.runtime.checks.topics import examine_topics
 from ddq.store.runtime.lifecycle import examine_store, is_warning, store_call
 from ddq.store.runtime.open import Store
-from ddq.store.topology import SentinelTopology
+from ddq.store.sickness import Sickness
+from ddq.store.topology import Node, SentinelTopology
 from ddq.telemetry.health import Health
 
 log = logging.getLogger("ddq.store.watching")
@@ -50,6 +52,7 @@ async def watch_store(
     async with asyncio.TaskGroup() as group:
         group.create_task(watcher.watch_requests(on_look), name="ddq store health")
         group.create_task(watcher.watch_settings(), name="ddq store settings")
+        group.create_task(_watch_sickness(store), name="ddq sick nodes")
         if nodes.replicas_count:
             count = partial(count_missing_replicas, topology, nodes)
             group.create_task(_watch_nodes(store, "replica", count), name="ddq replicas")
@@ -179,6 +182,20 @@ async def _watch_nodes(store: Store, kind: str, count: Callable[[float], Awaitab
                 {"kind": kind, "count": missing},
             )
         before = missing
+        await asyncio.sleep(NODES_INTERVAL_S)
+
+
+async def _watch_sickness(store: Store) -> None:
+    """Keep the metric of the sick nodes up to date."""
+    known: set[Node] = set()
+    while True:
+        deadline_s = asyncio.get_running_loop().time() + NODES_INTERVAL_S
+        survey = await survey_store(store.router.topology, store.router.nodes, deadline_s)
+        known.update(survey.infos)
+        for node in known:
+            found = survey.sick[node].sickness if node in survey.sick else None
+            for sickness in Sickness:
+                store.metrics.node_sick.labels(str(node), sickness.value).set(sickness is found)
         await asyncio.sleep(NODES_INTERVAL_S)
 
 

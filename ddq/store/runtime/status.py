@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from ddq.errors import DdqError
 from ddq.store.barrier import Barrier
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.checks.queries import query
+from ddq.store.runtime.checks.sick_nodes import SURVEY_TIMEOUT_S, survey_nodes, survey_store
+from ddq.store.sickness import Diagnosis
 from ddq.store.topology import Node, Replica, Topology, info_fields
 
 ASKED_AT_ONCE_COUNT = 10
@@ -61,6 +64,7 @@ class StoreStatus:
     data_nodes_count: int
     error: str = ""
     more: bool = False
+    sick: Mapping[Node, Diagnosis] = field(default_factory=dict)
 
 
 async def store_status(
@@ -78,7 +82,7 @@ async def store_status(
         for (node, barrier), connection in router.connections().items()
     ]
     connections.sort(key=lambda each: (each.node, each.barrier.mode, each.barrier.fsync))
-    topology = router.topology
+    topology, call_deadline_s = router.topology, deadline_s
     deadline_s = min(deadline_s, asyncio.get_running_loop().time() + ANSWER_TIMEOUT_S)
     error, nodes = "", list[Node]()
     try:
@@ -109,7 +113,21 @@ async def store_status(
         router.nodes.count,
         error,
         len(nodes) > limit,
+        await _sick_nodes(router, masters, call_deadline_s),
     )
+
+
+async def _sick_nodes(
+    router: Router, masters: list[MasterStatus], deadline_s: float
+) -> Mapping[Node, Diagnosis]:
+    now_s = asyncio.get_running_loop().time()
+    # A node that hangs must leave time for the response.
+    end_s = min(now_s + SURVEY_TIMEOUT_S, (now_s + deadline_s) / 2)
+    if router.topology.kind == "sentinel":
+        return (await survey_store(router.topology, router.nodes, end_s)).sick
+    nodes = [each.node for each in masters if not each.error]
+    nodes += [replica.node for each in masters for replica in each.replicas]
+    return (await survey_nodes(router.topology, nodes, end_s)).sick
 
 
 async def _memory(topology: Topology, node: Node, deadline_s: float) -> tuple[int, int]:

@@ -208,6 +208,6 @@ async def replicas_by_role(
 def _replicas(role: Sequence[Reply]) -> tuple[Replica, ...]:
     """Return the replicas in a master's reply to ROLE."""
     _, _, replicas = role
-    return tuple(
-        Replica(Node(host.decode(), int(port)), online=True) for host, port, _offset in replicas
-    )
+    # A replica that has reconnected can have two links.
+    nodes = dict.fromkeys(Node(host.decode(), int(port)) for host, port, _offset in replicas)
+    return tuple(Replica(node, online=True) for node in nodes)

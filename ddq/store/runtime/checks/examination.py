@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ddq.config import Settings
 from ddq.errors import StoreUnreachable
@@ -26,15 +27,32 @@ from ddq.store.runtime.checks.replicas import (
     ReplicaSet,
     addresses_as_replica,
     lagging_replicas,
+    of_chained,
     of_replicas,
     of_unreachable,
 )
-from ddq.store.runtime.checks.sentinels import of_failover, of_questions, of_sentinels, of_tilt
+from ddq.store.runtime.checks.sentinels import (
+    down_nodes,
+    of_failover,
+    of_questions,
+    of_sentinels,
+    of_tilt,
+)
 from ddq.store.runtime.checks.server import of_channel, of_server, of_wait
+from ddq.store.runtime.checks.sick_nodes import (
+    SURVEY_TIMEOUT_S,
+    NodeSurvey,
+    monitored_nodes,
+    of_sick,
+    survey_nodes,
+    term_members,
+)
 from ddq.store.runtime.checks.terms import of_terms, of_timing_rule
 from ddq.store.runtime.checks.topics import of_default_durability
+from ddq.store.sickness import Sickness
 from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
+from ddq.store.topology.replica_links import replica_lags_s
 
 
 @dataclass(slots=True)
@@ -57,9 +75,28 @@ async def examine(
     """Ask every data node and Sentinel for its settings and state.
 
     Raises:
-        StoreUnreachable: no master can be asked.
+        StoreUnreachable: no master can be asked. The message names the sick nodes.
     """
     sentinels = await topology.sentinel_settings(deadline_s)
+    try:
+        return await _examine(topology, nodes, settings, sentinels, deadline_s)
+    except StoreUnreachable as error:
+        # The search for a master may have used up the time.
+        end_s = asyncio.get_running_loop().time() + SURVEY_TIMEOUT_S
+        known = term_members(topology) or monitored_nodes(sentinels, nodes)
+        if sick := (await survey_nodes(topology, known, end_s)).sick:
+            causes = " ".join(f"{node} {diagnosis}." for node, diagnosis in sick.items())
+            raise StoreUnreachable(f"{error.message}. {causes}") from error
+        raise
+
+
+async def _examine(
+    topology: Topology,
+    nodes: DataNodes,
+    settings: Settings,
+    sentinels: tuple[SentinelSettings, ...],
+    deadline_s: float,
+) -> Examination:
     masters = await topology.masters(deadline_s)
     examiner = _Examiner(topology, nodes, settings, sentinels, len(masters), deadline_s)
     found = await query_each(map(examiner.examine, masters))
@@ -128,8 +165,7 @@ class _Examiner:
             addresses = await addresses_as_replica(master, config, info, attached)
         found = ReplicaSet(topology.kind, master, addresses, replicas, lagging, evidence)
         findings += of_questions(self.sentinels, election.missing)
-        findings += of_replicas(found, nodes, settings)
-        findings += await self._of_failover(master, election, attached - lagging, nodes)
+        findings += await self._of_rule(master, nodes)
         findings += of_default_durability(topology.kind, master, nodes, settings)
         findings += await self._of_commands(master, info, nodes)
         if topology.kind == "cluster":
@@ -139,7 +175,11 @@ class _Examiner:
         findings += await self._of_failover_commands(master, is_master=True)
         # Last, because a replica that hangs uses up the time.
         shard = _Shard(findings, {master: config})
-        await self._read_replicas(shard, known)
+        survey, _ = await asyncio.gather(
+            survey_nodes(topology, term_members(topology) or {master, *known}, deadline_s),
+            self._read_replicas(shard, known),
+        )
+        findings[:0] = self._of_nodes(found, survey, election, attached - lagging, nodes)
         findings += self._of_configs(shard.configs, nodes)
         # A provider does its own failover, and may hide the replicas behind internal addresses.
         if topology.kind == "sentinel" or (topology.kind == "cluster" and shows_config(config)):
@@ -149,16 +189,41 @@ class _Examiner:
             findings += of_masters_count(self.masters_count)
         return shard
 
-    async def _of_failover(
-        self, master: Node, election: ElectionAnswer, working: frozenset[Node], nodes: DataNodes
+    def _of_nodes(
+        self,
+        found: ReplicaSet,
+        survey: NodeSurvey,
+        election: ElectionAnswer,
+        working: frozenset[Node],
+        nodes: DataNodes,
     ) -> list[Finding]:
-        topology, sentinels = self.topology, self.sentinels
+        """Judge the state of the nodes. A sickness comes first, and explains other findings."""
+        sentinels, sick, members = self.sentinels, survey.sick, term_members(self.topology)
+        hindering = frozenset(
+            node
+            for node in sick
+            if node != found.master or sick[node].sickness is Sickness.NO_WRITES
+        )
+        findings = of_sick(sick, down_nodes(sentinels))
+        findings += of_replicas(replace(found, sick=hindering), nodes, self.settings)
+        findings += of_failover(
+            sentinels, election, working, nodes, has_terms=bool(members), sick=sick.keys()
+        )
+        listed = members or {Node(*address) for address in nodes.addresses}
+        for node, info in survey.infos.items():
+            if info.get("role") != "master":
+                findings += of_chained(
+                    node, info, listed or survey.infos, stops_writes=bool(listed)
+                )
+        return findings
+
+    async def _of_rule(self, master: Node, nodes: DataNodes) -> list[Finding]:
+        topology = self.topology
         if not isinstance(topology, SentinelTopology):
-            return of_failover(sentinels, election, working, nodes)
-        findings = of_failover(sentinels, election, working, nodes, has_terms=topology.has_terms)
+            return []
         if topology.has_terms:
-            return findings + await of_terms(topology, master, nodes, self.deadline_s)
-        return findings + of_timing_rule(sentinels, topology.master_name, nodes)
+            return await of_terms(topology, master, nodes, self.deadline_s)
+        return of_timing_rule(self.sentinels, topology.master_name, nodes)
 
     async def _of_commands(
         self, master: Node, info: Mapping[str, str], nodes: DataNodes
@@ -175,8 +240,10 @@ class _Examiner:
         reply = await query(self.topology, master, ("INFO", "replication"), self.deadline_s)
         if not isinstance(reply, bytes):
             raise StoreUnreachable(f"cannot read the list of replicas from {master}: {reply}")
+        info = info_fields(reply)
         # Left out where min-replicas-to-write is 0, which is a finding of its own.
-        good_count = int(info_fields(reply).get("min_slaves_good_slaves", 0))
+        links_count = int(info.get("min_slaves_good_slaves", 0))
+        good_count = min(links_count, len(replica_lags_s(info).keys() - lagging_replicas(info)))
         return of_arriving(master, slots, good_count, nodes)
 
     async def _read_replicas(self, shard: _Shard, replicas: list[Node]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from ddq.config import Settings
@@ -14,6 +14,7 @@ from ddq.store.pipeline.replica_guard import REMEDY
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.node_settings import MAX_LAG_S
 from ddq.store.topology import Node
+from ddq.store.topology.replica_links import replica_lags_s
 
 LOOKUP_TIMEOUT_S = 1.0
 _DETACH = {
@@ -34,6 +35,7 @@ class ReplicaSet:
             first; empty if they are unknown.
         lagging: the attached replicas that have stopped reporting to the master.
         evidence: from replica_evidence.
+        sick: the nodes whose sickness can keep a replica out of sync.
     """
 
     kind: str
@@ -42,6 +44,7 @@ class ReplicaSet:
     attached: frozenset[Node]
     lagging: frozenset[Node] = frozenset()
     evidence: str = ""
+    sick: frozenset[Node] = frozenset()
 
     def data_nodes(self) -> str:
         """Return the value of --data-nodes that describes these nodes."""
@@ -52,14 +55,7 @@ class ReplicaSet:
 
 def lagging_replicas(info: Mapping[str, str]) -> frozenset[Node]:
     """Return the silent replicas in a master's INFO. ROLE lists them for another minute."""
-    lagging = set()
-    for name, value in info.items():
-        fields = dict(pair.partition("=")[::2] for pair in value.split(","))
-        port, lag = fields.get("port", ""), fields.get("lag", "")
-        is_replica = name.startswith("slave") and port.isdecimal() and lag.isdecimal()
-        if is_replica and int(lag) > MAX_LAG_S:
-            lagging.add(Node(fields.get("ip", ""), int(port)))
-    return frozenset(lagging)
+    return frozenset(node for node, lag_s in replica_lags_s(info).items() if lag_s > MAX_LAG_S)
 
 
 async def addresses_as_replica(
@@ -180,14 +176,43 @@ def _of_missing(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
         return []
     absent = {Node(*each) for each in nodes.addresses} - {*working, *found.master_addresses}
     names = listed(absent or found.lagging)
+    remedy = (
+        "start or replace each missing replica and wait for its sync, or if it is gone for good, "
+        "take it out of --data-nodes"
+    )
+    if sick := found.sick - working:
+        cure = f"fix each sick node ({listed(sick)}) as its own finding says"
+        explains_all = found.master in sick or len(working | sick) >= nodes.replicas_count
+        remedy = cure if explains_all else f"{cure}; apart from those, {remedy}"
     return [
         Finding(
             str(found.master),
             f"{len(working)} of {nodes.replicas_count} replicas are in sync"
             + (f" (missing: {names})" if names else ""),
             "writes at ALL stop now, and writes at QUORUM can stop at the next failure",
-            "start or replace each missing replica and wait for its sync, or if it is gone for "
-            "good, take it out of --data-nodes", risk=True,
+            remedy, risk=True,
+        )
+    ]  # fmt: skip
+
+
+def of_chained(
+    replica: Node, info: Mapping[str, str], expected: Collection[Node], *, stops_writes: bool
+) -> list[Finding]:
+    """Report the servers that copy a replica. They stay attached when that replica is promoted.
+
+    Args:
+        stops_writes: whether the barrier rejects a replica that is not among ``expected``.
+    """
+    readers = [node for node in replica_lags_s(info) if node not in expected]
+    if not readers:
+        return []
+    effect = "no write is confirmed" if stops_writes else "writes wait for that replica too"
+    return [
+        Finding(
+            str(replica), f"has a replica of its own that is not a data node: {listed(readers)}",
+            f"once a failover promotes {replica}, {effect}",
+            "stop that replica, or detach it (REPLICAOF NO ONE there)",
+            risk=stops_writes, advisory=not stops_writes,
         )
     ]  # fmt: skip
 

@@ -96,6 +96,7 @@ def of_failover(
     nodes: DataNodes,
     *,
     has_terms: bool = False,
+    sick: AbstractSet[Node] = frozenset(),
 ) -> list[Finding]:
     """Check that the Sentinels can replace the master, in time, after the loss of any one host.
 
@@ -103,6 +104,7 @@ def of_failover(
         sentinels: those that responded.
         election: the result of a second query to all of them.
         attached: the master's replicas.
+        sick: the nodes that have a finding of their own, which explains why they seem down.
     """
     states = _states(sentinels)
     if not states:
@@ -114,7 +116,7 @@ def of_failover(
         *missing,
         *of_quorum(states, len(missing)),
         *of_silence("Sentinels", "down-after-milliseconds", slowest.down_after_ms, remedy),
-        *(finding for each in states for finding in _of_view(each, states, len(attached))),
+        *(finding for each in states for finding in _of_view(each, states, attached, sick)),
         *_of_retired_replicas(states, attached, nodes),
         *(() if has_terms else _of_outdated_reports(states)),
         *_of_host_name(states[0]),
@@ -126,6 +128,13 @@ def missing_sentinels_count(sentinels: Sequence[SentinelSettings]) -> int:
     known_count = max(SENTINELS_MIN_COUNT, *(each.sentinels_count for each in sentinels))
     down = {peer.node for each in _states(sentinels) for peer in each.peers if peer.down}
     return max(known_count - len(sentinels), len(down))
+
+
+def down_nodes(sentinels: Sequence[SentinelSettings]) -> set[Node]:
+    """Return the data nodes that any Sentinel considers down."""
+    states = _states(sentinels)
+    masters = {each.master for each in states if each.master_down}
+    return masters.union(*(each.replicas_down for each in states))
 
 
 def of_quorum(sentinels: Sequence[SentinelSettings], missing_count: int) -> list[Finding]:
@@ -192,16 +201,20 @@ def _of_silent_addresses(
 
 
 def _of_view(
-    state: SentinelState, states: Sequence[SentinelState], attached_count: int
+    state: SentinelState,
+    states: Sequence[SentinelState],
+    attached: AbstractSet[Node],
+    sick: AbstractSet[Node],
 ) -> list[Finding]:
     """Check that one Sentinel sees the nodes that ddq sees."""
     seen = {peer.run_id for peer in state.peers if not peer.down} | {state.run_id}
     unseen = [f"Sentinel {each.sentinel}" for each in states if each.run_id not in seen]
-    if state.master_down:
+    if state.master_down and state.master not in sick:
         unseen.append(f"the master {state.master}")
     # Counted, because a Sentinel may know a replica by another name than the master does.
-    if len(state.replicas_up) < attached_count:
-        unseen.append(f"{attached_count - len(state.replicas_up)} of {attached_count} replicas")
+    explained = attached & sick & set(state.replicas_down)
+    if (unseen_count := len(attached - explained) - len(state.replicas_up)) > 0:
+        unseen.append(f"{unseen_count} of {len(attached)} replicas")
     if not unseen:
         return []
     return [
