@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import socket
 from dataclasses import dataclass
 
 PORT_MAX = 65_535
@@ -35,6 +36,16 @@ class Node:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+def canonical_host(host: str) -> str:
+    """Return an IPv6 address as Valkey and Redis spell it, and any other host unchanged."""
+    if ":" not in host:
+        return host
+    try:
+        return socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, host))
+    except (OSError, ValueError):
+        return host
+
+
 def parse_node(text: str, default_port: int) -> Node:
     """Parse HOST, HOST:PORT or [IPV6]:PORT.
 
@@ -46,6 +57,8 @@ def parse_node(text: str, default_port: int) -> Node:
         if not bracket or (rest and not rest.startswith(":")):
             raise ValueError(f"invalid address {text!r}; expected [IPV6]:PORT")
         port_text = rest[1:] if rest else str(default_port)
+    elif text.count(":") > 1:
+        raise ValueError(f"address {text!r} has an invalid port, or lacks brackets: [IPV6]:PORT")
     else:
         host, colon, port_text = text.partition(":")
         port_text = port_text if colon else str(default_port)
@@ -75,6 +88,11 @@ class AddressMap:
         for named, reached in self.entries:
             if not named.port and named.host == node.host:
                 return Node(reached.host, node.port)
+        # An entry may spell an IPv6 address differently from the store.
+        for named, reached in sorted(self.entries, key=lambda entry: not entry[0].port):
+            is_same_host = canonical_host(named.host) == canonical_host(node.host)
+            if is_same_host and named.port in {0, node.port}:
+                return Node(reached.host, reached.port or node.port)
         return node
 
     def __str__(self) -> str:
