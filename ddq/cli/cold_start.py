@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Collection
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Annotated
 
@@ -86,6 +87,10 @@ def elect(
 
     The command is rejected while the store works, or if a waiting node has newer data. Without
     terms it needs all data nodes to be waiting or down, and may also order a failover.
+
+    With terms, missing nodes remain members of the store. They are removed only if --peers lists
+    exactly the running nodes, at least three, and those nodes have the same --peers and the
+    min-replicas-to-write of the smaller store.
     """
     group = sentinels_of(
         sentinels, master_name, sentinel_username, sentinel_password, sentinel_tls, sentinel_ca
@@ -109,7 +114,7 @@ def elect(
         if (found := await observe(observer)).has_terms:
             if objection := requests.objection(found, node):
                 raise CommandError(objection, ExitCode.CONFLICT)
-            sure(question, yes=yes)
+            sure(_about_unlisted(found.members, parse_peers(peers)) + question, yes=yes)
             with requesting(observer):
                 return await requests.elect(observer, node)
         await check()
@@ -123,6 +128,14 @@ def elect(
     if elected != node:
         output.say(f"{elected} has newer data than {node}")
     output.say(f"the store restarts from the data of {elected}; the other nodes will copy it")
+
+
+def _about_unlisted(members: Collection[str], peers: Collection[str]) -> str:
+    """Return a warning about the members that an election can remove, or an empty string."""
+    if not peers or not set(peers) < set(members):
+        return ""
+    unlisted = ", ".join(at for at in members if at not in peers)
+    return f"The election can remove the data nodes that --peers omits: {unlisted}. "
 
 
 def _show(survey: Survey) -> None:
