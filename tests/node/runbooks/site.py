@@ -14,10 +14,7 @@ import textwrap
 from datetime import timedelta
 from pathlib import Path
 
-import pytest
-
 from chaos.clusters.process.launch import Child, launch
-from chaos.clusters.process.loopback import LoopbackNet
 from chaos.eventually import NotYetError, eventually
 from ddq.client import Client
 from ddq.errors import DdqError
@@ -25,6 +22,8 @@ from ddq.store.runtime.binary import wheel_server
 from tools.repo import ROOT
 
 PATIENCE_S = 180
+HOSTS_VARIABLE = "RUNBOOK_HOSTS"
+"""Lists local addresses for the hosts, instead of IPv4 loopback addresses."""
 
 
 def blocks(heading: str) -> list[str]:
@@ -33,11 +32,14 @@ def blocks(heading: str) -> list[str]:
     return [textwrap.dedent(each) for each in re.findall(r"```sh\n(.*?) *```", section, re.DOTALL)]
 
 
+SERVE, _, CHECK = blocks("Replace a host")
+
+
 class Site:
     """Hosts on loopback addresses, and a server that has acknowledged ``tasks_count`` tasks."""
 
     def __init__(self, folder: Path, hosts: list[str]) -> None:
-        self.folder, self.hosts = folder, hosts
+        self.folder, self.hosts, self.spare = folder, hosts[:3], hosts[3:]
         self.running: dict[str, list[Child]] = {}
         self.tasks_count = 0
         self.password = "0123abcd"
@@ -89,10 +91,10 @@ class Site:
         await self.run(blocks("Add a host")[0], host, MASTER=master)
         await self.boot(host, **variables)
 
-    async def switch_off(self, *hosts: str) -> None:
+    async def switch_off(self, *hosts: str, how: signal.Signals = signal.SIGKILL) -> None:
         children = [child for host in hosts for child in self.running.pop(host, [])]
         for child in children:
-            child.signal(signal.SIGKILL)
+            child.signal(how)
         for child in children:
             await child.wait()
 
@@ -132,7 +134,7 @@ class Site:
 
         await eventually(is_settled, PATIENCE_S, "the term is not complete", poll_s=1)
 
-    async def serve(self, command: str) -> None:
+    async def serve(self, command: str = SERVE) -> None:
         await self.switch_off("server")
         await self.start(command, "server")
         await self.assert_writable()
@@ -149,135 +151,30 @@ class Site:
 
         await eventually(enqueued, PATIENCE_S, "no write", ignoring=(DdqError,), poll_s=1)
 
+    async def create(self) -> None:
+        """Start a new store on all hosts."""
+        first, *others = self.hosts
+        await self.add(first, first, DDQ_NODE_BOOTSTRAP="true")
+        for host in others:
+            await self.add(host, first)
 
-async def replace_the_masters_host(site: Site, new: str) -> None:
-    serve, forget, check = blocks("Replace a host")
-    await site.until_settled()
-    old = await site.master()
-    await site.switch_off(old)
-    await site.assert_writable()
-    site.hosts = [*(host for host in site.hosts if host != old), new]
-    await site.serve(serve)
-    await site.add(new, await site.master())
-    await site.run(forget)
-    assert old not in await site.run(check)
-    await site.assert_writable()
+    async def open(self) -> None:
+        """Start a new store and its server."""
+        await self.create()
+        await self.run(CHECK)
+        await self.serve()
 
+    async def newest(self, status: str) -> str:
+        """Wait until all running nodes are waiting, and return the node that the advice names."""
 
-async def grow(site: Site, new_hosts: list[str]) -> None:
-    serve, raise_quorum, raise_replicas, check = blocks("Grow from three to five nodes")
-    old_hosts, site.hosts = site.hosts, [*site.hosts, *new_hosts]
-    await site.serve(serve)
-    await site.run(raise_quorum, OLD_HOSTS=" ".join(old_hosts))
-    for host in new_hosts:
-        await site.add(host, await site.master())
-        await site.assert_writable()
-    await site.until_settled()
-    for host in old_hosts:
-        await site.run(raise_replicas, host)
-    await site.run(check)
-    await site.serve(serve.replace(" --no-store-checks", ""))
+        async def advised() -> str:
+            said = await self.run(f"{status.strip()} || true")
+            waiting = set(re.findall(r"([\w.:]+)]?:7000 +waiting", said))
+            found = re.search(r"`ddq cold-start elect (\S+)`", said.splitlines()[-1])
+            if not found or waiting != self.running.keys() & self.hosts:
+                raise NotYetError(said)
+            for host in set(self.hosts) - waiting:
+                assert f"Start {host}:7000. " in said
+            return found[1]
 
-
-async def cold_start_without_the_master(site: Site) -> None:
-    status, elect, check = blocks("Cold start")
-    late = await site.master()
-    await site.write_through()
-    await site.switch_off(*site.hosts)
-    for host in site.hosts:
-        if host != late:
-            await site.boot(host)
-
-    async def advised() -> str | None:
-        said = await site.run(f"{status.strip()} || true")
-        found = re.search(rf"Start {late}:7000\. .*`ddq cold-start elect (\S+)`", said)
-        return found[1] if found else None
-
-    await site.run(elect, NEWEST=await eventually(advised, PATIENCE_S, "no advice", poll_s=1))
-    await site.assert_writable()
-    await site.boot(late)
-    await site.run(check)
-
-
-async def change_the_password(site: Site, serve: str) -> None:
-    both, remove = blocks("Change the password")
-    old, new = site.password, "4567ef"
-    await site.until_settled()
-    await site.run(both, NEW=new)
-    await site.assert_writable()
-    site.password = new
-    await site.serve(serve)
-    await site.run(remove, OLD=old)
-    # The Sentinel's file must keep the change.
-    restarted = next(host for host in site.hosts if host != site.hosts[0])
-    await site.switch_off(restarted)
-    await site.boot(restarted)
-    await site.run(remove.splitlines()[-1])
-    await site.until_settled()
-    for host in site.hosts:
-        for port in (7000, 26379):
-            said = await site.run(f"valkey-cli -h {host} -p {port} auth {old}")
-            assert "WRONGPASS" in said
-    await site.assert_writable()
-
-
-async def move(site: Site, folders: dict[str, str | None], serve: str) -> None:
-    """Start the store on the hosts that are the keys, with the data of the hosts that they name."""
-    await site.write_through()
-    await site.switch_off(*site.running)
-    site.hosts = list(folders)
-    for new, old in folders.items():
-        if old not in {new, None}:
-            shutil.copytree(site.folder / old / "data", site.folder / new / "data")
-    master = next(new for new, old in folders.items() if old)
-    for host in site.hosts:
-        await site.add(host, master)
-    await site.serve(serve)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-async def test_change_the_password_and_move_to_new_addresses(tmp_path: Path) -> None:
-    net = LoopbackNet.take(tmp_path)
-    hosts = [net.ip(n) for n in range(11, 19)]
-    site = Site(tmp_path, hosts[:3])
-    try:
-        await site.add(hosts[0], hosts[0], DDQ_NODE_BOOTSTRAP="true")
-        for host in hosts[1:3]:
-            await site.add(host, hosts[0])
-        serve, _, check = blocks("Replace a host")
-        await site.run(check)
-        await site.serve(serve)
-
-        await change_the_password(site, serve)
-        # The new Sentinels monitor a former replica, which misses the last task.
-        await site.switch_off(hosts[2])
-        await site.assert_writable()
-        await move(site, dict(zip(hosts[3:6], reversed(hosts[:3]), strict=True)), serve)
-        await site.run(check)
-        await move(site, {hosts[6]: None, hosts[4]: hosts[4], hosts[7]: None}, serve)
-    finally:
-        await site.switch_off(*site.running)
-        net.release()
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-async def test_replace_a_host_grow_to_five_and_start_cold(tmp_path: Path) -> None:
-    net = LoopbackNet.take(tmp_path)
-    hosts = [net.ip(n) for n in range(11, 17)]
-    site = Site(tmp_path, hosts[:3])
-    try:
-        await site.add(hosts[0], hosts[0], DDQ_NODE_BOOTSTRAP="true")
-        for host in hosts[1:3]:
-            await site.add(host, hosts[0])
-        serve, _, check = blocks("Replace a host")
-        await site.run(check)
-        await site.serve(serve)
-
-        await replace_the_masters_host(site, hosts[3])
-        await grow(site, hosts[4:])
-        await cold_start_without_the_master(site)
-    finally:
-        await site.switch_off(*site.running)
-        net.release()
+        return await eventually(advised, PATIENCE_S, "no advice", poll_s=1)
