@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 
 from ddq.node.sentinels import Sentinels
-from ddq.node.terms.link import LinkError
+from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError
 from tests.node.terms.fake_nodes import encoded
 
 
@@ -19,8 +19,8 @@ class FakeAccess:
 
     Attributes:
         budgets: by host, how many more commands arrive there before the link stalls. The reading
-            of a node's state is free, and so is stepping down. A lock takes one command, and the
-            promise is the second.
+            of a node's state is free, and so are the trial and stepping down. A lock takes one
+            command, and the promise is the second.
         times_out: whether a stalled send fails, and leaves its commands in flight. Otherwise the
             guard waits, like a paused process.
     """
@@ -64,6 +64,7 @@ class NodeLink:
             self._in_flight, self._replies = deque(commands), []
             self._done.clear()
             self.deliver()
+            await self._until_unblocked(timeout_s or CHANGE_TIMEOUT_S)
             if not self._access.times_out:
                 await self._done.wait()
             if not self._in_flight:
@@ -71,13 +72,26 @@ class NodeLink:
         self.close()
         raise LinkError("closed the connection")
 
+    async def _until_unblocked(self, timeout_s):
+        node = self._node
+        deadline_s = node.clock() + timeout_s
+        while node.is_blocked:
+            if node.clock() >= deadline_s:
+                self.close()
+                raise LinkError("does not respond in time")
+            await asyncio.sleep(min(deadline_s, node.blocked_until_s) - node.clock())
+
     def deliver(self):
         access, host = self._access, self._host
+        if self._node.is_blocked:
+            access.store.loop.call_at(self._node.blocked_until_s, self.deliver)
+            return
         is_reachable = access.store.reaches(access.host, host)
         while self._in_flight and is_reachable and self in self._node.clients:
             command = self._in_flight[0]
             is_free = self._steps_down or command[1:2] == ("PAUSE",)
             self._steps_down = is_free and command[1:2] != ("UNPAUSE",)
+            is_free |= command == ("CONFIG", "REWRITE") and not self._replies
             if host in access.budgets and not is_free and not _only_reads(command):
                 if not access.budgets[host]:
                     access.stalled.append(self)
@@ -104,6 +118,8 @@ class SentinelLink:
         choice = self._store.choices[self._host]
         if choice.named is None:
             raise LinkError("is unreachable")
+        if commands[0][1] == "FAILOVER":
+            self._store.wants_failover = True
         state = ["config-epoch", choice.epoch, "down-after-milliseconds", 2000]
         state += ["failover-state", "wait_promotion" if choice.is_promoting else "none"]
         return [encoded(choice.named.split(":")), encoded(state)]

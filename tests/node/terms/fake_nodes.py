@@ -6,7 +6,7 @@ import hashlib
 from collections import deque
 from dataclasses import dataclass, field, replace
 
-from redis.exceptions import ResponseError
+from redis.exceptions import BusyLoadingError, ResponseError
 
 from ddq.node.terms.change import CALLS, STAMP
 from ddq.node.terms.state import READ_COPY
@@ -25,15 +25,45 @@ class Data:
     offset: int = 0
 
 
+@dataclass(frozen=True)
+class Disk:
+    """The faults of a host's disk. A disk without inodes can still append to a file."""
+
+    is_full: bool = False
+    has_inodes: bool = True
+    sync_s: float = 0.0
+
+    @property
+    def creates_files(self):
+        return self.has_inodes and not self.is_full
+
+
+HEALTHY = Disk()
+SICK_DISKS = {
+    "full": Disk(is_full=True),
+    "no inodes": Disk(has_inodes=False),
+    "slow": Disk(sync_s=1.5),
+    "very slow": Disk(sync_s=4.0),
+}
+
+
 @dataclass(eq=False)
 class Stream:
-    """A replication link. Data in flight can still arrive after the master has closed its end."""
+    """A replication link. Data in flight can still arrive after the master has closed its end.
+
+    Attributes:
+        began_s, sent_s, loaded_s: the times of the full copy, if the link begins with a copy.
+    """
 
     master: FakeNode
     replica: str
     user: str
     in_flight: deque[Data]
+    lineage: tuple
     acknowledged: int = -1
+    began_s: float = 0.0
+    sent_s: float = 0.0
+    loaded_s: float = 0.0
 
     @property
     def is_up(self):
@@ -51,21 +81,35 @@ class FakeNode:
         history: every version of the data that the node's disk has had; the last is current.
         saved_user: the ``masteruser`` in the configuration file.
         waiting: the data as of each write whose server is in WAIT.
+        lineage: the current and the previous replication id, which allow a partial resync.
+        blocked_until_s: when the server has synced its configuration, and responds again.
     """
 
-    def __init__(self, address, run_id, history, user, min_replicas_count):
+    def __init__(self, address, run_id, history, user, min_replicas_count, clock):
         self.address, self.run_id, self.history, self.saved_user = address, run_id, history, user
         self.config = {
             "masteruser": user,
             "masterauth": PASSWORD,
             "requirepass": PASSWORD,
             "min-replicas-to-write": str(min_replicas_count),
+            "replica-priority": "100",
         }
         self.users = {"default": {"on", _PASSWORD_RULE, *(["+psync"] if user == "default" else [])}}
         self.source = f"{address.split(':')[0]}:0"
         self.upstream, self.streams = None, []
         self.clients, self.waiting = [], []
-        self.is_failing_over = False
+        self.is_failing_over = self.has_write_error = False
+        self.clock, self.disk, self.blocked_until_s = clock, HEALTHY, 0.0
+        self.lineage = (object(),)
+
+    @property
+    def is_blocked(self):
+        return self.clock() < self.blocked_until_s
+
+    @property
+    def is_loading(self):
+        stream = self.upstream
+        return bool(stream) and stream.sent_s <= self.clock() < stream.loaded_s
 
     @property
     def data(self):
@@ -74,10 +118,12 @@ class FakeNode:
     @property
     def is_writable(self):
         needed_count = int(self.config["min-replicas-to-write"])
-        return not self.source and sum(each.is_up for each in self.streams) >= needed_count
+        has_replicas = sum(each.is_up for each in self.streams) >= needed_count
+        return has_replicas and not self.source and not self.has_write_error
 
     def append(self, **changes):
         self.history.append(replace(self.data, offset=self.data.offset + 1, **changes))
+        self.has_write_error = self.disk.is_full
         for stream in self.streams:
             stream.in_flight.append(self.data)
 
@@ -85,17 +131,35 @@ class FakeNode:
         if source != self.source:
             self.drop_upstream()
             self.source, self.streams = source, []
+            if source is None:
+                self.lineage = (object(), self.lineage[0])
 
     def drop_upstream(self):
         if self.upstream and self.upstream in self.upstream.master.streams:
             self.upstream.master.streams.remove(self.upstream)
         self.upstream = None
 
-    def log_in(self, master):
+    def log_in(self, master, copy_s):
         user = self.config["masteruser"]
-        if not master.source and {"on", "+psync", _PASSWORD_RULE} <= master.users.get(user, set()):
-            self.upstream = Stream(master, self.address, user, deque([master.data]))
-            master.streams.append(self.upstream)
+        is_admitted = {"on", "+psync", _PASSWORD_RULE} <= master.users.get(user, set())
+        if master.source or master.has_write_error or not is_admitted:
+            return
+        stream = Stream(master, self.address, user, deque([master.data]), master.lineage)
+        has_diverged = self.data.writes != master.data.writes[: len(self.data.writes)]
+        if has_diverged or self.lineage[0] not in master.lineage:
+            if not self.disk.creates_files:
+                return
+            now_s = stream.began_s = self.clock()
+            stream.sent_s, stream.loaded_s = now_s + 0.75 * copy_s, now_s + copy_s
+        self.upstream = stream
+        master.streams.append(stream)
+
+    def rewrite(self):
+        if not self.disk.creates_files:
+            return ResponseError("Rewriting config file: No space left on device")
+        self.saved_user = self.config["masteruser"]
+        self.blocked_until_s = max(self.clock(), self.blocked_until_s) + 2 * self.disk.sync_s
+        return None
 
     def execute(self, client, command):
         """Run one command, and return its reply."""
@@ -121,20 +185,28 @@ class FakeNode:
             f"master_port:{port}",
             f"master_link_status:{'up' if self.upstream and self.upstream.is_up else 'down'}",
             f"master_failover_state:{failover}",
+            f"aof_last_write_status:{'err' if self.has_write_error else 'ok'}",
         ]
-        for index, stream in enumerate(each for each in self.streams if each.is_up):
+        now_s = self.clock()
+        for index, stream in enumerate(self.streams):
             host, port = stream.replica.split(":")
-            lines.append(f"slave{index}:ip={host},port={port},state=online,offset=0,lag=0")
+            state = "wait_bgsave" if now_s < stream.sent_s else "online"
+            offset = stream.acknowledged + 1
+            lines.append(f"slave{index}:ip={host},port={port},state={state},offset={offset},lag=0")
+        ages_s = [now_s - each.began_s for each in self.streams if now_s < each.sent_s]
+        lines.append(f"rdb_current_bgsave_time_sec:{int(max(ages_s, default=-1))}")
         return "\r\n".join(lines).encode()
 
     def _hgetall(self, client, key):
+        if self.is_loading:
+            return BusyLoadingError("Valkey is loading the dataset in memory")
         return [] if self.data.stamp.enabled is None else encoded(self.data.stamp.words())
 
     def _config(self, client, verb, *words):
         if verb == "GET":
             return encoded(word for name in words for word in (name, self.config.get(name, "")))
         if verb == "REWRITE":
-            self.saved_user = self.config["masteruser"]
+            return self.rewrite()
         self.config.update(zip(words[::2], words[1::2], strict=True))
         return None
 
@@ -181,5 +253,5 @@ class FakeNode:
             return []
         assert script == STAMP
         if not self.is_writable:
-            return ResponseError("READONLY or NOREPLICAS")
+            return ResponseError("READONLY, NOREPLICAS or MISCONF")
         return self.append(stamp=Stamp.parse(encoded(words[2:])))

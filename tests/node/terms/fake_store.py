@@ -13,8 +13,9 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.guard import TURN_S, Guard
 from ddq.node.terms.observer import Observer, guard_name
 from ddq.node.terms.state import user_of
+from ddq.store.sickness import REPORT_SETTING, SLOW_S, Sickness
 from tests.node.terms.fake_access import FakeAccess, address
-from tests.node.terms.fake_nodes import Data, FakeNode
+from tests.node.terms.fake_nodes import HEALTHY, Data, FakeNode
 from tests.stateful.virtual import VirtualLoop
 
 LONG_S = 30.0
@@ -38,9 +39,13 @@ class GuardProcess:
         if not self._is_busy():
             self._task = self._loop.create_task(self.guard.step())
 
+    def run(self):
+        self._task = self._loop.create_task(self.guard.run())
+
     def kill(self):
         if self._is_busy():
             self._task.cancel()
+            self._task = None
         self._observer.close()
         self._loop.settle()
 
@@ -57,6 +62,8 @@ class FakeStore:
     Attributes:
         members: the hosts that the operator wants as data nodes.
         confirmed: the term of each confirmed write.
+        copy_s: the duration of a full copy.
+        wants_failover: whether a Sentinel was asked for a failover.
     """
 
     def __init__(self, members="ABC"):
@@ -64,6 +71,7 @@ class FakeStore:
         self.members, self.peers = members, dict.fromkeys(members, members)
         self.nodes, self.guards, self.choices, self.confirmed = {}, {}, {}, {}
         self.down, self.cuts = set(), set()
+        self.copy_s, self.wants_failover = 0.0, False
         for host in members:
             self._start(host, [Data()], "default")
             self.point(host, "A")
@@ -98,6 +106,23 @@ class FakeStore:
         old = self.nodes[host]
         kept_count = 1 if empty else max(1, len(old.history) - lost_count)
         self._start(host, old.history[:kept_count], user_of(0) if empty else old.saved_user)
+        self.nodes[host].disk = old.disk
+
+    def set_disk(self, host, disk=HEALTHY):
+        node = self.nodes[host]
+        node.disk = disk
+        node.has_write_error &= disk.is_full
+
+    def check_disk(self, host):
+        """Report the node's disk, and store its promise, as its own guard's self-check does."""
+        node, report = self.nodes[host], ""
+        if not node.disk.creates_files:
+            report = Sickness.NO_PROMISE.report
+        elif 2 * node.disk.sync_s > SLOW_S:
+            report = Sickness.SLOW_DISK.report
+        elif host not in self.down and node.saved_user != node.config["masteruser"]:
+            node.rewrite()
+        node.config[REPORT_SETTING] = report
 
     def set_members(self, members):
         """Start the new hosts with these --peers. The other hosts keep their --peers."""
@@ -109,7 +134,7 @@ class FakeStore:
 
     def _start(self, host, history, user):
         run_id, min_replicas_count = f"{next(self.ids):x}", len(self.peers[host]) // 2
-        self.nodes[host] = FakeNode(address(host), run_id, history, user, min_replicas_count)
+        self.nodes[host] = FakeNode(address(host), run_id, history, user, min_replicas_count, self.loop.time)
         self.down.discard(host)
         self.restart_guard(host)
 
@@ -143,7 +168,7 @@ class FakeStore:
 
     def write(self, host, *, ticks=True):
         node = self.nodes[host]
-        if not node.is_writable:
+        if not node.is_writable or node.is_blocked:
             return
         node.append(writes=(*node.data.writes, next(self.ids)))
         if ticks:
@@ -166,13 +191,22 @@ class FakeStore:
             if not node.source or not self.reaches(host, node.source[0]):
                 node.drop_upstream()
                 continue
-            stream = node.upstream
-            if not stream or not (stream.in_flight or stream in stream.master.streams):
-                node.log_in(self.nodes[node.source[0]])
-            if stream := node.upstream:
+            stream, master, now_s = node.upstream, self.nodes[node.source[0]], self.loop.time()
+            if node.is_blocked or master.is_blocked:
+                continue
+            is_sent = stream and stream.in_flight and now_s >= stream.sent_s
+            if not is_sent and stream not in master.streams:
+                node.drop_upstream()
+                node.log_in(master, self.copy_s)
+            if (stream := node.upstream) and now_s >= stream.loaded_s:
+                if node.has_write_error and stream.in_flight:
+                    # A replica exits rather than skip a write.
+                    self.stop(host)
+                    continue
                 for _ in range(len(stream.in_flight))[:limit]:
                     node.history.append(stream.in_flight.popleft())
                     stream.acknowledged = node.data.offset
+                    node.lineage, node.has_write_error = stream.lineage, node.disk.is_full
                 self._confirm(stream.master)
 
     def _confirm(self, master):

@@ -14,6 +14,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
+from tests.node.terms.fake_nodes import HEALTHY, SICK_DISKS
 from tests.node.terms.fake_store import FakeStore
 from tests.profiles import LONG
 
@@ -103,6 +104,12 @@ class GuardMachine(RuleBasedStateMachine):
     def cut(self, one, other):
         self.store.cuts.add(frozenset((self.host(one), self.host(other))))
 
+    @rule(host=HOST, disk=st.sampled_from([HEALTHY, *SICK_DISKS.values()]), checks=st.booleans())
+    def change_disk(self, host, disk, checks):
+        self.store.set_disk(self.host(host), disk)
+        if checks:
+            self.store.check_disk(self.host(host))
+
     @rule(host=HOST)
     def kill_guard(self, host):
         self.store.restart_guard(self.host(host))
@@ -144,6 +151,9 @@ class GuardMachine(RuleBasedStateMachine):
 
     @rule(named=HOST)
     def calm_down(self, named):
+        for host in self.store.nodes:
+            self.store.set_disk(host)
+            self.store.check_disk(host)
         if self.retired:
             self.store.stop(self.retired)
         for host in sorted(self.store.down & set(self.store.members)):
