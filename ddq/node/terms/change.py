@@ -1,4 +1,4 @@
-"""Starts a new term, as the view change of Viewstamped Replication does. Needs no clock.
+"""Starts a new term, as the view change of Viewstamped Replication does. Safety needs no clock.
 
 1. *Lock*: close all other connections to each node. A link never reconnects, so this stops any
    earlier guard. Then choose a term above every promise.
@@ -11,7 +11,6 @@ sets, so the furthest node has the write, and the old leader can confirm no furt
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
@@ -19,10 +18,11 @@ from importlib.resources import files
 
 import redis.exceptions
 
-from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError, checked, split_address
+from ddq.node.terms.link import LinkError, checked, split_address
 from ddq.node.terms.membership import Group, group_of
 from ddq.node.terms.sentinel_links import until_sentinels_reconnect
 from ddq.node.terms.state import PREFIX, NodeState, read_state, user_of
+from ddq.node.terms.steps import on_each, timeout_of
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
 from ddq.store.term import COPY_STAMP, Stamp, is_majority
@@ -32,6 +32,7 @@ FORCED_STEP = 1_000_000
 CALLS = files("ddq.node.terms").joinpath("calls.lua").read_text(encoding="utf-8")
 # DEL comes first, because a script that has begun to write may continue on a full store.
 STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))" + COPY_STAMP
+STORE_PROMISE = ("CONFIG", "REWRITE")
 _DISCONNECT_OTHERS = ("CLIENT", "KILL", "TYPE", "normal")
 _MAY_REPLICATE = ("+psync", "+sync", "+replconf", "+ping")
 
@@ -73,6 +74,7 @@ class TermChange:
         forced: start the term however many nodes are missing. This can lose confirmed writes.
         imposed: with ``forced``, let ``wanted`` lead even if another node is further.
         shrinks: with ``forced``, drop the members that are not in ``peers``.
+        sick: the nodes that promise in memory only; see ``Group.can_start``.
     """
 
     peers: Collection[str]
@@ -83,8 +85,9 @@ class TermChange:
     forced: bool = False
     imposed: bool = False
     shrinks: bool = False
+    sick: Collection[str] = ()
     _calls: dict[str, list[int]] = field(default_factory=dict)
-    _failures: list[str] = field(default_factory=list)
+    _failures: dict[str, str] = field(default_factory=dict)
 
     async def run(self, nodes: Collection[NodeState]) -> tuple[int, str]:
         """Start a term among these nodes, and return its number and its leader.
@@ -105,7 +108,7 @@ class TermChange:
         for node in nodes:
             if node.is_failing_over:
                 await until_sentinels_reconnect(node.link)
-        best = self._furthest(fenced, locked.master_without_terms)
+        best = self._next_leader(fenced, locked.master_without_terms)
         joined = {at: node for at, node in fenced.nodes.items() if node.promise == term}
         try:
             if best.address not in joined:
@@ -117,7 +120,7 @@ class TermChange:
         except LinkError as error:
             raise ChangeError(f"{best.address} {error}") from error
         follow = ("REPLICAOF", *split_address(best.address))
-        others = (node for node in joined.values() if node is not best)
+        others = (node for node in joined.values() if node is not best and node.can_write)
         await self._on_each(others, lambda node: self._run(node, follow))
         return term, best.address
 
@@ -126,9 +129,15 @@ class TermChange:
 
     def _enough(self, nodes: Iterable[NodeState]) -> Group:
         group = group_of(nodes, self.peers, self.own, self.shrinks)
-        if (self.wanted not in group.nodes) if self.forced else (group.awaited or not group.nodes):
-            raise ChangeError("; ".join(self._failures) or "too few data nodes respond")
+        if not self._can_start(group):
+            causes = "; ".join(f"{at} {why}" for at, why in self._failures.items())
+            raise ChangeError(causes or "too few data nodes respond and can write")
         return group
+
+    def _can_start(self, group: Group) -> bool:
+        if self.forced:
+            return self.wanted in group.nodes
+        return group.can_start(group.nodes.keys() - self.sick)
 
     def _next_term(self, group: Group) -> int:
         last = max(group.stamp.term, *(node.promise or 0 for node in group.nodes.values()))
@@ -153,7 +162,7 @@ class TermChange:
             *(("ACL", "DELUSER", user) for user in node.users),
             seal(self.replication_user),
             ("CLIENT", "KILL", "TYPE", "replica"),
-            ("CONFIG", "REWRITE"),
+            *([] if node.address in self.sick else [STORE_PROMISE]),
         )
         ending: list[Command] = [detach(node.address)] if node.source else []
         if node.is_failing_over:
@@ -161,6 +170,21 @@ class TermChange:
         replies = await node.link.send(*ending, ("CLIENT", "UNPAUSE"), ("EVAL", CALLS, 0))
         self._calls[node.address] = checked(replies)[-1]
         return await self._run(node)
+
+    def _next_leader(self, group: Group, master_without_terms: str | None) -> NodeState:
+        """Return the furthest node that can write, if the term needs no node that is further."""
+        if self.forced:
+            return self._furthest(group, master_without_terms)
+        best = self._furthest(replace(group, nodes=group.writable), master_without_terms)
+        reach = (best.position, self._calls[best.address])
+        usable = {
+            at: node
+            for at, node in group.nodes.items()
+            if node.can_write or (node.position, self._calls[at]) <= reach
+        }
+        if not self._can_start(replace(group, nodes=usable)):
+            raise ChangeError("the node with the newest data cannot write to its disk")
+        return best
 
     def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:
         if self.imposed and self.wanted:
@@ -219,19 +243,15 @@ class TermChange:
             node.link,
             *commands,
             replication_user=self.replication_user,
-            timeout_s=CHANGE_TIMEOUT_S,
+            timeout_s=timeout_of(node),
         )
 
     async def _on_each(
         self, nodes: Iterable[NodeState], step: Callable[[NodeState], Awaitable[NodeState]]
     ) -> list[NodeState]:
-        """Run a step on all nodes at once, and return the states of those that completed it."""
+        return await on_each(nodes, step, self._need_no_more, self._failures)
 
-        async def attempt(node: NodeState) -> NodeState | None:
-            try:
-                return await step(node)
-            except LinkError as error:
-                self._failures.append(f"{node.address} {error}")
-                return None
-
-        return [node for node in await asyncio.gather(*map(attempt, nodes)) if node]
+    def _need_no_more(self, nodes: Collection[NodeState]) -> bool:
+        group = group_of(nodes, self.peers, self.own)
+        has_wanted = self.wanted is None or self.wanted in group.nodes
+        return has_wanted and not self.forced and self._can_start(group)

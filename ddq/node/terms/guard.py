@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Collection
 from contextlib import closing
+from dataclasses import replace
 from typing import NoReturn
 
 from ddq.node.terms.advice import problem
@@ -21,6 +23,7 @@ from ddq.node.terms.observer import Observer, unguarded
 from ddq.node.terms.plan import Action, Change, Failover, Repair, plan
 from ddq.node.terms.state import NodeState
 from ddq.node.terms.step_down import step_down, step_down_for_failover
+from ddq.node.terms.trial import Trial
 from ddq.store.term import is_majority
 
 CALM_INTERVAL_S = 0.5
@@ -38,6 +41,7 @@ WORKING_BACKOFF_MAX_S = 10.0
 """The longest pause before an action is repeated on a store that confirms writes without it."""
 REPORT_AFTER_S = 3.0
 REMIND_INTERVAL_S = 30.0
+_RETRIED = "a new term is needed, because %(why)s, and will be retried: %(error)s"
 
 _log = logging.getLogger(__name__)
 
@@ -56,6 +60,7 @@ class Guard:
         """The term that this guard has forced on a minority."""
         self._planned_s: dict[str, float] = {}
         self._attempts: Counter[str] = Counter()
+        self._trial = Trial()
         self._promise = 0
         self._problem: str | None = None
         self._report_s = 0.0
@@ -74,6 +79,8 @@ class Guard:
         observer, clock = self._observer, asyncio.get_running_loop().time
         began_s = clock()
         group, choice = await observer.observe()
+        loading = [at for at, why in observer.nodes.failures.items() if "is loading" in why]
+        group = replace(group, loading=loading)
         turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
         self._report(problem(observer, group, choice))
         if observer.own in group.foreign or observer.own not in group.members:
@@ -88,11 +95,7 @@ class Guard:
             del self._planned_s[action.why]
             if isinstance(action, Repair):
                 await self._repair(action, group)
-            elif isinstance(action, Failover):
-                await self._fail_over(action, group)
-                break
-            elif await self._is_worthwhile(action, group):
-                await self._change(action, group)
+            elif await self._replace_term(action, group):
                 break
         expects_change = choice.is_promoting or (group.stamp.enabled and not group.is_working)
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
@@ -112,6 +115,8 @@ class Guard:
         self._planned_s = {each.why: self._planned_s.get(each.why, now_s) for each in actions}
         if not actions and group.is_working:
             self._attempts.clear()
+            if group.leader and group.is_whole(group.leader.address):
+                self._trial.failures.clear()
         limit_s = WORKING_BACKOFF_MAX_S if group.is_working else BACKOFF_MAX_S
 
         def due_s(action: Action) -> float:
@@ -125,26 +130,33 @@ class Guard:
         assert own is not None
         return sorted({own, *group.nodes}, key=lambda at: (at != choice.named, at)).index(own)
 
-    async def _is_worthwhile(self, change: Change, group: Group) -> bool:
-        """Return False for a change that lacks guards, or would only drop connections."""
+    async def _has_guards(self, group: Group) -> bool:
+        """Return False for a first term that lacks guards."""
         if not group.has_terms:
             return not await unguarded(group)
         if not group.stamp.members and not self._forced:
             # A first term takes its members from --peers, which are outdated on a replaced host.
             return is_majority(group.members.keys() - await unguarded(group), group.members)
-        for address in change.joining:
-            try:
-                checked(await group.nodes[address].link.send(("CONFIG", "REWRITE")))
-            except LinkError as error:
-                _log.warning(
-                    "a data node cannot store a promise, so it joins no term: %(node)s %(error)s",
-                    {"node": address, "error": error},
-                )
-            else:
-                return True
-        return not change.joining
+        return True
 
-    async def _change(self, change: Change, group: Group) -> None:
+    async def _replace_term(self, action: Change | Failover, group: Group) -> bool:
+        """Take an action that ends the term, if the next term can start; return whether it did."""
+        if not await self._has_guards(group):
+            return False
+        is_forced = isinstance(action, Change) and action.forced
+        can_wait = isinstance(action, Failover) or bool(action.joining)
+        try:
+            sick = () if is_forced else await self._trial.run(group, can_wait=can_wait)
+        except ChangeError as error:
+            _log.warning(_RETRIED, {"why": action.why, "error": error})
+            return False
+        if isinstance(action, Failover):
+            await self._fail_over(action, group)
+        else:
+            await self._change(action, group, sick)
+        return True
+
+    async def _change(self, change: Change, group: Group, sick: Collection[str]) -> None:
         observer = self._observer
         attempt = TermChange(
             observer.peers,
@@ -154,16 +166,14 @@ class Guard:
             hands_over=change.hands_over,
             forced=change.forced,
             imposed=self._forced,
+            sick=sick,
         )
         if master := _outgoing_master(change, group):
             await step_down(master)
         try:
             term, leader = await attempt.run(group.nodes.values())
         except ChangeError as error:
-            _log.warning(
-                "a new term is needed, because %(why)s, and will be retried: %(error)s",
-                {"why": change.why, "error": error},
-            )
+            _log.warning(_RETRIED, {"why": change.why, "error": error})
         else:
             is_minority = not is_majority(group.nodes, group.members)
             self._forced, self._forced_term = False, term if is_minority else None

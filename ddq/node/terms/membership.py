@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 from ddq.node.terms.state import NodeState
 from ddq.store.term import Stamp, awaited, is_majority
@@ -18,7 +19,7 @@ from ddq.store.term import Stamp, awaited, is_majority
 NODES_MIN_COUNT = 3
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Group:
     """The members of the next term, and the states of those that responded.
 
@@ -27,6 +28,7 @@ class Group:
         members: see Stamp.members.
         held: the newcomers that must not replicate yet.
         foreign: the members that are left out, because their data is that of another store.
+        loading: the members that are left out, because they are loading data.
     """
 
     stamp: Stamp
@@ -34,6 +36,17 @@ class Group:
     nodes: Mapping[str, NodeState]
     held: Collection[str] = ()
     foreign: Collection[str] = ()
+    loading: Collection[str] = ()
+
+    @property
+    def sick(self) -> set[str]:
+        """Return the nodes that respond, but cannot do their whole job."""
+        return {at for at, node in self.nodes.items() if node.sickness}
+
+    @cached_property
+    def writable(self) -> dict[str, NodeState]:
+        """Return the nodes that can lead or copy a leader."""
+        return {at: node for at, node in self.nodes.items() if node.can_write}
 
     @property
     def intact(self) -> list[str]:
@@ -45,19 +58,44 @@ class Group:
         """Return the nodes without which no term can start."""
         return awaited(self.members, self.nodes, self.intact)
 
-    @property
+    def can_start(self, storing: Collection[str]) -> bool:
+        """Return whether a term can start if only these nodes store their promises.
+
+        The other nodes forget the promise when they restart, and could then copy an old leader, so
+        they count as absent. That risk ends if all members are fenced, since no old leader is left.
+        """
+        best = max((node.position for node in self.writable.values()), default=(-1, -1))
+        # No node can copy the further data of a node that cannot write.
+        present = [at for at, node in self.nodes.items() if node.position <= best]
+        stored = [at for at in present if at in storing]
+        # While the members change, the old leader may be no member.
+        is_settled = self.members == self.stamp.members and all(self.members.values())
+        if not is_settled or not is_majority(stored, self.members):
+            present = stored
+        intact = [at for at in self.intact if at in stored]
+        return bool(stored) and not awaited(self.members, present, intact)
+
+    @cached_property
     def leader(self) -> NodeState | None:
-        """Return the leader of the latest stamp's term, if it responded and was not fenced."""
-        current = (node for node in self.nodes.values() if node.stamp.term == self.stamp.term)
+        """Return the leader of the latest stamp's term, if it can write and was not fenced."""
+        current = (node for node in self.writable.values() if node.stamp.term == self.stamp.term)
         return next((node for node in current if node.leads), None)
 
-    @property
+    @cached_property
+    def copying(self) -> set[str]:
+        """Return the members that receive or load a full copy of the leader's data."""
+        connected = {at for at, node in self.nodes.items() if node.is_connected}
+        return (
+            (self.leader.new_replicas & self.members.keys()) - connected if self.leader else set()
+        )
+
+    @cached_property
     def is_working(self) -> bool:
         """Return whether a leader can confirm writes."""
         leader = self.leader
         if leader is None or leader.source or not leader.stamp.leader:
             return False
-        return is_majority({leader.address, *leader.replicas}, self.members)
+        return is_majority({leader.address, *leader.replicas} - self.copying, self.members)
 
     @property
     def has_terms(self) -> bool:

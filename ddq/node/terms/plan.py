@@ -2,6 +2,9 @@
 
 The *named* node is the node that the Sentinels report as master. If its data is stale, the furthest
 node leads meanwhile, and hands over once the named node has copied the data.
+
+No action may make the store worse. A node that cannot write counts as absent, and a term changes
+only if the next term can start (see also trial.py) and wastes no copy that writes are waiting for.
 """
 
 from __future__ import annotations
@@ -12,11 +15,13 @@ from typing import TypeAlias
 
 from ddq.node.terms.change import seal
 from ddq.node.terms.choice import Choice
+from ddq.node.terms.copies import has_long_copy, waits_for_copy
 from ddq.node.terms.link import split_address
 from ddq.node.terms.membership import NODES_MIN_COUNT, Group
 from ddq.node.terms.state import PREFIX, NodeState, user_of
 from ddq.store.connection import Command
-from ddq.store.term import is_majority
+from ddq.store.sickness import Sickness
+from ddq.store.term import PRIORITY_MARK, is_majority
 
 SETTLE_S = 0.3
 """Lets the reports of nodes and Sentinels, which are not read at the same moment, agree."""
@@ -96,10 +101,15 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
         for user in node.users
         if not node.leads or user != user_of(node.stamp.term)
     ]
-    may_change = not group.awaited and not lacks_most_disks(group, choice)
+    actions += _priorities(group, choice)
+    may_change = (
+        group.can_start(group.nodes)
+        and not lacks_most_disks(group, choice)
+        and not (waits_for_copy(group) and has_long_copy(group))
+    )
     for node in group.nodes.values():
         if node.is_failing_over and node.source:
-            return [*actions, _complete_failover(node, group, may_change=may_change)]
+            return [*actions, *_complete_failover(node, group, may_change=may_change)]
     change = _change(group, choice) if may_change else None
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
     following: list[Action] = [*filter(None, [change]), *_repairs(group)]
@@ -116,7 +126,8 @@ def _adoption(group: Group, choice: Choice) -> list[Action]:
     # A guard that reaches only nodes without the request would release their new promises.
     is_enabled = all(node.stamp.enabled for node in group.nodes.values())
     is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
-    return [Change("terms were enabled", choice.named)] if is_due else []
+    can_write = group.writable.keys() == group.nodes.keys()
+    return [Change("terms were enabled", choice.named)] if is_due and can_write else []
 
 
 def lacks_most_disks(group: Group, choice: Choice) -> bool:
@@ -131,15 +142,16 @@ def lacks_most_disks(group: Group, choice: Choice) -> bool:
 
 
 def _change(group: Group, choice: Choice) -> Change | None:
-    leader, named = group.leader, group.nodes.get(choice.named or "")
+    leader, named = group.leader, group.writable.get(choice.named or "")
     if leader is None:
         if named:
             return Change("the store has no leader", named.address)
-        if any(node.is_connected for node in group.nodes.values()):
+        failing = group.nodes.keys() - group.writable.keys()
+        if any(node.is_connected and node.source not in failing for node in group.nodes.values()):
             # Only this guard may be cut off from the leader.
             return None
         # The Sentinels never promote a replica that has been without a master for long.
-        why = "the store has no leader, and the Sentinels name no running node"
+        why = "the store has no leader, and the Sentinels name no working node"
         return Change(why, None, choice.down_after_s + ELECTION_S)
     if named and named is not leader and (change := _hand_over(group, leader, named, choice)):
         return change
@@ -164,23 +176,31 @@ def _join(group: Group, leader: NodeState) -> Change | None:
     if not leader.replicas & group.members.keys() <= group.nodes.keys():
         # This guard's term would leave a working replica out.
         return None
+    if has_long_copy(group):
+        # Writes at ALL wait for every copy.
+        return None
     if group.members.keys() != stamp.members.keys():
         return Change(f"the data nodes are now {', '.join(group.members)}", leader.address)
     joining = [
         at
-        for at, node in group.nodes.items()
+        for at, node in group.writable.items()
         if at not in group.held and (node.promise != stamp.term or not stamp.lists(node.run_id))
     ]
+    quick = [at for at, node in group.nodes.items() if node.sickness is not Sickness.SLOW_DISK]
+    is_complete = group.nodes.keys() == group.members.keys()
+    if group.is_working and not is_complete and not group.can_start(quick):
+        # Writes would pause for a slow disk, so wait for the missing node.
+        return None
     why = f"the term lacks {', '.join(joining)}"
     return Change(why, leader.address, joining=joining) if joining else None
 
 
-def _complete_failover(node: NodeState, group: Group, *, may_change: bool) -> Action:
+def _complete_failover(node: NodeState, group: Group, *, may_change: bool) -> Iterator[Action]:
     """Finish a coordinated failover, in which the old master cannot log in to its target."""
-    if may_change and node.source in group.nodes:
-        return Change(f"{node.address} hands over to {node.source}", node.source, hands_over=True)
+    if may_change and node.source in group.writable:
+        yield Change(f"{node.address} hands over to {node.source}", node.source, hands_over=True)
     commands = [("FAILOVER", "ABORT"), ("CLIENT", "UNPAUSE")]
-    return Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
+    yield Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
 
 
 def _repairs(group: Group) -> Iterator[Repair]:
@@ -189,7 +209,7 @@ def _repairs(group: Group) -> Iterator[Repair]:
     if leader is None:
         return
     term, at = leader.stamp.term, leader.address
-    nodes = {name: node for name, node in group.nodes.items() if node.promise == term}
+    nodes = {name: node for name, node in group.writable.items() if node.promise == term}
     if not is_majority(nodes, group.members):
         return
     if leader.source:
@@ -204,6 +224,27 @@ def _repairs(group: Group) -> Iterator[Repair]:
     for name, node in nodes.items():
         if node is not leader and node.source != at:
             yield Repair(f"{name} does not copy {at}", name, [("REPLICAOF", *split_address(at))])
+
+
+def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
+    """Make the Sentinels prefer the leader, while they name another node and writes await a copy.
+
+    They give up on the named node after a while, and promoting a replica would abort all copies.
+    """
+    leader = group.leader
+    if leader is None:
+        return
+    is_over = group.is_working or choice.named == leader.address
+    for at, node in group.nodes.items():
+        marks_count, priority = divmod(int(node.config["replica-priority"]), PRIORITY_MARK)
+        needs_no_mark = is_over or node is leader
+        if priority and marks_count == 1 and needs_no_mark:
+            why = f"the Sentinels need not avoid {at} any more"
+        elif priority and not marks_count and not needs_no_mark and waits_for_copy(group):
+            why, priority = f"promoting {at} would abort a copy", priority + PRIORITY_MARK
+        else:
+            continue
+        yield Repair(why, at, [("CONFIG", "SET", "replica-priority", priority)])
 
 
 def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:

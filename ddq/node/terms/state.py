@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 from ddq.store.connection import Command
@@ -24,8 +25,16 @@ end
 return words
 """
 _LAST_COUNT = 2**53
-_SETTINGS = ("masteruser", "masterauth", "requirepass", "min-replicas-to-write", *SETTINGS)
+_SETTINGS = (
+    "masteruser",
+    "masterauth",
+    "requirepass",
+    "min-replicas-to-write",
+    "replica-priority",
+    *SETTINGS,
+)
 _REPLICA = re.compile(r"ip=([^,]*),port=(\d+),state=online,offset=\d+,lag=[012]\b")
+_NEW_REPLICA = re.compile(r"ip=([^,]*),port=(\d+),state=(?!online,offset=[1-9])")
 
 
 def user_of(term: int) -> str:
@@ -39,7 +48,7 @@ def term_of(user: str) -> int | None:
     return int(number) if number != user and number.isdecimal() else None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class NodeState:
     """A data node, as it responded on one link.
 
@@ -103,22 +112,29 @@ class NodeState:
         """Return whether the command FAILOVER is at work on this node."""
         return self.info["master_failover_state"] != "no-failover"
 
-    @property
+    @cached_property
     def sickness(self) -> Sickness | None:
         """Return why the node cannot do its whole job; None if it is healthy."""
         return sickness_of(self.info, self.config)
 
     @property
-    def has_disk_error(self) -> bool:
-        """Return whether the last write or rewrite of the append-only file failed."""
-        names = ("aof_last_write_status", "aof_last_bgrewrite_status")
-        return any(self.info.get(name) == "err" for name in names)
+    def can_write(self) -> bool:
+        """Return whether the node can lead or copy a leader, as far as its disk is concerned."""
+        return self.sickness is not Sickness.NO_WRITES
 
     @property
     def replicas(self) -> set[str]:
         """Return the replicas that have reported to this node in the last seconds."""
+        return self._attached(_REPLICA)
+
+    @property
+    def new_replicas(self) -> set[str]:
+        """Return the attached replicas that have acknowledged nothing yet."""
+        return self._attached(_NEW_REPLICA)
+
+    def _attached(self, pattern: re.Pattern[str]) -> set[str]:
         lines = (value for name, value in self.info.items() if name.startswith("slave"))
-        return {f"{found[1]}:{found[2]}" for line in lines if (found := _REPLICA.match(line))}
+        return {f"{found[1]}:{found[2]}" for line in lines if (found := pattern.match(line))}
 
     @property
     def password_rule(self) -> str:

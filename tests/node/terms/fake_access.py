@@ -7,7 +7,7 @@ from collections import deque
 
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.link import CHANGE_TIMEOUT_S, LinkError
-from tests.node.terms.fake_nodes import encoded
+from tests.node.terms.fake_nodes import ROUNDING_S, encoded
 
 
 def address(host):
@@ -76,7 +76,7 @@ class NodeLink:
         node = self._node
         deadline_s = node.clock() + timeout_s
         while node.is_blocked:
-            if node.clock() >= deadline_s:
+            if node.clock() + ROUNDING_S >= deadline_s:
                 self.close()
                 raise LinkError("does not respond in time")
             await asyncio.sleep(min(deadline_s, node.blocked_until_s) - node.clock())

@@ -13,6 +13,8 @@ from ddq.node.terms.state import READ_COPY
 from ddq.store.term import Stamp
 
 PASSWORD = "shared"
+ROUNDING_S = 1e-6
+"""A timer can ring this much too early."""
 _PASSWORD_RULE = f"#{hashlib.sha256(PASSWORD.encode()).hexdigest()}"
 
 
@@ -104,7 +106,7 @@ class FakeNode:
 
     @property
     def is_blocked(self):
-        return self.clock() < self.blocked_until_s
+        return self.clock() + ROUNDING_S < self.blocked_until_s
 
     @property
     def is_loading(self):

@@ -134,7 +134,9 @@ class FakeStore:
 
     def _start(self, host, history, user):
         run_id, min_replicas_count = f"{next(self.ids):x}", len(self.peers[host]) // 2
-        self.nodes[host] = FakeNode(address(host), run_id, history, user, min_replicas_count, self.loop.time)
+        self.nodes[host] = FakeNode(
+            address(host), run_id, history, user, min_replicas_count, self.loop.time
+        )
         self.down.discard(host)
         self.restart_guard(host)
 

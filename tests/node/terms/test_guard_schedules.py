@@ -9,8 +9,9 @@ import pytest
 
 from ddq.node.terms import change, membership
 from ddq.node.terms.change import TermChange
+from ddq.node.terms.membership import Group
 from ddq.node.terms.state import NodeState
-from tests.node.terms.fake_nodes import FakeNode
+from tests.node.terms.fake_nodes import SICK_DISKS, FakeNode
 from tests.node.terms.fake_store import FakeStore, LostWriteError
 
 
@@ -95,6 +96,22 @@ def restart_after_promise(store):
     write(store, "A", "C")
 
 
+def restart_after_unstored_promise(store):
+    store.set_disk("C", SICK_DISKS["no inodes"])
+    fail_over(store, "B", without="A")
+    store.set_disk("C")
+    store.restart("C")
+    store.isolate()
+    write(store, "A", "C")
+
+
+def only_copy_on_a_full_disk(store):
+    store.set_disk("A", SICK_DISKS["full"])
+    write(store, "A", "B", ticks=False)
+    store.restart("B", empty=True)
+    fail_over(store, "C", without="")
+
+
 def old_host_alive(store):
     begin_to_replace_c(store)
     write(store, "A", "D")
@@ -119,7 +136,23 @@ def _furthest_without_calls(self, group, master, furthest=TermChange._furthest):
     return furthest(replace(self, _calls=dict.fromkeys(group.nodes, ())), group, master)
 
 
+def _counting_all(group, storing, can_start=Group.can_start):
+    return can_start(group, group.nodes)
+
+
+def _furthest_writable(self, group, master):
+    return self._furthest(replace(group, nodes=group.writable), master)
+
+
 BUGS = {
+    "unstored promises count": (
+        restart_after_unstored_promise,
+        (Group, "can_start", _counting_all),
+    ),
+    "a full disk's data is ignored": (
+        only_copy_on_a_full_disk,
+        (TermChange, "_next_leader", _furthest_writable),
+    ),
     "no lock": (paused_guard, (TermChange, "_lock", TermChange._run)),
     "no majority": (lone_node, (membership, "awaited", lambda *_: [])),
     "no held newcomers": (old_host_alive, (change, "group_of", _group_without_held)),

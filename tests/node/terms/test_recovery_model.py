@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
@@ -84,6 +85,7 @@ class RecoveryMachine(RuleBasedStateMachine):
 
 
 @LONG
+@pytest.mark.slow
 def test_writes_resume():
     share = settings(max_examples=max(1, settings().max_examples // 10), stateful_step_count=8)
     run_state_machine_as_test(RecoveryMachine, settings=share)

@@ -1,12 +1,14 @@
 """Fixed schedules with a sick node or a long copy, on the in-memory store in virtual time."""
 
 from contextlib import closing
+from functools import cache
 
 import pytest
 
 from tests.node.terms.fake_nodes import SICK_DISKS
 from tests.node.terms.running_store import RunningStore
 
+pytestmark = pytest.mark.slow
 COPY_S = 40
 
 
@@ -26,9 +28,10 @@ def crash(store):
     store.stop("A")
 
 
-def longest_pause_s(order, host, disk, event, **options):
+@cache
+def longest_pause_s(order, host, disk, event):
     """Return the longest pause if the host gets this disk, or crashes, and the event follows."""
-    with closing(RunningStore(order, **options)) as store:
+    with closing(RunningStore(order)) as store:
         store.set_disk(host, disk) if disk else store.stop(host)
         first_s = store.run_for(8)
         event(store)
@@ -83,7 +86,8 @@ def test_a_term_waits_for_a_slow_disk_that_it_needs():
         store.set_disk("B", SICK_DISKS["very slow"])
         store.run_for(2)
         store.stop("A")
-        assert store.resumes(25)
+        # The Sentinel's own rewrite interrupts the first attempt, so B blocks three times for 8 s.
+        assert store.resumes(3 * 8 + 8)
 
 
 def test_a_full_leader_is_replaced_and_rejoins_once_it_has_space():

@@ -1,0 +1,33 @@
+"""Tells which full copies of the leader's data a new term would waste. Uses no I/O and no clock."""
+
+from __future__ import annotations
+
+from ddq.node.terms.membership import Group
+from ddq.store.term import is_majority
+
+LONG_COPY_S = 2
+"""A younger copy is cheap to repeat. A copy that keeps failing is young again and again."""
+
+
+def has_long_copy(group: Group) -> bool:
+    """Return whether a healthy member loads the leader's data, or has long been receiving it."""
+    leader = group.leader
+    if leader is None:
+        return False
+    is_long = int(leader.info.get("rdb_current_bgsave_time_sec", -1)) >= LONG_COPY_S
+    # The leader keeps the link of a lost host for a minute, so the node must show that it runs.
+    loading = {*group.loading, *leader.replicas} - group.nodes.keys()
+    receiving = {at for at, node in group.nodes.items() if node.source == leader.address}
+    receiving = receiving if is_long else receiving & leader.replicas
+    return bool(group.copying & (loading | receiving) - group.sick)
+
+
+def waits_for_copy(group: Group) -> bool:
+    """Return whether too few nodes have the leader's data, so that even a new term needs a copy."""
+    current = {
+        at
+        for at, node in group.nodes.items()
+        if node.stamp.term == group.stamp.term and (node.is_intact or node.is_connected)
+    }
+    has_majority = group.is_working or is_majority(current - group.copying, group.members)
+    return bool(group.copying) and not has_majority

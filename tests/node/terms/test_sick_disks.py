@@ -1,0 +1,34 @@
+"""Real nodes, Sentinels and guards beside a node whose disk is sick."""
+
+import resource
+
+import pytest
+
+from chaos.eventually import eventually
+from ddq.node.terms.settings import stored_promise
+from tests.node.terms.site import PATIENCE_S, running
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+def limit_files(site, node, size_bytes):
+    """Make a server's writes beyond this size fail, as on a full disk."""
+    limits = (size_bytes, resource.RLIM_INFINITY)
+    resource.prlimit(site.child(node).pid, resource.RLIMIT_FSIZE, limits)
+
+
+async def test_a_leader_with_a_full_disk_is_replaced_and_blocks_no_restart(tmp_path):
+    async with running(tmp_path) as site:
+        full, *others = await site.roles()
+        with site.writing():
+            limit_files(site, full, 0)
+            leader = await site.wait_for_master(full, PATIENCE_S)
+            await site.until_written()
+            for node in sorted(others, key=lambda node: node == leader):
+                await site.terminate(node)
+                await site.restart(node)
+                await site.until_written()
+            limit_files(site, full, resource.RLIM_INFINITY)
+            await site.assert_whole()
+        term, data = int((await site.stamp(full))["term"]), site.config(full).parent
+        await eventually(lambda: stored_promise(data) >= term, PATIENCE_S)
