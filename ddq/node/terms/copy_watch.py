@@ -52,4 +52,5 @@ class CopyWatch:
             return load not in {None, self._load}
         before_bytes, in_flight_bytes = self._lost_bytes, int(info.get("master_sync_read_bytes", 0))
         self._lost_bytes = int(info.get("total_net_repl_input_bytes", 0)) - in_flight_bytes
-        return before_bytes is not None and self._lost_bytes > before_bytes + _OVERHEAD_BYTES
+        has_grown = before_bytes is not None and self._lost_bytes > before_bytes + _OVERHEAD_BYTES
+        return has_grown or load is not None

@@ -141,6 +141,7 @@ HISTORIES = {
     "a promotion": (False, [down(0), down(900), down(1800), {"role": "master"}]),
     "timeouts": (True, [down(n * 900, master_sync_read_bytes=500) for n in (1, 2, 3)]),
     "a full output buffer": (True, [down(0), UP, down(900), UP, down(1800), UP]),
+    "long loads": (True, [down(900, loading_start_time=1), down(900), down(1800)]),
     "loads from the socket": (True, [down(0, loading_start_time=n) for n in range(3)]),
 }
 
