@@ -71,7 +71,7 @@ async def test_a_disk_error_is_not_blamed_on_the_network(cluster, monkeypatch): 
             return all(view.replicas_down for view in views)
 
         await eventually(seems_down, PATIENCE_S, "the Sentinels see the node", poll_s=0.1)
-        await risks(cluster, f"{sick.address}: cannot write to its disk")
+        await risks(cluster, f"{sick.address}: cannot write to its disk", "disk-write-errors")
         for node in (other, master):
             await cluster.child(node).kill()
         with pytest.raises(StoreUnreachable, match=f"{sick.address} cannot write to its disk"):
