@@ -1,4 +1,4 @@
-"""Runs shop.py with the library of 0.6.0, as a producer and as a worker."""
+"""Runs shop.py with the library of an earlier release, as a producer and as a worker."""
 
 import shutil
 import sys
@@ -28,7 +28,7 @@ class Application:
         await eventually(lambda: self.noted("due"), PATIENCE_S, "the producer does not start")
         await spawn("worker", *old_ddq(self.source), "work", "shop:app")
         await self.until_working()
-        assert self.noted("versions") == {"0.6.0"}
+        assert self.noted("libraries") == {str(self.source / "ddq" / "__init__.py")}
 
     async def stop(self):
         for process in self.processes:

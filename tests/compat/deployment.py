@@ -1,4 +1,4 @@
-"""A deployment of 0.6.0 whose processes change their release under a running application."""
+"""A deployment whose processes change their release under a running application."""
 
 import signal
 

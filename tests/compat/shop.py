@@ -6,7 +6,7 @@ import time
 from datetime import timedelta
 from pathlib import Path
 
-from ddq import __version__
+import ddq
 from ddq.app import App
 from ddq.errors import NotConnected, OutcomeUnknown, RequestExpired, Unavailable
 
@@ -29,7 +29,7 @@ def enqueue(task_id, delay):
     return remind.options(task_id=task_id, delay=delay).enqueue(task_id).id
 
 
-note("versions", __version__)
+note("libraries", ddq.__file__)
 if __name__ == "__main__":
     for n in itertools.count():
         with contextlib.suppress(NotConnected, OutcomeUnknown, RequestExpired, Unavailable):

@@ -15,7 +15,7 @@ from tools.repo import ROOT
 
 pytestmark = pytest.mark.timeout(900)
 
-RELEASES = ("522d390d", "6a04e9e2", "0d9d3b04")
+RELEASES = ("522d390d", "6a04e9e2", "0d9d3b04", "ed49891f")
 NEW = Version("new", ROOT, Path(sys.executable))
 # The lock files are updated, as in any upgrade of a dependency.
 BUILDS = {

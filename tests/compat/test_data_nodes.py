@@ -40,7 +40,13 @@ def source(commit, tmp_path_factory):
 
 @pytest.mark.parametrize(
     ("commit", "cold"),
-    [("f39a168", False), ("522d390d", True), ("6a04e9e2", True), ("0d9d3b04", True)],
+    [
+        ("f39a168", False),
+        ("522d390d", True),
+        ("6a04e9e2", True),
+        ("0d9d3b04", True),
+        ("ed49891f", True),
+    ],
 )
 async def test_nodes_are_upgraded_one_at_a_time(source, cold, tmp_path):
     store = Mixed(

@@ -1,7 +1,6 @@
 """A server of 0.1.0 beside one of this version, on one store: each serves what the other wrote.
 
-The program of 0.1.0 is a wheel in chaos/systems/ddq/releases; its scripts have the record layout
-that 0.2.0 has too.
+The scripts of 0.1.0 have the record layout that 0.2.0 has too.
 """
 
 from __future__ import annotations

@@ -5,21 +5,17 @@ import os
 import subprocess
 import sys
 
-import pytest
-
+from chaos.systems.ddq.previous_release import wheel
 from tools.repo import ROOT
-
-RELEASE = ROOT / "chaos/systems/ddq/releases/ddq-0.3.0-py3-none-any.whl"
 
 
 def outcomes(path):
-    command = [sys.executable, "-P", ROOT / "tests/app/library_values.py"]
+    command = [sys.executable, "-P", ROOT / "tests/compat/library_values.py"]
     return json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(path)}))
 
 
-@pytest.mark.slow
 def test_what_0_3_delivered_equal_arrives_with_the_same_class_and_bytes():
-    (version, old), (_, new) = outcomes(RELEASE), outcomes(ROOT)
+    (version, old), (_, new) = outcomes(wheel("0.3.0")), outcomes(ROOT)
     assert version == "0.3.0"
     for name, outcome in new.items():
         if "which loses" in name:
