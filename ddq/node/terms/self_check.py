@@ -86,8 +86,10 @@ class SelfCheck:
 
 
 async def _read(_address: str, link: Link) -> tuple[Link, dict[str, str], dict[str, str]]:
-    info, config = checked(
+    _, info, config = checked(
         await link.send(
+            # CLIENT LIST must show each guard once. A guard's login checks this permission.
+            ("CLIENT", "SETNAME", "ddq-self-check"),
             ("INFO", "persistence", "stats", "replication"),
             ("CONFIG", "GET", "masteruser", REPORT_SETTING),
         )

@@ -52,6 +52,7 @@ async def test_a_healthy_node_loses_a_stale_report_and_gains_no_file(start):
     step = checker(node)
     assert [await step() for _ in range(3)] == [None] * 3
     assert {path: path.stat().st_ino for path in node.folder.iterdir()} == before
+    assert b"name=ddq-self-check" in await node("CLIENT", "LIST")
 
 
 async def test_a_promise_is_stored_before_a_cured_node_counts_again(start, monkeypatch, caplog):
