@@ -204,6 +204,7 @@ class TermChange:
                 self._calls[node.address],
                 node.address not in group.held,
                 node.address == self.wanted,
+                node.address not in self.sick,
                 node.source is None,
             ),
         )

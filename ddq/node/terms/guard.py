@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import closing
 from dataclasses import replace
 from typing import NoReturn
@@ -20,7 +20,7 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
-from ddq.node.terms.plan import Action, Change, Failover, Repair, plan
+from ddq.node.terms.plan import UNBLOCKED_AFTER_S, Action, Change, Failover, Repair, plan
 from ddq.node.terms.state import NodeState
 from ddq.node.terms.step_down import step_down, step_down_for_failover
 from ddq.node.terms.trial import Trial
@@ -52,9 +52,17 @@ class Guard:
     Args:
         forced: make that node the leader, whichever nodes are missing or further, and admit the
             nodes that start later until they form a majority.
+        is_disk_slow: returns the last result of that node's self-check.
     """
 
-    def __init__(self, observer: Observer, *, forced: bool = False) -> None:
+    def __init__(
+        self,
+        observer: Observer,
+        *,
+        forced: bool = False,
+        is_disk_slow: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_disk_slow, self._silent_s = is_disk_slow, float("-inf")
         self._observer, self._forced = observer, forced
         self._forced_term: int | None = None
         """The term that this guard has forced on a minority."""
@@ -79,8 +87,7 @@ class Guard:
         observer, clock = self._observer, asyncio.get_running_loop().time
         began_s = clock()
         group, choice = await observer.observe()
-        loading = [at for at, why in observer.nodes.failures.items() if "is loading" in why]
-        group = replace(group, loading=loading)
+        group = self._with_silent_nodes(group, clock())
         turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
         self._report(problem(observer, group, choice))
         if observer.own in group.foreign or observer.own not in group.members:
@@ -100,6 +107,15 @@ class Guard:
         expects_change = choice.is_promoting or (group.stamp.enabled and not group.is_working)
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
         return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S
+
+    def _with_silent_nodes(self, group: Group, now_s: float) -> Group:
+        """Add what this guard knows about the nodes that did not respond."""
+        own, failures = self._observer.own, self._observer.nodes.failures
+        loading = [at for at, why in failures.items() if "is loading" in why]
+        if own in failures and own not in loading:
+            self._silent_s = now_s
+        is_blocked = self._is_disk_slow() and now_s < self._silent_s + UNBLOCKED_AFTER_S
+        return replace(group, loading=loading, blocked=own if is_blocked else None)
 
     def _has_latecomer(self, group: Group) -> bool:
         if group.leader is None or group.stamp.term != self._forced_term:
@@ -192,12 +208,12 @@ class Guard:
             _log.info("reconfigured %(node)s, because %(why)s", fields)
 
     async def _fail_over(self, failover: Failover, group: Group) -> None:
-        assert group.leader is not None
+        master = None if group.blocked else group.leader
         access = self._observer.access
         fields = {"sentinel": failover.sentinel, "why": failover.why}
         try:
             with closing(await access.to_sentinel(failover.sentinel)) as link:
-                await step_down_for_failover(group.leader, link, access.sentinels.master_name)
+                await step_down_for_failover(master, link, access.sentinels.master_name)
         except LinkError as error:
             _log.warning(
                 "a failover is needed, because %(why)s, and will be retried: "

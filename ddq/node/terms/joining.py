@@ -162,9 +162,14 @@ class Joining:
         """Guard this node until cancelled. ``is_first`` is false for a restarted guard."""
         self.access.recall()
         self.access.client_name = guard_name(self.own, self.peers)
-        guard = Guard(Observer(self.access, self.peers, self.own), forced=self.forced and is_first)
+        check = SelfCheck(self.access.to_node, self.own, self.data)
+        guard = Guard(
+            Observer(self.access, self.peers, self.own),
+            forced=self.forced and is_first,
+            is_disk_slow=lambda: check.is_disk_slow,
+        )
         async with asyncio.TaskGroup() as group:
             group.create_task(guard.run())
-            group.create_task(SelfCheck(self.access.to_node, self.own, self.data).run())
+            group.create_task(check.run())
             if self.promise is not None:
                 group.create_task(watch_first_sync(self.access, self.own, self.data))

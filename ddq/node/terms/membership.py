@@ -29,6 +29,7 @@ class Group:
         held: the newcomers that must not replicate yet.
         foreign: the members that are left out, because their data is that of another store.
         loading: the members that are left out, because they are loading data.
+        blocked: the observer's own node, if a slow disk keeps that node from responding in time.
     """
 
     stamp: Stamp
@@ -37,11 +38,12 @@ class Group:
     held: Collection[str] = ()
     foreign: Collection[str] = ()
     loading: Collection[str] = ()
+    blocked: str | None = None
 
     @property
     def sick(self) -> set[str]:
         """Return the nodes that respond, but cannot do their whole job."""
-        return {at for at, node in self.nodes.items() if node.sickness}
+        return {at for at, node in self.nodes.items() if node.sickness or at == self.blocked}
 
     @cached_property
     def writable(self) -> dict[str, NodeState]:

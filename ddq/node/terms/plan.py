@@ -31,6 +31,10 @@ PROMOTION_S = 3.0
 """The time that a Sentinel gets to see the result of its promotion, before a guard undoes it."""
 ELECTION_S = 5.0
 """The time beyond down-after that the Sentinels get to replace a lost master."""
+DETECTION_S = 2.0
+"""The time in which a guard notices that its node's disk is slow."""
+UNBLOCKED_AFTER_S = 1.5
+"""A server responds for a moment between two slow syncs, but not for this long."""
 COPYING_S = 10.0
 """The time that the named node gets to copy the leader's data.
 
@@ -161,7 +165,7 @@ def _change(group: Group, choice: Choice) -> Change | None:
 
 
 def _hand_over(group: Group, leader: NodeState, named: NodeState, choice: Choice) -> Change | None:
-    if group.is_working and not choice.is_agreed:
+    if group.is_working and not leader.sickness and not choice.is_agreed:
         return None
     if named.source is None:
         return Change(f"the Sentinels have promoted {named.address}", named.address)
@@ -248,8 +252,15 @@ def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
 
 
 def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:
-    """Make the Sentinels choose again if they cannot settle on a working store's leader."""
+    """Make the Sentinels choose again if their choice is blocked, or is not the working leader."""
     leader, named = group.leader, choice.named
+    if named and named == group.blocked:
+        # The node responds between its syncs, so the Sentinels never consider it down.
+        has_others = is_majority(set(group.intact) - group.sick, group.members)
+        if has_others and not choice.is_promoting:
+            patience_s = max(UNBLOCKED_AFTER_S, choice.down_after_s - DETECTION_S)
+            yield Failover(f"a slow disk keeps blocking {named}", choice.sentinel, patience_s)
+        return
     if not leader or not group.is_working or choice.is_promoting or named not in group.members:
         return
     if named != leader.address and choice.is_agreed:

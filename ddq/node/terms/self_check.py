@@ -28,6 +28,8 @@ class SelfCheck:
     def __init__(self, connect: Callable[[str], Awaitable[Link]], own: str, data: Path) -> None:
         self._own, self._poller = own, Poller(connect, _read)
         self._disk, self._copies = DiskProbe(data), CopyWatch()
+        self.is_disk_slow = False
+        """Known even while the server is too blocked to take the report."""
         self._was_unstored = False
         self._rewrite_error = ""
         self._usual = ""
@@ -45,6 +47,7 @@ class SelfCheck:
     async def step(self) -> None:
         """Check the node once, or raise LinkError."""
         sickness = await self._disk.run()
+        self.is_disk_slow = sickness is Sickness.SLOW_DISK
         response = (await self._poller.poll([self._own])).get(self._own)
         if response is None:
             return

@@ -34,6 +34,8 @@ class Disk:
     is_full: bool = False
     has_inodes: bool = True
     sync_s: float = 0.0
+    blocks_writes: bool = False
+    """Whether a master waits for a sync after each write, as with `appendfsync always`."""
 
     @property
     def creates_files(self):
@@ -46,6 +48,7 @@ SICK_DISKS = {
     "no inodes": Disk(has_inodes=False),
     "slow": Disk(sync_s=1.5),
     "very slow": Disk(sync_s=4.0),
+    "blocking": Disk(sync_s=1.75, blocks_writes=True),
 }
 
 

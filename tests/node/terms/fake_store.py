@@ -33,7 +33,8 @@ class GuardProcess:
         own, peers = address(host), [*map(address, store.peers[host])]
         self.access = FakeAccess(store, host, guard_name(own, peers))
         self._observer = Observer(self.access, peers, own)
-        self.guard, self._loop, self._task = Guard(self._observer), store.loop, None
+        self.guard = Guard(self._observer, is_disk_slow=lambda: store.nodes[host].disk.sync_s > 0)
+        self._loop, self._task = store.loop, None
 
     def step(self):
         if not self._is_busy():
@@ -179,6 +180,8 @@ class FakeStore:
                 return
             node.append(stamp=replace(stamp, count=stamp.count + 1))
         node.waiting.append(node.data)
+        if node.disk.blocks_writes:
+            node.blocked_until_s = self.loop.time() + node.disk.sync_s
 
     def request(self, host, *, enabled):
         """Write the request of `ddq terms enable` or `ddq terms disable`."""
