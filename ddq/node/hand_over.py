@@ -58,7 +58,7 @@ async def _order(client: redis.asyncio.Redis, sentinels: Sentinels, replicas_cou
     if role[0] != b"master":
         # The Sentinels have completed an election by themselves.
         return True
-    if len(role[2]) < replicas_count or not await sentinels.see_replicas(replicas_count):
+    if len(_offsets(role)) < replicas_count or not await sentinels.see_replicas(replicas_count):
         return False
     await _call(client, "CLIENT", "PAUSE", int(_PAUSE_S * 1_000), "WRITE")
     deadline_s = time.monotonic() + _CATCH_UP_S
@@ -72,7 +72,13 @@ async def _order(client: redis.asyncio.Redis, sentinels: Sentinels, replicas_cou
 
 async def _has_equal_offsets(client: redis.asyncio.Redis) -> bool:
     role = await _call(client, "ROLE")
-    return role[0] == b"master" and {int(replica[2]) for replica in role[2]} == {role[1]}
+    return role[0] == b"master" and set(_offsets(role)) == {role[1]}
+
+
+def _offsets(role: Any) -> list[int]:
+    """Return each replica's offset. ROLE also lists the dead link of a reconnected replica."""
+    links = sorted(role[2], key=lambda link: int(link[2]))
+    return list({(host, port): int(offset) for host, port, offset in links}.values())
 
 
 async def _named(sentinels: Sentinels) -> str | None:
