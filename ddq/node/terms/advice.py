@@ -6,14 +6,16 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer
 from ddq.node.terms.plan import lacks_most_disks
-from ddq.store.sickness import Sickness, diagnose
+from ddq.store.sickness import diagnose
 from ddq.store.term import is_majority
 from ddq.store.topology.replica_links import replica_lags_s
 
 
 def newest(group: Group) -> str:
     """Return the responding node with the newest data."""
-    return max(group.nodes.values(), key=lambda node: (node.position, node.is_intact)).address
+    return max(
+        group.nodes.values(), key=lambda node: (node.position, not node.sickness, node.is_intact)
+    ).address
 
 
 def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
@@ -26,9 +28,7 @@ def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
 
 def confirms_writes(group: Group) -> bool:
     """Return whether the leader has a majority, and nothing keeps servers from using it."""
-    leader = group.leader
-    can_write = leader is not None and leader.sickness is not Sickness.NO_WRITES
-    return can_write and group.is_working and not _unexpected_replicas(group)
+    return group.is_working and not _unexpected_replicas(group)
 
 
 def node_problems(group: Group) -> list[str]:
@@ -88,8 +88,11 @@ def _about_waiting(observer: Observer, group: Group) -> str:
             "Most data nodes are empty. Check that their disks are mounted. If that data is lost, "
             f"run {command}; writes that only those disks had are lost."
         )
-    causes = " ".join(f"{at} {observer.cause(at, group)}." for at in group.awaited)
-    start = f"{causes} Start {', '.join(group.awaited)}."
+    missing = [at for at in group.awaited if at not in group.loading]
+    if not missing:
+        return f"Wait for {', '.join(group.awaited)} to finish loading the data."
+    causes = " ".join(f"{at} {observer.cause(at, group)}." for at in missing)
+    start = f"{causes} Start {', '.join(missing)}."
     if group.is_working:
         until = "Writes continue, but until" if confirms_writes(group) else "Until"
         return f"{start} {until} then the leader cannot be replaced."

@@ -87,7 +87,8 @@ class Guard:
         observer, clock = self._observer, asyncio.get_running_loop().time
         began_s = clock()
         group, choice = await observer.observe()
-        group = self._with_silent_nodes(group, clock())
+        if self._is_blocked(group, clock()):
+            group = replace(group, blocked=observer.own)
         turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
         self._report(problem(observer, group, choice))
         if observer.own in group.foreign or observer.own not in group.members:
@@ -108,14 +109,11 @@ class Guard:
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
         return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S
 
-    def _with_silent_nodes(self, group: Group, now_s: float) -> Group:
-        """Add what this guard knows about the nodes that did not respond."""
-        own, failures = self._observer.own, self._observer.nodes.failures
-        loading = [at for at, why in failures.items() if "is loading" in why]
-        if own in failures and own not in loading:
+    def _is_blocked(self, group: Group, now_s: float) -> bool:
+        """Return whether a slow disk keeps this guard's node from responding in time."""
+        if self._observer.own not in {*group.nodes, *group.loading}:
             self._silent_s = now_s
-        is_blocked = self._is_disk_slow() and now_s < self._silent_s + UNBLOCKED_AFTER_S
-        return replace(group, loading=loading, blocked=own if is_blocked else None)
+        return self._is_disk_slow() and now_s < self._silent_s + UNBLOCKED_AFTER_S
 
     def _has_latecomer(self, group: Group) -> bool:
         if group.leader is None or group.stamp.term != self._forced_term:

@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import re
 from collections.abc import Collection
+from dataclasses import replace
 from functools import partial
 
 from ddq.node.terms.access import Access
@@ -88,7 +89,8 @@ class Observer:
         elif self.own:
             roster.hear_nodes({self.own, *states}, reports)
         roster.save()
-        return group, choice
+        loading = [at for at, why in self.nodes.failures.items() if "is loading" in why]
+        return replace(group, loading=loading), choice
 
     async def _poll(self, nodes: set[str]) -> dict[str, NodeState]:
         return await self.nodes.poll(nodes - self._roster.nodes.retired)

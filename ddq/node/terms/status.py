@@ -30,7 +30,7 @@ async def read_status(observer: Observer) -> tuple[list[Row], list[str]]:
     group, choice = await observer.observe()
     lines = [f"Sentinel {at} {why}." for at, why in sorted(observer.sentinels.failures.items())]
     missing = {at: observer.cause(at, group) for at in group.members if at not in group.nodes}
-    loading = [at for at, cause in missing.items() if "is loading" in cause]
+    loading = group.loading
     for at in loading:
         missing[at] = await _sickness_while_loading(observer, group, at) or missing[at]
     causes = [f"{at} {cause}." for at, cause in missing.items()]

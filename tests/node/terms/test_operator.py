@@ -60,3 +60,10 @@ def test_without_terms_the_members_are_the_peers_and_not_those_of_the_last_term(
     ended = group(replace(STAMP, enabled=False)).nodes.values()
     released = [replace(node, config={"masteruser": ""}) for node in ended]
     assert list(group_of(released, ["a:1", "b:1", "d:1"], "a:1").members) == ["a:1", "b:1", "d:1"]
+
+
+def test_an_operator_is_told_to_wait_for_a_node_that_loads_its_data():
+    alone = group_of([group(STAMP).nodes["b:1"]], (), None)
+    assert "Start a:1." in problem(OBSERVER, replace(alone, loading=["c:1"]), Choice("a:1"))
+    said = problem(OBSERVER, replace(alone, loading=["a:1", "c:1"]), Choice("a:1"))
+    assert said == "Wait for a:1, c:1 to finish loading the data."
