@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
+from ddq.store.hosts import canonical_host
 from ddq.task import Durability, TopicSettings
 
 
@@ -34,6 +35,10 @@ FAST = Barrier()
 def strength(barrier: Barrier) -> tuple[int, bool]:
     """Return a sort key by which a barrier with stronger durability is greater."""
     return barrier.mode, barrier.fsync
+
+
+def _canonical(address: tuple[str, int]) -> tuple[str, int]:
+    return canonical_host(address[0]), address[1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +77,7 @@ class DataNodes:
             addresses.append((host.strip("[]"), int(port)))
         if len(set(addresses)) < len(addresses):
             raise ValueError(f"data_nodes names a node twice; {forms}")
-        return DataNodes(len(addresses), frozenset(addresses))
+        return DataNodes(len(addresses), frozenset(map(_canonical, addresses)))
 
     @property
     def replicas_count(self) -> int:
@@ -86,7 +91,10 @@ class DataNodes:
 
     def unconfigured(self, attached: AbstractSet[tuple[str, int]]) -> AbstractSet[tuple[str, int]]:
         """Return the attached replicas that are not configured data nodes."""
-        return attached - self.addresses if self.addresses else frozenset()
+        if not self.addresses:
+            return frozenset()
+        # A master repeats the spelling of each replica's replica-announce-ip.
+        return {at for at in attached - self.addresses if _canonical(at) not in self.addresses}
 
     strays = unconfigured
 

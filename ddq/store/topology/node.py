@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import ipaddress
-import socket
 from dataclasses import dataclass
+
+from ddq.store.hosts import canonical_host
 
 PORT_MAX = 65_535
 
@@ -34,16 +35,6 @@ class Node:
         if not self.port:
             return self.host
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-
-def canonical_host(host: str) -> str:
-    """Return an IPv6 address as Valkey and Redis spell it, and any other host unchanged."""
-    if ":" not in host:
-        return host
-    try:
-        return socket.inet_ntop(socket.AF_INET6, socket.inet_pton(socket.AF_INET6, host))
-    except (OSError, ValueError):
-        return host
 
 
 def parse_node(text: str, default_port: int) -> Node:

@@ -54,7 +54,8 @@ class Site:
     async def shell(self, script: str, host: str, log: str, **variables: str) -> Child:
         example, derived = blocks("Before you begin")
         site = {
-            "HOSTS": " ".join(self.hosts),
+            # The store reports IPv6 addresses in lower case.
+            "HOSTS": " ".join(self.hosts).upper(),
             "HOST": host,
             "DIR": str(self.folder / host),
             "PASSWORD": self.password,

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes
+from ddq.store.hosts import canonical_host
 from ddq.store.pipeline.replica_guard import REMEDY
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.node_settings import MAX_LAG_S
@@ -167,14 +168,15 @@ def _of_master_address(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
 
 
 def _is_listed(addresses: tuple[Node, ...], nodes: DataNodes) -> bool:
-    return any((node.host, node.port) in nodes.addresses for node in addresses)
+    return any((canonical_host(node.host), node.port) in nodes.addresses for node in addresses)
 
 
 def _of_missing(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
     working = found.attached - found.lagging
     if len(working) >= nodes.replicas_count:
         return []
-    absent = {Node(*each) for each in nodes.addresses} - {*working, *found.master_addresses}
+    present = {(canonical_host(at.host), at.port) for at in (*working, *found.master_addresses)}
+    absent = {Node(*each) for each in nodes.addresses - present}
     names = listed(absent or found.lagging)
     remedy = (
         "start or replace each missing replica and wait for its sync, or if it is gone for good, "
