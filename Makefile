@@ -91,7 +91,7 @@ SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
 
 .PHONY: test-root
 test-root: $(READY) ## run the tests that need mounts, namespaces or packet filters (as root, or with sudo)
-	@$(SUDO) $(BIN)/python -B -m pytest -n $(JOBS) -p no:cacheprovider -m root tests/chaos tests/app/test_frozen_worker.py $(ARGS)
+	@$(SUDO) $(BIN)/python -B -m pytest -n $(JOBS) -p no:cacheprovider -m root tests/chaos tests/node tests/app/test_frozen_worker.py $(ARGS)
 
 PURE = DDQ_NATIVE=0 $(BIN)/python -m pytest -n $(JOBS) tests/unit/test_{entropy,ids,new_tasks,records,encode}.py
 
