@@ -129,7 +129,7 @@ async def test_requests_succeed_whatever_the_clock_says(
     request = server.requests["Ack"][-1]
     # 10 s from now by the store's clock, but for the second by which a clock may be off.
     assert abs(request.not_after.ToMilliseconds() - store.now_ms - 10_000) <= 1_000
-    said = [record.message for record in caplog.records]
+    said = [record.message for record in caplog.records if record.name.startswith("ddq")]
     if abs(ahead_s) <= 1.0:
         assert said == []
     else:

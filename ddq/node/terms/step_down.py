@@ -34,25 +34,16 @@ async def step_down(master: NodeState) -> None:
         await _until_no_client(link, _WRITING, polls_count=2)
 
 
-async def step_down_for_failover(
-    master: NodeState | None, sentinel: Link, master_name: str
-) -> None:
+async def step_down_for_failover(master: NodeState, sentinel: Link, master_name: str) -> None:
     """Stop the writes and start a failover, so that the promoted replica needs no full copy.
-
-    Args:
-        master: None if the master is too slow to be stopped.
 
     Raises:
         LinkError: the Sentinel did not accept the failover. The master continues.
     """
-    request = ("SENTINEL", "FAILOVER", master_name)
-    if master is None:
-        checked(await sentinel.send(request))
-        return
     with contextlib.suppress(LinkError):
         await master.link.send(_PAUSE)
     try:
-        checked(await sentinel.send(request))
+        checked(await sentinel.send(("SENTINEL", "FAILOVER", master_name)))
     except LinkError:
         with contextlib.suppress(LinkError):
             await master.link.send(("CLIENT", "UNPAUSE"))
