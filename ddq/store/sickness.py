@@ -5,6 +5,7 @@ The guards' plan and every diagnosis read a node through ``sickness_of``, so the
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -50,6 +51,15 @@ class Sickness(Enum):
     def remedy(self) -> str:
         """Return what an operator can do."""
         return _TEXTS[self].remedy
+
+
+BLOCKED_SUFFIX = f"/{Sickness.SLOW_DISK.report}"
+"""Ends the client name of a guard while a slow disk keeps its own node from responding."""
+
+
+def blocked_nodes(clients: str) -> set[str]:
+    """Return the ip:port of each blocked node, given a text with another node's client names."""
+    return set(re.findall(rf"ddq-guard/([^/ ]+)/\w+{BLOCKED_SUFFIX}", clients))
 
 
 class _Text(NamedTuple):
@@ -122,6 +132,8 @@ def diagnose(
             "an older server may be unable to read a newer server's data, so follow the runbook "
             f'"Upgrade the store\'s server"; otherwise {remedy}'
         )
+    if sickness is Sickness.NO_WRITES and info.get("rdb_last_bgsave_status") == "err":
+        remedy += "; then run BGSAVE on the node, because its last snapshot failed"
     return Diagnosis(sickness, cause, remedy)
 
 

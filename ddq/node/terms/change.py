@@ -189,9 +189,10 @@ class TermChange:
     def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:
         if self.imposed and self.wanted:
             return group.nodes[self.wanted]
-        # An intact majority has every confirmed write. A restarted node can be further only by
-        # unconfirmed writes, and would need a full synchronization with each replica.
-        preferred = group.intact if is_majority(group.intact, group.members) else ()
+        # An intact majority has every confirmed write. A restarted or sick node can be further only
+        # by unconfirmed writes, and as the leader it would cause full copies.
+        healthy = [at for at in group.intact if at not in self.sick or at == self.wanted]
+        preferred = next((s for s in (healthy, group.intact) if is_majority(s, group.members)), [])
         return max(
             group.nodes.values(),
             key=lambda node: (

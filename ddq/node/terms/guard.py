@@ -10,20 +10,21 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import NoReturn
 
 from ddq.node.terms.advice import problem
 from ddq.node.terms.change import ChangeError, TermChange
 from ddq.node.terms.choice import Choice
-from ddq.node.terms.link import LinkError, checked
+from ddq.node.terms.link import QUERY_TIMEOUT_S, LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
 from ddq.node.terms.plan import UNBLOCKED_AFTER_S, Action, Change, Failover, Repair, plan
 from ddq.node.terms.state import NodeState
-from ddq.node.terms.step_down import step_down, step_down_for_failover
+from ddq.node.terms.step_down import detach_for_failover, step_down, step_down_for_failover
 from ddq.node.terms.trial import Trial
+from ddq.store.sickness import BLOCKED_SUFFIX
 from ddq.store.term import is_majority
 
 CALM_INTERVAL_S = 0.5
@@ -68,6 +69,7 @@ class Guard:
         """The term that this guard has forced on a minority."""
         self._planned_s: dict[str, float] = {}
         self._attempts: Counter[str] = Counter()
+        self._was_blocked = False
         self._trial = Trial()
         self._promise = 0
         self._problem: str | None = None
@@ -90,6 +92,7 @@ class Guard:
         if self._is_blocked(group, clock()):
             group = replace(group, blocked=observer.own)
         turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
+        await self._announce(group)
         self._report(problem(observer, group, choice))
         if observer.own in group.foreign or observer.own not in group.members:
             return CALM_INTERVAL_S
@@ -114,6 +117,17 @@ class Guard:
         if self._observer.own not in {*group.nodes, *group.loading}:
             self._silent_s = now_s
         return self._is_disk_slow() and now_s < self._silent_s + UNBLOCKED_AFTER_S
+
+    async def _announce(self, group: Group) -> None:
+        """Show on the other nodes that this node is blocked, since it takes no report itself."""
+        if group.blocked or self._was_blocked:
+            name = self._observer.access.client_name + (BLOCKED_SUFFIX if group.blocked else "")
+            for at in sorted(group.nodes.keys() - {self._observer.own}):
+                with suppress(LinkError):
+                    await group.nodes[at].link.send(
+                        ("CLIENT", "SETNAME", name), timeout_s=QUERY_TIMEOUT_S
+                    )
+        self._was_blocked = bool(group.blocked)
 
     def _has_latecomer(self, group: Group) -> bool:
         if group.leader is None or group.stamp.term != self._forced_term:
@@ -206,12 +220,15 @@ class Guard:
             _log.info("reconfigured %(node)s, because %(why)s", fields)
 
     async def _fail_over(self, failover: Failover, group: Group) -> None:
-        master = None if group.blocked else group.leader
         access = self._observer.access
+        name = access.sentinels.master_name
         fields = {"sentinel": failover.sentinel, "why": failover.why}
         try:
             with closing(await access.to_sentinel(failover.sentinel)) as link:
-                await step_down_for_failover(master, link, access.sentinels.master_name)
+                if group.leader and group.leader.address != group.blocked:
+                    await step_down_for_failover(group.leader, link, name)
+                else:
+                    await detach_for_failover(group.nodes.values(), link, name)
         except LinkError as error:
             _log.warning(
                 "a failover is needed, because %(why)s, and will be retried: "

@@ -105,7 +105,7 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
         for user in node.users
         if not node.leads or user != user_of(node.stamp.term)
     ]
-    actions += _priorities(group, choice)
+    actions += [*_silencing(group), *_priorities(group, choice)]
     may_change = (
         group.can_start(group.nodes)
         and not lacks_most_disks(group, choice)
@@ -228,6 +228,21 @@ def _repairs(group: Group) -> Iterator[Repair]:
     for name, node in nodes.items():
         if node is not leader and node.source != at:
             yield Repair(f"{name} does not copy {at}", name, [("REPLICAOF", *split_address(at))])
+
+
+def _silencing(group: Group) -> Iterator[Repair]:
+    """End the links of a master that cannot write, once a majority of other nodes has its data.
+
+    Such a master still replicates the Sentinels' messages. Its other replicas would get ahead of
+    the promoted replica, and then need a full copy.
+    """
+    for at in sorted(group.nodes.keys() - group.writable.keys()):
+        master = group.nodes[at]
+        current = [
+            name for name, node in group.writable.items() if node.position >= master.position
+        ]
+        if master.replicas and is_majority(current, group.members):
+            yield Repair(f"{at} cannot write", at, [("CLIENT", "KILL", "TYPE", "replica")])
 
 
 def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+from collections.abc import Iterable
 
 from ddq.node.terms.change import detach
 from ddq.node.terms.link import Link, LinkError, checked
@@ -49,6 +50,21 @@ async def step_down_for_failover(master: NodeState, sentinel: Link, master_name:
             await master.link.send(("CLIENT", "UNPAUSE"))
         raise
     await step_down(master)
+
+
+async def detach_for_failover(nodes: Iterable[NodeState], sentinel: Link, master_name: str) -> None:
+    """Start a failover, and stop the replicas instead of a master that is too slow to step down.
+
+    Raises:
+        LinkError: the Sentinel did not accept the failover. The replicas continue.
+    """
+
+    async def stop(replica: NodeState) -> None:
+        with contextlib.suppress(LinkError):
+            await replica.link.send(detach(replica.address))
+
+    checked(await sentinel.send(("SENTINEL", "FAILOVER", master_name)))
+    await asyncio.gather(*(stop(node) for node in nodes if node.is_connected))
 
 
 async def _until_no_client(link: Link, pattern: re.Pattern[bytes], *, polls_count: int) -> None:

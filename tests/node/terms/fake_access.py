@@ -29,7 +29,7 @@ class FakeAccess:
     sentinels = Sentinels([(host, 2) for host in "XYZ"], "ddq")
 
     def __init__(self, store, host, name):
-        self.store, self.host, self.name = store, host, name
+        self.store, self.host, self.client_name = store, host, name
         self.budgets, self.times_out, self.stalled = {}, False, []
 
     def learn(self, passwords):
@@ -52,7 +52,7 @@ class FakeAccess:
 
 class NodeLink:
     def __init__(self, access, node):
-        self.name, self.queued = access.name, None
+        self.name, self.queued = access.client_name, None
         self._access, self._node, self._host = access, node, node.address[0]
         self._in_flight, self._replies = deque(), []
         self._is_closed, self._done = False, asyncio.Event()

@@ -86,7 +86,7 @@ class FakeNode:
         history: every version of the data that the node's disk has had; the last is current.
         saved_user: the ``masteruser`` in the configuration file.
         waiting: the data as of each write whose server is in WAIT.
-        lineage: the current and the previous replication id, which allow a partial resync.
+        lineage: the current replication id; then the previous id, and its last offset.
         blocked_until_s: when the server has synced its configuration, and responds again.
     """
 
@@ -105,7 +105,7 @@ class FakeNode:
         self.clients, self.waiting = [], []
         self.is_failing_over = self.has_write_error = False
         self.clock, self.disk, self.blocked_until_s = clock, HEALTHY, 0.0
-        self.lineage = (object(),)
+        self.lineage = (object(), None, 0)
 
     @property
     def is_blocked(self):
@@ -137,7 +137,7 @@ class FakeNode:
             self.drop_upstream()
             self.source, self.streams = source, []
             if source is None:
-                self.lineage = (object(), self.lineage[0])
+                self.lineage = (object(), self.lineage[0], self.data.offset)
 
     def drop_upstream(self):
         if self.upstream and self.upstream in self.upstream.master.streams:
@@ -150,8 +150,9 @@ class FakeNode:
         if master.source or master.has_write_error or not is_admitted:
             return
         stream = Stream(master, self.address, user, deque([master.data]), master.lineage)
-        has_diverged = self.data.writes != master.data.writes[: len(self.data.writes)]
-        if has_diverged or self.lineage[0] not in master.lineage:
+        current, previous, last_offset = master.lineage
+        is_ancestor = self.lineage[0] is previous and self.data.offset <= last_offset
+        if self.lineage[0] is not current and not is_ancestor:
             if not self.disk.creates_files:
                 return
             now_s = stream.began_s = self.clock()
@@ -236,6 +237,8 @@ class FakeNode:
                 self.clients, self.waiting = [client], []
             case ("KILL", "TYPE", "replica"):
                 self.streams = []
+            case ("SETNAME", name):
+                client.name = name
             case _:
                 assert words[0] in {"PAUSE", "UNPAUSE"}
         return None

@@ -44,6 +44,11 @@ class RunningStore(FakeStore):
         for _ in range(round(duration_s / TICK_S)):
             confirmed_count = len(self.confirmed)
             self.loop.move_to(self.loop.time() + TICK_S)
+            for node in self.nodes.values():
+                if node.streams and not node.is_blocked:
+                    # A master replicates the Sentinels' messages, even after a disk error.
+                    node.append()
+            self.replicate()
             for host in self.nodes:
                 if self._checks_disks and self.loop.time() % 1 < TICK_S:
                     self.check_disk(host)

@@ -5,6 +5,7 @@ from functools import cache
 
 import pytest
 
+from ddq.store.sickness import blocked_nodes
 from tests.node.terms.fake_nodes import SICK_DISKS
 from tests.node.terms.running_store import RunningStore
 
@@ -81,6 +82,16 @@ def test_the_leader_keeps_its_term_if_no_other_term_can_start(event, checks_disk
         assert store.nodes["A"].config["masteruser"] == "ddq-term-1"
 
 
+@pytest.mark.parametrize("disk", ["full", "blocking"])
+@pytest.mark.parametrize("after_s", [0, 0.25, 0.5])
+def test_replacing_a_sick_leader_takes_no_full_copy(disk, after_s):
+    with closing(RunningStore("ABC", COPY_S)) as store:
+        store.run_for(after_s)
+        store.set_disk("A", SICK_DISKS[disk])
+        assert store.run_for(15) < 6
+        assert any(each.replica == "C:1" and each.is_up for each in store.nodes["B"].streams)
+
+
 def test_a_term_waits_for_a_slow_disk_that_it_needs():
     with closing(RunningStore("ACB")) as store:
         store.set_disk("B", SICK_DISKS["very slow"])
@@ -122,3 +133,12 @@ def test_a_returning_node_does_not_abort_the_awaited_copy(after_s):
         assert store.resumes(COPY_S - after_s + 3)
         store.run_for(COPY_S + 3)
         assert store.is_led_by(store.nodes["A"])
+
+
+def test_the_guard_of_a_blocked_node_reports_on_the_other_nodes():
+    with closing(RunningStore("ABC")) as store:
+        store.set_disk("B", SICK_DISKS["very slow"])
+        store.nodes["B"].rewrite()
+        for blocked in ({"B:1"}, set()):
+            store.run_for(6)
+            assert blocked_nodes(" ".join(c.name for c in store.nodes["A"].clients)) == blocked
