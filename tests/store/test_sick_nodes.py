@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,9 +10,10 @@ from chaos.eventually import eventually
 from ddq.client.codec import topics as decode
 from ddq.errors import StoreUnreachable
 from ddq.server.services import encode
+from ddq.store.runtime.checks import sick_nodes
 from ddq.store.runtime.checks.replicas import lagging_replicas
 from ddq.store.runtime.status import store_status
-from ddq.store.sickness import REPORT_SETTING, Sickness
+from ddq.store.sickness import BLOCKED_SUFFIX, REPORT_SETTING, Sickness
 from ddq.store.topology import Node
 from tests.node.terms.bare import PATIENCE_S, PROGRAMS, servers
 from tests.store.test_failover_checks import cluster, ddq, look, risks, watched  # noqa: F401 - a fixture
@@ -114,3 +116,16 @@ def test_a_replica_with_two_links_is_judged_by_its_better_link(state, lagging):
         lagging_replicas({"slave0": f"ip=b,port=1,{old}", "slave1": f"ip=b,port=1,{new}"})
         == lagging
     )
+
+
+async def test_a_silent_node_is_sick_if_its_guard_says_so_on_another_node(monkeypatch):
+    async def query(_topology, node, command, _deadline_s):
+        if node.host != "a":
+            raise StoreUnreachable("no answer in time")
+        clients = f"name=ddq-guard/b:1/0{BLOCKED_SUFFIX} name=ddq-guard/c:1/0"
+        return clients.encode() if command[0] == "CLIENT" else b""
+
+    monkeypatch.setattr(sick_nodes, "query", query)
+    nodes = [Node(host, 1) for host in "abc"]
+    survey = await sick_nodes.survey_nodes(SimpleNamespace(kind="sentinel"), nodes, 0)
+    assert {at.host: each.sickness for at, each in survey.sick.items()} == {"b": Sickness.SLOW_DISK}

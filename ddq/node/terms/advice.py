@@ -6,7 +6,7 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer
 from ddq.node.terms.plan import lacks_most_disks
-from ddq.store.sickness import diagnose
+from ddq.store.sickness import Sickness, diagnose
 from ddq.store.term import is_majority
 from ddq.store.topology.replica_links import replica_lags_s
 
@@ -39,6 +39,8 @@ def node_problems(group: Group) -> list[str]:
         for at, node in group.nodes.items()
         if node.sickness
     ]
+    if group.blocked and group.blocked not in group.nodes:
+        sick.append(f"{group.blocked} {diagnose(Sickness.SLOW_DISK, {}, ())}.")
     return sick + [
         f"{at} copies the leader but is not a data node, so no write is confirmed; stop it, then "
         "run SENTINEL RESET on one Sentinel after the other."

@@ -14,6 +14,7 @@ from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.membership import NODES_MIN_COUNT, Group
 from ddq.node.terms.observer import Observer, unguarded
 from ddq.store.schema.keys import TERM
+from ddq.store.sickness import Sickness, diagnose
 
 READY_TIMEOUT_S = 5.0
 DONE_TIMEOUT_S = 30.0
@@ -99,7 +100,14 @@ async def obstacle(
             f"the master {choice.named} must be in --peers, and have exactly the other nodes as "
             "replicas in sync; retry when `ddq store check` passes"
         )
-    if needs_guards and (nodes := await unguarded(group)):
+    return await _first_term_obstacle(group) if needs_guards else None
+
+
+async def _first_term_obstacle(group: Group) -> str | None:
+    for at, node in group.nodes.items():
+        if node.sickness is Sickness.NO_WRITES or node.sickness is Sickness.NO_PROMISE:
+            return f"{at} {diagnose(node.sickness, node.info, ())}"
+    if nodes := await unguarded(group):
         return (
             f"no guard with these --peers runs on {', '.join(nodes)}, or it cannot log in to every "
             "node. Restart each such node with this release of `ddq node` and the same --peers; "

@@ -14,7 +14,7 @@ from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, connected_guards
 from ddq.node.terms.requests import obstacle
 from ddq.node.terms.state import NodeState
-from ddq.store.sickness import SETTINGS, Sickness, diagnose, sickness_of
+from ddq.store.sickness import SETTINGS, Sickness, blocked_nodes, diagnose, sickness_of
 from ddq.store.topology.info import info_fields
 
 COLUMNS = ("node", "state", "term>", "count>", "guard")
@@ -33,12 +33,14 @@ async def read_status(observer: Observer) -> tuple[list[Row], list[str]]:
     loading = group.loading
     for at in loading:
         missing[at] = await _sickness_while_loading(observer, group, at) or missing[at]
+    seen = set[str]().union(*await asyncio.gather(*map(connected_guards, group.nodes.values())))
+    for at in blocked_nodes(" ".join(seen)) & missing.keys():
+        missing[at] = str(diagnose(Sickness.SLOW_DISK, {}, ()))
     causes = [f"{at} {cause}." for at, cause in missing.items()]
     if not group.nodes:
         hint = "" if observer.peers else " Give this command --peers."
         raise Unavailable(f"no data node can be queried. {' '.join([*causes, *lines])}{hint}")
-    seen = await asyncio.gather(*map(connected_guards, group.nodes.values()))
-    guarded = {name.split("/")[1] for names in seen for name in names}
+    guarded = {name.split("/")[1] for name in seen}
     rows: list[Row] = []
     for at in group.members:
         guard = "connected" if at in guarded else "missing"

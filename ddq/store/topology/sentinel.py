@@ -249,6 +249,12 @@ class SentinelTopology:
             self._named_s[master] = asked_s
         return answers, master, epoch
 
+    def _no_report(self, answers: Answers[SentinelReport]) -> StoreUnreachable:
+        problem = f"no Sentinel names the master {self._name!r} ({answers})"
+        if _CREDENTIALS_REJECTED.search(problem):
+            problem += "; check sentinel_username and sentinel_password in the store's URL"
+        return StoreUnreachable(f"cannot find the store: {problem}")
+
     def _choose(self, answers: Answers[SentinelReport]) -> tuple[Node, int]:
         """Return the master that the Sentinels report with the newest epoch, and that epoch.
 
@@ -258,10 +264,7 @@ class SentinelTopology:
         """
         views = _by_run_id(answers)
         if not views:
-            problem = f"no Sentinel names the master {self._name!r} ({answers})"
-            if _CREDENTIALS_REJECTED.search(problem):
-                problem += "; check sentinel_username and sentinel_password in the store's URL"
-            raise StoreUnreachable(f"cannot find the store: {problem}")
+            raise self._no_report(answers)
         epoch = max(view.epoch for view in views)
         votes = Counter(view.master for view in views if view.epoch == epoch).most_common()
         master, count = votes[0]
@@ -432,9 +435,7 @@ class SentinelTopology:
         except TimeoutError:
             raise StoreUnreachable("no Sentinel answered before the deadline") from None
         if not answers.given:
-            raise StoreUnreachable(
-                f"cannot find the store: no Sentinel names the master {self._name!r} ({answers})"
-            )
+            raise self._no_report(answers)
         return _by_run_id(answers)
 
     async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:

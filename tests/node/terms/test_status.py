@@ -1,5 +1,6 @@
 """What `ddq terms status` and a guard's log say about sick, unexpected and lost nodes."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -81,6 +82,8 @@ async def test_a_failing_copy_names_differing_versions():
 async def test_a_failing_copy_is_named_while_the_node_loads():
     observer = store(running="ab")
     observer.cause = lambda *_: "says: Valkey is loading the dataset in memory"
+    group, choice = await observer.observe()
+    observer.observe.return_value = replace(group, loading=["c:1"]), choice
     config = [REPORT_SETTING.encode(), Sickness.FAILING_COPY.report.encode()]
     link = Mock(send=AsyncMock(return_value=[b"loading:1", config]))
     observer.access = Mock(to_node=AsyncMock(return_value=link))
@@ -90,3 +93,20 @@ async def test_a_failing_copy_is_named_while_the_node_loads():
 async def test_two_missing_hosts_of_five_have_a_runbook():
     assert "Lose two of five hosts" in await status(store("abcde", "abc"))
     assert "Lose two" not in await status(store("abcde", "abcd"))
+
+
+async def test_a_node_that_its_disk_blocks_is_named_through_its_guard():
+    observer = store(running="ab")
+    group, _ = await observer.observe()
+    group.leader.link.send.return_value = [b" name=ddq-guard/c:1/0/ddq-sick-slow-disk age=1"]
+    assert "c:1 needs over 1 s to sync" in await status(observer)
+
+
+async def test_terms_are_not_advised_beside_a_node_that_cannot_store_a_promise():
+    said = await status(store(user="", b={REPORT_SETTING: Sickness.NO_PROMISE.report}))
+    assert "not possible yet: b:1 cannot store a promise" in said
+
+
+async def test_a_failed_snapshot_needs_another_snapshot():
+    fields = {"save": "60 1", "stop-writes-on-bgsave-error": "yes", "rdb_last_bgsave_status": "err"}
+    assert "then run BGSAVE" in await status(store(b=fields))

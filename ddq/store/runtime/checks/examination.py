@@ -183,8 +183,7 @@ class _Examiner:
         findings += self._of_configs(shard.configs, nodes)
         # A provider does its own failover, and may hide the replicas behind internal addresses.
         if topology.kind == "sentinel" or (topology.kind == "cluster" and shows_config(config)):
-            hidden = sorted(shard.unreachable.keys() & (attached - lagging))
-            findings += [of_unreachable(node, shard.unreachable[node]) for node in hidden]
+            findings += _of_hidden(shard, attached - lagging, survey)
         if topology.kind == "cluster" and shows_config(config) and nodes.replicas_count:
             findings += of_masters_count(self.masters_count)
         return shard
@@ -280,3 +279,12 @@ class _Examiner:
         name = "replica-priority"
         priorities = {node: config[name] for node, config in configs.items() if name in config}
         return findings + of_priorities(priorities)
+
+
+def _of_hidden(shard: _Shard, working: frozenset[Node], survey: NodeSurvey) -> list[Finding]:
+    """Report the working replicas that cannot be queried. A sickness explains that."""
+    findings = []
+    for node in sorted(shard.unreachable.keys() & working):
+        finding, sick = of_unreachable(node, shard.unreachable[node]), survey.sick.get(node)
+        findings.append(replace(finding, remedy=f"it {sick}") if sick else finding)
+    return findings

@@ -182,6 +182,8 @@ def _of_missing(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
         "start or replace each missing replica and wait for its sync, or if it is gone for good, "
         "take it out of --data-nodes"
     )
+    if found.kind == "sentinel" and (len(working), nodes.count) == (2, 5):
+        remedy += ' as the runbook "Lose two of five hosts" says'
     if sick := found.sick - working:
         cure = f"fix each sick node ({listed(sick)}) as its own finding says"
         explains_all = found.master in sick or len(working | sick) >= nodes.replicas_count

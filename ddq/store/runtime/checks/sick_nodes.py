@@ -11,7 +11,7 @@ from ddq.errors import StoreUnreachable
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding
 from ddq.store.runtime.checks.queries import query, query_each
-from ddq.store.sickness import SETTINGS, Diagnosis, Sickness, diagnose, sickness_of
+from ddq.store.sickness import SETTINGS, Diagnosis, Sickness, blocked_nodes, diagnose, sickness_of
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
 from ddq.store.topology.sentinel_report import SentinelState
 
@@ -28,7 +28,7 @@ class NodeSurvey:
 
 
 async def survey_nodes(topology: Topology, nodes: Iterable[Node], deadline_s: float) -> NodeSurvey:
-    """Query these nodes, and leave out those that do not respond."""
+    """Query these nodes, and leave out those that neither respond nor have a guard's report."""
 
     async def read(node: Node) -> tuple[Node, dict[str, str], Sickness | None]:
         info, config = info_fields(await query(topology, node, ("INFO",), deadline_s)), {}
@@ -39,11 +39,23 @@ async def survey_nodes(topology: Topology, nodes: Iterable[Node], deadline_s: fl
             config = dict(zip(words[::2], words[1::2], strict=True))
         return node, info, sickness_of(info, config)
 
-    results = await query_each(map(read, sorted(set(nodes))))
+    asked = set(nodes)
+    results = await query_each(map(read, sorted(asked)))
     found = [each for each in results if isinstance(each, tuple)]
     infos = {node: info for node, info, _ in found}
     sick = {node: diagnose(why, info, infos.values()) for node, info, why in found if why}
+    if topology.kind == "sentinel" and infos and (silent := asked - infos.keys()):
+        blocked = await _blocked_nodes(topology, min(infos))
+        slow = diagnose(Sickness.SLOW_DISK, {}, ())
+        sick |= {node: slow for node in silent if f"{node.host}:{node.port}" in blocked}
     return NodeSurvey(infos, sick)
+
+
+async def _blocked_nodes(topology: Topology, witness: Node) -> set[str]:
+    # A blocked node has used up the caller's time.
+    deadline_s = asyncio.get_running_loop().time() + SURVEY_TIMEOUT_S / 4
+    (clients,) = await query_each([query(topology, witness, ("CLIENT", "LIST"), deadline_s)])
+    return blocked_nodes(clients.decode(errors="replace") if isinstance(clients, bytes) else "")
 
 
 def term_members(topology: Topology) -> set[Node]:
