@@ -28,6 +28,7 @@ class _LoadedServer(HiddenServer):
 
     def __init__(self, *, empty: bool) -> None:
         self.follows: str | None = None
+        self.has_tls = False
         self._empty = empty
 
     async def info(self) -> dict[str, Any]:
@@ -40,6 +41,9 @@ class _LoadedServer(HiddenServer):
         return dict(line.split(" ", 1) for line in DEFAULTS.splitlines())
 
     async def rejects(self, name: str, password: str | None) -> bool:  # noqa: ARG002
+        return False
+
+    async def is_open_to_anyone(self) -> bool:
         return False
 
     async def follow(self, master: str | None) -> None:
