@@ -86,7 +86,7 @@ async def obstacle(
         causes = "; ".join(f"{at} {observer.cause(at, group)}" for at in missing)
         if group.has_terms:
             causes += (
-                ". Until terms are disabled, each node needs `ddq node` 0.7.0 or later. For hosts "
+                ". Until terms are disabled, each node needs this release of `ddq node`. For hosts "
                 'that are gone, see the runbooks "Replace a host" and "Lose two of five hosts"'
             )
         return f"every data node must be running: {causes}"
