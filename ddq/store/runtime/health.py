@@ -191,12 +191,14 @@ async def _watch_sickness(store: Store) -> None:
     while True:
         deadline_s = asyncio.get_running_loop().time() + NODES_INTERVAL_S
         survey = await survey_store(store.router.topology, store.router.nodes, deadline_s)
-        known.update(survey.infos)
+        known.update(survey.infos, survey.sick)
         for node in known:
             found = survey.sick[node].sickness if node in survey.sick else None
             for sickness in Sickness:
                 store.metrics.node_sick.labels(str(node), sickness.value).set(sickness is found)
-        await asyncio.sleep(NODES_INTERVAL_S)
+        # An idle store without replicas gets almost no commands, and its errors reach the callers.
+        has_replicas = store.router.nodes.replicas_count > 0
+        await asyncio.sleep(NODES_INTERVAL_S if has_replicas else SETTINGS_INTERVAL_S)
 
 
 async def _watch_terms(store: Store, topology: SentinelTopology) -> None:
