@@ -212,7 +212,7 @@ class Metrics:
     node_sick: Gauge = metric(
         "ddq_store_node_sick",
         "1 for a data node that responds but is sick, by cause: no-writes, no-promise, slow-disk, "
-        "failing-copy or failed-rewrite; checked every 5 s, or every 2 min without replicas",
+        "failing-copy or failed-rewrite; checked every 30 s, or every 2 min without replicas",
         "all", ("node", "cause"), several="max",
     )  # fmt: skip
 

@@ -99,6 +99,7 @@ async def watched(url, monkeypatch, **settings):
     for name in ("HEALTH_RETRY_S", "SETTINGS_RETRY_S", "SETTINGS_INTERVAL_S"):
         monkeypatch.setattr(f"ddq.store.runtime.health.{name}", 0.1)
     monkeypatch.setattr("ddq.store.runtime.health.NODES_INTERVAL_S", 0.5)
+    monkeypatch.setattr("ddq.store.runtime.health.SICKNESS_INTERVAL_S", 0.5)
     settings, metrics, health = Settings(**settings), Metrics(), Health()
     health.started()
 

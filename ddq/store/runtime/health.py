@@ -31,6 +31,8 @@ SETTINGS_RETRY_S = 2.0
 GUARD_RETRY_S = 10.0
 """The same while a ready process rejects QUORUM and ALL because it has seen a replica."""
 NODES_INTERVAL_S = 5.0
+SICKNESS_INTERVAL_S = 30.0
+"""Each survey opens two connections to every data node, in every process."""
 
 
 async def watch_store(
@@ -198,7 +200,7 @@ async def _watch_sickness(store: Store) -> None:
                 store.metrics.node_sick.labels(str(node), sickness.value).set(sickness is found)
         # An idle store without replicas gets almost no commands, and its errors reach the callers.
         has_replicas = store.router.nodes.replicas_count > 0
-        await asyncio.sleep(NODES_INTERVAL_S if has_replicas else SETTINGS_INTERVAL_S)
+        await asyncio.sleep(SICKNESS_INTERVAL_S if has_replicas else SETTINGS_INTERVAL_S)
 
 
 async def _watch_terms(store: Store, topology: SentinelTopology) -> None:
