@@ -25,6 +25,8 @@ class WaitSample(Value):
         name: the harness's name for the process, such as ``api1``; "" if it is unknown.
         spare_cores: in some ``timer`` samples, the number of cores that programs outside the run
             and other virtual machines have left unused since the previous such sample.
+        loop_step_ns: in the same samples, the CPU time of one step of a fixed Python loop. It shows
+            how fast a core is at that moment.
     """
 
     at_ms: int
@@ -34,6 +36,7 @@ class WaitSample(Value):
     ran_ms: int | None = None
     name: str = ""
     spare_cores: float | None = None
+    loop_step_ns: int | None = None
 
 
 _SAMPLE = msgspec.json.Decoder(WaitSample)

@@ -10,7 +10,8 @@ folder, and the application's producer and workers as children of the same harne
 names each process after the log file to which its stderr goes.
 
 For chaos/runner/calm_pace.py, the probe also records how many cores are available to the run: all
-cores, minus the machine's CPU time that no process of the run has used.
+cores, minus the machine's CPU time that no process of the run has used. It measures their speed
+too, because another virtual machine on the same physical core halves it without any visible load.
 """
 
 from __future__ import annotations
@@ -82,6 +83,12 @@ def spare_cores(before, after):
     outside_s = max(0, after[1] - before[1] - own) / os.sysconf("SC_CLK_TCK")
     return round(max(0, len(cores) - outside_s / (after[0] - before[0])), 2)
 
+def loop_step_ns(steps=10_000):
+    began_ns, total = time.thread_time_ns(), 0
+    for step in range(steps):
+        total += step
+    return (time.thread_time_ns() - began_ns) // steps
+
 def write(kind, process, waited_ms, **more):
     sample = {"at_ms": time.time_ns() // 1_000_000, "kind": kind, "process": process,
               "waited_ms": int(waited_ms), **more}
@@ -116,7 +123,7 @@ while True:
         of_run &= pids
         before, ticks = ticks, cpu_ticks()
         if before:
-            spare = {"spare_cores": spare_cores(before, ticks)}
+            spare = {"spare_cores": spare_cores(before, ticks), "loop_step_ns": loop_step_ns()}
     for pid, kind in kinds.items():
         if kind:
             try:

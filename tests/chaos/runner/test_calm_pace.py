@@ -1,4 +1,4 @@
-"""Only load from outside the run makes the calm phase longer and slower."""
+"""Only slow cores and load from outside the run make the calm phase longer and slower."""
 
 import msgspec
 import pytest
@@ -22,3 +22,23 @@ def test_only_the_recent_outside_load_stretches_the_calm(
     (path := tmp_path / "waits").write_bytes(msgspec.json.Encoder().encode_lines(samples))
     assert needed_stretch(path, 10_000) == stretch
     assert needed_stretch(path, 10_000, 1.5) == (min(stretch + 1, 3) if recent else 1)
+
+
+@pytest.mark.parametrize(
+    ("spare", "steps_ns", "stretch"),
+    [
+        pytest.param(2, [55] * 20, 1, id="whole cores"),
+        pytest.param(2, [110] * 20, 2, id="shared cores"),
+        pytest.param(2, [110] * 10 + [55] * 10, 2, id="shared until a moment ago"),
+        pytest.param(2, [55] * 18 + [900] * 2, 1, id="outliers"),
+        pytest.param(8, [110] * 20, 1, id="many shared cores"),
+        pytest.param(1, [20] * 20, 2, id="a fast core still runs one process at a time"),
+    ],
+)
+def test_a_slow_core_counts_as_part_of_a_core(spare, steps_ns, stretch, tmp_path):
+    samples = [
+        WaitSample(500 * n, "timer", "probe", 0, spare_cores=spare, loop_step_ns=step_ns)
+        for n, step_ns in enumerate(steps_ns)
+    ]
+    (path := tmp_path / "waits").write_bytes(msgspec.json.Encoder().encode_lines(samples))
+    assert needed_stretch(path, 10_000) == stretch

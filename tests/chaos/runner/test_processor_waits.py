@@ -86,6 +86,7 @@ async def test_a_stall_of_the_probe_is_recorded_as_a_late_timer(tmp_path, monkey
         probes[0].signal(signal.SIGCONT)
         await eventually(lambda: waited_ms(path, "timer") >= before_ms + 400, 5.0)
         await eventually(lambda: any(e.spare_cores is not None for e in read_waits(path)), 30.0)
+    assert any(sample.loop_step_ns for sample in read_waits(path))
 
 
 async def test_a_process_is_found_that_starts_as_one_of_a_container(tmp_path: Path) -> None:
