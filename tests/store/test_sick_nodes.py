@@ -5,6 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from redis.exceptions import NoPermissionError
 
 from chaos.eventually import eventually
 from ddq.client.codec import topics as decode
@@ -129,3 +130,16 @@ async def test_a_silent_node_is_sick_if_its_guard_says_so_on_another_node(monkey
     nodes = [Node(host, 1) for host in "abc"]
     survey = await sick_nodes.survey_nodes(SimpleNamespace(kind="sentinel"), nodes, 0)
     assert {at.host: each.sickness for at, each in survey.sick.items()} == {"b": Sickness.SLOW_DISK}
+
+
+@pytest.mark.parametrize("denied", ["INFO", "CONFIG", "CLIENT"])
+async def test_the_survey_needs_none_of_its_commands(denied, monkeypatch):
+    async def query(_topology, node, command, _deadline_s):
+        if node.host != "a":
+            raise StoreUnreachable("no answer in time")
+        return NoPermissionError(denied) if command[0] == denied else b""
+
+    monkeypatch.setattr(sick_nodes, "query", query)
+    nodes = [Node(host, 1) for host in "ab"]
+    survey = await sick_nodes.survey_nodes(SimpleNamespace(kind="sentinel"), nodes, 0)
+    assert (list(survey.infos), survey.sick) == (nodes[:1], {})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -11,8 +12,11 @@ from typing import Any
 import pytest
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
+from chaos.eventually import eventually
 from ddq.config import Settings, StartupError
+from ddq.store.runtime.status import store_status
 from ddq.v1 import delay_queue_service_pb2 as pb
+from tests.store.test_failover_checks import risks, watched
 from tests.support.rpc import DEADLINE_S, Producer, seconds
 from tests.support.server import serving
 from tests.support.store import needs_waitaof
@@ -37,14 +41,19 @@ async def cluster(tmp_path: Path) -> AsyncIterator[SentinelCluster]:
         await cluster.stop()
 
 
-@needs_waitaof
-async def test_the_documented_permissions_are_enough_and_needed(cluster: SentinelCluster) -> None:
+async def restricted_url(cluster):
+    """Create the documented users, and return the URL that logs in as them."""
     data, sentinel = documented()
     for node in cluster.nodes:
         words, password = (sentinel, "seen") if node in cluster.sentinels else (data, "stored")
         await cluster.command(node, "ACL", "SETUSER", "ddq", "on", f">{password}", *words)
     url = cluster.store_url.replace("://", "://ddq:stored@")
-    store: Any = SimpleNamespace(url=f"{url}?sentinel_username=ddq&sentinel_password=seen")
+    return f"{url}?sentinel_username=ddq&sentinel_password=seen"
+
+
+@needs_waitaof
+async def test_the_documented_permissions_are_enough_and_needed(cluster: SentinelCluster) -> None:
+    store: Any = SimpleNamespace(url=await restricted_url(cluster))
     settings = Settings(data_nodes=cluster.data_nodes, drain_ms=1)
     async with serving(store, settings) as server:
         producer = Producer(server.queue)
@@ -69,3 +78,16 @@ async def test_the_documented_permissions_are_enough_and_needed(cluster: Sentine
                 pass
         for node in who:
             await cluster.command(node, "ACL", "SETUSER", "ddq", f"+{word}")
+
+
+@needs_waitaof
+async def test_the_documented_permissions_are_enough_while_nodes_are_down(cluster, monkeypatch):
+    await risks(cluster)
+    url, master = await restricted_url(cluster), await cluster.wait_for_master()
+    replica = next(node for node in cluster.data if node != master)
+    async with watched(url, monkeypatch, data_nodes=cluster.data_nodes) as server:
+        for node in (replica, cluster.sentinels[0], master):
+            await cluster.child(node).kill()
+            await eventually(lambda: server.missing("replica"), DEADLINE_S)
+            deadline_s = asyncio.get_running_loop().time() + DEADLINE_S
+            assert not (await store_status(server.store.router, deadline_s, limit=9)).sick

@@ -22,11 +22,15 @@ async def query_each(asks: Iterable[Awaitable[T]]) -> list[T | StoreUnreachable]
 
     The queries run concurrently, so that a node that hangs does not use up the others' time.
     """
+    queries = [asyncio.ensure_future(each) for each in asks]
+    # The results of gather would not tell a raised exception from a store's error reply.
+    await asyncio.gather(*queries, return_exceptions=True)
     results: list[T | StoreUnreachable] = []
-    for result in await asyncio.gather(*asks, return_exceptions=True):
-        if isinstance(result, BaseException) and not isinstance(result, StoreUnreachable):
-            raise result
-        results.append(result)
+    for each in queries:
+        try:
+            results.append(each.result())
+        except StoreUnreachable as error:
+            results.append(error)
     return results
 
 
