@@ -12,12 +12,12 @@ import redis.exceptions
 from ddq.node.config import Directives
 from ddq.node.contents import connect_to, databases
 from ddq.node.tls import Tls
-from ddq.store.runtime.append_only import AllZerosError, trim_zeros
+from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
 from ddq.store.schema.keys import TOPICS
 
 
 def repair_log(directives: Directives, tls: Tls | None, data: Path, master: str | None) -> None:
-    """Remove trailing zeros. ``master`` is the other node that the Sentinels name, if any.
+    """Repair the log's end. ``master`` is the other node that the Sentinels name, if any.
 
     Raises:
         AllZerosError: no data would remain, and no running master can replace it.
@@ -33,6 +33,7 @@ def repair_log(directives: Directives, tls: Tls | None, data: Path, master: str 
         if master is None or not asyncio.run(_serves_topics(master, directives, tls)):
             raise
         trim_zeros(data, *names, may_empty=True)
+    trim_transaction(data, *names)
 
 
 async def _serves_topics(node: str, directives: Directives, tls: Tls | None) -> bool:

@@ -9,6 +9,7 @@ import shlex
 from pathlib import Path
 from typing import BinaryIO
 
+from ddq.store.runtime.open_transaction import open_transaction_at
 from ddq.store.schema.keys import TOPICS
 
 _BLOCK_BYTES = 64 * 1024
@@ -38,8 +39,7 @@ def trim_zeros(
         OSError: the file cannot be read or shortened.
         AllZerosError: the file has only zeros, and no earlier file has data. Nothing is changed.
     """
-    folder = data / (dirname or "appendonlydir")
-    manifest = folder / f"{filename or 'appendonly.aof'}.manifest"
+    manifest = _manifest(data, dirname, filename)
     # Only an increment is trimmed. A base file is binary, and may end in zeros when intact.
     increments = _listed(manifest, "i")
     if not increments or not (path := increments.pop()).exists():
@@ -53,7 +53,7 @@ def trim_zeros(
             raise AllZerosError(
                 f"the append-only file {path} holds only zeros ({size} bytes), so its data is "
                 f"lost; check the disk. To start empty, for example to restore a backup, move "
-                f"{folder} away and start again"
+                f"{manifest.parent} away and start again"
             )
         file.truncate(end)
         os.fsync(file.fileno())
@@ -62,6 +62,34 @@ def trim_zeros(
         "writes did not reach the disk, as happens in a power loss",
         {"count": size - end, "path": str(path)},
     )
+
+
+def trim_transaction(data: Path, dirname: str | None = None, filename: str | None = None) -> None:
+    """Remove an unfinished transaction from the end of the log; see ``trim_zeros``.
+
+    No server applies that transaction when it starts. But if the log ends within a command, most
+    servers remove only that command, and append to the rest. The start after that would then apply
+    the first half of a script.
+    """
+    increments = _listed(_manifest(data, dirname, filename), "i")
+    if not increments or not (path := increments[-1]).exists() or not path.stat().st_size:
+        return
+    with path.open("r+b") as file:
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as view:
+            size, end = len(view), open_transaction_at(view)
+        if end is None:
+            return
+        file.truncate(end)
+        os.fsync(file.fileno())
+    _log.warning(
+        "removed an unfinished transaction of %(count)d bytes from the end of the append-only file "
+        "%(path)s; the rest of it did not reach the disk, as happens in a power loss",
+        {"count": size - end, "path": str(path)},
+    )
+
+
+def _manifest(data: Path, dirname: str | None, filename: str | None) -> Path:
+    return data / (dirname or "appendonlydir") / f"{filename or 'appendonly.aof'}.manifest"
 
 
 def _has_data(bases: list[Path], increments: list[Path]) -> bool:

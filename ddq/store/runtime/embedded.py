@@ -23,7 +23,7 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
 from ddq.child import launched, send_signal
-from ddq.store.runtime.append_only import AllZerosError, trim_zeros
+from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
 from ddq.store.runtime.binary import StoreStartError as StoreStartError  # noqa: PLC0414 - re-exported
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.privacy import is_shared
@@ -126,6 +126,7 @@ class EmbeddedStore:
             self._lock = (self.folder / "lock").open("w")
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             trim_zeros(self.folder)
+            trim_transaction(self.folder)
         except AllZerosError as error:
             self._give_folder_free()
             raise StoreStartError(str(error)) from None

@@ -160,6 +160,7 @@ HARMLESS = {
         "cluster-slot-migration-write-pause-timeout", "slot-migration-max-failover-repl-bytes",
     ),
     "has no effect without replica migration": ("cluster-migration-barrier",),
+    # Half of that write can stay in the log; see trim_transaction in append_only.py.
     "drops only a last write that was never synced": ("aof-load-truncated",),
     "concerns only writes that no replica has confirmed": ("shutdown-timeout",),
     "matters only if a replica rejects a write, which takes a hazard": (
