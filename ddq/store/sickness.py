@@ -134,6 +134,8 @@ def diagnose(
         )
     if sickness is Sickness.NO_WRITES and info.get("rdb_last_bgsave_status") == "err":
         remedy += "; then run BGSAVE on the node, because its last snapshot failed"
+    if sickness is Sickness.NO_WRITES and info.get("aof_last_write_status") == "err":
+        remedy += "; then run BGREWRITEAOF on the node before it restarts"
     return Diagnosis(sickness, cause, remedy)
 
 

@@ -14,7 +14,7 @@ from ddq.server.services import encode
 from ddq.store.runtime.checks import sick_nodes
 from ddq.store.runtime.checks.replicas import lagging_replicas
 from ddq.store.runtime.status import store_status
-from ddq.store.sickness import BLOCKED_SUFFIX, REPORT_SETTING, Sickness
+from ddq.store.sickness import BLOCKED_SUFFIX, REPORT_SETTING, Sickness, diagnose
 from ddq.store.topology import Node
 from tests.node.terms.bare import PATIENCE_S, PROGRAMS, servers
 from tests.store.test_failover_checks import cluster, ddq, look, risks, watched  # noqa: F401 - a fixture
@@ -143,3 +143,9 @@ async def test_the_survey_needs_none_of_its_commands(denied, monkeypatch):
     nodes = [Node(host, 1) for host in "ab"]
     survey = await sick_nodes.survey_nodes(SimpleNamespace(kind="sentinel"), nodes, 0)
     assert (list(survey.infos), survey.sick) == (nodes[:1], {})
+
+
+def test_a_failed_append_needs_a_new_log_before_the_next_start():
+    assert (
+        "BGREWRITEAOF" in diagnose(Sickness.NO_WRITES, {"aof_last_write_status": "err"}, ()).remedy
+    )
