@@ -11,6 +11,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from ddq.node.replay_rights import with_replay_rights
+
 FOLDER = "node.acl.d"
 
 
@@ -29,13 +31,15 @@ class AclCopy:
         self._folder = data / FOLDER
         self.path = f"{FOLDER}/{self._original.name}"
 
-    def write(self, user_line: str) -> None:
-        """Write the copy, with one more user.
+    def write(self, user_line: str, *, may_replay: bool = False) -> None:
+        """Write the copy, with one more user. For ``may_replay``, see replay_rights.py.
 
         Raises:
             OSError: the original cannot be read, or the copy cannot be written.
         """
         users = self._original.read_bytes()
+        if may_replay:
+            users = with_replay_rights(users.decode("latin-1")).encode("latin-1")
         self._remove()
         self._folder.mkdir(mode=0o700)
         copy = self._folder / self._original.name

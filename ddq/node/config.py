@@ -44,11 +44,16 @@ def inline_role_includes(template: str, depth: int = _INCLUDE_MAX_DEPTH) -> str:
 
     The server would otherwise copy that master at once, before its own data has been compared.
     """
+    return inline_includes(template, _ROLE, depth)
+
+
+def inline_includes(template: str, names: Sequence[str], depth: int = _INCLUDE_MAX_DEPTH) -> str:
+    """Replace each ``include`` that has one of these directives by its text."""
     lines: list[str] = []
     for line in template.splitlines():
-        if depth and _directive(line) == "include" and Directives(line).every(*_ROLE):
+        if depth and _directive(line) == "include" and Directives(line).every(*names):
             texts = _included(shlex.split(line)[1])
-            lines += [inline_role_includes(text, depth - 1) for text in texts]
+            lines += [inline_includes(text, names, depth - 1) for text in texts]
         else:
             lines.append(line)
     return "\n".join(lines)

@@ -15,9 +15,10 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
 from ddq.node.acl_copy import AclCopy
-from ddq.node.config import Directives
+from ddq.node.config import Directives, inline_includes
 from ddq.node.contents import databases, read_position, read_shards
 from ddq.node.position import Position, Start, encode_starts
+from ddq.node.replay_rights import revoking_rules, with_replay_rights
 from ddq.store.schema.keys import STARTS
 
 # Relative to the data folder, because the path of a socket is limited to about 100 bytes.
@@ -52,13 +53,28 @@ class HiddenServer:
         self._password = secrets.token_hex(32)
         user = f"user {_USER} on #{hashlib.sha256(self._password.encode()).hexdigest()} ~* +@all"
         aclfile = directives.value("aclfile")
+        has_default = any(words[:1] == ["default"] for words in directives.every("user"))
+        # Without the command ACL, the rights could never be revoked.
+        self._has_replay_rights = bool(aclfile or has_default) and self.renamed.get("ACL") != ""
         self._acl_copy = AclCopy(data, aclfile) if aclfile else None
         if self._acl_copy is None:
             self.config_lines.append(user)
         else:
-            self._acl_copy.write(user)
+            self._acl_copy.write(user, may_replay=self._has_replay_rights)
             self.config_lines.append(f'aclfile "{self._acl_copy.path}"')
         self._client = self._connect(0)
+
+    def template(self, template: str) -> str:
+        """Return the operator's settings as the server needs them to load its data."""
+        if not self._has_replay_rights:
+            return template
+        return with_replay_rights(inline_includes(template, ["user"]))
+
+    async def _revoke_replay_rights(self) -> None:
+        if self._has_replay_rights:
+            rules = revoking_rules(await self.call("ACL", "LIST"))
+            await self.call("ACL", "SETUSER", "default", *rules)
+            self._has_replay_rights = False
 
     def _connect(self, db: int) -> redis.asyncio.Redis:
         # No timeout: wait as long as the server is paused or is loading its data.
@@ -81,6 +97,9 @@ class HiddenServer:
         """Return INFO; None while the server is not listening yet or is loading its data."""
         try:
             info: dict[str, Any] = await self._client.info()
+            if not info["loading"]:
+                # The operator's own Unix socket is reachable while the node waits.
+                await self._revoke_replay_rights()
         except redis.exceptions.AuthenticationError:
             raise
         except redis.exceptions.ConnectionError:
@@ -173,6 +192,7 @@ class HiddenServer:
 
     async def open(self, port: int) -> None:
         """Make the server listen on its port, and remove this process's access."""
+        await self._revoke_replay_rights()
         if self._acl_copy is not None:
             self._acl_copy.link_to_original()
         await self._pause("UNPAUSE")

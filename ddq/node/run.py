@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import re
 import socket
@@ -143,7 +144,8 @@ def become_server(options: NodeOptions, role: Follow | Lead) -> NoReturn:
             f"cannot start the data node: {error}. An empty node copies the data of the others"
         ) from None
     except OSError as error:
-        raise NodeStartError(f"cannot start the data node: {error}") from None
+        remedy = f"; free some space in {options.data}" if error.errno == errno.ENOSPC else ""
+        raise NodeStartError(f"cannot start the data node: {error}{remedy}") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,10 +220,12 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None, master: st
     if tls:
         _check_tls_support(options.server)
 
-    def write(role: Follow | Lead, extra_lines: Sequence[str] = ()) -> None:
+    def write(
+        role: Follow | Lead, extra_lines: Sequence[str] = (), template: str = settings.template
+    ) -> None:
         write_config(
             data,
-            settings.template,
+            template,
             ip=options.ip,
             port=options.port,
             role=role,
@@ -254,7 +258,7 @@ def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None, master: st
     warn_of_exposure(data, settings.directives, options.config)
     # Start without a master. The gate sets the master after it has read the position of the local
     # data, which replication would overwrite.
-    write(Lead("hidden"), server.config_lines)
+    write(Lead("hidden"), server.config_lines, server.template(settings.template))
     server_pid = os.getpid()
     if os.fork() == 0:
         os.chdir(data)

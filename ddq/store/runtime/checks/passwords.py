@@ -6,7 +6,6 @@ Only `ddq store check` runs this, because a store may log or alert on each rejec
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -16,10 +15,9 @@ from pathlib import Path
 import redis.exceptions
 from redis.asyncio.connection import AbstractConnection
 
-from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, NotSentError, RedisConnection, ReplyLostError
 from ddq.store.runtime.checks.findings import Finding, listed
-from ddq.store.runtime.checks.queries import query, query_each
+from ddq.store.runtime.checks.queries import find_data_nodes, query, query_each
 from ddq.store.runtime.privacy import closing_advice, exposes_password, exposes_tasks
 from ddq.store.schema.keys import TOPICS
 from ddq.store.topology import Node, StoreUrl, Topology, info_fields
@@ -40,7 +38,7 @@ async def examine_passwords(url: StoreUrl, topology: Topology, timeout_s: float)
     )
     nodes, sentinels = await asyncio.gather(
         _serving(
-            await _data_nodes(topology, timeout_s),
+            await find_data_nodes(topology, timeout_s),
             anonymous.connection_to,
             ("HLEN", TOPICS),
             timeout_s,
@@ -64,7 +62,7 @@ async def examine_passwords(url: StoreUrl, topology: Topology, timeout_s: float)
 
 async def examine_files(topology: Topology, timeout_s: float) -> list[Finding]:
     """Warn about the data nodes' files that are on this host, and that every user can read."""
-    nodes = await _data_nodes(topology, timeout_s)
+    nodes = await find_data_nodes(topology, timeout_s)
     deadline_s = asyncio.get_running_loop().time() + timeout_s
     results = await query_each(_exposed(topology, node, deadline_s) for node in nodes)
     exposed = {pair for each in results if isinstance(each, dict) for pair in each.items()}
@@ -86,7 +84,9 @@ async def _exposed(topology: Topology, node: Node, deadline_s: float) -> dict[Pa
         return {}
     data = Path(config["dir"])
     info = info_fields(await query(topology, node, ("INFO", "server"), deadline_s))
-    files = [data / name for name in (info.get("config_file"), config.get("aclfile")) if name]
+    names = filter(None, (info.get("config_file"), config.get("aclfile")))
+    # `ddq node` reaches the aclfile through a link.
+    files = [Path(os.path.realpath(data / name)) for name in names]  # noqa: ASYNC240 - a command
     exposed = dict.fromkeys(filter(exposes_password, files), "a password of the store")
     if exposes_tasks(data, config.get("appenddirname")):
         exposed[data] = "the tasks"
@@ -95,19 +95,6 @@ async def _exposed(topology: Topology, node: Node, deadline_s: float) -> dict[Pa
 
 def _anonymous(access: Access) -> Access:
     return Access(tls=access.tls, ca_file=access.ca_file, check_hostname=access.check_hostname)
-
-
-async def _data_nodes(topology: Topology, timeout_s: float) -> list[Node]:
-    deadline_s = asyncio.get_running_loop().time() + timeout_s
-    nodes: list[Node] = []
-    # The other checks report unreachable nodes.
-    with contextlib.suppress(StoreUnreachable):
-        nodes += await topology.masters(deadline_s)
-    if topology.kind != "single":
-        for found in await query_each([topology.replicas(each, deadline_s) for each in nodes]):
-            if not isinstance(found, StoreUnreachable):
-                nodes += [replica.node for replica in found if replica.online]
-    return nodes
 
 
 async def _serving(

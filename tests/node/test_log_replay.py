@@ -1,0 +1,135 @@
+"""A server loads every whole transaction of its log, and no part of an unfinished transaction."""
+
+import re
+import shlex
+
+import pytest
+import redis
+
+from ddq.node.replay_rights import with_replay_rights
+from ddq.store.connection import packed_commands
+from ddq.store.runtime.append_only import trim_transaction
+from ddq.store.runtime.checks import log_replay
+from ddq.store.topology import open_topology, parse_store_url
+from tests.node.terms.bare import PROGRAMS, servers
+from tests.node.test_verify import master
+from tests.topology.test_real_tls import free_port
+
+ADMIN = "user admin on >secret ~* &* +@all"
+RESTRICTED = "user default on >secret +ping +info (~own:* +get)"
+ALONE = "min-replicas-to-write 0\nappendfsync always"
+SET_BOTH = "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)"
+
+
+@pytest.fixture(params=PROGRAMS, ids=PROGRAMS.get)
+def program(request, monkeypatch):
+    monkeypatch.setenv("DDQ_NODE_SERVER", request.param)
+    return request.param
+
+
+def admin(port):
+    return redis.Redis("127.0.0.1", port, username="admin", password="secret")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("program")
+@pytest.mark.parametrize("directive", ["include", "aclfile"])
+async def test_a_restricted_default_user_loses_nothing_and_stays_restricted(directive, tmp_path):
+    port, users = free_port(), tmp_path / "users"
+    users.write_text(f"{RESTRICTED} \r\n{ADMIN}\r\n")
+    lines = f"{ALONE}\n{directive} {users}"
+    async with master(tmp_path, port, lines):
+        with admin(port) as client:
+            client.eval(SET_BOTH, 2, "a", "b")
+    async with master(tmp_path, port, lines):
+        with admin(port) as client:
+            assert client.exists("a", "b") == 2
+            assert client.acl_dryrun("default", "SET", "a", 1) != b"OK"
+            assert client.acl_dryrun("default", "GET", "own:a") == b"OK"
+    assert "@write" not in (tmp_path / f"{port}/node.conf").read_text() + users.read_text()
+
+
+@pytest.mark.parametrize(
+    ("line", "is_default"),
+    [
+        ("user default off", True),
+        ("user default", True),
+        ('\tUSER  "default" reset', True),
+        ("# user default off", False),
+        ("user default-reader on", False),
+        ("user Default on", False),
+        ("masteruser default", False),
+    ],
+)
+def test_only_the_default_user_gets_the_rights(line, is_default):
+    first, second = with_replay_rights(f"{line}\n{ADMIN}").splitlines()
+    assert second == ADMIN
+    assert first.startswith(f"{line} (~*") if is_default else first == line
+
+
+@pytest.mark.slow
+async def test_the_check_reports_a_restricted_default_user_until_its_advice_is_followed(
+    program, monkeypatch
+):
+    async def examined(node):
+        url = parse_store_url(f"redis://admin:secret@{node.address}")
+        topology = open_topology(url)
+        try:
+            return await log_replay.examine_replay(url, topology, 30)
+        finally:
+            await topology.close()
+
+    async with servers(program) as start:
+        node = await start("appendonly yes", f"{ADMIN} -acl", "user default on nopass +ping +acl")
+        if PROGRAMS[program] == "wheel":
+            assert await examined(node) == []
+        for name in ("_SAFE_VALKEY", "_SAFE_REDIS"):
+            monkeypatch.setattr(log_replay, name, (1_000,))
+        (unseen,) = await examined(node)
+        await node("ACL", "SETUSER", "admin", unseen.remedy.split()[-1])
+        (denied,) = await examined(node)
+        assert denied.found == "the default user may not write ddq's keys"
+        await node(*shlex.split(re.search("`(.*)`", denied.remedy)[1]), "off")
+        assert await examined(node) == []
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("program")
+async def test_no_later_start_applies_half_of_a_script(tmp_path):
+    port, lines = free_port(), f"{ALONE}\n{ADMIN}"
+    async with master(tmp_path, port, lines):
+        with admin(port) as client:
+            client.eval(SET_BOTH, 2, "first", "second")
+    (log,) = tmp_path.glob("*/appendonlydir/*.incr.aof")
+    log.write_bytes(log.read_bytes().partition(b"second")[0] + bytes(100))
+    for _ in range(2):
+        async with master(tmp_path, port, lines):
+            with admin(port) as client:
+                assert not client.exists("first", "second")
+                client.eval(SET_BOTH, 2, "a", "b")
+
+
+MULTI, EXEC = packed_commands([("MULTI",)]), packed_commands([("EXEC",)])
+WRITE = packed_commands([("SET", "key", b"a payload with\r\n" + MULTI)])
+
+
+def trimmed(folder, contents):
+    (folder / "log.manifest").write_text("file increment seq 1 type i\n")
+    (folder / "increment").write_bytes(contents)
+    trim_transaction(folder, ".", "log")
+    return (folder / "increment").read_bytes()
+
+
+def test_a_transaction_that_is_cut_anywhere_is_removed(tmp_path):
+    whole, last = b"#TS:1\r\n" + MULTI + WRITE + EXEC + WRITE, MULTI + WRITE + EXEC
+    for size in range(len(MULTI), len(last)):
+        assert trimmed(tmp_path, whole + last[:size]) == whole
+
+
+@pytest.mark.parametrize(
+    "contents",
+    [b"", MULTI + WRITE + EXEC, WRITE * 2, WRITE[:-1], MULTI + bytes(9) + EXEC + MULTI + WRITE],
+    ids=["empty", "finished", "payloads", "outside a transaction", "damaged"],
+)
+def test_any_other_log_is_left_to_the_server(contents, tmp_path):
+    assert trimmed(tmp_path, contents) == contents
