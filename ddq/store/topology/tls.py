@@ -13,6 +13,8 @@ from typing import Any
 import redis.exceptions
 from redis.asyncio.connection import SSLConnection
 
+from ddq.store.topology.tls_contexts import share_context
+
 _NAME_MISMATCHES = ("IP address mismatch", "Hostname mismatch")
 
 
@@ -35,6 +37,7 @@ class AliasedSSLConnection(SSLConnection):
         """Open the connection; raise ConnectionError if the certificate fits none of the names."""
         names, mismatches = self._accepted_names, []
         for name in tuple(names):
+            share_context(self, name)
             _verify_as(self.ssl_context.get(), name)
             try:
                 await super().connect()  # type: ignore[no-untyped-call]

@@ -25,6 +25,7 @@ from redis.exceptions import AuthenticationError
 from ddq.paths import data_folder, expand_path
 from ddq.store.topology.node import AddressMap, Node, parse_address_map, parse_node
 from ddq.store.topology.tls import AliasedSSLConnection
+from ddq.store.topology.tls_contexts import share_context
 from ddq.text import read_text
 
 FORMS = (
@@ -249,13 +250,15 @@ def _connection(
     if not access.tls:
         return Connection(**tcp)
     make = partial(AliasedSSLConnection, tls_names) if tls_names else SSLConnection
-    return make(
+    connection = make(
         ssl_ca_certs=access.ca_file,
         ssl_certfile=access.cert_file,
         ssl_keyfile=access.key_file,
         ssl_check_hostname=access.check_hostname,
         **tcp,
     )
+    share_context(connection)
+    return connection
 
 
 def _check_files(access: Access) -> None:
