@@ -11,9 +11,10 @@ _LINE_END = b"\r\n"
 def open_transaction_at(log: mmap.mmap) -> int | None:
     """Return the offset of the log's last MULTI, if no EXEC follows and nothing is malformed."""
     last = log.rfind(_MULTI)
-    if last < 0 or log.find(_EXEC, last) >= 0:
+    if last < 0 or _is_finished(log, last):
         return None
     # A payload can contain the same bytes, so only reading from the start shows a real command.
+    log.seek(0)
     opened = None
     try:
         while True:
@@ -29,6 +30,17 @@ def open_transaction_at(log: mmap.mmap) -> int | None:
     except ValueError:
         # The server reports such damage itself.
         return None
+
+
+def _is_finished(log: mmap.mmap, multi_at: int) -> bool:
+    """Return whether whole commands lead from this MULTI to an EXEC that ends no payload."""
+    log.seek(multi_at)
+    try:
+        while log[log.tell() : log.tell() + len(_EXEC)] != _EXEC:
+            _skip_entry(log)
+    except (EOFError, ValueError):
+        return False
+    return log.read(len(_EXEC) + 1).removeprefix(_EXEC) in {b"", b"*", b"#"}
 
 
 def _skip_entry(log: mmap.mmap) -> None:
