@@ -44,16 +44,18 @@ def inline_role_includes(template: str, depth: int = _INCLUDE_MAX_DEPTH) -> str:
 
     The server would otherwise copy that master at once, before its own data has been compared.
     """
-    return inline_includes(template, _ROLE, depth)
+    return inline_includes(template, _ROLE, "replace", depth)
 
 
-def inline_includes(template: str, names: Sequence[str], depth: int = _INCLUDE_MAX_DEPTH) -> str:
-    """Replace each ``include`` that has one of these directives by its text."""
+def inline_includes(
+    template: str, names: Sequence[str], errors: str, depth: int = _INCLUDE_MAX_DEPTH
+) -> str:
+    """Replace each ``include`` that has one of these directives; ``errors`` is as in ``open``."""
     lines: list[str] = []
     for line in template.splitlines():
         if depth and _directive(line) == "include" and Directives(line).every(*names):
-            texts = _included(shlex.split(line)[1])
-            lines += [inline_includes(text, names, depth - 1) for text in texts]
+            texts = _included(shlex.split(line)[1], errors)
+            lines += [inline_includes(text, names, errors, depth - 1) for text in texts]
         else:
             lines.append(line)
     return "\n".join(lines)
@@ -97,7 +99,7 @@ def write_config(
     # The file may contain a password. A later chmod would not stop a reader who has opened it.
     fresh.unlink(missing_ok=True)
     fresh.touch(0o600)
-    with fresh.open("w", encoding="utf-8") as file:
+    with fresh.open("w", encoding="utf-8", errors="surrogateescape") as file:
         file.write("\n".join([*lines, *extra_lines, ""]))
         file.flush()
         os.fsync(file.fileno())
@@ -220,8 +222,9 @@ def _parse(text: str, depth: int) -> Iterator[list[str]]:
         try:
             words = [] if line.lstrip().startswith("#") else shlex.split(line)
         except ValueError:
-            # Skip a malformed line. The server reports it when it starts.
-            continue
+            # The server reports a malformed line when it starts, but it accepts some passwords
+            # that a shell rejects. Of a user, only the name matters here.
+            words = line.split()[:2] if _directive(line) == "user" else []
         if words[1:] and words[0].lower() == "include" and depth:
             for included in _included(words[1]):
                 yield from _parse(included, depth - 1)
@@ -233,9 +236,9 @@ def _matching(pattern: str) -> Iterator[Path]:
     return map(Path, sorted(glob.glob(pattern)))  # noqa: PTH207 - the pattern may be absolute
 
 
-def _included(pattern: str) -> Iterator[str]:
+def _included(pattern: str, errors: str = "replace") -> Iterator[str]:
     for path in _matching(pattern):
-        yield path.read_text(encoding="utf-8", errors="replace")
+        yield path.read_text(encoding="utf-8", errors=errors)
 
 
 def _directive(line: str) -> str:

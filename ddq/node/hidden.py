@@ -54,13 +54,13 @@ class HiddenServer:
         user = f"user {_USER} on #{hashlib.sha256(self._password.encode()).hexdigest()} ~* +@all"
         aclfile = directives.value("aclfile")
         has_default = any(words[:1] == ["default"] for words in directives.every("user"))
-        # Without the command ACL, the rights could never be revoked.
-        self._has_replay_rights = bool(aclfile or has_default) and self.renamed.get("ACL") != ""
+        self._has_replay_rights = bool(aclfile or has_default)
+        self._can_revoke = self.renamed.get("ACL") != ""
         self._acl_copy = AclCopy(data, aclfile) if aclfile else None
         if self._acl_copy is None:
             self.config_lines.append(user)
         else:
-            self._acl_copy.write(user, may_replay=self._has_replay_rights)
+            self._acl_copy.write(user, can_revoke=self._can_revoke)
             self.config_lines.append(f'aclfile "{self._acl_copy.path}"')
         self._client = self._connect(0)
 
@@ -68,10 +68,12 @@ class HiddenServer:
         """Return the operator's settings as the server needs them to load its data."""
         if not self._has_replay_rights:
             return template
-        return with_replay_rights(inline_includes(template, ["user"]))
+        # A password may have any bytes.
+        inlined = inline_includes(template, ["user"], "surrogateescape")
+        return with_replay_rights(inlined, can_revoke=self._can_revoke)
 
     async def _revoke_replay_rights(self) -> None:
-        if self._has_replay_rights:
+        if self._has_replay_rights and self._can_revoke:
             rules = revoking_rules(await self.call("ACL", "LIST"))
             await self.call("ACL", "SETUSER", "default", *rules)
             self._has_replay_rights = False

@@ -49,6 +49,22 @@ async def test_a_restricted_default_user_loses_nothing_and_stays_restricted(dire
     assert "@write" not in (tmp_path / f"{port}/node.conf").read_text() + users.read_text()
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("program")
+async def test_unusual_passwords_and_a_disabled_acl_command_lose_nothing(tmp_path):
+    port, users = free_port(), tmp_path / "users"
+    users.write_bytes(b"user default off >abc\\\nuser app on >p\xe4ss ~* +@all\n")
+    for count in (0, 2):
+        async with master(tmp_path, port, f'{ALONE}\ninclude {users}\nrename-command ACL ""'):
+            with redis.Redis("127.0.0.1", port, username="app", password=b"p\xe4ss") as client:
+                assert client.exists("a", "b") == count
+                client.eval(SET_BOTH, 2, "a", "b")
+
+
+def test_a_user_that_is_on_gets_no_rights_that_cannot_be_revoked():
+    assert with_replay_rights(RESTRICTED, can_revoke=False) == RESTRICTED
+
+
 @pytest.mark.parametrize(
     ("line", "is_default"),
     [
@@ -89,6 +105,7 @@ async def test_the_check_reports_a_restricted_default_user_until_its_advice_is_f
         await node("ACL", "SETUSER", "admin", unseen.remedy.split()[-1])
         (denied,) = await examined(node)
         assert denied.found == "the default user may not write ddq's keys"
+        assert denied.risk
         await node(*shlex.split(re.search("`(.*)`", denied.remedy)[1]), "off")
         assert await examined(node) == []
 
@@ -124,6 +141,11 @@ def test_a_transaction_that_is_cut_anywhere_is_removed(tmp_path):
     whole, last = b"#TS:1\r\n" + MULTI + WRITE + EXEC + WRITE, MULTI + WRITE + EXEC
     for size in range(len(MULTI), len(last)):
         assert trimmed(tmp_path, whole + last[:size]) == whole
+
+
+@pytest.mark.parametrize("payload", [EXEC, MULTI + EXEC], ids=["EXEC", "transaction"])
+def test_a_payload_finishes_no_transaction(payload, tmp_path):
+    assert trimmed(tmp_path, MULTI + packed_commands([("SET", "key", payload)]) + b"*3") == b""
 
 
 @pytest.mark.parametrize(

@@ -59,27 +59,30 @@ async def examine_replay(url: StoreUrl, topology: Topology, timeout_s: float) ->
 
 async def _of_node(topology: Topology, node: Node, deadline_s: float) -> Finding | None:
     info = info_fields(await query(topology, node, ("INFO",), deadline_s))
-    if info.get("aof_enabled") != "1" or _ignores_permissions(info):
+    config = await read_config(topology, node, deadline_s)
+    if config.get("appendonly") != "yes" or _ignores_permissions(info):
         return None
-    if not shows_config(await read_config(topology, node, deadline_s)):
-        return None  # A provider manages the node's log and its default user.
+    # A provider that hides the settings also decides how the node starts.
+    is_managed = not shows_config(config)
     async with connected(topology, node, deadline_s) as (connection, timeout_s):
         trials = [("ACL", "DRYRUN", "default", *command) for command in _WRITES]
         replies = await connection.send(trials, timeout_s)
     # A denial is a string. An error means that ddq may not ask, or that the command is renamed.
     verdicts = {reply for reply in replies if isinstance(reply, bytes)}
-    if not verdicts:
+    if not verdicts and not is_managed:
         return Finding(
             str(node), "ddq cannot see whether the default user may write", f"if not, {_WHY}",
-            "check again as a user with +acl|dryrun", advisory=True,
+            "read that user's rules in the configuration, or check as a user with +acl|dryrun",
+            advisory=True,
         )  # fmt: skip
-    if verdicts == {b"OK"}:
+    if verdicts <= {b"OK"}:
         return None
     found = "the default user may not write ddq's keys"
-    if info.get("config_file", "").endswith("/node.conf"):
+    is_announced = config.get("replica-announce-port", "0") != "0"
+    if is_announced and info.get("config_file", "").endswith("/node.conf"):
         why = f"unless a `ddq node` newer than 0.7.0 starts it, {_WHY}"
         return Finding(str(node), found, why, _REMEDY, advisory=True)
-    return Finding(str(node), found, _WHY, _REMEDY, risk=True)
+    return Finding(str(node), found, _WHY, _REMEDY, advisory=is_managed, risk=not is_managed)
 
 
 def _ignores_permissions(info: Mapping[str, str]) -> bool:
