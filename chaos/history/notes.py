@@ -34,6 +34,8 @@ class RunNote(Value):
         one_master: all shards are known to share one master, and therefore its outages.
         down_after_ms: the silence after which the store replaces a master; 0: not known.
         terms: whether the store uses terms during the whole run.
+        commit: the commit of the checkout that made the run; empty: not known.
+        store: the store's product and version, such as "Valkey 9.1.0"; empty: not known.
     """
 
     wall_ms: int = 0
@@ -47,6 +49,8 @@ class RunNote(Value):
     one_master: bool = False
     down_after_ms: int = 0
     terms: bool = False
+    commit: str = ""
+    store: str = ""
 
 
 class FaultNote(Value):

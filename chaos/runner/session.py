@@ -52,6 +52,7 @@ from chaos.runner.monitors.store import watching
 from chaos.runner.monitors.usable import is_usable
 from chaos.runner.progress import Progress, shown
 from chaos.runner.topics import RETRY, create_topic, topic_settings
+from chaos.runner.versions import checkout_commit, store_version
 from chaos.systems.ddq.processes import ProcessSystem
 from chaos.workloads import Workload
 from chaos.workloads.client_pool import ClientPool
@@ -222,6 +223,8 @@ class RecordedSession:
                 one_master=not isinstance(self.deployment.cluster, ShardedCluster),
                 down_after_ms=self.plan.down_after_ms,
                 terms=has_terms(self.deployment.cluster),
+                commit=await asyncio.to_thread(checkout_commit),
+                store=await store_version(self.deployment.cluster),
             ),
         )
 
