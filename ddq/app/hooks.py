@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from ddq.client.codec.arguments import wrong_type
 from ddq.telemetry.logs import escaping_logger
+from ddq.worker.callables import signature_of
 from ddq.worker.hooks import HookThreads, call_hook
 
 log = escaping_logger(__name__)
@@ -20,7 +21,7 @@ def check_hook(name: str, hook: object) -> None:
     if not callable(hook) or inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook):
         raise wrong_type(name, hook, "a function without yield")
     try:
-        inspect.signature(hook).bind()
+        signature_of(hook).bind()
     except TypeError as error:
         raise TypeError(
             f"{name} hooks get no arguments, but {hook!r} needs some: {error}"

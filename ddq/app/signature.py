@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any, Self, get_type_hints
 
 from ddq.app.variadic import ARGS
+from ddq.worker.callables import signature_of
 from ddq.worker.handlers import check_handler
 
 _VARIADIC = {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}
@@ -53,7 +54,7 @@ class Parameters:
             # After update_wrapper, inspect would also report the parameters that it has filled.
             function = functools.partial(function.func, *function.args, **function.keywords)
         self._function = function
-        self.signature = _signature(function)
+        self.signature = signature_of(function)
         self._check(variadic)
         self.by_position = [
             each.name
@@ -103,7 +104,7 @@ class Parameters:
     def accepts_positions(self, count: int) -> bool:
         """Return whether the outermost decorator takes so many positional arguments."""
         try:
-            _signature(self._function, follow_wrapped=False).bind_partial(*[None] * count)
+            signature_of(self._function, follow_wrapped=False).bind_partial(*[None] * count)
         except TypeError:
             return False
         except ValueError:  # a decorator written in C has no signature
@@ -135,12 +136,3 @@ class Parameters:
             "declare a function that takes an id and loads the object, or register a bound "
             f"method: app.task(instance.{name_of(self._inner)})"
         )
-
-
-def _signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        import annotationlib  # noqa: PLC0415 - new in 3.14
-
-        # By default, an annotation that is imported only for type checkers raises NameError.
-        options["annotation_format"] = annotationlib.Format.FORWARDREF
-    return inspect.signature(function, **options)

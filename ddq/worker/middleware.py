@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias
 
 from ddq.client.codec.arguments import wrong_type
+from ddq.worker.callables import signature_of
 from ddq.worker.handlers import Handler, MixedHandler, is_async
 from ddq.worker.job import Job
 
@@ -22,7 +23,7 @@ def check_middleware(middleware: object) -> None:
     if not callable(middleware) or inspect.iscoroutinefunction(middleware):
         raise wrong_type("middleware", middleware, "a function that yields where the task runs")
     try:
-        inspect.signature(middleware).bind(None)
+        signature_of(middleware).bind(None)
     except TypeError:
         raise TypeError(f"middleware {_name(middleware)} must take one argument, the job") from None
 
