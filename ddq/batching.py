@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from ddq.pacing import Pace
+from ddq.spawning import start_soon
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -181,7 +182,7 @@ class _Queue(Generic[K, T]):
             if not self.in_flight:
                 del self._batcher.queues[self._key]
         elif force or len(self.in_flight) < self._policy.slots:
-            self._next = self._loop.create_task(self._run(linger=not force), name="ddq batch")
+            self._next = start_soon(self._run(linger=not force), self._loop, name="ddq batch")
         elif self._timer is None:
             if (wait_s := self._policy.wait_max_s) is None:
                 self._sweep()

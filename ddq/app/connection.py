@@ -12,6 +12,7 @@ from typing import Any, ClassVar, TypeVar
 
 from ddq.client import Access, Client, SyncClient
 from ddq.client.rpc.coalesce import note_call
+from ddq.spawning import start_soon
 from ddq.worker.bridge import call_in
 
 R = TypeVar("R")
@@ -133,7 +134,7 @@ class _Bridge:
     def _start(self, calls: list[_Call]) -> None:
         loop, client, finish = asyncio.get_running_loop(), self._client.client, self._finish
         for call in calls:
-            task = call.task = loop.create_task(call.request(client), context=call.context)
+            task = call.task = start_soon(call.request(client), loop, context=call.context)
             self._running[task] = call
             task.add_done_callback(finish, context=call.context)
 

@@ -13,6 +13,7 @@ from ddq.app.schedule import Cron, Interval
 from ddq.client import Client, NewTask, OnConflict, RetryPolicy
 from ddq.config import LIMITS
 from ddq.errors import DdqError, InvalidArgument, PermissionDenied, TopicNotFound
+from ddq.spawning import start_soon
 from ddq.task_options import TaskOptions
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker import Handler, Job, Worker
@@ -187,7 +188,7 @@ class RecurringWorker(Worker):
     async def run(self) -> None:
         """Run as a Worker does; stop and raise if the server will never accept the occurrences."""
         enqueuing = [
-            asyncio.create_task(keep_enqueued(self._client, topic, series))
+            start_soon(keep_enqueued(self._client, topic, series))
             for topic, series in self._series.items()
             if series
         ]

@@ -16,6 +16,7 @@ from ddq.client.rpc.route import is_route_lost
 from ddq.client.stream.lease_stream import NON_RETRYABLE
 from ddq.config import LIMITS, MS_PER_SECOND
 from ddq.errors import DdqError, TopicNotFound
+from ddq.spawning import start_soon
 from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Outbox, Reports
 from ddq.worker.completer import STOP_TIMEOUT_S
 from ddq.worker.execution import NOT_STARTED
@@ -224,7 +225,7 @@ class Fetcher:
                     if self._monitor is None or self._app_loop_just_responded():
                         self._add_credit(stream, credit)
                     else:
-                        ping = asyncio.create_task(self._monitor.ping())
+                        ping = start_soon(self._monitor.ping())
                         ping.add_done_callback(lambda _: self._changed.set())
                 if self._idle_s is None:
                     await self._changed.wait()

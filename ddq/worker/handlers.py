@@ -18,6 +18,7 @@ from typing import Any, TypeAlias
 
 from ddq.client.codec.arguments import wrong_type
 from ddq.client.rpc.coalesce import urgent_until_s
+from ddq.spawning import start_soon
 from ddq.telemetry import tracing
 from ddq.worker.bridge import Mailbox, Outbox, call_in
 from ddq.worker.execution import (
@@ -178,8 +179,11 @@ class Handlers:
     ) -> None:
         # One asyncio task each, so that runs share no context variables and no cancellation.
         for execution in executions:
-            task = self._app_loop.create_task(
-                self._guarded(handler, execution), name="ddq job", context=context.copy()
+            task = start_soon(
+                self._guarded(handler, execution),
+                self._app_loop,
+                name="ddq job",
+                context=context.copy(),
             )
             self._runs[task] = execution
             execution.run = task

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import ParamSpec, TypeVar
 
+from ddq.spawning import start_soon
 from ddq.worker.handlers import DaemonThreads
 from ddq.worker.integrations import DjangoConnections, manages_django
 from ddq.worker.job import Job
@@ -90,7 +91,7 @@ class ErrorHooks:
         """Call the hook for a failed attempt."""
         if self._hook is not None:
             call = _call_and_log(functools.partial(self._hook, job, error), job)
-            task = asyncio.create_task(call, name="ddq on_error", context=job.hook_context)
+            task = start_soon(call, name="ddq on_error", context=job.hook_context)
             self._running[task] = job
             task.add_done_callback(self._running.pop)
 

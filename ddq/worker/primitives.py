@@ -8,6 +8,8 @@ import math
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from ddq.spawning import start_soon
+
 
 class Wakeup(asyncio.Event):
     """An event that tells a single waiting task to check its condition again."""
@@ -58,7 +60,7 @@ class BackgroundTasks:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run a coroutine as a task."""
-        task = asyncio.create_task(work, name=name)
+        task = start_soon(work, name=name)
         self.running.add(task)
         task.add_done_callback(self._finished)
         return task
@@ -78,7 +80,7 @@ class BackgroundTasks:
 async def wait_for_any(*events: asyncio.Event, timeout_s: float | None = None) -> bool:
     """Wait until one of the events is set, and return whether that happened before the timeout."""
     if not any(event.is_set() for event in events):
-        waits = [asyncio.create_task(event.wait()) for event in events]
+        waits = [start_soon(event.wait()) for event in events]
         try:
             await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         finally:

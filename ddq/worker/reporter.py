@@ -14,6 +14,7 @@ from datetime import timedelta
 from ddq import __version__
 from ddq.client import Client
 from ddq.errors import TransportError
+from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.worker.execution import Execution
 from ddq.worker.options import WorkerOptions
@@ -55,7 +56,7 @@ class Reporter:
         self._name = name[:NAME_MAX_CHARS].encode(errors="replace").decode()
         self._loop = asyncio.get_running_loop()
         self._has_failed = False
-        self._task = asyncio.create_task(self._run(), name="ddq reports")
+        self._task = start_soon(self._run(), name="ddq reports")
 
     async def close(self) -> None:
         """Stop the reports, and tell a server that accepts them that the worker has stopped."""

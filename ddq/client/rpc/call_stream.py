@@ -22,6 +22,7 @@ from ddq.client.rpc.status import (
     transport_failure,
     unreadable_reply,
 )
+from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 IDLE_S = 10.0
@@ -98,7 +99,7 @@ class CallStream:
         self._idle_timer = loop.call_later(IDLE_S, self._check_use)
         # gRPC ends a stream when a task that writes or reads is cancelled, so that no caller does.
         self._writing: asyncio.Task[None] | None = None
-        self._reading = loop.create_task(self._read(), name="ddq calls, responses")
+        self._reading = start_soon(self._read(), loop, name="ddq calls, responses")
 
     @property
     def is_accepted(self) -> bool:
@@ -218,7 +219,7 @@ class CallStream:
 
     def _answer(self, response: pb.StreamCallsResponse) -> None:
         if response.accepted:
-            self._writing = self._loop.create_task(self._write(), name="ddq calls, requests")
+            self._writing = start_soon(self._write(), self._loop, name="ddq calls, requests")
             if not self._leaves:
                 self._on_accept(self)
             return

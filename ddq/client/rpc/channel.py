@@ -16,6 +16,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from ddq.client.rpc.multiplex import Multiplexer
 from ddq.client.rpc.status import Failure
 from ddq.client.rpc.stream_handle import StreamHandle, drop_frames
+from ddq.spawning import start_soon
 from ddq.v1.delay_queue_admin_service_pb2_grpc import DelayQueueAdminServiceStub
 from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceStub
 
@@ -60,7 +61,7 @@ class Channel:
         """Return a task that finishes when the channel leaves ``state`` or is closed."""
         # Shared, because gRPC keeps a cancelled watch until the state changes.
         if self._watch is None or self._watch.done():
-            self._watch = asyncio.create_task(self._wait_for_change(state), name="ddq connect")
+            self._watch = start_soon(self._wait_for_change(state), name="ddq connect")
         return self._watch
 
     async def _wait_for_change(self, state: grpc.ChannelConnectivity) -> None:
@@ -83,7 +84,7 @@ class Channel:
         """Return whether any response arrives in time. Concurrent callers share a health check."""
         before = self.responses_count
         if self._probe is None or self._probe.done():
-            self._probe = asyncio.create_task(self.check_health(timeout_s), name="ddq probe")
+            self._probe = start_soon(self.check_health(timeout_s), name="ddq probe")
         probe = self._probe
         await asyncio.wait([probe], timeout=timeout_s)
         if self.responses_count != before:
@@ -146,7 +147,7 @@ async def _flush_completions(address: str) -> None:
     harmless log line remains possible.
     """
     idle = grpc.aio.insecure_channel(address)
-    watch = asyncio.create_task(idle.wait_for_state_change(idle.get_state()), name="ddq close")
+    watch = start_soon(idle.wait_for_state_change(idle.get_state()), name="ddq close")
     try:
         await asyncio.sleep(0)
     finally:

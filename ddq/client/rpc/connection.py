@@ -32,6 +32,7 @@ from ddq.client.rpc.status import (
 from ddq.client.rpc.stream_handle import drop_frames
 from ddq.config import MIB
 from ddq.errors import DdqError, PermissionDenied, Unauthenticated
+from ddq.spawning import start_soon
 
 if TYPE_CHECKING:
     from ddq.v1.delay_queue_admin_service_pb2_grpc import DelayQueueAdminServiceAsyncStub
@@ -354,7 +355,7 @@ class Connection:
         self._draining.remove(channel)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work, name="ddq connection")
+        task = start_soon(work, name="ddq connection")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         if self.is_closed:

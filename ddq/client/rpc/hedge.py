@@ -17,6 +17,7 @@ from ddq.client.rpc.methods import Rpc
 from ddq.client.rpc.retry import Retrier
 from ddq.client.rpc.status import AttemptFailedError, Failure, unanswered
 from ddq.errors import OptionIgnored
+from ddq.spawning import start_soon
 
 V = TypeVar("V")
 
@@ -81,7 +82,7 @@ class Hedge(Generic[V]):
 
     def _add_copy(self, number: int) -> None:
         if self._wants_copy and number > len(self._copies):
-            self._copies.append(asyncio.create_task(self._resend(number), name="ddq hedge"))
+            self._copies.append(start_soon(self._resend(number), name="ddq hedge"))
 
     async def _resend(self, number: int) -> None:
         failures = [each for item in self._by_item() for each in item if isinstance(each, Failure)]

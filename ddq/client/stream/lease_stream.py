@@ -28,6 +28,7 @@ from ddq.errors import (
     Unauthenticated,
     Unimplemented,
 )
+from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 log = logging.getLogger("ddq.client")
@@ -196,7 +197,7 @@ class LeaseStream:
         self._is_prefetch, self._is_refused = prefetch, False
         self._wanted.set()
         if self._pump is None:
-            self._pump = asyncio.create_task(self._run(), name="ddq stream")
+            self._pump = start_soon(self._run(), name="ddq stream")
         if self._subscription is not None:
             self._subscription.is_prefetch = prefetch
             self._subscription.want(self._credit)
@@ -449,7 +450,7 @@ class LeaseStream:
 
     async def _until_closed(self, work: Coroutine[Any, Any, T]) -> T:
         """Await work that close() may cancel."""
-        task = asyncio.create_task(work)
+        task = start_soon(work)
         self._cut = task
         try:
             return await task

@@ -12,6 +12,7 @@ from ddq.client.types import Lease
 from ddq.config import LIMITS
 from ddq.entropy import Entropy
 from ddq.errors import DdqError
+from ddq.spawning import start_soon
 from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 
@@ -160,7 +161,7 @@ class Subscription:
 
     def _send_soon(self) -> None:
         if not self.ends and self._sending is None and (self._more_tasks or self._owes_message):
-            self._sending = self._loop.create_task(self._send(), name="ddq stream credit")
+            self._sending = start_soon(self._send(), self._loop, name="ddq stream credit")
 
     async def _send(self) -> None:
         # Whatever is added in this turn of the loop is in the message.
@@ -205,7 +206,7 @@ class Subscription:
             self._check_at(max(silent_at_s, now_s + PROMPT_S))
         else:
             renewal = self._renew(is_early=is_early)
-            self._renewing = self._loop.create_task(renewal, name="ddq next stream")
+            self._renewing = start_soon(renewal, self._loop, name="ddq next stream")
 
     async def _renew(self, *, is_early: bool) -> None:
         """Open the next call, and end this call unless the next is rejected."""
@@ -232,7 +233,7 @@ class Subscription:
         if self.ends:
             return
         self.ends = True
-        self._ending = self._loop.create_task(self._close_requests(self._sending))
+        self._ending = start_soon(self._close_requests(self._sending), self._loop)
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._loop.call_later(END_S, self._give_up)

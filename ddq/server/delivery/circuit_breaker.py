@@ -12,6 +12,7 @@ from typing import Any
 
 from ddq.errors import DdqError, Overloaded, StoreMalformed, StoreUnreachable, Unavailable
 from ddq.server.delivery.shard_query import SHARE_S, cancel_all
+from ddq.spawning import start_soon
 
 log = logging.getLogger("ddq.server.absence")
 
@@ -92,7 +93,7 @@ class CircuitBreaker:
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         # The task outlives the request, so it must not inherit the request's context.
-        self._tasks.add(task := asyncio.create_task(work, name="ddq probe", context=Context()))
+        self._tasks.add(task := start_soon(work, name="ddq probe", context=Context()))
         task.add_done_callback(self._tasks.discard)
         return task
 

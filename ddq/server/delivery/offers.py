@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from ddq.config import MIB, MS_PER_SECOND
 from ddq.errors import DdqError, WriteOutcomeUnknown
 from ddq.server.throttled_log import ThrottledLog
+from ddq.spawning import start_soon
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.types import Leased, Offer
@@ -76,7 +77,7 @@ class _Sender:
         if shard not in self._queues:
             self._queues[shard] = []
             # Without the context of this request: its log lines would name it, and keep it.
-            task = asyncio.create_task(self._run(shard), name="ddq withdrawals", context=Context())
+            task = start_soon(self._run(shard), name="ddq withdrawals", context=Context())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         self._queues[shard].append(entry)

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import redis.exceptions
 
 from ddq.errors import DdqError
+from ddq.spawning import start_soon
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection
 from ddq.store.pipeline.pending import PendingRequest
@@ -233,9 +234,7 @@ class BarrierSender:
             self._beat_s = min(self._beat_s, chain.settled_s)
         if self._question is None and now_s >= self._ask_again_s and chain.wants_elections(now_s):
             self._ask_again_s = now_s + RETRY_S
-            self._question = asyncio.create_task(
-                self._ask(chain), name="ddq question about elections"
-            )
+            self._question = start_soon(self._ask(chain), name="ddq question about elections")
         return confirmed
 
     async def _ask(self, chain: Chain) -> None:

@@ -29,6 +29,7 @@ from ddq.errors import (
     StoreUnreachable,
     WriteOutcomeUnknown,
 )
+from ddq.spawning import start_soon
 from ddq.store.connection import Connection
 from ddq.store.legacy import alias
 from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections, suspended_s
@@ -178,9 +179,7 @@ class GroupCommit:
         if self._loop_task is None or self._loop_task.done():
             # Use an empty context. The loop would otherwise inherit this request's context, keep it
             # in memory, and label all its log lines with this request.
-            self._loop_task = asyncio.create_task(
-                self._loop(), name="ddq group commit", context=Context()
-            )
+            self._loop_task = start_soon(self._loop(), name="ddq group commit", context=Context())
             self._loop_task.add_done_callback(self._on_loop_end)
         loop = asyncio.get_running_loop()
         request = PendingRequest(script, keys, args, deadline_s, loop.create_future(), args_bytes)

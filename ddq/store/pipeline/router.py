@@ -20,6 +20,7 @@ from redis.exceptions import ClusterDownError
 
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import DdqError, StoreUnreachable
+from ddq.spawning import start_soon
 from ddq.store.barrier import FAST, Barrier, DataNodes
 from ddq.store.connection import MeteredConnection
 from ddq.store.legacy import alias
@@ -262,7 +263,7 @@ class Router:
         connection = self._connections.get((node, barrier))
         key = connection.heartbeat_key if connection else ""
         if key and self._policy(barrier).chained and (key, barrier) not in self._chain_starts:
-            self._chain_starts[key, barrier] = asyncio.create_task(
+            self._chain_starts[key, barrier] = start_soon(
                 self._start_chain(key, barrier), name="ddq chain start", context=Context()
             )
 
@@ -295,6 +296,6 @@ class Router:
             key: connection for key, connection in self._connections.items() if key[0] != node
         }
         for connection in closing:
-            task = asyncio.create_task(connection.close(), name="ddq connection closes")
+            task = start_soon(connection.close(), name="ddq connection closes")
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)

@@ -8,6 +8,7 @@ from contextvars import Context
 from typing import Any, Generic, TypeVar
 
 from ddq.errors import DdqError, StoreUnreachable
+from ddq.spawning import start_soon
 from ddq.store.topology.node import Node
 
 T = TypeVar("T")
@@ -41,9 +42,7 @@ class SharedRefresh:
         if self._task is None or self._task.done():
             # Use an empty context: the refresh serves all callers, so its log lines must not be
             # labelled with this caller's request.
-            self._task = asyncio.create_task(
-                self._paced(), name="ddq topology refresh", context=Context()
-            )
+            self._task = start_soon(self._paced(), name="ddq topology refresh", context=Context())
             # Retrieve the exception, or asyncio would log it if no caller is waiting any more.
             self._task.add_done_callback(lambda task: task.cancelled() or task.exception())
         task = self._task
