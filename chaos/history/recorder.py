@@ -361,6 +361,12 @@ class Recorder:
         lambda given: _lease(Snooze, given.lease, ms(given.delay) or 0),
         convert.snoozed,
     )
+    snooze_batch = _recorded_batch(
+        Client.snooze_batch,
+        "snooze",
+        lambda given: [_lease(Snooze, lease, ms(given.delay) or 0) for lease in given.leases],
+        convert.snoozed,
+    )
 
     # Operators -------------------------------------------------------------------------------
 
