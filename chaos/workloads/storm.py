@@ -14,6 +14,7 @@ from chaos.workloads import (
 )
 from chaos.workloads.actor import Actor, Workload, refused
 from chaos.workloads.aiming import AIMING
+from chaos.workloads.batches import BATCHES
 from chaos.workloads.revivals import REVIVALS
 from chaos.workloads.steady import STEADY
 from chaos.workloads.ticks import TICKS
@@ -63,5 +64,5 @@ STORM = Workload(
     operate=operate,
     dead_retention_ms=reminders.REMINDERS.dead_retention_ms,
     calm_rate_min=20.0,  # Many tasks are cancelled or expire before a worker gets them.
-    crews=(AIMING, REVIVALS, STEADY, TICKS),
+    crews=(AIMING, BATCHES, REVIVALS, STEADY, TICKS),
 )

@@ -109,6 +109,15 @@ def _in_script(name: str, breaks: frozenset[str], source: str, *edit: str) -> Bu
     return Bug(name, breaks, source, ((script, text, other),), searches=(Search.STEPS,))
 
 
+def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> Bug:
+    """Return a mutation in which a condition, once true, stays true for the rest of a batch."""
+    start = "if refusal then return refusal end\n"
+    sticky = "local was\nlocal function sticky(is) was = was or is return was end\n"
+    edits = ((script, start, start + sticky), (script, condition, f"sticky({condition})"))
+    source = "a variable that is declared outside the loop over a batch"
+    return Bug(name, breaks, source, edits, searches=(Search.STEPS,))
+
+
 # Patches of functions ----------------------------------------------------------------------
 
 
@@ -346,6 +355,11 @@ BUGS: tuple[Bug, ...] = (
             ),
         ),
     ),
+    _leaking("a valid token vouches for later acks", ANY, "ack", "t.token == token"),
+    _leaking("a valid token vouches for later extends", ANY, "extend", "t.token == token"),
+    _leaking("a dead letter spreads to later nacks", ANY, "nack", "ARGV[at + 3] == '1'"),
+    _leaking("a successor spreads to later releases", ANY, "release", "t.verdict == FOLLOWED"),
+    _leaking("a revocation spreads to later cancels", ANY, "remove", "ARGV[at + 1] == '1'"),
     Bug(
         "result of an item given to its neighbour",
         ANY,
