@@ -15,18 +15,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ddq.app.connection import Connection, unsent
-from ddq.client.rpc.route import is_route_lost
+from ddq.deferred.causes import Cause, cause_of
 from ddq.deferred.outcomes import failure, warn_if_ineffective, with_advice
 from ddq.deferred.requests import Request
 from ddq.deferred.series import RequestSeries
-from ddq.errors import (
-    OVERSIZED,
-    DdqError,
-    OptionIgnored,
-    RequestExpired,
-    TaskIdConflict,
-    TaskLeased,
-)
 from ddq.telemetry.logs import enable_own_loggers, escaping_logger
 from ddq.worker.job import DeadLetter, Job, current_job
 
@@ -115,14 +107,16 @@ class _Commit:
         )
         if entry.raises:
             self.errors.append(error)
-        elif entry.job is not None and not isinstance(error, TaskIdConflict):
+        elif entry.job is not None:
             _fail(entry.job, request, error)
 
 
 def _fail(job: Job, request: Request, error: Exception) -> None:
     """Fail an attempt, without a retry if that would only repeat the committed transaction."""
+    if (cause := cause_of(request, error)) is Cause.TAKEN_ID:
+        return
     text = f"The task's transaction committed, but could not {request.action}"
-    if _is_lasting(error) and not isinstance(job.failure, DeadLetter):
+    if not cause.retries_task and not isinstance(job.failure, DeadLetter):
         job.failure = DeadLetter(
             f"{text}: {type(error).__name__}: {error}. A redrive repeats the transaction."
         )
@@ -130,14 +124,6 @@ def _fail(job: Job, request: Request, error: Exception) -> None:
     elif job.failure is None:
         error.add_note(f"{text}.")
         job.failure = error
-
-
-def _is_lasting(error: Exception) -> bool:
-    """Return whether the queue would give the same error to the task's next attempt."""
-    if not isinstance(error, DdqError) or isinstance(error, RequestExpired | TaskLeased):
-        return False
-    is_rejection = error.definite and not (error.repeatable or is_route_lost(error))
-    return is_rejection or isinstance(error, OptionIgnored) or OVERSIZED in error.metadata
 
 
 def _send(

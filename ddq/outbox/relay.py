@@ -21,16 +21,10 @@ from google.protobuf.message import DecodeError
 
 from ddq import errors
 from ddq.client import Enqueued, NewTask, OnConflict
+from ddq.deferred.causes import cause_of
 from ddq.deferred.order import STEP_MAX_COUNT, Label, labels, limited, steps
-from ddq.deferred.outcomes import (
-    Outcome,
-    failure,
-    is_unknown_mode,
-    warn_if_ineffective,
-    with_advice,
-)
+from ddq.deferred.outcomes import Outcome, failure, warn_if_ineffective, with_advice
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
-from ddq.deferred.series import has_timed_out
 from ddq.outbox.missing_topic import MARK
 from ddq.outbox.rows import Claimed, RowState, Waiting, request_of
 from ddq.outbox.table import RelayTable
@@ -55,17 +49,6 @@ Send: TypeAlias = Callable[[Sequence[Request], float], Sequence[Outcome]]
 """Sends independent requests, which have no effect after the given monotonic time."""
 
 _CANCELS = {Kind.CANCEL, *KEY_CANCELS}
-
-# These say nothing about the row, which succeeds once an operator has fixed the deployment.
-_DEPLOYMENT_ERRORS = (
-    errors.PermissionDenied,
-    errors.RequestExpired,
-    errors.TopicFull,
-    errors.TopicNotFound,
-    errors.Unauthenticated,
-    errors.Unimplemented,
-    errors.UpgradeRequired,
-)
 
 
 class Relay:
@@ -265,17 +248,7 @@ def _error_of(request: Request, outcome: Outcome) -> errors.DdqError | None:
 def _after_failure(request: Request, error: errors.DdqError) -> tuple[RowState, str]:
     """Return the new state and error of a row."""
     text = with_advice(error).replace("\0", " ")
-    if not _is_temporary(request, error):
+    if not cause_of(request, error).retries_row:
         return RowState.REJECTED, text
     was_missing = request.topic_before_ms or isinstance(error, errors.TopicNotFound)
     return RowState.WAITING, MARK + text if was_missing and request.task is None else text
-
-
-def _is_temporary(request: Request, error: errors.DdqError) -> bool:
-    if isinstance(error, errors.TopicFull) and errors.OVERSIZED in error.metadata:
-        return False
-    # A server of 0.5.0 or older keeps no successor, so a DEBOUNCE waits for the end of the lease,
-    # and a DEBOUNCE_OR_FOLLOW for a newer server.
-    is_old_server = isinstance(error, errors.TaskLeased) or is_unknown_mode(error)
-    must_follow = request.kind is Kind.DEBOUNCE and is_old_server
-    return must_follow or has_timed_out(error) or isinstance(error, _DEPLOYMENT_ERRORS)

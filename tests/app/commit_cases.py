@@ -76,6 +76,8 @@ def test_a_taken_id_is_only_logged(app, ddq_queue, kind, caplog):
     [
         ([errors.OutcomeUnknown], Verdict.NACKED),
         ([errors.RequestExpired], Verdict.NACKED),
+        ([errors.TaskReady], Verdict.NACKED),
+        ([errors.TopicNotFound], Verdict.NACKED),
         ([TaskIdConflict, errors.TopicFull], Verdict.NACKED),
         ([errors.PermissionDenied], Verdict.DEAD),
         ([OversizedError], Verdict.DEAD),
