@@ -6,7 +6,7 @@ import functools
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -38,15 +38,23 @@ class _RowsOfTest(RelayTable):
 
     Args:
         written: the test's rows, by id.
+        has_limits: returns whether the topic may reject a task for lack of room.
 
     Attributes:
         step_times: by task id, when the test wrote the rows of the current step.
         rejected: the ids of the rows that the queue has rejected.
     """
 
-    def __init__(self, database: Database, topic: str, written: dict[int, _Written]) -> None:
+    def __init__(
+        self,
+        database: Database,
+        topic: str,
+        written: dict[int, _Written],
+        has_limits: Callable[[], bool],
+    ) -> None:
         super().__init__(database, topic)
         self._written = written
+        self._has_limits = functools.cache(has_limits)
         self._rows: dict[int, Waiting] = {}
         self.step_times: dict[str | None, datetime] = {}
         self.rejected: set[int] = set()
@@ -75,7 +83,20 @@ class _RowsOfTest(RelayTable):
                 keys.add((transaction, row.key))
             elif row.kind in {Kind.CANCEL, Kind.DEBOUNCE}:
                 ids.add((transaction, row.task_id))
-        return offered[::-1][:limit]
+        return self._with_last_debounces(offered)[::-1][:limit]
+
+    def _with_last_debounces(self, newest_first: list[Waiting]) -> list[Waiting]:
+        """Mark the debounces that a later debounce replaces, before any enqueue can find them."""
+        replaced, rows = set[str | None](), []
+        for row in newest_first:
+            is_debounce = row.kind == Kind.DEBOUNCE
+            is_replaced = is_debounce and row.task_id in replaced and not self._has_limits()
+            rows.append(row._replace(is_overridden=True) if is_replaced else row)
+            if is_debounce and not (row.is_overridden or row.is_key_cancelled):
+                replaced.add(row.task_id)
+            elif row.kind in {Kind.ENQUEUE, Kind.REPLACE}:
+                replaced.discard(row.task_id)
+        return rows
 
     def waiting_in_turns(self, limit: int, _turn_count: int) -> list[Waiting]:
         return self.waiting(limit)
@@ -169,9 +190,16 @@ class OutboxRows:
                 for each in requests
             ]
 
+        def has_limits() -> bool:
+            try:
+                settings = client.get_topic(topic).settings
+            except TopicNotFound:
+                return False
+            return bool(settings.max_tasks or settings.max_bytes)
+
         self._tables[database, topic] = False
         with contextlib.closing(database):
-            table = _RowsOfTest(database, topic, self._written[database.name])
+            table = _RowsOfTest(database, topic, self._written[database.name], has_limits)
             relay = Relay(table, send, RealTime.monotonic)
             while relay.run_round():
                 pass

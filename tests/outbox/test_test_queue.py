@@ -5,10 +5,10 @@ from datetime import UTC, datetime
 import pytest
 import time_machine
 
-from ddq.client import OnConflict
+from ddq.client import OnConflict, TopicSettings
 from ddq.deferred.step import send_step
 from ddq.errors import TopicFull
-from tests.outbox.shop import HOUR, Shop
+from tests.outbox.shop import DEBOUNCE, HOUR, Shop
 
 
 @pytest.mark.parametrize("cancel", [Shop.cancel, Shop.cancel_key])
@@ -88,3 +88,34 @@ def test_a_moved_timer_shows_the_delay_of_its_last_row(engine, ddq_queue, monkey
     for delay in (2 * HOUR, HOUR):
         shop.enqueue("a", delay=delay, on_conflict=OnConflict.DEBOUNCE)
     assert [call.delay for call in ddq_queue.enqueued(shop.note)] == [HOUR]
+
+
+def test_only_the_last_of_many_debounces_is_sent(engine, ddq_queue):
+    shop = Shop(engine)
+    for sent_count in (2, 4):  # without and with a topic
+        for number in range(6):
+            shop.enqueue("ab"[number % 2], str(number), delay=HOUR, **DEBOUNCE)
+        assert [call.arguments["text"] for call in ddq_queue.enqueued(shop.note)] == ["4", "5"]
+        assert ddq_queue.client.stats("shop").counts.enqueued == sent_count
+
+
+def test_a_debounce_is_sent_if_another_row_can_notice_it(engine, ddq_queue):
+    shop = Shop(engine)
+    shop.enqueue("a", **DEBOUNCE)
+    shop.enqueue("a", "conflict")
+    shop.enqueue("a", **DEBOUNCE)
+    shop.enqueue("b", **DEBOUNCE)
+    with engine.begin() as using:
+        shop.note.options(using=using, task_id="b", **DEBOUNCE).enqueue_on_commit("")
+        shop.note.cancel_on_commit("b", using=using)
+    shop.enqueue("b", "conflict")
+    assert [row.task_id for row in ddq_queue.rejected()] == ["a", "b"]
+
+
+def test_a_debounce_stays_if_the_topic_rejects_the_next(engine, ddq_queue):
+    shop = Shop(engine)
+    ddq_queue.client.create_topic("shop", settings=TopicSettings(max_bytes=1_000))
+    for text in ("small", "large" * 1_000):
+        shop.enqueue("a", text, **DEBOUNCE)
+    assert len(ddq_queue.rejected()) == 1
+    assert [call.arguments["text"] for call in ddq_queue.enqueued(shop.note)] == ["small"]
