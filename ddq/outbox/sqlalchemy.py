@@ -56,22 +56,38 @@ class SQLAlchemyOutbox(Outbox):
 
     Args:
         engine: the Engine or AsyncEngine of those sessions, through which workers read the rows.
+            An application factory omits it, and calls ``bind``.
 
     Raises:
         TypeError, ValueError: this is not an engine for PostgreSQL or SQLite.
     """
 
-    def __init__(self, engine: Any) -> None:
-        self._engine = getattr(engine, "sync_engine", engine)
-        if not isinstance(self._engine, sa.Engine):
+    def __init__(self, engine: Any = ...) -> None:
+        self._bound: sa.Engine | None = None
+        if engine is not ...:
+            self.bind(engine)
+
+    def bind(self, engine: Any) -> None:
+        """Set or replace the engine. In a worker, call this at import or in a start hook."""
+        bound = getattr(engine, "sync_engine", engine)
+        if not isinstance(bound, sa.Engine):
             raise TypeError(
                 f"engine is of type {type(engine).__name__}; give the result of create_engine() "
                 "or create_async_engine()"
             )
-        now_ms = sa.literal_column(now_ms_sql(self._engine.dialect.name), sa.BigInteger)
+        now_ms = sa.literal_column(now_ms_sql(bound.dialect.name), sa.BigInteger)
         # Unlike a Table, this is not subject to a schema_translate_map, which the relay ignores.
         columns = [sa.column(each.name, each.type) for each in outbox_table(sa.MetaData()).columns]
         self._insert = sa.table(TABLE, *columns).insert().values(created_ms=now_ms)
+        self._bound = bound
+
+    def _get_engine(self) -> sa.Engine:
+        if self._bound is None:
+            raise RuntimeError(
+                "the SQLAlchemyOutbox has no engine; call outbox.bind(engine) in the application "
+                "factory, and call the factory in the module that `ddq work` or `ddq outbox` names"
+            )
+        return self._bound
 
     def add(self, request: Request, using: object) -> None:
         """Insert a row in the transaction of a Session or a Connection."""
@@ -95,19 +111,20 @@ class SQLAlchemyOutbox(Outbox):
 
     def _choose_bind(self, using: Session | sa.Connection) -> _Bind | None:
         """Return the entry of ``Session(binds=...)`` for the outbox, or None for the default."""
+        engine = self._get_engine()
         if isinstance(using, sa.Connection):
             return None
         # SQLAlchemy 2.0 does not show a session's binds.
         binds: set[_Bind] = set(getattr(using, "binds", {}).values())
-        found = [each for each in binds if each.engine is self._engine]
-        found = found or [each for each in binds if each.engine.url == self._engine.url]
+        found = [each for each in binds if each.engine is engine]
+        found = found or [each for each in binds if each.engine.url == engine.url]
         if not found and using.bind is None and Outbox.observer is not None:
             found = list(binds)  # the database of a test
         if len(found) != 1:
             return None
         with contextlib.suppress(sa.exc.UnboundExecutionError):
             # Another bind to the same database would write the row in a second transaction.
-            if _locate(using.get_bind(clause=self._insert)) == _locate(self._engine):
+            if _locate(using.get_bind(clause=self._insert)) == _locate(engine):
                 return None
         return found[0]
 
@@ -133,7 +150,7 @@ class SQLAlchemyOutbox(Outbox):
         await current.run_sync(functools.partial(self.add, request))
 
     def _databases(self) -> list[Database]:
-        return [_Database(self._engine)]
+        return [_Database(self._get_engine())]
 
 
 def _locate(bind: _Bind) -> tuple[object, ...]:
