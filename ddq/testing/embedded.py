@@ -20,6 +20,7 @@ from ddq.testing.loop import close_loop
 from ddq.testing.outbox import OutboxRows
 from ddq.testing.patches import Patcher, Patches
 from ddq.testing.queue import Queue
+from ddq.worker import sessions
 from ddq.worker.hooks import HookThreads
 from ddq.worker.integrations import DjangoConnections
 
@@ -94,6 +95,7 @@ def emptied_queue(address: str, patches: Patcher) -> Iterator[Queue]:
     for variable in VARIABLES.values():
         patches.delenv(variable, raising=False)
     patches.setattr(DjangoConnections, "enabled", False)
+    patches.setattr(sessions, "enabled", False)
     use_real_time(patches, address)
     connection, due_times = Connection(address, Access()), DueTimes()
     due_times.translate_for(connection.client, patches)

@@ -18,6 +18,7 @@ from ddq.spawning import start_soon
 from ddq.worker.handlers import DaemonThreads
 from ddq.worker.integrations import DjangoConnections, manages_django
 from ddq.worker.job import Job
+from ddq.worker.sessions import flask_context, manages_flask
 
 log = logging.getLogger("ddq.worker")
 
@@ -116,7 +117,8 @@ class ErrorHooks:
 
 async def _call_and_log(hook: Callable[[], object], job: Job) -> None:
     try:
-        await call_hook(hook, None)
+        with flask_context(job) if manages_flask() else contextlib.nullcontext():
+            await call_hook(hook, None)
     except Exception as error:
         message = "the on_error hook failed for %(topic)s/%(task)s"
         django = sys.modules.get("django.core.exceptions")

@@ -1,4 +1,4 @@
-"""Middleware for Django and Sentry, which a worker adds if the application has loaded them."""
+"""Middleware for Django, Flask and Sentry, which a worker adds if the application uses them."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from typing import ClassVar
 
 from ddq.worker.job import Job, current_job
 from ddq.worker.middleware import Middleware
+from ddq.worker.rollback import with_rollback
+from ddq.worker.sessions import flask_context, manages_flask
 
 
 def detected_middleware() -> list[Middleware]:
@@ -21,6 +23,9 @@ def detected_middleware() -> list[Middleware]:
         found.append(sentry_scope)
     if manages_django():
         found.append(DjangoConnections)
+    if manages_flask():
+        # A teardown function may commit unless it gets an exception.
+        found += with_rollback([flask_context])
     return found
 
 

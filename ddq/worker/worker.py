@@ -25,6 +25,7 @@ from ddq.worker.job import Job, Verdict, current_job
 from ddq.worker.middleware import with_middleware
 from ddq.worker.observer import Observer
 from ddq.worker.options import WorkerOptions
+from ddq.worker.sessions import warn_of_shared_sessions
 from ddq.worker.signals import sigint_cannot_raise, stop_on_signals
 
 log = logging.getLogger("ddq.worker")
@@ -74,7 +75,8 @@ class Worker:
 
     Tasks whose workers keep crashing or freezing are retried one at a time, so that the culprit
     does not use up the attempts of the others. If the application has loaded Django or Sentry, each
-    attempt gets its database connections and its Sentry scope as a web request does.
+    attempt gets its database connections and its Sentry scope as a web request does. If it has
+    pushed a Flask application context, each attempt gets a new context.
 
     Args:
         client: supplies the address and credentials; the worker opens its own connection.
@@ -191,7 +193,7 @@ class Worker:
         async with contextlib.AsyncExitStack() as stack:
             if not await self._start(stack):
                 return
-            # Detected only now, since a start hook may have set up Django or Sentry.
+            # Detected only now, since a start hook may have set up Django, Flask or Sentry.
             if uses_django():
                 enable_own_loggers()
             await self._run(with_middleware(self._handler, detected_middleware()))
@@ -225,6 +227,7 @@ class Worker:
         ended: asyncio.Future[BaseException | None] = app_loop.create_future()
         with self._signals() as owns_interrupts:
             context, slots = inherited_context(), self._options.concurrency
+            warn_of_shared_sessions(context)
             mailbox = context.run(Mailbox, app_loop)
             handlers = context.run(
                 Handlers, handler, mailbox, slots, owns_interrupts=owns_interrupts
