@@ -61,11 +61,11 @@ jobs:
   test:
     name: tests on Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -75,7 +75,8 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make test
       - run: sudo apt-get update
-      - run: sudo apt-get install --yes --no-install-recommends postgresql
+      # The tests of the runbooks need redis-cli, and an older server to upgrade from.
+      - run: sudo apt-get install --yes --no-install-recommends postgresql redis-server
       - run: make test-slow
       - run: make test-pure
       - run: make test-root
@@ -140,7 +141,7 @@ jobs:
         # Redis 7.0 and Valkey 7.2 of the distribution, both with TLS; the wheel's is Valkey 9.
         store: [redis-server, valkey-server]
     env:
-      STORE: ${{ matrix.store }}
+      PACKAGE: ${{ matrix.store }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -149,8 +150,8 @@ jobs:
         with:
           python-version: "3.11"
       - run: sudo apt-get update
-      - run: sudo apt-get install --yes --no-install-recommends "$STORE"
-      - run: make test-store SERVER="/usr/bin/$STORE"
+      - run: sudo apt-get install --yes --no-install-recommends "$PACKAGE"
+      - run: make test-store SERVER="/usr/bin/$PACKAGE"
 
   chaos-smoke:
     name: a few faults, in containers

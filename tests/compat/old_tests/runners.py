@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.compat.old_tests.selection import LEFT_OUT
+from tests.environment import AMBIENT
 
 Results = dict[str, bool]
 """Whether each test passed. A skipped test did not."""
@@ -84,6 +85,7 @@ def _call(command: Sequence[str], folder: Path, **variables: str) -> tuple[int, 
         name: value
         for name, value in os.environ.items()
         if not re.match("DDQ_(?!NATIVE$)|PYTHON|PYTEST_|HYPOTHESIS_", name)
+        and not AMBIENT.fullmatch(name)
     }
     done = subprocess.run(
         command,
