@@ -165,12 +165,15 @@ nightly: $(READY) ## run the property tests with many more random examples; SEED
 		--hypothesis-profile=nightly --hypothesis-seed=$(SEED) $(ARGS) 2>&1 | tee -a artifacts/nightly.log
 
 MINUTES ?= 60
+# The fraction of MINUTES to use. The nightly workflow takes it from the repository variable of this name.
+NIGHTLY_SCALE ?= 1
 # AS_ROOT=1 runs the jobs under sudo. Without root, the job `compare` leaves out the partition.
 NIGHTLY_SUDO = $(and $(AS_ROOT),$(SUDO),$(SUDO) --preserve-env env "PATH=$$PATH")
 
 .PHONY: nightly-jobs
 nightly-jobs: $(READY) ## run the nightly CI jobs within MINUTES=60; ARGS='chaos tests' selects jobs
-	@$(NIGHTLY_SUDO) $(BIN)/python -m tools.nightly --minutes $(MINUTES) --seed $(SEED) $(if $(CLUSTER),--cluster $(CLUSTER)) $(ARGS)
+	@$(NIGHTLY_SUDO) $(BIN)/python -m tools.nightly --minutes $(MINUTES) --scale $(NIGHTLY_SCALE) --seed $(SEED) \
+		$(if $(CLUSTER),--cluster $(CLUSTER)) $(ARGS)
 
 # What only a few targets need is not in the lock, and installed when they are called.
 ADD := $(BIN)/uv pip install --quiet --python $(BIN)/python

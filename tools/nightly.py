@@ -20,6 +20,7 @@ import signal
 import subprocess
 import sys
 import time
+import traceback
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -36,23 +37,31 @@ from chaos.plan.scenarios.catalogue import REGRESSION
 from chaos.runner.folders import RUNS
 from chaos.systems.drivers import SYSTEMS
 from tests.bugs.registry import BUGS
+from tools.nightly_findings import Findings, excerpt
 from tools.repo import ROOT
+from tools.report_failure import add_to_summary
 
 GRACE_S = 30 * 60
 """A step that runs this long past its job's budget is taken to hang."""
 _PYTHON = (sys.executable, "-m")
 _MAKE = ("make", "ARGS=")
 """Without the empty value, a step would inherit the job names of `make nightly-jobs ARGS=...`."""
-_FULL_CI = (
-    "env",
-    *(
-        f"--unset={name}"
-        for name in ("MAKEFLAGS", "MAKELEVEL", "ARGS", "CLUSTER", "MINUTES", "SEED")
-    ),
-    ".ci/run",
-    "full",
+_OWN_VARIABLES = (
+    *("MAKEFLAGS", "MAKELEVEL", "ARGS", "CLUSTER", "MINUTES", "SEED"),
+    *("STORE", "KUBERNETES", "AS_ROOT", "NIGHTLY_SCALE", "NIGHTLY_ARTIFACT"),
 )
+_FULL_CI = ("env", *(f"--unset={name}" for name in _OWN_VARIABLES), ".ci/run", "full")
 """The Make targets of CI must not inherit the variables of `make nightly-jobs`."""
+_TERMS_SIZES = (
+    "--terms=3 --writes=3",
+    "--terms=3 --restarts=1",
+    "--restarts=2",
+    "--restarts=2 --sick=3",
+    "--restarts=1 --guards=2",
+    "--restarts=1 --nodes=5 --sick=1",
+)
+"""Each is larger than the models of tests/models/test_terms.py."""
+_LOST, _NOT_LOST = "^a write is lost", "^(holds|not finished): "
 _T = TypeVar("_T")
 
 
@@ -73,12 +82,17 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """The time and the settings that one job is given."""
+    """The time and the settings that one job is given.
+
+    Attributes:
+        scale: the fraction of the job's full budget that ``minutes`` is.
+    """
 
     minutes: float
     seed: int
     cluster: str
     folder: Path
+    scale: float = 1.0
 
     def shuffled(self, items: Iterable[_T]) -> list[_T]:
         """Return the items in the seed's order."""
@@ -86,11 +100,12 @@ class Budget:
         return random.Random(self.seed).sample(listed, len(listed))  # noqa: S311
 
 
-def _tests(budget: Budget) -> Iterator[Step]:
+def _tests(budget: Budget, folder: str = "tests") -> Iterator[Step]:
     uses_hypothesis = re.compile(r"^(from|import) hypothesis", re.MULTILINE)
-    files = [
-        p for p in sorted(ROOT.glob("tests/*/test_*.py")) if uses_hypothesis.search(p.read_text())
-    ]
+    every = sorted((ROOT / folder).rglob("test_*.py"))
+    files = [file for file in every if uses_hypothesis.search(file.read_text())]
+    if not files:
+        raise FileNotFoundError(f"no test in {folder} uses Hypothesis; correct tools/nightly.py")
     # With fewer, the tests do not reach the races that they require. More come from more seeds.
     examples = min(max(250, round(5 * budget.minutes)), 1_000)
     profile = ("env", "HYPOTHESIS_PROFILE=nightly", f"HYPOTHESIS_EXAMPLES={examples}")
@@ -100,12 +115,23 @@ def _tests(budget: Budget) -> Iterator[Step]:
             yield Step((*profile, *_PYTHON, "pytest", *flags), "^FAILED ")
 
 
+def _terms(budget: Budget) -> Iterator[Step]:
+    """Search the abstract model and the machines of the real guards in turn."""
+    machines = _tests(budget, "tests/node/terms")
+    states = min(max(1_000, round(25_000 * budget.minutes)), 2_000_000)
+    for size in budget.shuffled(_TERMS_SIZES):
+        search = (*_PYTHON, "models.terms", *size.split(), f"--states={states}")
+        yield Step(search, _LOST, _NOT_LOST)
+        yield next(machines)
+    yield from machines
+
+
 def _barrier(budget: Budget) -> Iterator[Step]:
-    search, lost = (*_PYTHON, "models.barrier"), "^a write is lost"
+    search = (*_PYTHON, "models.barrier")
     states = min(max(1_000, round(100_000 * budget.minutes)), 8_000_000)
     for pair in budget.shuffled(itertools.product(("paused", "isolated"), repeat=2)):
-        yield Step((*search, *pair, f"--states={states}"), lost, "^(holds|not finished): ")
-    yield Step((*search, "paused", "isolated", "--without=votes", "--states=8000000"), passes=lost)
+        yield Step((*search, *pair, f"--states={states}"), _LOST, _NOT_LOST)
+    yield Step((*search, "paused", "isolated", "--without=votes", "--states=8000000"), passes=_LOST)
 
 
 def _histories(budget: Budget) -> Iterator[Step]:
@@ -212,6 +238,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
         lambda _: [Step(_FULL_CI, r"^((FAILED|ERROR) tests/|FAIL\s|not ok |✖ |INVALID )")],
     ),
     "tests": (8, _tests),
+    "terms": (3, _terms),
     "barrier": (3, _barrier),
     "histories": (3, _histories),
     "simulated-mutations": (4, _simulated_mutations),
@@ -229,7 +256,7 @@ _ON_REQUEST = ("audit", "wagtail", "kubernetes", "full", "chaos-full")
 _IN_CONTAINERS = {"chaos", "chaos-full", "cluster-mutations", "storm", "storm-five-hosts"}
 
 
-def run_step(step: Step, log: Path, timeout_s: float) -> str:
+def run_step(step: Step, log: Path, timeout_s: float, findings: Findings | None = None) -> str:
     """Run a step and return "passed", "defect" or "harness"."""
     command = ["timeout", "--verbose", "--kill-after=60", f"{timeout_s:.1f}", *step.command]
     with (
@@ -243,7 +270,8 @@ def run_step(step: Step, log: Path, timeout_s: float) -> str:
         finally:
             child.terminate()  # Ctrl-C does not reach the process group that `timeout` creates.
             child.wait()
-    output = log.read_text(errors="replace")
+    # Colour codes, as under FORCE_COLOR, would hide a verdict from the patterns.
+    output = re.sub(r"\x1b\[[\d;?]*[A-Za-z]", "", log.read_text(errors="replace"))
     for line in dict.fromkeys(line.strip() for line in output.splitlines() if LEFT_OUT in line):
         print(f"    {line}")
 
@@ -251,24 +279,51 @@ def run_step(step: Step, log: Path, timeout_s: float) -> str:
         return bool(pattern and re.search(pattern, output, re.MULTILINE))
 
     if shows(step.passes) if step.passes else child.returncode == 0:
+        if findings:
+            findings.add_pass(output)
         return "passed"
     outcome = "defect" if shows(step.defect) else "harness"
     title = "DEFECT" if outcome == "defect" else "HARNESS FAILURE"
-    print(f"{title}: {shlex.join(step.command)}", *output.splitlines()[-20:], log, sep="\n    ")
+    ending, lines = _ending(child.returncode, timeout_s), excerpt(output)
+    if step.passes and not step.defect:
+        ending += " It is a control, which must find a loss, and it reported none."
+    # The runner's path to Python does not exist on the reader's machine.
+    again = shlex.join(".venv/bin/python" if w == sys.executable else w for w in step.command)
+    print(f"{title}: {again}", ending, *lines, log, sep="\n    ", flush=True)
+    if findings:
+        findings.add_failure(outcome, ending, lines, again)
     return outcome
+
+
+def _ending(status: int, timeout_s: float) -> str:
+    if status == 124:
+        return f"The step timed out after {timeout_s / 60:.0f} min."
+    if status < 0:
+        return f"The step was ended by signal {-status} ({signal.strsignal(-status)})."
+    return f"The step exited with status {status}."
 
 
 def run_job(name: str, steps: Iterable[Step], budget: Budget) -> list[str]:
     """Run steps until the budget is spent, and return their outcomes."""
     print(f"{name}: starting with {budget.minutes:.1f} min", flush=True)
-    began_s, outcomes = time.monotonic(), []
+    began_s, outcomes, findings = time.monotonic(), [], Findings(name, budget.folder)
     left_s = 60 * budget.minutes
-    for number, step in enumerate(steps, 1):
-        outcomes.append(run_step(step, budget.folder / f"{name}-{number}.log", left_s + GRACE_S))
-        if (left_s := began_s + 60 * budget.minutes - time.monotonic()) <= 0:
-            break
+    # A smaller scale does not shorten a step of fixed length, which must not look like a hang.
+    grace_s = GRACE_S + left_s / budget.scale - left_s
+    try:
+        for number, step in enumerate(steps, 1):
+            log = budget.folder / f"{name}-{number}.log"
+            outcomes.append(run_step(step, log, left_s + grace_s, findings))
+            if (left_s := began_s + 60 * budget.minutes - time.monotonic()) <= 0:
+                break
+    except Exception:  # noqa: BLE001 - reported; uncaught, its status 1 would mean a defect of ddq
+        print(crash := traceback.format_exc())
+        outcomes.append("harness")
+        again = _repeat_command(name, budget)
+        findings.add_failure("harness", "The job crashed.", excerpt(crash), again)
     took = f"{(time.monotonic() - began_s) / 60:.1f} min"
-    print(f"{name}: {outcomes.count('passed')} of {len(outcomes)} steps passed in {took}")
+    print(total := f"{name}: {outcomes.count('passed')} of {len(outcomes)} steps passed in {took}")
+    add_to_summary(total)
     return outcomes
 
 
@@ -278,6 +333,7 @@ def main(arguments: list[str] | None = None) -> int:
     about = f"{', '.join(JOBS)}; by default all but {', '.join(_ON_REQUEST)}"
     parser.add_argument("jobs", nargs="*", help=about)
     parser.add_argument("--minutes", type=float, default=60.0, help="for all jobs together")
+    parser.add_argument("--scale", type=float, default=1.0, help="the fraction of --minutes to use")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument("--cluster", choices=("docker", "process"), default="")
     parser.add_argument("--logs", type=Path, default=ROOT / "artifacts" / "nightly")
@@ -287,21 +343,27 @@ def main(arguments: list[str] | None = None) -> int:
         parser.error(f"no job is called {min(unknown)!r}; there are {', '.join(JOBS)}")
     if not 0 < options.minutes < math.inf:
         parser.error("--minutes must be a positive number")
+    if not 0 < options.scale <= 1:
+        parser.error("--scale (NIGHTLY_SCALE) must be above 0 and at most 1, such as 0.25")
     folder = options.logs / str(options.seed)
     folder.mkdir(parents=True, exist_ok=True)
+    for kind in ("defect", "harness"):
+        (folder / f"{kind}.md").unlink(missing_ok=True)
     print(f"seed {options.seed}; logs are in {folder}", flush=True)
-    deadline_s = time.monotonic() + 60 * options.minutes
+    deadline_s = time.monotonic() + 60 * options.minutes * options.scale
     outcomes: dict[str, list[str]] = {}
     commands: dict[str, str] = {}
     if _IN_CONTAINERS & set(names):
         build = Step((*_MAKE, "chaos-image", f"CLUSTER={options.cluster}"))
-        outcomes["image"] = [run_step(build, folder / "image.log", GRACE_S)]
+        outcomes["image"] = [
+            run_step(build, folder / "image.log", GRACE_S, Findings("image", folder))
+        ]
         commands["image"] = _make_command("chaos-image", CLUSTER=options.cluster)
     for position, name in enumerate(names):
         weight, steps = JOBS[name]
         share = weight / sum(JOBS[later][0] for later in names[position:])
         minutes = share * max(0.0, deadline_s - time.monotonic()) / 60
-        budget = Budget(minutes, options.seed, options.cluster, folder)
+        budget = Budget(minutes, options.seed, options.cluster, folder, options.scale)
         outcomes.setdefault(name, []).extend(run_job(name, steps(budget), budget))
         commands[name] = _repeat_command(name, budget)
     return _report(outcomes, commands, folder)
@@ -312,7 +374,8 @@ def _repeat_command(job: str, budget: Budget) -> str:
     return _make_command(
         "nightly-jobs",
         ARGS=job,
-        MINUTES=str(max(1, math.ceil(budget.minutes))),
+        MINUTES=str(max(1, math.ceil(budget.minutes / budget.scale))),
+        NIGHTLY_SCALE=f"{budget.scale:g}" if budget.scale < 1 else "",
         SEED=str(budget.seed),
         CLUSTER=budget.cluster,
         AS_ROOT=os.environ.get("AS_ROOT", ""),

@@ -12,6 +12,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+FINDINGS_MAX_BYTES = 50_000
+"""GitHub rejects an issue or a comment of more than 65,536 characters."""
+
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="report-failure", description=__doc__)
@@ -21,11 +24,17 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--commands", help="a relative glob of files with one command per line; replaces --again"
     )
+    parser.add_argument("--findings", help="a relative glob of Markdown files that say what broke")
+    parser.add_argument("--jobs", action="store_true", help="list the failed jobs and their steps")
     options = parser.parse_args(arguments)
-    if options.commands:
-        text = f"{body(dict(os.environ), seed='')}\n{saved_commands(options.commands)}"
-    else:
-        text = body(dict(os.environ), options.seed, options.again)
+    parts = (
+        body(dict(os.environ), "" if options.commands else options.seed, options.again),
+        options.jobs and failed_jobs(),
+        options.findings and saved_findings(options.findings),
+        options.commands and saved_commands(options.commands),
+    )
+    text = "\n\n".join(filter(None, parts))
+    add_to_summary(f"## {options.title}\n\n{text}")
     try:
         number = open_issue(options.title)
         if number is None:
@@ -57,6 +66,40 @@ def saved_commands(pattern: str) -> str:
     if not commands:
         return "No job saved a command. Look for a failed set-up or a timeout in the run's log."
     return "\n".join(["Again, on that commit:", *(f"- `{each}`" for each in sorted(commands))])
+
+
+def saved_findings(pattern: str) -> str:
+    """Return the findings that the failed jobs saved. Each job gets an equal share of the space."""
+    files, texts = sorted(Path().glob(pattern)), []
+    for file in files:
+        text, share = file.read_bytes(), FINDINGS_MAX_BYTES // len(files)
+        if len(text) > share:
+            text = text[:share].rpartition(b"\n")[0] + b"\n\nThe job's summary has the rest."
+        texts.append(text.decode(errors="replace").strip())
+    return "\n\n".join(texts)
+
+
+def failed_jobs() -> str:
+    """List the run's failed jobs, including those that stopped before they could save a finding."""
+    try:
+        run = os.environ.get("GITHUB_RUN_ID", "")
+        jobs = json.loads(gh("run", "view", run, "--json", "jobs", "--jq", ".jobs"))
+    except (subprocess.CalledProcessError, FileNotFoundError, ValueError) as error:
+        return f"The failed jobs could not be listed: {error}"
+    endings = {"failure": "failed", "cancelled": "was cut off", "timed_out": "timed out"}
+    lines = []
+    for job in jobs:
+        if ending := endings.get(job["conclusion"]):
+            steps = [step["name"] for step in job["steps"] or () if step["conclusion"] in endings]
+            where = f" in `{steps[0]}`" if steps else ""
+            lines.append(f"- [{job['name']}]({job['url']}) {ending}{where}")
+    return "\n".join(lines)
+
+
+def add_to_summary(text: str) -> None:
+    """Append Markdown to the summary page of a GitHub job; elsewhere, do nothing."""
+    with Path(os.environ.get("GITHUB_STEP_SUMMARY") or os.devnull).open("a") as file:
+        file.write(f"{text}\n\n")
 
 
 def open_issue(title: str) -> int | None:

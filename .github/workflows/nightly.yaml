@@ -1,5 +1,8 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
+#
+# The budgets total 1,335 runner-minutes for each branch. To spend less, set the repository variable
+# NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
 on:
@@ -16,6 +19,7 @@ permissions:
 
 env:
   SEED: ${{ inputs.seed || github.run_id }}
+  NIGHTLY_SCALE: ${{ vars.NIGHTLY_SCALE || '1' }}
 
 jobs:
   branches:
@@ -56,9 +60,10 @@ jobs:
           - { job: kubernetes, minutes: 30 }
           - { job: full, minutes: 120 }
           - { job: tests, minutes: 120, python: "3.11" }
-          - { job: tests, minutes: 120, python: "3.14" }
+          - { job: tests, minutes: 120, python: "3.15" }
+          - { job: terms, minutes: 40 }
           - { job: barrier, minutes: 120 }
-          - { job: histories, minutes: 100 }
+          - { job: histories, minutes: 60 }
           - { job: simulated-mutations, minutes: 90 }
           - { job: cluster-mutations, minutes: 90 }
           - { job: power, minutes: 20 }
@@ -77,10 +82,12 @@ jobs:
       MINUTES: ${{ matrix.minutes }}
       KUBERNETES: kind
       STORE: ${{ matrix.store || 'valkey-9' }}
+      NIGHTLY_ARTIFACT: nightly-${{ matrix.job }}-${{ strategy.job-index }}
     # Only a job that fails sets one, and an empty output does not replace another job's.
     outputs:
       defect: ${{ steps.run.outputs.defect }}
-      harness: ${{ steps.run.outputs.harness }}
+      # A failed set-up must be reported even if another job found a defect.
+      harness: ${{ steps.run.outputs.harness || (job.status != 'success' && !steps.run.outputs.defect) || '' }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -114,11 +121,13 @@ jobs:
         with:
           node-version: "20"
       - id: run
+        # Below the job's timeout, so that there is time for the uploads.
+        timeout-minutes: 165
         run: make nightly-jobs ARGS="$JOB" MINUTES="$MINUTES" SEED="$SEED" CLUSTER=docker
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: always()
         with:
-          name: nightly-${{ matrix.job }}-${{ strategy.job-index }}
+          name: ${{ env.NIGHTLY_ARTIFACT }}
           path: |
             artifacts/
             chaos/runs/
@@ -128,17 +137,21 @@ jobs:
         if: failure()
         with:
           name: commands-${{ strategy.job-index }}
-          path: artifacts/nightly/*/*.commands
+          path: |
+            artifacts/nightly/*/*.commands
+            artifacts/nightly/*/*.md
           retention-days: 30
           if-no-files-found: ignore
 
   report:
     name: report the failure
     needs: [branches, check]
-    if: failure()
+    # A job that times out counts as cancelled, which failure() misses.
+    if: ${{ !cancelled() && (needs.check.result != 'success' || needs.branches.result == 'failure') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
+      actions: read
       contents: read
       issues: write
     steps:
@@ -154,13 +167,13 @@ jobs:
       - if: needs.check.outputs.defect
         run: >-
           python3 -m tools.report_failure --title "The nightly run found a defect in ddq"
-          --commands "failed/**/defect.commands"
+          --commands "failed/**/defect.commands" --findings "failed/**/defect.md"
         env:
           GH_TOKEN: ${{ github.token }}
-      # A job that fails during its set-up has neither output.
-      - if: needs.check.outputs.harness || !needs.check.outputs.defect
+      # A job that loses its runner has neither output.
+      - if: ${{ !cancelled() && (needs.check.outputs.harness || !needs.check.outputs.defect) }}
         run: >-
           python3 -m tools.report_failure --title "The nightly test harness failed"
-          --commands "failed/**/harness.commands"
+          --commands "failed/**/harness.commands" --findings "failed/**/harness.md" --jobs
         env:
           GH_TOKEN: ${{ github.token }}

@@ -1,5 +1,6 @@
 """The nightly jobs keep their budget, rotate by seed, and tell defects from harness failures."""
 
+import itertools
 import os
 import shlex
 import subprocess
@@ -12,6 +13,7 @@ from chaos.checker.situations import PAIRS
 from chaos.cli.app import main
 from chaos.plan.scenarios.catalogue import CORE, REGRESSION
 from chaos.runner.campaign import RunOutcome
+from models.terms.__main__ import main as search_terms
 from tools import nightly, report_failure
 from tools.repo import ROOT
 
@@ -187,3 +189,18 @@ def test_a_passing_step_shows_once_what_its_runs_left_out(tmp_path, capsys):
     step = nightly.Step(("echo", "VALID\n  left out: power faults\n" * 2))
     assert nightly.run_step(step, tmp_path / "log", 60) == "passed"
     assert capsys.readouterr().out == "    left out: power faults\n"
+
+
+def test_the_stated_total_is_the_sum_of_the_budgets():
+    workflow = (ROOT / ".github/workflows/nightly.yaml").read_text()
+    rows = yaml.safe_load(workflow)["jobs"]["check"]["strategy"]["matrix"]["include"]
+    for text in (workflow, (ROOT / "docs/VERIFICATION.md").read_text()):
+        assert f"{sum(row['minutes'] for row in rows):,} runner-minutes" in text
+
+
+def test_the_night_searches_every_model_of_terms(tmp_path):
+    steps = list(itertools.islice(nightly.JOBS["terms"][1](nightly.Budget(1, 7, "", tmp_path)), 12))
+    machines = {f"tests/node/terms/test_{name}_model.py" for name in ("guard", "recovery")}
+    assert machines <= {step.command[-1] for step in steps if "--hypothesis-seed=7" in step.command}
+    searches = [step.command[3:] for step in steps if "models.terms" in step.command]
+    assert {search_terms([*flags, "--states=9"]) for flags in searches} == {2}
