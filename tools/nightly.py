@@ -28,12 +28,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from chaos.checker.verdict import HARNESS_FAILED
-from chaos.clusters import Ability
 from chaos.clusters.process import firewall
 from chaos.measure.compare.run import FAULTS
 from chaos.mutants.registry import MUTATIONS
-from chaos.plan.preflight import DEFAULT_STORE, LEFT_OUT
+from chaos.plan.plan import RunPlan
+from chaos.plan.preflight import DEFAULT_STORE, LEFT_OUT, untestable
 from chaos.plan.scenarios.catalogue import REGRESSION
+from chaos.plan.scenarios.scenario import DEFAULT_MODE
 from chaos.runner.folders import RUNS
 from chaos.systems.drivers import SYSTEMS
 from tests.bugs.registry import BUGS
@@ -207,8 +208,9 @@ def _outbox_control(budget: Budget) -> Iterator[Step]:
 
 
 def _power(budget: Budget) -> Iterator[Step]:
-    local_only = {Ability.POWER, Ability.GUARD}
-    names = ",".join(each.name for each in REGRESSION if each.abilities & local_only)
+    """Run the scenarios whose faults cannot be injected in containers."""
+    plans = (RunPlan(each.name, 0, DEFAULT_MODE, cluster="docker") for each in REGRESSION)
+    names = ",".join(plan.scenario for plan in plans if untestable(plan))
     yield _campaign(budget, f"--scenario={names}", "process")
 
 

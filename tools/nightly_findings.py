@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
+from chaos.checker import end_to_end
 from chaos.plan.preflight import DEFAULT_STORE
 from models.promises import BY_ID
 from tools.report_failure import add_to_summary
@@ -57,9 +58,10 @@ def _blocks(lines: list[str], headline: str) -> Iterator[int]:
 
 
 def _promises(lines: list[str]) -> list[str]:
-    named = re.findall(r"\bG\d+\b", "\n".join(line for line in lines if "INVALID" in line))
-    broken = [BY_ID[each] for each in dict.fromkeys(named) if each in BY_ID]
-    return [f"Broken: **{each.id} {each.name}**. {each.sentence}" for each in broken]
+    named = re.findall(r"\w+", "\n".join(line for line in lines if "INVALID" in line))
+    known = {each.id: f"**{each.id} {each.name}**. {each.sentence}" for each in BY_ID.values()}
+    known[end_to_end.ID] = f"**{end_to_end.ID}**. {end_to_end.SENTENCE}"
+    return [f"Broken: {text}" for promise, text in known.items() if promise in named]
 
 
 def _code(lines: list[str]) -> str:
