@@ -93,6 +93,7 @@ class Results(msgspec.Struct):
     seconds: float = 0.0
     excused_share: float = 0.0
     recovery_ms: int = 0
+    rounds: list[dict[str, Any]] = msgspec.field(default_factory=list)
 
     @property
     def exit_code(self) -> int:

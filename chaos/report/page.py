@@ -36,7 +36,7 @@ MOST_TIMELINES = 200
 
 def write_report(run: Run, judgement: Judgement) -> None:
     """Writes the page into the run's folder."""
-    data = msgspec.json.encode(page_data(judgement)).decode()
+    data = msgspec.json.encode(page_data(judgement) | {"files": _files(run)}).decode()
     page = (ASSETS / "report.html").read_text()
     for mark, text in (
         ("/*CSS*/", (ASSETS / "report.css").read_text()),
@@ -46,6 +46,13 @@ def write_report(run: Run, judgement: Judgement) -> None:
     ):
         page = page.replace(mark, text, 1)
     run.report.write_text(page)
+
+
+def _files(run: Run) -> list[str]:
+    """Return the logs and records that are not empty, as paths relative to the page."""
+    records = (run.history, run.journal, run.application, run.schedule, run.results)
+    files = (*sorted(run.folder.rglob("*.log")), *records)
+    return [str(f.relative_to(run.folder)) for f in files if f.is_file() and f.stat().st_size]
 
 
 def page_data(judgement: Judgement) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from rich.table import Table
 
 from chaos.checker.judge import PromiseResult, Results
 from chaos.report.labels import describe_gate, label
+from chaos.report.rounds import round_lines
 
 COLOURS = {"VALID": "green", "UNKNOWN": "yellow", "INVALID": "red"}
 FIRST = 3
@@ -39,6 +40,8 @@ def show(results: Results, console: Console) -> None:
         console.print(f"nothing was judged for {', '.join(idle)}: the run had no such case")
     for promise in results.promises:
         _notes(promise, console)
+    for line in round_lines(results):
+        console.print(line, soft_wrap=True, highlight=False, markup=False, emoji=False)
     for gate in results.gates:
         console.print(describe_gate(gate), style=None if gate.met else "yellow", soft_wrap=True)
     for problem in results.problems:

@@ -31,6 +31,7 @@ from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import LEFT_OUT, left_out
 from chaos.report.failure import first_anomaly
 from chaos.report.labels import describe_gate
+from chaos.report.rounds import round_lines
 from chaos.report.terminal import COLOURS, show
 from chaos.runner.errors import leaves
 from chaos.runner.folders import RUNS, new_folder
@@ -110,6 +111,7 @@ def run_one(
     plan = playable(plan)
     folder, began_s = new_folder(plan, runs), time.monotonic()
     interrupted = False
+    rounds: list[str] = []
     try:
         problems = _perform(plan, folder, console, verbose=verbose)
     except KeyboardInterrupt:
@@ -126,11 +128,13 @@ def run_one(
         outcome, lines = _outcome(plan, folder, judgement), _explain(folder, judgement)
         if verbose:
             show(judgement.results, console)
+        else:
+            rounds = round_lines(judgement.results)
     outcome.seconds = round(time.monotonic() - began_s, 1)
     variant = f" ({', '.join(plan.variant)})" if plan.variant else ""
     console.print(label + _line(outcome) + variant, soft_wrap=True, highlight=False)
     omitted = [LEFT_OUT + each for each in left_out(plan)]
-    for line in [*omitted, *(lines if verbose or outcome.exit_code else ())]:
+    for line in [*omitted, *(lines if verbose or outcome.exit_code else ()), *rounds]:
         console.print(f"    {line}", soft_wrap=True, highlight=False, markup=False, emoji=False)
     if interrupted:
         raise KeyboardInterrupt
@@ -169,8 +173,8 @@ def _line(one: RunOutcome) -> str:
         f"[bold {COLOURS.get(one.verdict, 'red')}]{one.verdict:7}[/] {one.name:38} "
         f"{one.seconds:3.0f} s {one.operations:7,} operations, "
         f"{one.failovers} failover{'' if one.failovers == 1 else 's'}, "
-        f"lateness excused {one.excused_share:.0%} of the time, "
-        f"recovery {one.recovery_ms / 1_000:.1f} s"
+        f"lateness excused {one.excused_share:.0%} of the time"
+        + (f", recovery {one.recovery_ms / 1_000:.1f} s" if one.recovery_ms else "")
         + (f"; {one.harm or ' '.join(['broke', *one.broken])}" if one.broken else "")
     )
 

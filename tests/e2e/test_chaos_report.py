@@ -5,17 +5,22 @@ Needs Chromium and its driver: on Debian, ``apt install chromium chromium-driver
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import unquote
 
 import pytest
 
+from chaos.checker.judge import judge
 from chaos.cli.app import main
 from chaos.history.notes import LeaderNote
 from chaos.history.synthetic import SyntheticHistory, write_run
+from chaos.report.page import write_report
 from models.promises import PROMISES
 from tests.chaos.checker.test_promises import cancelled, g4_delivered, once
 from tests.chaos.report.test_report import with_a_fault_left_in_place
+from tests.chaos.report.test_rounds import ROUNDS
 from tests.support.browser import Browser, browsing
 
 
@@ -39,6 +44,9 @@ def test_a_valid_run(browser: Browser, tmp_path: Path) -> None:
     assert len(browser.texts("#promises tbody tr")) == len(PROMISES)
     assert browser.find("#charts svg polygon")
     assert browser.texts(".anomaly") == []
+    assert browser.find("#rounds[hidden]")
+    assert "0.000 s" not in browser.texts(".tile b")
+    assert "commit not recorded" in browser.texts("#subtitle")[0]
     assert browser.errors() == []
     assert browser.resources() == []
 
@@ -93,4 +101,34 @@ def test_the_first_anomaly_opens_its_task(browser: Browser, tmp_path: Path) -> N
     ]  # fmt: skip
     browser.click(browser.find("#timeline li.witness summary")[0])
     assert "revision" in browser.texts("#timeline li.witness pre")[0]
+    assert browser.errors() == []
+
+
+@pytest.mark.parametrize("width", [360, 1280])
+def test_a_storm_shows_its_rounds_lanes_versions_and_logs(
+    browser: Browser, tmp_path: Path, width: int
+) -> None:
+    run = write_run(tmp_path, with_a_fault_left_in_place())
+    events = [json.loads(line) for line in run.history.read_text().splitlines()]
+    events[0]["reply"] |= {"commit": "0123abcd", "store": "Redis 7.0.15"}
+    run.history.write_text("".join(f"{json.dumps(event)}\n" for event in events))
+    judgement = judge(run)
+    judgement.results.rounds = ROUNDS
+    (log := tmp_path / "store/d#1.log").parent.mkdir()
+    log.write_text("started")
+    write_report(run, judgement)
+    screen = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
+    browser.devtools("Emulation.setDeviceMetricsOverride", **screen)
+    browser.open(run.report)
+    assert "commit 0123abcd · Redis 7.0.15" in browser.texts("#subtitle")[0]
+    assert browser.texts("#rounds .pill") == ["recovered", "late", "not judged"]
+    assert browser.texts("#rounds td.n")[:3] == ["0.00 s", "0.50 s", "9.0 s"]
+    assert browser.texts("#rounds .over") == ["never"]
+    assert browser.texts("#rounds .why") == ["limit postponed by 1.0 s: TILT"]
+    assert len(browser.find("#lanes .round")) == 3
+    lanes = browser.run("return [...document.querySelectorAll('.lane')].map((e) => e.textContent)")
+    assert lanes == ["harness: repair", "harness: restart", "kill master"]
+    assert unquote(browser.run("return [...document.links].pop().pathname")) == str(log)
+    assert browser.run("return document.documentElement.scrollWidth") <= width
+    assert browser.run("return document.querySelector('.lane').getBoundingClientRect().height") > 10
     assert browser.errors() == []

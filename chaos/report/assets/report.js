@@ -28,6 +28,8 @@
   function table(heads, rows) {
     const head = el("tr");
     heads.forEach(([text, kind]) => head.append(el("th", kind ? { text, class: kind } : { text })));
+    // On a phone, a wide table repeats its headings in the cells.
+    rows.forEach((row) => heads.forEach(([text], i) => { row.cells[i].dataset.head = text; }));
     return el("table", {}, el("thead", {}, head), el("tbody", {}, ...rows));
   }
 
@@ -59,6 +61,8 @@
     run.durability && `durability ${run.durability}`,
     run.seed && `seed ${run.seed}`,
     run.version && `ddq ${run.version}`,
+    run.commit ? `commit ${run.commit}` : "commit not recorded",
+    run.store || "store version not recorded",
     run.wall_ms && new Date(run.wall_ms).toISOString().replace("T", " ").slice(0, 19) + " UTC",
   ].filter(Boolean).join(" · ");
   const asked = Object.values(results.operations || {}).reduce((a, b) => a + b, 0);
@@ -72,14 +76,41 @@
     counted(results.failovers || 0, "failover"),
     counted(faults.length, "fault"),
     [`${Math.round(100 * (results.excused_share || 0))}%`, "of the time excused from the lateness limit (worst shard)"],
-    [seconds((results.recovery_ms || 0) / 1000), "longest time from a usable master to a confirmed write"],
+    // A recovery time of zero means that the run measured none.
+    !results.rounds.length && results.recovery_ms && [seconds(results.recovery_ms / 1000), "longest time from a usable master to a confirmed write"],
     [number(unknowns.all || 0), `unknown outcomes: ${unknowns.applied || 0} took effect, ${unknowns.absent || 0} did not, ${unknowns.open || 0} stayed unknown`],
   ];
-  $("tiles").append(...tiles.map(([value, name]) => el("div", { class: "tile" }, el("b", { text: value }), el("span", { text: name }))));
+  $("tiles").append(...tiles.filter(Boolean).map(([value, name]) => el("div", { class: "tile" }, el("b", { text: value }), el("span", { text: name }))));
   if ((results.problems || []).length) {
     $("problems").hidden = false;
     $("problems").querySelector("ul").append(...results.problems.map((text) => el("li", { text })));
   }
+
+  // Rounds ----------------------------------------------------------------------------------
+  const OUTCOMES = {
+    recovered: { pill: "VALID", colour: "valid" },
+    late: { pill: "INVALID", colour: "invalid" },
+    "not judged": { pill: "unjudged", colour: "quiet" },
+  };
+  const rounds = results.rounds.map((one) => ({ ...one, begin: one.began_ns / 1e9, healed: one.healed_ns / 1e9, end: one.ended_ns / 1e9 }));
+  const tenths = (value) => `${value.toFixed(1)} s`;
+  function took(round, value) {
+    const isMissing = typeof value !== "number";
+    const isOver = round.outcome === "late" && (isMissing || value > round.limit_s);
+    const absent = round.outcome === "not judged" ? "–" : "never";
+    return el("td", { class: isOver ? "n over" : "n", text: isMissing ? absent : `${value.toFixed(2)} s` });
+  }
+  $("rounds").hidden = !rounds.length;
+  $("rounds").append(table(
+    [["round"], ["lasting fault"], ["outcome"], ["writes confirmed", "n"], ["overdue delivered", "n"], ["limit", "n"]],
+    rounds.map((round) => el("tr", {},
+      el("td", { text: round.round }),
+      el("td", {}, el("b", { text: round.lasting_fault }),
+        el("small", { text: [round.target, `clock started at ${tenths(round.healed)}`].filter(Boolean).join(" · ") }),
+        ...(round.postponed || []).map((one) => el("small", { class: "why", text: `limit postponed by ${tenths(one.seconds)}: ${one.reason}` }))),
+      el("td", {}, pill(OUTCOMES[round.outcome].pill, round.outcome)),
+      took(round, round.writes_s), took(round, round.delivery_s), el("td", { class: "n", text: tenths(round.limit_s) }))),
+  ));
 
   // Promises --------------------------------------------------------------------------------
   $("promises").append(table(
@@ -150,7 +181,8 @@
   }
 
   // Charts ----------------------------------------------------------------------------------
-  const WIDTH = 1120, LEFT = 84, RIGHT = 12, MOST_ROWS = 40;
+  const RIGHT = 12, MOST_ROWS = 40, NARROW = 700;
+  let WIDTH, LEFT; // Set by draw().
   const span = Math.max(data.duration, 1e-9);
   const x = (time) => LEFT + (WIDTH - LEFT - RIGHT) * Math.min(1, Math.max(0, time / span));
   const colour = (name) => `var(--${name})`;
@@ -175,14 +207,19 @@
     const band = (kind, begin, end, what) => picture.append(titled(
       svg("rect", { class: kind, x: x(begin), y: 0, width: Math.max(2, x(end) - x(begin)), height }),
       `${what}, ${seconds(begin)} to ${seconds(end)}`));
-    data.windows.forEach((one) => {
+    // The faults of a storm overlap too much to be told apart as bands; the lanes show each.
+    rounds.forEach((round) => {
+      band("fault", round.begin, round.healed, `round ${round.round}: overlapping faults`);
+      band("stays", round.healed, round.end, `round ${round.round}: ${round.lasting_fault}`);
+    });
+    data.windows.filter((one) => !rounds.some((round) => round.begin <= one.begin && one.begin < round.end)).forEach((one) => {
       band(one.by_harness ? "step" : "fault", one.begin, one.end, `${one.kind} ${one.target}`);
       if (one.stays) band("stays", one.end, one.until, `${one.kind} ${one.target}, left in place`);
     });
     data.failovers.forEach((time) => picture.append(svg("line", { class: "failover", x1: x(time), x2: x(time), y1: 0, y2: height })));
   }
   function timeAxis(picture, height) {
-    const step = nice(span / 8);
+    const step = nice(span / (WIDTH < NARROW ? 5 : 8));
     for (let time = 0; time <= span; time += step) {
       picture.append(svg("text", { x: x(time), y: height + 15, "text-anchor": "middle" }, `${+time.toPrecision(6)} s`));
     }
@@ -252,13 +289,13 @@
         text: `${mark.task}, ${number(mark.late_ms)} ms late: ${REASONS[mark.reason].name}${mark.reason === "cpu" ? ` for up to ${number(mark.waited_ms)} ms` : ""}`,
       })));
       const left = event.clientX - figure.getBoundingClientRect().left + 14;
-      tip.style.left = `${Math.min(left, figure.clientWidth - tip.offsetWidth - 4)}px`;
+      tip.style.left = `${Math.max(0, Math.min(left, figure.clientWidth - tip.offsetWidth - 4))}px`;
       tip.style.top = "24px";
     });
     picture.addEventListener("pointerleave", () => { tip.hidden = true; cross.setAttribute("visibility", "hidden"); });
     return figure;
   }
-  const shortened = (name) => (name.length > 13 ? `…${name.slice(-12)}` : name);
+  const shortened = (name) => (WIDTH < NARROW && name.length > 11 ? `…${name.slice(-10)}` : name);
   function stateRows(title, spans, colours, rows = []) {
     // Who leads several shards has a row for each.
     const shards = new Set(spans.map((one) => one.state.split(" epoch ")[0]));
@@ -307,38 +344,87 @@
     const legend = el("span", { class: "legend" }, key(`shards led (full height: ${most})`, colour("a")), el("span", { text: "▲ begins to lead" }));
     return el("figure", { class: "chart" }, el("figcaption", {}, el("b", { text: "Leadership of schedulers" }), legend), picture);
   }
-  const curves = data.curves;
-  $("charts").append(
-    chart("Operations by outcome", "per second", [
-      { name: "ok", values: curves.throughput.ok, colour: "a" },
-      { name: "rejected", values: curves.throughput.fail, colour: "c" },
-      { name: "unknown", values: curves.throughput.info, colour: "b" },
-    ], { stacked: true }),
-    chart("Latency, without Retrieve", "ms", [
-      { name: "p50", values: curves.latency.p50, colour: "a" },
-      { name: "p99", values: curves.latency.p99, colour: "b" },
-    ]),
-    chart("Lateness by due time", "ms", [
-      { name: "p50", values: curves.lateness.p50, colour: "a" },
-      { name: "max", values: curves.lateness.max, colour: "quiet" },
-    ], { bound: results.bounds.lateness_ms || 250, log: true, height: 170, marks: data.late }),
-  );
-  const shards = Object.keys(data.excused);
-  if (shards.length) {
-    const kinds = [[data.excused, REASONS.outage], [data.paused, REASONS.pause], [data.slowed, REASONS.cpu]];
-    const excused = kinds.flatMap(([byShard, { name }]) => shards.flatMap((process) => byShard[process].map(([begin, end]) => ({ process, state: name, begin, end }))));
-    const [begin, end] = data.calm;
-    const calm = begin < end ? shards.map((process) => ({ process, state: "calm phase", begin, end })) : [];
-    const colours = Object.fromEntries([["calm phase", colour("calm")], ...kinds.map(([, one]) => [one.name, colour(one.colour)])]);
-    $("charts").append(stateRows("Time excused from the lateness limit, by shard", [...calm, ...excused], colours, shards));
+  // One lane for each kind of fault and its target, below a lane for the rounds.
+  function faultLanes() {
+    // The steps of a procedure are numbered, and share a lane.
+    const laneOf = (one) => (one.by_harness ? `harness: ${one.kind}` : `${one.kind} ${one.target.replace(/ \d+$/, "")}`);
+    const lanes = [...new Set(data.windows.map(laneOf))].sort();
+    const isNarrow = WIDTH < NARROW, rowHeight = isNarrow ? 28 : 17;
+    const top = rounds.length ? 36 : 0, height = top + lanes.length * rowHeight;
+    const floor = (lane) => top + (lanes.indexOf(lane) + 1) * rowHeight;
+    const title = rounds.length ? "Rounds and faults" : "Faults";
+    const picture = svg("svg", { id: "lanes", viewBox: `0 0 ${WIDTH} ${height + 20}`, role: "img", "aria-label": title });
+    const bar = (y, begin, end, look, what) => picture.append(titled(
+      svg("rect", { x: x(begin), y, width: Math.max(2, x(end) - x(begin)), height: 10, rx: 2, ...look }),
+      `${what}, ${seconds(begin)} to ${seconds(end)}`));
+    rounds.forEach((round) => {
+      const width = x(round.end) - x(round.begin), name = `round ${round.round}`;
+      picture.append(titled(svg("rect", { class: "round", x: x(round.begin), y: 0, width: Math.max(1, width - 2), height }), `${name}: ${round.lasting_fault}`));
+      picture.append(svg("text", { x: x(round.begin) + 4, y: 13 }, width > 60 ? name : round.round));
+      picture.append(svg("line", { class: "cross", x1: x(round.healed), x2: x(round.healed), y1: 18, y2: height }));
+      const end = Math.min(round.end, round.healed + Math.max(round.writes_s ?? Infinity, round.delivery_s ?? Infinity));
+      bar(21, round.healed, end, { class: "recovery", fill: colour(OUTCOMES[round.outcome].colour) }, `${name}: ${round.outcome}`);
+    });
+    if (rounds.length) picture.append(svg("text", { x: LEFT - 8, y: 30, "text-anchor": "end" }, "recovery"));
+    lanes.forEach((lane) => {
+      picture.append(svg("line", { class: "axis", x1: 0, x2: WIDTH - RIGHT, y1: floor(lane), y2: floor(lane) }));
+      const place = isNarrow ? { x: 0, y: floor(lane) - 16 } : { x: LEFT - 8, y: floor(lane) - 5, "text-anchor": "end" };
+      picture.append(svg("text", { class: "lane", ...place }, lane));
+    });
+    data.windows.forEach((one) => {
+      const y = floor(laneOf(one)) - 13, tint = colour(one.by_harness ? "quiet" : "fault");
+      const what = `${one.kind} ${one.target}${one.detail ? ` (${one.detail})` : ""}`;
+      bar(y, one.begin, one.end, one.verified ? { fill: tint, opacity: 0.75 } : { fill: "transparent", stroke: tint }, what);
+      if (one.stays) bar(y, one.end, one.until, { fill: tint, opacity: 0.3 }, `${what}, left in place`);
+    });
+    timeAxis(picture, height);
+    const legend = el("span", { class: "legend" });
+    if (rounds.length) legend.append(el("span", { text: "│ the clock starts" }));
+    new Set(rounds.map((round) => round.outcome)).forEach((name) => legend.append(key(name, colour(OUTCOMES[name].colour))));
+    if (data.windows.some((one) => !one.verified)) legend.append(el("span", { text: "outline: no effect observed" }));
+    return el("figure", { class: "chart" }, el("figcaption", {}, el("b", { text: title }), legend), picture);
   }
-  if (data.roles.length) {
-    $("charts").append(stateRows("Roles of store nodes", data.roles, { master: "var(--a)", replica: "var(--line)", down: "var(--invalid)", unknown: "var(--b)" }));
+  // Charts are drawn at the page's width: a scaled chart would have unreadable labels on a phone.
+  function draw() {
+    const width = Math.max(240, $("charts").clientWidth);
+    if (width === WIDTH) return;
+    [WIDTH, LEFT] = [width, width < NARROW ? 68 : 190];
+    $("charts").replaceChildren(...(data.windows.length || rounds.length ? [faultLanes()] : []));
+    const curves = data.curves;
+    $("charts").append(
+      chart("Operations by outcome", "per second", [
+        { name: "ok", values: curves.throughput.ok, colour: "a" },
+        { name: "rejected", values: curves.throughput.fail, colour: "c" },
+        { name: "unknown", values: curves.throughput.info, colour: "b" },
+      ], { stacked: true }),
+      chart("Latency, without Retrieve", "ms", [
+        { name: "p50", values: curves.latency.p50, colour: "a" },
+        { name: "p99", values: curves.latency.p99, colour: "b" },
+      ]),
+      chart("Lateness by due time", "ms", [
+        { name: "p50", values: curves.lateness.p50, colour: "a" },
+        { name: "max", values: curves.lateness.max, colour: "quiet" },
+      ], { bound: results.bounds.lateness_ms || 250, log: true, height: 170, marks: data.late }),
+    );
+    const shards = Object.keys(data.excused);
+    if (shards.length) {
+      const kinds = [[data.excused, REASONS.outage], [data.paused, REASONS.pause], [data.slowed, REASONS.cpu]];
+      const excused = kinds.flatMap(([byShard, { name }]) => shards.flatMap((process) => byShard[process].map(([begin, end]) => ({ process, state: name, begin, end }))));
+      const [begin, end] = data.calm;
+      const calm = begin < end ? shards.map((process) => ({ process, state: "calm phase", begin, end })) : [];
+      const colours = Object.fromEntries([["calm phase", colour("calm")], ...kinds.map(([, one]) => [one.name, colour(one.colour)])]);
+      $("charts").append(stateRows("Time excused from the lateness limit, by shard", [...calm, ...excused], colours, shards));
+    }
+    if (data.roles.length) {
+      $("charts").append(stateRows("Roles of store nodes", data.roles, { master: "var(--a)", replica: "var(--line)", down: "var(--invalid)", unknown: "var(--b)" }));
+    }
+    const epochs = data.leaders.filter((one) => one.state.includes(" epoch "));
+    const counts = data.leaders.filter((one) => !one.state.includes(" epoch "));
+    if (counts.length) $("charts").append(leadership(counts));
+    if (epochs.length) $("charts").append(stateRows("Leadership of shards", epochs, {}));
   }
-  const epochs = data.leaders.filter((one) => one.state.includes(" epoch "));
-  const counts = data.leaders.filter((one) => !one.state.includes(" epoch "));
-  if (counts.length) $("charts").append(leadership(counts));
-  if (epochs.length) $("charts").append(stateRows("Leadership of shards", epochs, {}));
+  draw();
+  addEventListener("resize", draw);
   $("faults").append(...data.windows.map((fault) => el("span", {
     class: fault.verified ? "" : "unseen",
     title: fault.detail || "",
@@ -363,5 +449,8 @@
   const bounds = Object.entries(results.bounds || {}).map(([name, value]) => el("tr", {},
     el("td", { text: "limit" }), el("td", { text: name }), el("td", { text: number(value) })));
   $("figures").append(table([[""], ["name"], ["value"]], [...figures, ...bounds]));
+  const folderOf = (path) => path.slice(0, path.lastIndexOf("/") + 1);
+  [...new Set(data.files.map(folderOf))].sort().forEach((folder) => $("files").append(el("p", {}, el("b", { text: folder || "./" }),
+    ...data.files.filter((path) => folderOf(path) === folder).map((path) => el("a", { href: path.split("/").map(encodeURIComponent).join("/"), text: path.slice(folder.length) })))));
   $("footer").textContent = `${number(results.events || 0)} events checked in ${(results.seconds || 0).toFixed(1)} s. ${run.command ? `To run it again: ${run.command}` : ""}`;
 })();

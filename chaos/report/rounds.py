@@ -1,0 +1,26 @@
+"""The rounds of a storm, as lines for the terminal and the step summary."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from chaos.checker.judge import Results
+
+
+def round_lines(results: Results) -> list[str]:
+    """Return one line for each round. Only a storm has rounds."""
+    return [_line(each) for each in results.rounds]
+
+
+def _line(row: dict[str, Any]) -> str:
+    absent = "-" if row["outcome"] == "not judged" else "never"
+    writes, delivery = (
+        absent if row[name] is None else f"{row[name]:.1f} s" for name in ("writes_s", "delivery_s")
+    )
+    target = f" ({row['target']})" if row["target"] else ""
+    postponed = ", ".join(f"{p['seconds']:.1f} s ({p['reason']})" for p in row["postponed"])
+    return (
+        f"round {row['round']} {row['outcome']}: writes {writes}, delivery {delivery}, "
+        f"limit {row['limit_s']:.1f} s; lasting fault: {row['lasting_fault']}{target}"
+        + (f"; postponed by {postponed}" if postponed else "")
+    )
