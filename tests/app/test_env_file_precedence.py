@@ -1,5 +1,8 @@
 """A .env file does not replace the settings with which ddq work was started."""
 
+import pytest
+import trustme
+
 from ddq.client import Access
 from tests.app.test_env_file import work as work  # noqa: PLC0414 - a fixture
 
@@ -13,3 +16,47 @@ def test_loaded_variables_add_only_what_the_config_file_lacks(work, tmp_path):
     (tmp_path / "ddq.toml").write_text(f'token_file = "{tmp_path}/own"')
     call = work({"DDQ_TOKEN_FILE": "loaded", "DDQ_TLS": "1"}, "--config ddq.toml")
     assert call.args[2] == Access(tls=True, token_file=f"{tmp_path}/own")
+
+
+@pytest.mark.parametrize("variable", ["DDQ_TOKEN", "DDQ_TOKEN_FILE", "DDQ_TLS_KEY"])
+def test_the_commands_certificate_stays_its_identity(work, variable, capfd, monkeypatch):
+    trustme.CA().issue_cert("worker").private_key_and_cert_chain_pem.write_to_path("own.pem")
+    assert work({variable: "web"}, "--tls-cert own.pem").args[2] == Access(tls_cert="own.pem")
+    said = capfd.readouterr().err
+    assert "address from DDQ_ADDRESS; certificate from --tls-cert" in said
+    assert f"ignoring {variable}," in said
+    monkeypatch.setenv("DDQ_TOKEN", "web")
+    assert work({"DDQ_TOKEN": "web"}, "--tls-cert own.pem").args[2].token == "web"
+
+
+@pytest.mark.parametrize(
+    ("loaded", "access"),
+    [
+        ({"DDQ_TOKEN": "web"}, Access(token="shell")),
+        ({"DDQ_TOKEN": "web", "DDQ_ADDRESS": "unix:web"}, Access(token="web")),
+        ({"DDQ_TLS_CERT": "web"}, Access(token="shell", tls_cert="web")),
+    ],
+)
+def test_the_commands_token_is_replaced_only_with_its_address(work, monkeypatch, loaded, access):
+    monkeypatch.setenv("DDQ_TOKEN", "shell")
+    assert work(loaded).args[2] == access
+
+
+@pytest.mark.parametrize(
+    ("address", "flags", "access"),
+    [
+        (None, "", Access(tls=True, token="secret")),
+        ("127.0.0.1:1", "", Access(tls=True, token="secret")),
+        ("dns:///LOCALHOST:1", "", Access(tls=True, token="secret")),
+        ("localhost:2", "", Access()),
+        ("localhost:2", "--token-file a", Access(tls=True, token_file="a")),
+        ("localhost:2", "--token-file a --plain-token", Access(token_file="a", plain_token=True)),
+    ],
+)
+def test_loaded_credentials_belong_to_the_loaded_address(work, capfd, address, flags, access):
+    loaded = {"DDQ_TOKEN": "secret", "DDQ_TLS": "1"} | ({"DDQ_ADDRESS": address} if address else {})
+    assert work(loaded, f"--address localhost:1 {flags}").args[2] == access
+    said = capfd.readouterr().err
+    assert "address from --address" in said
+    assert ("token from DDQ_TOKEN, loaded by the application" in said) == bool(access.token)
+    assert "secret" not in said

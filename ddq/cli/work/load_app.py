@@ -10,18 +10,16 @@ import os
 import sys
 import traceback
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
 
 import typer
 
-from ddq.cli.exits import UsageError
-from ddq.cli.options import parse_address
-from ddq.client import Access, AccessError
+from ddq.cli.exits import UsageError, complain
+from ddq.cli.work.loaded_settings import LoadedSettings, has_flag
+from ddq.client import Access
 from ddq.client.access import VARIABLES
-from ddq.config import DEFAULT_ADDRESS
 from ddq.telemetry.logs import keeping_loggers
 
 if TYPE_CHECKING:
@@ -34,8 +32,7 @@ def load_app(
     """Import an App, and return it with the address and access that it and its worker use."""
     before = dict(os.environ)
     apps = [import_app(target)]
-    settings = _with_new_variables(before, apps, context, address, access)
-    group, address, access = connect_apps(apps, context, *settings)
+    group, address, access = _connect_loaded(before, apps, context, address, access)
     return group.apps[0], address, access
 
 
@@ -45,52 +42,24 @@ def load_apps(
     """Import Apps and AppGroups, and pass them to ``connect_apps``."""
     before = dict(os.environ)
     apps = [app for target in targets for app in _import_apps(target)]
-    return connect_apps(apps, context, *_with_new_variables(before, apps, context, address, access))
+    return _connect_loaded(before, apps, context, address, access)
 
 
-def _with_new_variables(
+def _connect_loaded(
     before: Mapping[str, str],
     apps: Sequence[App],
     context: typer.Context,
     address: str,
     access: Access,
-) -> tuple[str, Access]:
-    """Apply the variables that the import has set, as from .env; flags and --config still win."""
-    variables = {}
-    if any(app.address is None for app in apps):
-        variables["address"] = "DDQ_ADDRESS"
-    if any(app.access is None for app in apps) or _has_flag(context, *VARIABLES):
-        variables |= VARIABLES
-    changed = {
-        name: value
-        for name, variable in variables.items()
-        if (value := os.environ.get(variable, "")) != before.get(variable, "")
-        and _source(context, name) not in {"COMMANDLINE", "DEFAULT_MAP"}
-    }
-    if access.token and "token" not in changed:
-        # A .env file leaves the command's own token in place, so its token file must do so too.
-        changed.pop("token_file", None)
-    try:
-        if "address" in changed:
-            address = parse_address(changed.pop("address") or DEFAULT_ADDRESS)
-        if changed:
-            loaded = Access.from_environment({VARIABLES[name]: changed[name] for name in changed})
-            access = replace(access, **{name: getattr(loaded, name) for name in changed})
-            token = None if access.token_file else os.environ.get(VARIABLES["token"])
-            access = replace(access, token=token or None)
-    except (AccessError, typer.BadParameter) as error:
-        raise UsageError(f"the application has set an invalid DDQ_ variable: {error}") from None
-    return address, access
-
-
-def _has_flag(context: typer.Context, *parameters: str) -> bool:
-    return any(_source(context, name) == "COMMANDLINE" for name in parameters)
-
-
-def _source(context: typer.Context, parameter: str) -> str | None:
-    """Return the origin of a parameter's value. DEFAULT_MAP stands for the --config file."""
-    source = context.get_parameter_source(parameter)
-    return None if source is None else source.name
+) -> tuple[AppGroup, str, Access]:
+    loaded = LoadedSettings(before, apps, context)
+    group, address, access = connect_apps(apps, context, *loaded.apply(address, access))
+    parent = getattr(context.obj, "parent", None)
+    if parent is None or parent.assignment.announces:
+        # Before the worker connects, so that these lines also explain a failure to connect.
+        for line in loaded.describe(access):
+            complain(line)
+    return group, address, access
 
 
 def connect_apps(
@@ -109,9 +78,9 @@ def connect_apps(
 
     first = group.apps[0]
     for app in group.apps:
-        if app.address is None or _has_flag(context, "address"):
+        if app.address is None or has_flag(context, "address"):
             app.address = address
-        if app.access is None or _has_flag(context, *VARIABLES):
+        if app.access is None or has_flag(context, *VARIABLES):
             app.access = access
         app.close()
         _check_same_connection(first, app)

@@ -1,0 +1,133 @@
+"""Combine the command's connection settings with those that an import loads, as from .env."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import typer
+
+from ddq.cli.exits import UsageError
+from ddq.cli.options import parse_address
+from ddq.client import Access, AccessError
+from ddq.client.access import VARIABLES
+from ddq.config import DEFAULT_ADDRESS
+from ddq.paths import expand_path
+
+if TYPE_CHECKING:
+    from ddq.app import App
+
+_VARIABLES = {"address": "DDQ_ADDRESS", **VARIABLES}
+_EXPLICIT = {"COMMANDLINE", "DEFAULT_MAP"}
+_TOKEN, _CERTIFICATE = {"token", "token_file"}, {"tls_cert", "tls_key"}
+
+
+class LoadedSettings:
+    """The DDQ_ variables that the import of the Apps has changed.
+
+    Args:
+        before: the environment before the import.
+    """
+
+    def __init__(
+        self, before: Mapping[str, str], apps: Sequence[App], context: typer.Context
+    ) -> None:
+        self._context = context
+        self._of_apps: set[str] = set()
+        if all(app.address is not None for app in apps) and not has_flag(context, "address"):
+            self._of_apps.add("address")
+        if all(app.access is not None for app in apps) and not has_flag(context, *VARIABLES):
+            self._of_apps.update(VARIABLES)
+        self._loaded = {
+            name: value
+            for name, variable in _VARIABLES.items()
+            if (value := os.environ.get(variable, "")) != before.get(variable, "")
+            and name not in self._of_apps
+        }
+        self._used = {name for name in self._loaded if _source(context, name) not in _EXPLICIT}
+        self._notes: list[str] = []
+
+    def apply(self, address: str, access: Access) -> tuple[str, Access]:
+        """Return the command's address and access, with the loaded settings that apply."""
+        self._ignore_other_address(address, access)
+        self._ignore_other_identity(access)
+        names = self._used - {"address"}
+        try:
+            if "address" in self._used:
+                address = parse_address(self._loaded["address"] or DEFAULT_ADDRESS)
+            loaded = Access.from_environment({VARIABLES[key]: self._loaded[key] for key in names})
+        except (AccessError, typer.BadParameter) as error:
+            raise UsageError(f"the application has set an invalid DDQ_ variable: {error}") from None
+        access = replace(access, **{name: getattr(loaded, name) for name in names})
+        return address, replace(access, token=None) if access.token_file else access
+
+    def describe(self, access: Access) -> list[str]:
+        """Return the start message's lines about the origin of the address and the identity."""
+        identity = [
+            f"{'token' if name in _TOKEN else 'certificate'} from {self._origin(name)}"
+            for name in ("token", "token_file", "tls_cert")
+            if getattr(access, name)
+        ]
+        if not (identity or self._loaded):
+            return []
+        who = "; ".join(identity) or "no token or certificate"
+        return [f"address from {self._origin('address')}; {who}", *self._notes]
+
+    def _ignore_other_address(self, address: str, access: Access) -> None:
+        other = self._loaded.get("address")
+        if not other or "address" in self._used or _canonical(other) == _canonical(address):
+            return
+        names = {*VARIABLES}
+        if (access.token or access.token_file) and not (access.uses_tls or access.plain_token):
+            # The command's token would otherwise lose its encryption.
+            names -= {"tls", "tls_ca"}
+        self._ignore(names, f"for {other}")
+
+    def _ignore_other_identity(self, access: Access) -> None:
+        own = {name for name in ("token", "token_file", "tls_cert") if getattr(access, name)}
+        if "address" in self._used:
+            # The import has overwritten these variables together with their address.
+            own -= self._used
+        if own:
+            # A server judges a call by its token, so a certificate only adds transport to a token.
+            names = _TOKEN | _CERTIFICATE if "tls_cert" in own else _TOKEN
+            self._ignore(names, "although the command has its own identity")
+
+    def _ignore(self, names: set[str], circumstance: str) -> None:
+        if variables := ", ".join(sorted(VARIABLES[name] for name in names & self._used)):
+            self._notes.append(
+                f"ignoring {variables}, which the application loaded {circumstance}; "
+                "to use such a variable, set it for the command"
+            )
+        self._used -= names
+
+    def _origin(self, name: str) -> str:
+        if name in self._of_apps:
+            return "the App's arguments"
+        if name in self._used:
+            return f"{_VARIABLES[name]}, loaded by the application"
+        flag = f"--{name.replace('_', '-')}"
+        origins = {"COMMANDLINE": flag, "DEFAULT_MAP": "--config", "DEFAULT": "the default"}
+        return origins.get(_source(self._context, name) or "", _VARIABLES[name])
+
+
+def has_flag(context: typer.Context, *parameters: str) -> bool:
+    """Return whether the command line gives any of these parameters."""
+    return any(_source(context, name) == "COMMANDLINE" for name in parameters)
+
+
+def _source(context: typer.Context, parameter: str) -> str | None:
+    """Return the origin of a parameter's value. DEFAULT_MAP stands for the --config file."""
+    source = context.get_parameter_source(parameter)
+    return None if source is None else source.name
+
+
+def _canonical(address: str) -> str:
+    """Return the same text for the common spellings of one address."""
+    if address.startswith("unix:"):
+        return os.path.realpath(expand_path(address.removeprefix("unix:").removeprefix("//")))
+    address = re.sub(r"^(dns|ipv4|ipv6):(///)?", "", address.lower())
+    return re.sub(r"^(127\.0\.0\.1|\[::1\]):", "localhost:", address)
