@@ -34,8 +34,9 @@ class Link(Forwarder):
 
     async def _serve(self, reader, writer):
         self.transports.append(writer.transport)
-        await asyncio.sleep(self.delay_s)
-        await super()._serve(reader, writer)
+        with contextlib.closing(writer):
+            await asyncio.sleep(self.delay_s)
+            await super()._serve(reader, writer)
 
     def forget(self):
         for transport in self.transports:

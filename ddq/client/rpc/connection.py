@@ -44,6 +44,12 @@ RELOAD_S = 0.5
 """How often the certificate files are read while there is no connection."""
 PROBE_MIN_S = 0.25
 """A connection gets at least this long to respond to a health check."""
+IDLE_S = 3.0
+"""A connection is checked after this long without a call. Longer than the default backoff."""
+IDLE_PROBE_S = 0.5
+"""How long an idle connection may stay silent before a spare connection is tried."""
+SPARE_PROBE_S = 1.0
+"""How long the spare connection gets for its handshakes and a health check."""
 MOVE_MAX_BYTES = MIB // 4
 """A larger request stays on a silent connection: on a slow link it may still be uploading."""
 
@@ -133,8 +139,11 @@ class Connection:
         self._reloaded_s = time.monotonic()
         self._channel = self._open()
         self._draining: set[Channel] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._in_flight_bytes = 0
+        # By the wall clock, because the monotonic clock stops while a machine is suspended.
+        self._used_s = time.time()
+        self._idle_check: asyncio.Task[None] | None = None
         self.limits = attempt_limit.AttemptLimits()
         # The loop that gRPC has just chosen. Outside a coroutine, it is one that may never run.
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -187,6 +196,39 @@ class Connection:
             raise not_connected(self._address).error from None
         except AttemptFailedError as closed:
             raise closed.failure.error from None
+
+    async def check_if_idle(self, remaining_s: float) -> float:
+        """Replace a connection that was dropped while idle; return the seconds that this took.
+
+        The check precedes the request, because a request without a response has an unknown outcome.
+
+        Raises:
+            AttemptFailedError: the client is closed.
+        """
+        if self._idle_check is None or self._idle_check.done():
+            is_idle = not self._in_flight_bytes and time.time() - self._used_s >= IDLE_S
+            if not is_idle or self._state() is not grpc.ChannelConnectivity.READY:
+                return 0.0
+            self._idle_check = self._spawn(self._replace_if_dropped(self._channel))
+        started_s = asyncio.get_running_loop().time()
+        await asyncio.wait([self._idle_check], timeout=remaining_s / 3)
+        return asyncio.get_running_loop().time() - started_s
+
+    async def _replace_if_dropped(self, channel: Channel) -> None:
+        """Move to a spare channel only if it responds first: a slow link would gain nothing."""
+        old = self._spawn(channel.responds(IDLE_PROBE_S + SPARE_PROBE_S))
+        await asyncio.wait([old], timeout=IDLE_PROBE_S)
+        if old.done():
+            return  # gRPC itself replaces a connection that was reset.
+        unused = spare = self._open()
+        self._draining.add(spare)
+        new = self._spawn(spare.responds(SPARE_PROBE_S))
+        await asyncio.wait([old, new], return_when=asyncio.FIRST_COMPLETED)
+        if new.done() and new.result() and channel is self._channel:
+            unused, self._channel = channel, spare
+            self._draining.remove(spare)
+            self._draining.add(channel)
+        self._spawn(self._drain(unused))
 
     async def ready(self, remaining_s: float) -> float:
         """Waits for the connection; returns for how long, in seconds.
@@ -269,6 +311,7 @@ class Connection:
         finally:
             stop_timers()
             self._in_flight_bytes -= size_bytes
+            self._used_s = time.time()
         if self.renew(channel.credentials, metadata, failure.error):
             failure = replace(failure, repeatable=True)
         raise AttemptFailedError(failure)
@@ -354,12 +397,13 @@ class Connection:
         await channel.close(_replaced())
         self._draining.remove(channel)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = start_soon(work, name="ddq connection")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         if self.is_closed:
             task.cancel()
+        return task
 
     def _reload_certificates(self) -> None:
         self._reloaded_s = time.monotonic()

@@ -385,6 +385,9 @@ class Invoker:
             if tracer is None
             else tracer.call(request, self._address, metadata)
         ) as (span, metadata):
+            # A worker's stream and reports watch its connection, and its extensions cannot wait.
+            if not self.worker_id:
+                timeout_s -= await self._connection.check_if_idle(timeout_s)
             timeout_s = max(ATTEMPT_MIN_S, timeout_s - await self._connection.ready(timeout_s))
             sent_s = self._timing.monotonic_s()
             overdue_handler.set(on_overdue)
