@@ -312,7 +312,8 @@ async def test_an_attempt_whose_time_ends_in_the_queue_certainly_had_no_effect()
 async def test_a_caller_that_is_cancelled_in_the_turn_of_the_send_is_not_sent() -> None:
     wire = Wire()
     (gone,) = wire.start("1")
-    await asyncio.sleep(0)  # the attempt waits, and is to be sent in the next turn
+    if not wire.queues:  # an eager task has queued its attempt already
+        await asyncio.sleep(0)  # the attempt waits, and is to be sent in the next turn
     gone.cancel()
     await settle()
     assert wire.sent == []
