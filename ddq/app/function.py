@@ -172,7 +172,7 @@ class TaskFunction(Generic[P, R]):
         task = NewTask(call.payload, task_id, **fields)
         # An option such as delay=30 must fail while the transaction can still roll back.
         check_task(task, task_id)
-        equivalents = call.equivalents if self._compares_content else ()
+        equivalents = call.equivalents if call.equivalents and self._compares_content else ()
         request = Request(
             self.topic, kind_of(task), task_id, task.key, task, self.name, equivalents, timeout_s
         )

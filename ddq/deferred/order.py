@@ -53,6 +53,10 @@ def labels(request: Ordered) -> tuple[list[Label], list[Label]]:
 
 def steps(requests: Sequence[Ordered]) -> Iterator[list[int]]:
     """Yield the positions of the requests, one step at a time."""
+    if len({each.task_id for each in requests if each.kind not in KEY_CANCELS}) == len(requests):
+        # With distinct ids and no cancel of a key, no request waits for another.
+        yield from limited(requests, range(len(requests)))
+        return
     levels: list[list[int]] = []
     last_level: dict[Label, int] = {}
     for position, request in enumerate(requests):

@@ -57,5 +57,7 @@ class RequestSeries:
 
 def has_timed_out(outcome: Outcome) -> bool:
     """Return whether this is an error that the client retries until its timeout."""
+    if not isinstance(outcome, DdqError):
+        return False
     is_unknown = isinstance(outcome, OutcomeUnknown) and not isinstance(outcome, OptionIgnored)
-    return is_unknown or (isinstance(outcome, DdqError) and outcome.repeatable)
+    return is_unknown or outcome.repeatable
