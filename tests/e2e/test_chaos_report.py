@@ -122,9 +122,9 @@ def test_a_storm_shows_its_rounds_lanes_versions_and_logs(
     browser.open(run.report)
     assert "commit 0123abcd · Redis 7.0.15" in browser.texts("#subtitle")[0]
     assert browser.texts("#rounds .pill") == ["recovered", "late", "not judged"]
-    assert browser.texts("#rounds td.n")[:3] == ["0.00 s", "0.50 s", "9.0 s"]
+    assert browser.texts("#rounds td.n")[:3] == ["no stall", "0.5 s", "9.0 s"]
     assert browser.texts("#rounds .over") == ["never"]
-    assert browser.texts("#rounds .why") == ["limit postponed by 1.0 s: TILT"]
+    assert browser.texts("#rounds .why") == ["limit postponed by <0.1 s: TILT"]
     assert len(browser.find("#lanes .round")) == 3
     lanes = browser.run("return [...document.querySelectorAll('.lane')].map((e) => e.textContent)")
     assert lanes == ["harness: repair", "harness: restart", "kill master"]

@@ -93,12 +93,12 @@
     "not judged": { pill: "unjudged", colour: "quiet" },
   };
   const rounds = results.rounds.map((one) => ({ ...one, begin: one.began_ns / 1e9, healed: one.healed_ns / 1e9, end: one.ended_ns / 1e9 }));
-  const tenths = (value) => `${value.toFixed(1)} s`;
+  const tenths = (value) => (value < 0.1 ? "<0.1 s" : `${value.toFixed(1)} s`);
   function took(round, value) {
     const isMissing = typeof value !== "number";
     const isOver = round.outcome === "late" && (isMissing || value > round.limit_s);
     const absent = round.outcome === "not judged" ? "–" : "never";
-    return el("td", { class: isOver ? "n over" : "n", text: isMissing ? absent : `${value.toFixed(2)} s` });
+    return el("td", { class: isOver ? "n over" : "n", text: isMissing ? absent : value ? tenths(value) : "no stall" });
   }
   $("rounds").hidden = !rounds.length;
   $("rounds").append(table(

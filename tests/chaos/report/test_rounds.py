@@ -27,7 +27,7 @@ ROUNDS = [
         "outcome": outcome,
     }
     for number, writes_s, delivery_s, postponed, outcome in [
-        (1, 0.0, 0.5, [{"reason": "TILT", "seconds": 1.0}], "recovered"),
+        (1, 0.0, 0.5, [{"reason": "TILT", "seconds": 0.02}], "recovered"),
         (2, 0.7, None, [], "late"),
         (3, None, None, [], "not judged"),
     ]
@@ -43,7 +43,7 @@ def test_a_run_prints_each_round_once(tmp_path, monkeypatch, capsys, verbose):
     run_one(RunPlan("master-killed", 1, DEFAULT_MODE), Console(), tmp_path, verbose=verbose)
     rest = "limit 9.0 s; lasting fault: a disk stays full (d2)"
     assert re.findall(r"round \d.*", capsys.readouterr().out) == [
-        f"round 1 recovered: writes 0.0 s, delivery 0.5 s, {rest}; postponed by 1.0 s (TILT)",
+        f"round 1 recovered: writes no stall, delivery 0.5 s, {rest}; postponed by <0.1 s (TILT)",
         f"round 2 late: writes 0.7 s, delivery never, {rest}",
         f"round 3 not judged: writes -, delivery -, {rest}",
     ]
