@@ -24,6 +24,7 @@ from ddq.client.fork_guard import check_process, claim_process
 from ddq.client.loop_pool import return_loop, take_loop
 from ddq.client.rpc.coalesce import urgent_until_s
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.spawning import start_soon
 
 END_S = 1.0
 """Work in the client's event loop may end by itself for so long when the client is closed."""
@@ -175,7 +176,7 @@ class SyncClient:
         def start() -> None:
             nonlocal task
             urgent_until_s.set(math.inf)
-            task = self._loop.create_task(work)
+            task = start_soon(work, self._loop)
             task.add_done_callback(finished.put)
 
         try:

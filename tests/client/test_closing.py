@@ -13,6 +13,7 @@ import pytest
 
 from ddq import errors
 from ddq.client import Client, SyncClient
+from ddq.spawning import start_soon
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import serving
 
@@ -137,7 +138,7 @@ async def test_a_cancelled_close_still_waits_for_grpc(hanging, monkeypatch):
         flushed.append(address)
 
     monkeypatch.setattr("ddq.client.rpc.channel._flush_completions", flush)
-    closing = asyncio.create_task(Client(hanging.address).close())
+    closing = start_soon(Client(hanging.address).close())
     await asyncio.sleep(0)
     closing.cancel()
     await asyncio.wait([closing])
