@@ -32,6 +32,9 @@ def fields_of(parameter: inspect.Parameter, hint: Any) -> dict[str, Any]:
     if isinstance(hint, ParamSpecArgs | ParamSpecKwargs):
         hint = Any
     unpacked: Any = get_args(hint)[0] if get_origin(hint) in _UNPACK else None
+    if isinstance(hint, GenericAlias) and hint.__unpacked__:
+        # Newer Pythons do not convert *tuple[...] to Unpack.
+        unpacked = GenericAlias(tuple, get_args(hint))
     if parameter.kind is parameter.VAR_POSITIONAL:
         if isinstance(unpacked, TypeVarTuple):
             hint, unpacked = Any, None

@@ -187,7 +187,8 @@ async def test_a_worker_whose_start_hook_fails_takes_no_task(app, ddq_queue, cap
 
 def test_the_sqlalchemy_example_commits_or_rolls_back_each_task(ddq_queue, tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", f"sqlite:///{tmp_path}/db")
-    example = runpy.run_path(ROOT / "examples/sqlalchemy/accounts.py")
+    monkeypatch.syspath_prepend(ROOT / "examples/sqlalchemy")
+    example = runpy.run_module("accounts")
     example["open_accounts"].options(task_id="a").enqueue(["ann", ""])
     example["open_accounts"].options(task_id="b").enqueue(["bob"])
     verdicts = ddq_queue.run(example["app"], raise_errors=False)
