@@ -6,9 +6,12 @@ import contextlib
 
 import pytest
 
+from models import operations as ops
 from tests.bugs.registry import ANY, BUGS, texts_of
 from tests.bugs.scenarios import scenario_of
+from tests.bugs.short import is_found
 from tests.profiles import LONG
+from tests.stateful import short_search
 from tests.stateful.find import find_by_simulations, find_by_steps
 
 pytestmark = LONG
@@ -45,3 +48,21 @@ def test_the_interleavings_are_not_blind(stateful_socket: str, name: str) -> Non
         found = find_by_simulations(stateful_socket, texts_of(bug), scenario, 2_000, shrink=False)
     assert found is not None
     assert found.promise in bug.breaks
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [
+        ("a valid token vouches for later acks", ops.Ack),
+        ("a valid token vouches for later extends", ops.Extend),
+        ("a dead letter spreads to later nacks", ops.Nack),
+        ("a successor spreads to later releases", ops.Release),
+        ("a revocation spreads to later cancels", ops.Cancel),
+    ],
+)
+def test_mixed_batches_show_a_leak_between_items(stateful_socket, monkeypatch, name, kind):
+    """Each example ends after its first batch, so no other rule can find the bug."""
+    monkeypatch.setattr(short_search, "KINDS", [kind])
+    monkeypatch.setattr(short_search, "STEPS_COUNT", 2)
+    monkeypatch.setattr(short_search, "EXAMPLES_COUNT", 100)
+    assert is_found(stateful_socket, next(bug for bug in BUGS if bug.name == name))

@@ -19,6 +19,7 @@ from ddq.config import UNLIMITED_ATTEMPTS
 from ddq.store.schema.records import FORMAT
 from models import operations as ops
 from models.queue import Shard, conserved, effective, step
+from tests.stateful import batches
 from tests.stateful.disagreement import (
     difference_of,
     disputed_operation,
@@ -31,7 +32,8 @@ from tests.stateful.real import RealShard, comparable
 
 UUID = "00000000-0000-7000-8000-00000000000a"
 """Sorts before the other ids, as its packed name does: the specification need not know of that."""
-IDS = st.sampled_from(["a", "b", "c", UUID])
+ALL_IDS = ("a", "b", "c", UUID)
+IDS = st.sampled_from(ALL_IDS)
 CONTENTS = st.sampled_from([b"one", b"two", b"three-and-longer"])
 REQUEST_IDS = st.sampled_from(["", "r1", "r2", "keep:r3"])
 POLICIES = st.builds(
@@ -56,6 +58,7 @@ LOOKS_AND_WALKS = st.sampled_from(
         ops.DeleteDead("a"), ops.Redrive(("a",)), ops.Purge(1),
     ]
 )  # fmt: skip
+FORMATS = st.sampled_from([1, FORMAT, FORMAT])
 LEASES_MS = st.sampled_from([1, 40, 1_000])
 FOLLOW = "debounce_or_follow"
 MODES = st.sampled_from(
@@ -432,6 +435,9 @@ class QueueMachine(RuleBasedStateMachine):
         old = effective(self.spec, self.spec.tasks.get(task_id))
         mode = "replace_finished" if old and old.state >= ops.State.SUCCEEDED else "fail"
         self.ask(ops.Enqueue(task_id, content, ops.When(), policy, mode, **options))
+        self._promote()
+
+    def _promote(self) -> None:
         if (self.spec.nonce, self.spec.epoch) != self.leaders[-1]:
             self.acquire(data=None)
         self.ask(ops.Promote(*self.leaders[-1], 5_000, 3))
@@ -661,6 +667,49 @@ class QueueMachine(RuleBasedStateMachine):
         }
         return named.get(end) or end(*lease)
 
+    # Batches that mix states ---------------------------------------------------------------
+
+    @rule(data=st.data(), kinds=st.tuples(*[st.sampled_from(batches.KINDS)] * 2))
+    def mixed_batches(self, data: st.DataObject, kinds: tuple[Any, ...]) -> None:
+        """Send tasks in different states in one batch, with valid, old and foreign tokens."""
+        for kind in kinds:
+            leases = self._assign_roles(dict(zip(ALL_IDS, data.draw(batches.ROLES), strict=True)))
+            _, token = twice = data.draw(st.sampled_from(leases))
+            foreign = [(each, token) for each in (*ALL_IDS, "unknown") if each != twice[0]]
+            items = self._each_once(data.draw(st.permutations([*leases, twice, *foreign])))
+            batch, request_id = batches.draw_batch(data, kind, items), self._request_id("new")
+            self.ask(*batch, request_id=request_id)
+            self.same_state()
+            self.now_ms += 1
+            self.ask(*batch, request_id=request_id)
+
+    def _assign_roles(self, roles: Mapping[str, str]) -> list[tuple[str, bytes]]:
+        """Lead a new task with each id into its role, and return the leases given on the way."""
+        known_count = len(self.tokens)
+        self.ask(*(ops.Cancel(each, revoke=True) for each in (*roles, "unknown")))
+        tasks = [
+            ops.Enqueue(
+                each, b"one", ops.When(), batches.EXPIRING.get(role, _POLICY), "replace_finished"
+            )
+            for each, role in roles.items()
+        ]
+        self.ask(*tasks)
+        self._promote()
+        self._promote()  # One call moves at most three tasks.
+        self.retrieve_some(4, 100)
+        kept = [
+            (each, self._lease_of(each)[1]) for each in roles if roles[each] in batches.EXTENDED
+        ]
+        self.ask(*(ops.Extend(*lease, 1_000) for lease in kept))
+        self.lapse(100)
+        if "leased again" in roles.values():
+            self._promote()
+            self.retrieve_some(1, 1_000)
+        for task_id, token in kept:
+            if request := batches.EXTENDED[roles[task_id]]:
+                self.ask(request(task_id, token), request_id=self._request_id("new"))
+        return self.tokens[known_count:] or kept
+
     # Readers -------------------------------------------------------------------------------
 
     @rule(task_id=IDS)
@@ -782,7 +831,7 @@ class QueueMachine(RuleBasedStateMachine):
 
     # The format of the shard ---------------------------------------------------------------
 
-    @initialize(form=st.sampled_from([1, FORMAT, FORMAT]))
+    @initialize(form=FORMATS)
     def first_format(self, form: int) -> None:
         """That of an older store, which the rule below may upgrade, or the latest."""
         while form == FORMAT and not self.upgrade(limit=1):

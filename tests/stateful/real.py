@@ -10,6 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -126,6 +127,7 @@ class RealShard:
         self.runner = asyncio.Runner()
         self.entropy = GivenEntropy()
         self.clock = GivenClock()
+        self._store_ms: int | None = None
         self.set_clock(1_000_000)
         self.clock.ms = 1_000_000
         self.scripts = scripts_with(replace)
@@ -164,7 +166,9 @@ class RealShard:
 
     def set_clock(self, now_ms: int) -> None:
         """What the scripts take for the time from now on."""
-        self.redis.set(CLOCK_KEY, now_ms)
+        if now_ms != self._store_ms:
+            self.redis.set(CLOCK_KEY, now_ms)
+            self._store_ms = now_ms
 
     def upgrade(self, limit: int, now_ms: int) -> tuple[str, bool]:
         """One step of an upgrade: how it was answered, and whether it was the last one."""
@@ -208,7 +212,12 @@ class RealShard:
 
 def scripts_with(replace: Mapping[str, str] | None = None) -> dict[str, Script]:
     """The scripts with a clock that tests set, and what else is to be replaced."""
-    return load_scripts({"clock": CLOCK_LUA, **(replace or {})})
+    return dict(_parsed_scripts(tuple((replace or {}).items())))
+
+
+@lru_cache(maxsize=2)
+def _parsed_scripts(replace: tuple[tuple[str, str], ...]) -> dict[str, Script]:
+    return load_scripts({"clock": CLOCK_LUA, **dict(replace)})
 
 
 # How each operation is asked of JobStore and what its outcome is called in the specification.

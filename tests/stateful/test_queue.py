@@ -7,6 +7,7 @@ from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.profiles import LONG
+from tests.stateful import short_search
 from tests.stateful.machine import QueueMachine
 
 pytestmark = LONG
@@ -14,8 +15,7 @@ pytestmark = LONG
 
 def test_a_short_search_finds_no_difference(stateful_socket):
     """The share of the search below that `make test` runs."""
-    QueueMachine.socket = stateful_socket
-    run_state_machine_as_test(QueueMachine, settings=settings(max_examples=25))
+    short_search.search(stateful_socket)
 
 
 @pytest.mark.slow

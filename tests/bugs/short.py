@@ -1,0 +1,53 @@
+"""Prints the share of level 2's Lua mutations that the short search of `make test` finds."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import tempfile
+import time
+from pathlib import Path
+
+from rich.console import Console
+
+from ddq.store.runtime.embedded import EmbeddedStore
+from tests.bugs.registry import BUGS, Bug, Search, texts_of
+from tests.stateful.dump import DisagreementError
+from tests.stateful.short_search import search
+
+
+def is_found(socket: str, bug: Bug, number: int = 0) -> bool:
+    """Return whether the short search fails with this mutation."""
+    try:
+        search(socket, texts_of(bug), number=number, shrink=False)
+    except DisagreementError:
+        return True
+    return False
+
+
+def main() -> None:
+    """Search the unchanged scripts, which must pass, and then each mutation."""
+    parser = argparse.ArgumentParser(prog="python -m tests.bugs.short", description=__doc__)
+    parser.add_argument("--seed", type=int, default=0, help="0 gives the seeds of `make test`")
+    number = parser.parse_args().seed
+    logging.disable(logging.CRITICAL)
+    console = Console()
+    bugs = [bug for bug in BUGS if bug.edits and Search.STEPS in bug.searches]
+    with asyncio.Runner() as runner, tempfile.TemporaryDirectory() as folder:
+        store = EmbeddedStore(Path(folder), sync_always=False)
+        runner.run(store.start())
+        try:
+            socket, started_s = str(store.socket_path), time.process_time()
+            search(socket, number=number)
+            console.print(f"one search takes {time.process_time() - started_s:.1f} s of CPU")
+            missed = [bug for bug in bugs if not is_found(socket, bug, number)]
+        finally:
+            runner.run(store.stop())
+    for bug in missed:
+        console.print(f"missed: {bug.name}")
+    console.print(f"found {len(bugs) - len(missed)} of {len(bugs)} mutations")
+
+
+if __name__ == "__main__":
+    main()
