@@ -1,43 +1,27 @@
-"""Kills and pauses the guard of a data node, on a store of local processes."""
+"""Kills and pauses the guard of a data node."""
 
 from __future__ import annotations
 
-import contextlib
-import os
 import signal
 from collections.abc import Iterable
-from pathlib import Path
 from typing import cast
 
-from chaos.clusters import Ability, Cluster, StoreNode
-from chaos.clusters.process.launch import process_state
+from chaos.clusters import Ability, Cluster, NodeKind, StoreNode
 from chaos.clusters.process.nodes import ProcessCluster
-from chaos.eventually import eventually
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
-from chaos.faults.targets import nodes, picked
-
-_TIMEOUT_S = 5.0
+from chaos.faults.targets import named_master
 
 
-def guard_pids(cluster: Cluster, of: Iterable[StoreNode]) -> list[int]:
-    """Return the guards of these nodes. A guard is the only grandchild of its server."""
+async def signal_guards_of(
+    cluster: Cluster, nodes: Iterable[StoreNode], number: signal.Signals
+) -> list[StoreNode]:
+    """Send a signal to the guards of these nodes, and return the nodes that have a guard."""
     if Ability.GUARD in cluster.unavailable:
         return []
-    local, parents = cast("ProcessCluster", cluster), {}
-    for path in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            parents[int(path.name)] = int(
-                (path / "stat").read_bytes().rpartition(b")")[2].split()[1]
-            )
-    servers = {local.child(node).pid for node in of if local.alive(node)}
-    return [pid for pid, parent in parents.items() if parents.get(parent) in servers]
-
-
-def signal_guards(pids: Iterable[int], number: signal.Signals) -> None:
-    """Send a signal to each guard that has not exited with its server."""
-    for pid in pids:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
+    child = cast("ProcessCluster", cluster).child
+    data = (node for node in nodes if node.kind is NodeKind.DATA)
+    # A guard is the only grandchild of its server.
+    return [node for node in data if await child(node).signal_grandchildren(number)]
 
 
 class GuardFault:
@@ -52,28 +36,23 @@ class GuardFault:
         self._context = context
         self._role = str(strength.get("of", "master"))
         self._signal = signal.Signals[str(strength.get("signal", "SIGSTOP"))]
-        self._paused: list[int] = []
+        self._paused: list[StoreNode] = []
 
     async def inject(self) -> Evidence:
-        """Send the signal, and wait until the guard no longer runs."""
-        cluster, name = self._context.cluster, await picked(self._context, self._role, 0)
-        if not (pids := guard_pids(cluster, await nodes(cluster, name))):
-            raise DidNotHappenError(f"{name} has no guard")
-        self._paused = pids if self._signal is signal.SIGSTOP else []
-        signal_guards(pids, self._signal)
-        await eventually(
-            lambda: all(process_state(pid) in {"T", "Z", None} for pid in pids),
-            _TIMEOUT_S,
-            f"the guard of {name} still runs",
-            error=DidNotHappenError,
-        )
-        return {"node": name, "signal": self._signal.name}
+        """Send the signal. If the node is down or starting, take the guard of another node."""
+        cluster = self._context.cluster
+        master, wants_master = await named_master(cluster), self._role == "master"
+        for node in sorted(cluster.group(master), key=lambda n: (n == master) != wants_master):
+            self._paused = [node] if self._signal is signal.SIGSTOP else []
+            if await signal_guards_of(cluster, [node], self._signal):
+                return {"node": node.name, "signal": self._signal.name}
+        raise DidNotHappenError("no node has a guard")
 
     async def verify(self) -> Evidence:
-        """Return no further evidence: ``inject`` has checked the process."""
+        """Return no further evidence: no process can ignore these signals."""
         return {}
 
     async def heal(self) -> None:
         """Resume a paused guard."""
-        pids, self._paused = self._paused, []
-        signal_guards(pids, signal.SIGCONT)
+        nodes, self._paused = self._paused, []
+        await signal_guards_of(self._context.cluster, nodes, signal.SIGCONT)

@@ -10,7 +10,7 @@ from typing import cast
 
 from chaos.clusters import Role, StoreNode
 from chaos.eventually import eventually
-from chaos.faults.guards import guard_pids, signal_guards
+from chaos.faults.guards import signal_guards_of
 from chaos.faults.model import (
     FAILOVER_TIMEOUT_S,
     DidNotHappenError,
@@ -63,7 +63,7 @@ class PauseFault:
         self._context = context
         self._target = target
         self._targets: list[Target] = []
-        self._guards: list[int] = []
+        self._guards: list[StoreNode] = []
         self._since_s = 0.0
 
     async def inject(self) -> Evidence:
@@ -76,8 +76,8 @@ class PauseFault:
         await asyncio.gather(*(target.pause() for target in self._targets))
         if len(nodes := [each.node for each in self._targets if isinstance(each, NodeTarget)]) > 1:
             # The guard of a frozen host must not help the other hosts.
-            self._guards = guard_pids(self._context.cluster, nodes)
-            signal_guards(self._guards, signal.SIGSTOP)
+            self._guards = nodes
+            await signal_guards_of(self._context.cluster, nodes, signal.SIGSTOP)
         return {"paused": [target.name for target in self._targets]}
 
     async def verify(self) -> Evidence:
@@ -90,8 +90,10 @@ class PauseFault:
         """SIGCONT."""
         targets, self._targets = self._targets, []
         guards, self._guards = self._guards, []
-        signal_guards(guards, signal.SIGCONT)
-        await asyncio.gather(*(target.resume() for target in targets))
+        await asyncio.gather(
+            signal_guards_of(self._context.cluster, guards, signal.SIGCONT),
+            *(target.resume() for target in targets),
+        )
 
 
 class StutterFault:

@@ -76,7 +76,7 @@ def has_toxiproxy(cluster: str) -> bool:
 
 def _why_unavailable(cluster: str, ability: Ability) -> str | None:
     if cluster == "docker":
-        return "use CLUSTER=process" if ability in {Ability.POWER, Ability.GUARD} else None
+        return "use CLUSTER=process" if ability is Ability.POWER else None
     checks: dict[Ability, Callable[[], str | None]] = {
         Ability.PARTITION: firewall.why_unavailable,
         Ability.CLOCK: fakeclock.why_unavailable,

@@ -60,9 +60,13 @@ from=$(head -c "$middle" "$part" | grep -abx '[*][0-9]*\r' | tail -n 1 | cut -d:
 dd if=/dev/zero of="$part" bs=1 count="$spoilt" seek="${{from:-0}}" conv=notrunc 2>/dev/null
 echo "$spoilt"
 """
-_FILL = 'cat /dev/zero >>"$1/filler" 2>/dev/null; true'
 _FREE = 'rm -f "$1/filler"'
 _ROOM = 'df --block-size=1 --output=avail "$1" | tail -n 1'
+# As fill in chaos/clusters/process/disk.py.
+_FILL = f"""
+fallocate -l $(( $({_ROOM}) * 49 / 50 )) "$1/filler"
+cat /dev/zero >>"$1/filler" 2>/dev/null; true
+"""
 
 
 class ContainerCluster(ProcessCluster):
@@ -113,7 +117,6 @@ class ContainerCluster(ProcessCluster):
             Ability.FULL_DISK: (
                 None if self._disk_bytes else "the cluster was started without disk_bytes"
             ),
-            Ability.GUARD: "signals reach only a container's first process; use CLUSTER=process",
             Ability.POWER: "only local processes can lose power; use CLUSTER=process",
         }
         return {ability: why for ability, why in reasons.items() if why is not None}

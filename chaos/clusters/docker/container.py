@@ -21,6 +21,10 @@ from chaos.clusters.process.launch import Child
 
 # In place of the shell, so that the program is what gets the signals.
 _INTO_LOG = 'exec "$@" >>"$0" 2>&1'
+_SIGNAL_GRANDCHILDREN = """
+children() { grep -lsx "PPid:.$1" /proc/[0-9]*/status | cut -d/ -f3; }
+kill -"$1" $(for child in $(children 1); do children "$child"; done)
+"""
 
 
 class ContainerChild(Child):
@@ -38,7 +42,7 @@ class ContainerChild(Child):
         self._stopped = False
         self._status: int | None = None
         self._ended = asyncio.Event()
-        self._sending = threading.Lock()
+        self._sending, self._inside = threading.Lock(), threading.Lock()
         # Not in the engine's pool: it blocks for as long as the container runs.
         loop = asyncio.get_running_loop()
         threading.Thread(target=self._watch, args=(loop,), daemon=True).start()
@@ -80,6 +84,20 @@ class ContainerChild(Child):
         """Send a signal without blocking the event loop."""
         if self.alive:
             await self._engine.call(self.signal, number)
+
+    async def signal_grandchildren(self, number: Signals) -> bool:
+        """Send the signal from inside the container; the engine reaches only the first process."""
+        return self.alive and await self._engine.call(self._signal_inside, number)
+
+    def _signal_inside(self, number: Signals) -> bool:
+        command = ["sh", "-c", _SIGNAL_GRANDCHILDREN, "sh", number.name.removeprefix("SIG")]
+        with self._inside:
+            try:
+                return bool(self._container.exec_run(command).exit_code == 0)
+            except docker.errors.APIError as error:
+                if error.status_code not in {HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT}:
+                    raise
+                return False
 
     async def kill(self) -> None:
         """SIGKILL, and waits until it is gone."""

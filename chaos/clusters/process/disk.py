@@ -85,6 +85,9 @@ def fill(folder: Path) -> None:
     """Writes until there is no room for another byte."""
     chunk = bytes(65_536)
     with contextlib.suppress(OSError), (folder / FILLER).open("ab", buffering=0) as filler:
+        # Reserving is quicker than writing, but fails as a whole if the node takes room meanwhile.
+        with contextlib.suppress(OSError):
+            os.posix_fallocate(filler.fileno(), 0, free_bytes(folder) * 49 // 50)
         while True:
             filler.write(chunk)
 

@@ -42,6 +42,15 @@ class Child:
         """Send a signal without blocking the event loop."""
         self.signal(number)
 
+    async def signal_grandchildren(self, number: Signals) -> bool:
+        """Send a signal to the children of the program's children; return whether there are any."""
+        parents = _parents() if self.alive else {}
+        pids = [pid for pid, parent in parents.items() if parents.get(parent) == self.pid]
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+        return bool(pids)
+
     async def kill(self) -> None:
         """SIGKILL, and waits until it is gone."""
         if self.alive:
@@ -84,6 +93,16 @@ async def launch(
             env={**os.environ, **(env or {})},
         )
     return Child(process, log)
+
+
+def _parents() -> dict[int, int]:
+    """Return the parent of each process."""
+    parents = {}
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            fields = (path / "stat").read_bytes().rpartition(b")")[2].split()
+            parents[int(path.name)] = int(fields[1])
+    return parents
 
 
 def process_state(pid: int) -> str | None:

@@ -302,7 +302,7 @@ class ProcessCluster(NodeWatcher):
     async def fill_disk(self, node: StoreNode) -> None:
         """Leaves no room for another byte on a data node's disk."""
         self._need(Ability.FULL_DISK)
-        disk.fill(self.config(node).parent)
+        await asyncio.to_thread(disk.fill, self.config(node).parent)
 
     async def free_disk(self, node: StoreNode) -> None:
         """Gives the room back."""
