@@ -8,20 +8,23 @@ links "api-store", "scheduler-store" and "client-api" join those of all processe
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import toxiproxy
 from toxiproxy.api import APIConsumer
-from toxiproxy.exceptions import ProxyExists
+from toxiproxy.exceptions import NotFound, ProxyExists
 
 from chaos.clusters import ClusterError, NotAvailableError
 from chaos.clusters.process.launch import Child, launch
 from chaos.eventually import eventually
 
+TOXIPROXY_ENV = {"LOG_LEVEL": "warn"}
+"""By default, Toxiproxy logs several lines for each connection."""
 TOXIPROXY = Path(__file__).parents[2] / ".tools" / "bin" / "server"
 API_PORT = 8474
 READY_TIMEOUT_S = 10.0
@@ -50,15 +53,25 @@ class Link:
 
     async def add_toxic(self, kind: str, stream: str, attributes: Mapping[str, int]) -> None:
         """Makes every connection of the link bad, old ones too."""
-        for proxy in self.proxies:
-            await asyncio.to_thread(
-                proxy.add_toxic, type=kind, stream=stream, name=kind, attributes=dict(attributes)
-            )
+        toxic = {"type": kind, "stream": stream, "name": kind, "attributes": dict(attributes)}
+        await self._change(lambda proxy: proxy.add_toxic(**toxic))
 
     async def remove_toxic(self, kind: str) -> None:
-        """Makes it good again."""
-        for proxy in self.proxies:
-            await asyncio.to_thread(proxy.destroy_toxic, kind)
+        """Makes it good again; may be called twice."""
+
+        def remove(proxy: Any) -> None:
+            with contextlib.suppress(NotFound):
+                proxy.destroy_toxic(kind)
+
+        await self._change(remove)
+
+    async def _change(self, change: Callable[[Any], object]) -> None:
+        """Change every proxy. Finish even if cancelled, or the change could follow its healing."""
+        changing = asyncio.create_task(asyncio.to_thread(lambda: [*map(change, self.proxies)]))
+        try:
+            await asyncio.shield(changing)
+        finally:
+            await changing
 
     async def toxics(self) -> list[set[str]]:
         """The kinds of toxic on each of its proxies."""
@@ -66,13 +79,11 @@ class Link:
 
     async def close(self) -> None:
         """Ends its connections and refuses new ones."""
-        for proxy in self.proxies:
-            await asyncio.to_thread(proxy.disable)
+        await self._change(lambda proxy: proxy.disable())
 
     async def open(self) -> None:
         """Takes connections again."""
-        for proxy in self.proxies:
-            await asyncio.to_thread(proxy.enable)
+        await self._change(lambda proxy: proxy.enable())
 
     async def redirect(self, old: str, new: str) -> None:
         """Give the proxy of a retired address to its replacement, if the link has that proxy."""
@@ -160,7 +171,7 @@ class Toxiproxy:
             raise NotAvailableError(
                 f"{self._binary} is not there; `tools/gotool.sh server` builds it (needs Go)"
             )
-        return await launch(command, log=log, cwd=self._folder)
+        return await launch(command, log=log, cwd=self._folder, env=TOXIPROXY_ENV)
 
     @staticmethod
     def _answers() -> bool:

@@ -16,7 +16,7 @@ from chaos.clusters.docker.cluster import (
 )
 from chaos.clusters.docker.container import at
 from chaos.clusters.process.launch import Child
-from chaos.faults.links import Toxiproxy
+from chaos.faults.links import TOXIPROXY_ENV, Toxiproxy
 from chaos.systems.ddq.options import SystemOptions
 from chaos.systems.ddq.process import Launcher
 from chaos.systems.ddq.processes import ProcessSystem
@@ -88,6 +88,7 @@ class DockerToxiproxy(Toxiproxy):
             "toxiproxy",
             command,
             log=log,
+            env=TOXIPROXY_ENV,
             folder=log.parent,
             network_mode=self._containers.hosts.network_of(_TOXIPROXY_HOST),
         )

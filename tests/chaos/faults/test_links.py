@@ -1,8 +1,11 @@
 """The probe that verifies a bad connection."""
 
 import asyncio
+import time
+from unittest import mock
 
 import pytest
+from toxiproxy.exceptions import NotFound
 
 from chaos.faults.links import GRPC_HELLO, Link
 
@@ -34,3 +37,26 @@ async def test_a_grpc_server_that_speaks_first_has_not_answered(server, arrives)
         (answer_s,) = await link.answer_s(30.0 if arrives else 0.5)
         await done.wait()
     assert (answer_s is not None) == arrives
+
+
+async def test_a_toxic_is_healed_although_its_injection_was_given_up():
+    toxics = []
+
+    def add_toxic(name, **_options):
+        time.sleep(0.05)
+        toxics.append(name)
+
+    def destroy_toxic(name):
+        if name not in toxics:
+            raise NotFound
+        toxics.remove(name)
+
+    link = Link(
+        "api-store", {}, b"", (mock.Mock(add_toxic=add_toxic, destroy_toxic=destroy_toxic),) * 2
+    )
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(link.add_toxic("latency", "upstream", {}), 0.01)
+    assert len(toxics) == 2
+    for _ in range(2):
+        await link.remove_toxic("latency")
+    assert not toxics
