@@ -115,19 +115,19 @@ class Application:
             stack.callback(self._producing.cancel)
             yield
 
-    async def busy_worker(self) -> DriverProcess:
+    async def busy_worker(self, timeout_s: float = BUSY_TIMEOUT_S) -> DriverProcess:
         """Return the next worker in turn, if possible in the middle of a slow handler."""
         worker = next(self._victims)
-        await self._until_busy(worker)
+        await self._until_busy(worker, timeout_s)
         return worker
 
-    async def _until_busy(self, worker: DriverProcess) -> None:
+    async def _until_busy(self, worker: DriverProcess, timeout_s: float = BUSY_TIMEOUT_S) -> None:
         def is_busy() -> bool:
             ages_ms = (time.time() * 1_000 - at_ms for at_ms in worker.running.values())
             return any(0.1 < age_ms / SLOW_HANDLER_MS < 0.7 for age_ms in ages_ms)
 
         with contextlib.suppress(TimeoutError):
-            await eventually(lambda: is_busy() or self._draining.is_set(), BUSY_TIMEOUT_S)
+            await eventually(lambda: is_busy() or self._draining.is_set(), timeout_s)
 
     async def terminate_a_worker(self) -> None:
         """Send SIGTERM to the worker with the most running handlers, unless one is restarting."""

@@ -193,6 +193,8 @@ _APPLICATION_COUNTS = (
 
 DEPOSED = "deposed schedulers"
 """Counts leaders that were cut off alone, replaced by a standby, and then rejected by the store."""
+RECOVERIES = "recoveries judged"
+"""Counts the rounds of a storm that reached their deadline with a lasting fault in place."""
 
 GATES: dict[str, Callable[[Material], float]] = {
     "operations": lambda given: sum(
@@ -215,6 +217,9 @@ GATES: dict[str, Callable[[Material], float]] = {
     "late acks refused": lambda given: sum(not accepted for accepted in _expired_acks(given)),
     "stale tokens refused": _stale_tokens,
     DEPOSED: lambda given: sum(w.kind == "depose" for w in given.view.timeline.faults),
+    RECOVERIES: lambda given: sum(
+        each.is_judged and bool(each.note.lasting) for each in given.view.excuses.rounds
+    ),
     "deposed batches refused": lambda given: _metric(given, "deposed_batches_refused"),
     **{
         name: (lambda given, of=of: of(given.view))  # type: ignore[misc]

@@ -23,13 +23,14 @@ from chaos.checker.cross_checks.lists import false_lists
 from chaos.checker.cross_checks.refusals import false_refusals
 from chaos.checker.cross_checks.replies import false_replies
 from chaos.checker.cross_checks.unasked import unasked_changes
-from chaos.checker.excuses.faults import has_wrong_clock
 from chaos.checker.excuses.takeovers import takeovers
 from chaos.checker.facts.availability import longest_outages, served
+from chaos.checker.facts.spans import Spans
 from chaos.checker.gates import Gate, measure, required_gates
 from chaos.checker.inference.resolve import Resolution, resolve
 from chaos.checker.promises import CHECKERS, Checker, Need
 from chaos.checker.promises.g06_bounded_lateness import excused_share, longest_recovery_ms
+from chaos.checker.rules.recoveries import round_results
 from chaos.checker.search.explained import unexplained
 from chaos.checker.search.search import TooLargeError
 from chaos.checker.verdict import Anomaly, Found, Verdict
@@ -196,9 +197,11 @@ def judge_history(
     if application is not None:
         # If a fault shifted a clock, it may be behind at the enqueue and ahead at the delivery, so
         # a task may appear early by twice the allowed clock error.
-        shifted = has_wrong_clock(view.timeline)
-        early_ms = 2 * bounds.clock_error_ms if shifted else end_to_end.ROUNDING_MS
-        view.application = end_to_end.check(application, early_ms, _calm_of_application(view))
+        wall_ms, spells = view.run.wall_ms, view.wrong_clocks.intervals
+        shifted_ms = Spans((wall_ms + begin // MS, wall_ms + end // MS) for begin, end in spells)
+        early_ms = 2 * bounds.clock_error_ms if spells else end_to_end.ROUNDING_MS
+        calm = _calm_of_application(view)
+        view.application = end_to_end.check(application, early_ms, calm, shifted_ms)
     unknowns = resolve(view)
     gates = measure(view, unknowns, dict(required))
     return Judgement(_results(view, unknowns, gates, checkers, problems), view)
@@ -274,6 +277,7 @@ def _results(
     outcomes: dict[str, int] = {}
     for op in history.ops:
         outcomes[op.outcome] = outcomes.get(op.outcome, 0) + 1
+    rounds = round_results(view, Spans(each for one in found.values() for each in one.late_spans))
     return Results(
         verdict=_name(verdict),
         promises=promises,
@@ -292,8 +296,15 @@ def _results(
         outage_ms={kind: ns / 1e6 for kind, ns in sorted(longest_outages(history.ops).items())},
         tasks=len(view.grouped.cases),
         excused_share=excused_share(view),
-        recovery_ms=longest_recovery_ms(view),
+        recovery_ms=max([longest_recovery_ms(view), *map(_recovery_ms, rounds)]),
+        rounds=rounds,
     )
+
+
+def _recovery_ms(row: Mapping[str, Any]) -> int:
+    if row["writes_s"] is None:
+        return int(row["ended_ns"] - row["healed_ns"]) // MS
+    return int(row["writes_s"] * 1_000)
 
 
 def _run(view: RunView, checker: Checker) -> Found:

@@ -64,12 +64,14 @@ class Found:
         unknown: reasons why the check is incomplete; any of them rules out VALID.
         figures: measurements and the limits that were used, for the report.
         looked_at: how many items were checked. A checker that saw nothing proves nothing.
+        late_spans: the waits and stalls that were too long, in the controller's time.
     """
 
     anomalies: list[Anomaly] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
     figures: dict[str, Any] = field(default_factory=dict)
     looked_at: int = 0
+    late_spans: list[tuple[int, int]] = field(default_factory=list)
 
     @property
     def verdict(self) -> Verdict:

@@ -13,8 +13,9 @@ from chaos.checker.end_to_end import Findings
 from chaos.checker.excuses.bystanders import Bystanders
 from chaos.checker.excuses.calm import calm_span
 from chaos.checker.excuses.excuses import Excuses
-from chaos.checker.excuses.faults import LOST_REPLIES
+from chaos.checker.excuses.faults import LOST_REPLIES, wrong_clocks
 from chaos.checker.excuses.intervals import RunFacts
+from chaos.checker.excuses.rounds import rounds_of
 from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.cases import Case, Delivery, Grouped
@@ -75,12 +76,13 @@ class RunView:
         self.run = history.run
         self.grouped = Grouped(history, journal)
         self.timeline: Timeline = timeline(history)
+        self.wrong_clocks = wrong_clocks(self.timeline)
         self.calm = calm_span(history, self.timeline)
         self.clock = StoreClock(history)
         bystanders = Bystanders(history, self.timeline)
         self.waits = ProcessorWaits.of_run(list(waits), self.run.wall_ms, self.calm, bystanders)
         self.facts = RunFacts(history, self.grouped, self.timeline, self.bounds, self.clock)
-        self.excuses = Excuses(self.facts)
+        self.excuses = Excuses(self.facts, rounds_of(self.facts, self.waits))
         self.application: Findings | None = None
         self.limited_journal: Journal | None = None
         self.replies: Replies | None = None
@@ -228,7 +230,14 @@ class RunView:
 
     def store_span_ns(self, at_ms: int) -> tuple[int, int]:
         """Convert a store time to a range of controller times: the store's clock can stall."""
-        return self.clock.span_ns(at_ms) if self.clock.known else (self.store_ns(at_ms),) * 2
+        if not self.clock.known:
+            return (self.store_ns(at_ms),) * 2
+        first_ns, last_ns = self.clock.span_ns(at_ms)
+        if not self.wrong_clocks.troubled(first_ns, last_ns):
+            return first_ns, last_ns
+        # The clock may have been wrong only while no reply was quick enough to show its offset.
+        true_ns, error_ns = (at_ms - self.run.wall_ms) * MS, self.bounds.clock_error_ms * MS
+        return min(first_ns, true_ns - error_ns), max(last_ns, true_ns + error_ns)
 
     # Building anomalies
 

@@ -35,7 +35,7 @@ from chaos.history.run_folder import Run
 from chaos.plan.features import FEATURES, GENERATED_FEATURES, STORM_FEATURES
 from chaos.plan.generator import ROUND, complete, generate, round_seeds, with_quick_cluster
 from chaos.plan.plan import NO_TERMS, RunPlan, read_plan
-from chaos.plan.preflight import untestable
+from chaos.plan.preflight import LEFT_OUT, left_out, untestable
 from chaos.plan.scenarios.catalogue import (
     CORE,
     EXPLORATORY,
@@ -80,7 +80,7 @@ LEGEND = """\
 Each run injects faults under traffic, then checks the recorded history against ddq's promises.
   verdict   valid: every promise held; invalid: one was broken; unknown: too little evidence
   excused   share of the run in which faults suspended the limit on lateness
-  recovery  longest time from a usable master to the next confirmed write
+  recovery  longest wait for a confirmed write after a round's faults, or with a usable master
 """
 
 
@@ -102,6 +102,9 @@ def _plans(
         fsync = template.fsync or scenario(name).fsync
         plans.append(replace(template, scenario=name, mode=mode, fsync=fsync))
     _warn_untestable(plans, "cannot be VALID", out)
+    for storm in (plan for plan in plans if plan.scenario == STORM.name):
+        for what in left_out(storm):
+            out.print(LEFT_OUT + what, highlight=False, soft_wrap=True, markup=False)
     return plans
 
 

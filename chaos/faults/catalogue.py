@@ -36,6 +36,7 @@ from chaos.faults.partitions import SIDES, partition
 from chaos.faults.power import PowerLossFault
 from chaos.faults.promotions import LaggingFailoverFault, ManualPromotionFault
 from chaos.faults.replies import LostRepliesFault
+from chaos.faults.restarts import RestartThenIsolateFault
 from chaos.faults.settings import PriorityFault, UnconfiguredReplicaFault, WritesRejectedFault
 from chaos.faults.signals import (
     FailpointFault,
@@ -544,6 +545,18 @@ KINDS: tuple[Kind, ...] = (
         needs=frozenset({Ability.GUARD}),
         strengths={"of": ("master", "replica"), "signal": ("SIGKILL", "SIGSTOP")},
         hold=(2.0, 5.0),
+        topologies=frozenset(),
+    ),
+    Kind(
+        "restart-then-isolate",
+        FaultRow.DISK,
+        "a node restarts with a truncated append-only file while a replica lags, and the only "
+        "other host with the newest writes is cut off; needs terms",
+        {"master": NO_MODE, "replica": NO_MODE},
+        RestartThenIsolateFault,
+        needs=frozenset({Ability.KILL, Ability.DISK, Ability.PARTITION}),
+        strengths={"tail_bytes": (100_000,)},
+        hold=(3.0, 3.0),
         topologies=frozenset(),
     ),
     *OPERATOR_KINDS,

@@ -36,7 +36,7 @@ _CHANNELS = {
 }
 
 
-async def sleep_until(context: FaultContext, event: str, limit_ms: int) -> bool:
+async def sleep_until(context: FaultContext, event: str, limit_ms: float) -> bool:
     """Sleep until the event next happens, or for ``limit_ms``. Return whether it happened.
 
     Args:

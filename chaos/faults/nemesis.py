@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -16,7 +17,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, TypeVar
 
-from chaos.clusters import ClusterError, NodeKind, NotAvailableError
+from chaos.clusters import Ability, ClusterError, NodeKind, NotAvailableError, StoreNode
 from chaos.clusters.resp import ReplyError
 from chaos.eventually import eventually
 from chaos.faults.catalogue import KINDS, kind
@@ -25,6 +26,10 @@ from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Kind, 
 from chaos.faults.targets import nodes, picked
 
 SETTLE_TIMEOUT_S = 90.0
+_BEGIN_MIN_MS = 1_500
+"""No step begins if its round has less time left."""
+_INJECT_MIN_MS, _VERIFY_MIN_MS = 3_000, 1_000
+"""An injection and a verification get this time even if their round ends sooner."""
 _FORMAT = 1
 _T = TypeVar("_T")
 
@@ -39,13 +44,16 @@ class Step:
         hold_ms: between inject and heal.
         settle: wait until the store is in sync again before the track continues. Without, the next
             fault comes while the last one is still being repaired.
-        stays: the fault is left in place after its hold, until the run's calm phase is over.
+        stays: the fault is left in place after its hold, until the calm phase or its round ends.
         on, until: an event that ends the wait or the hold early; see chaos/faults/events.py.
         pick: selects one of the target's nodes, processes or links. None means the first node or
             process once the store has a master, and the links of all processes.
         limit_ms: if not 0, the fault is given up when its injection or verification takes longer.
         rejoin: the fault lasts until the data nodes that it restarted have synchronized. Until
             then they may lack data, so a fault of another host would be a second failure.
+        round: the round of a storm to which the step belongs, from 1; otherwise 0.
+        tries: in how many rounds a storm tries the fault until it has its effect; 0 if the run
+            can do without the fault.
     """
 
     kind: str
@@ -60,6 +68,8 @@ class Step:
     pick: int | None = None
     limit_ms: int = 0
     rejoin: bool = False
+    round: int = 0
+    tries: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +94,15 @@ class Schedule:
     def beside(self, other: Schedule) -> Schedule:
         """Both at once."""
         return replace(self, tracks=(*self.tracks, *other.tracks))
+
+    def then(self, other: Schedule) -> Schedule:
+        """Continue each track with the same track of another schedule."""
+        pairs = zip(self.tracks, other.tracks, strict=True)
+        return replace(self, tracks=tuple(ours + theirs for ours, theirs in pairs))
+
+    def only(self, keeps: Callable[[Step], bool]) -> Schedule:
+        """Return the same tracks, with only the steps that meet a condition."""
+        return replace(self, tracks=tuple(tuple(filter(keeps, track)) for track in self.tracks))
 
     def without(self, track: int, step: int) -> Schedule:
         """One step fewer, to cut a failing schedule down."""
@@ -220,6 +239,8 @@ async def play(
     tell: Callable[[FaultEvent], None],
     staying: AsyncExitStack | None = None,
     is_over: Callable[[], bool] = lambda: False,
+    *,
+    length_ms: float = math.inf,
 ) -> Schedule:
     """Play a schedule, and return the part that was played. Heal every fault, even on an error.
 
@@ -228,13 +249,26 @@ async def play(
     Args:
         staying: if given, a step that stays is healed only when this stack is closed.
         is_over: no further step begins once this returns True.
+        length_ms: after this time all faults are healed, whatever state the store is in.
     """
+    now_s = asyncio.get_running_loop().time
+    end_s = now_s() + length_ms / 1_000
+
+    def left_ms() -> float:
+        return max(0.0, end_s - now_s()) * 1_000
 
     async def play_track(number: int, steps: tuple[Step, ...]) -> tuple[Step, ...]:
         for position, step in enumerate(steps):
             if is_over():
                 return steps[:position]
-            await _play_step(f"{number}.{position}", step, context, tell, staying)
+            is_on_event = await sleep_until(context, step.on, min(step.wait_ms, left_ms()))
+            if left_ms() < _BEGIN_MIN_MS:
+                return steps[:position]
+
+            def say(phase: FaultPhase, evidence: Evidence, at: int = position) -> None:
+                tell(FaultEvent(f"{number}.{at}", phase, steps[at], evidence))
+
+            await _play_step(step, context, say, staying, left_ms, is_on_event=is_on_event)
         return steps
 
     async def play_tracks() -> Schedule:
@@ -248,22 +282,25 @@ async def play(
 
 
 async def _play_step(
-    number: str,
     step: Step,
     context: FaultContext,
-    tell: Callable[[FaultEvent], None],
+    say: Callable[[FaultPhase, Evidence], None],
     staying: AsyncExitStack | None,
+    left_ms: Callable[[], float],
+    *,
+    is_on_event: bool,
 ) -> None:
-    def say(phase: FaultPhase, evidence: Evidence | None = None) -> None:
-        tell(FaultEvent(number, phase, step, evidence or {}))
-
-    is_on_event = await sleep_until(context, step.on, step.wait_ms)
     each = kind(step.kind)
     if why := each.unavailable(context, step.target):
         say(FaultPhase.NOT_AVAILABLE, {"why": why})
         return
     before = await _master(context) if step.settle else ""
-    target = step.target if step.pick is None else await picked(context, step.target, step.pick)
+    target = step.target
+    if step.pick is not None:
+        try:
+            target = await _within_limit(step, picked(context, target, step.pick), left_ms())
+        except DidNotHappenError:
+            return
     restarted = await nodes(context.cluster, target) if step.rejoin else []
     fault = each.make(context, target, step.strength)
     # An ordered failover has effects from its order on, and is there only seconds later.
@@ -271,9 +308,11 @@ async def _play_step(
     async with AsyncExitStack() as healing:
         healing.push_async_callback(fault.heal)
         try:
-            say(FaultPhase.INJECTED, await _within_limit(step, fault.inject()))
-            is_ended = await sleep_until(context, step.until, step.hold_ms)
-            evidence = await _within_limit(step, fault.verify())
+            # Half a restart or a partition could not be healed, so those get their whole limit.
+            time_ms = math.inf if each.needs - {Ability.PAUSE} else max(left_ms(), _INJECT_MIN_MS)
+            say(FaultPhase.INJECTED, await _within_limit(step, fault.inject(), time_ms))
+            is_ended = await sleep_until(context, step.until, min(step.hold_ms, left_ms()))
+            evidence = await _within_limit(step, fault.verify(), max(left_ms(), _VERIFY_MIN_MS))
             say(FaultPhase.VERIFIED, {**evidence, "until": step.until} if is_ended else evidence)
         except NotAvailableError as error:
             say(FaultPhase.NOT_AVAILABLE, {"why": str(error)})
@@ -284,25 +323,31 @@ async def _play_step(
         else:
             if step.stays and staying is not None:
                 staying.push_async_exit(healing.pop_all())
-                say(FaultPhase.STAYS)
+                say(FaultPhase.STAYS, {})
                 return
     for node in (node for node in restarted if node.kind is NodeKind.DATA):
-        has_rejoined = partial(replicates, context.cluster, node)
+        has_rejoined = partial(_is_wait_over, context, node, left_ms)
         problem = f"{node.name} did not rejoin the store"
         await eventually(has_rejoined, SETTLE_TIMEOUT_S, problem, error=ClusterError)
-    say(FaultPhase.HEALED)
+    say(FaultPhase.HEALED, {})
     if step.settle:
         await context.cluster.wait_until_in_sync(SETTLE_TIMEOUT_S)
         after = await context.cluster.wait_for_master(None, SETTLE_TIMEOUT_S)
         say(FaultPhase.SETTLED, {"old_master": before, "new_master": after.name})
 
 
-async def _within_limit(step: Step, action: Awaitable[_T]) -> _T:
+async def _is_wait_over(
+    context: FaultContext, node: StoreNode, left_ms: Callable[[], float]
+) -> bool:
+    return not left_ms() or await replicates(context.cluster, node)
+
+
+async def _within_limit(step: Step, action: Awaitable[_T], left_ms: float) -> _T:
     """Await a part of a fault. A step with a limit may find the store in any state, and give up."""
     if not step.limit_ms:
         return await action
     try:
-        return await asyncio.wait_for(action, step.limit_ms / 1_000)
+        return await asyncio.wait_for(action, min(step.limit_ms, left_ms) / 1_000)
     except NotAvailableError:
         raise
     except (ClusterError, TimeoutError) as error:

@@ -19,6 +19,10 @@ from chaos.clusters import (
 from chaos.eventually import eventually
 from chaos.faults.model import FAILOVER_TIMEOUT_S, FaultContext, Target
 
+NEXT_WORKER = "next-worker"
+NEXT_WORKER_TIMEOUT_S = 2.0
+"""The next worker gets only this time to start a slow handler, since the store may be down."""
+
 
 @dataclass(frozen=True, slots=True)
 class NodeTarget:
@@ -122,6 +126,11 @@ async def picked(context: FaultContext, target: str, pick: int) -> str:
         master = await named_master(cluster)
         found = [node for node in cluster.group(master) if (node == master) == (role == "master")]
         names = [node.name if role == target else node.host for node in found]
+    elif target == "scheduler-leader" and context.ddq:
+        led = {name: each.led_count for name, each in (await context.ddq.leaderships()).items()}
+        names = [name for name, count in led.items() if count == max(led.values())]
+    elif target == "worker":
+        names = [NEXT_WORKER]
     elif target == "sentinel":
         names = [node.name for node in _sentinels(cluster)]
     elif target in {"api", "api-store", "client-api"}:

@@ -29,6 +29,12 @@ def first_server(process: str) -> str:
     return found["server"] or f"api{int(found['number']) % SERVERS_COUNT + 1}"
 
 
+@cache
+def only_server(process: str) -> str:
+    """Return the server of a steady producer, which moves to no other server; otherwise ""."""
+    return first_server(process) if process.startswith("steady") else ""
+
+
 def describe_caller(process: str) -> str:
     """Name a caller and its server for a message: ``w0 (first server: api1)``."""
     caller, server = caller_of(process), first_server(process)

@@ -57,7 +57,7 @@ class FaultNote(Value):
     """``phase`` inject and heal bracket the fault; ``verified``: it was seen to have happened.
 
     ``number`` tells it from others of its kind that are not over yet. ``stays``: the queue serves
-    again, and the fault is left in place until the calm phase is over.
+    again, and the fault is left in place until the calm phase or its round is over.
     """
 
     kind: str
@@ -164,6 +164,22 @@ class StopNote(Value):
     sending_ms: int = 0
 
 
+class RoundNote(Value):
+    """The end of a storm's round.
+
+    Attributes:
+        healed_ns: when all faults but the lasting one were healed, and the recovery began.
+        lasting, targets: the fault that stayed, and its nodes or processes; empty if none did.
+        postponed_ms: by how much each reason has moved the deadline of the recovery.
+    """
+
+    began_ns: int
+    healed_ns: int
+    lasting: str = ""
+    targets: list[str] = msgspec.field(default_factory=list)
+    postponed_ms: dict[str, int] = msgspec.field(default_factory=dict)
+
+
 class PhaseNote(Value):
     """The part of the run that begins: load, fault, heal, calm, drain, end."""
 
@@ -180,6 +196,7 @@ NOTES: dict[str, type[Value]] = {
     "metric": MetricNote,
     "credit": CreditNote,
     "stop": StopNote,
+    "round": RoundNote,
     "phase": PhaseNote,
 }
 """Events of type ``info`` that are not operations; their content is in their reply."""

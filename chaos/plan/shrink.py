@@ -48,8 +48,10 @@ def _without(schedules: Schedules, removed: range) -> Schedules:
     positions = count()
 
     def kept(track: tuple[Step, ...]) -> Iterator[Step]:
-        gap_ms = 0
+        gap_ms = number = 0
         for step in track:
+            if step.round != number:
+                gap_ms, number = 0, step.round
             if next(positions) in removed:
                 gap_ms += step.wait_ms + step.hold_ms
             else:

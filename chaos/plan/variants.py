@@ -61,7 +61,8 @@ def _conflicts(plan: RunPlan) -> dict[str, str]:
     kinds = {step.kind for step in steps if step.target in PROCESS_TARGETS}
     if plan.mutation or not chosen.allows_child_processes or kinds - {"kill"}:
         found["processes"] = "its faults or its mutation would reach the parent process only"
-    if any(Ability.FULL_DISK in kind(step.kind).needs for step in steps):
+    has_small_disks = any(Ability.FULL_DISK in kind(step.kind).needs for step in steps)
+    if has_small_disks and not chosen.ends_by_counts:
         found["large-payloads"] = "they would fill its small disks"
     if find_workload(plan.workload or chosen.workload) is LONG_TIMEOUTS:
         found["short-retention"] = "its requests wait for longer than the retention"

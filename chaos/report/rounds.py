@@ -22,6 +22,7 @@ def _line(row: dict[str, Any]) -> str:
         absent if row[name] is None else _tenths(row[name]) if row[name] else "no stall"
         for name in ("writes_s", "delivery_s")
     )
+    delivery = delivery if row.get("has_journal", True) else "unknown"
     target = f" ({row['target']})" if row["target"] else ""
     postponed = ", ".join(f"{_tenths(p['seconds'])} ({p['reason']})" for p in row["postponed"])
     return (

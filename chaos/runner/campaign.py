@@ -15,7 +15,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from chaos.checker.gates import DEPOSED, GATES, Gate, measure
+from chaos.checker.gates import DEPOSED, GATES, RECOVERIES, Gate, measure
 from chaos.checker.inference.resolve import resolve
 from chaos.checker.judge import Judgement
 from chaos.checker.race_counts import CANCEL_RACES
@@ -29,6 +29,7 @@ from chaos.history.run_folder import Run
 from chaos.plan.generator import playable
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import LEFT_OUT, left_out
+from chaos.plan.scenarios.catalogue import STORM
 from chaos.report.failure import first_anomaly
 from chaos.report.labels import describe_gate
 from chaos.report.rounds import round_lines
@@ -133,7 +134,8 @@ def run_one(
     outcome.seconds = round(time.monotonic() - began_s, 1)
     variant = f" ({', '.join(plan.variant)})" if plan.variant else ""
     console.print(label + _line(outcome) + variant, soft_wrap=True, highlight=False)
-    omitted = [LEFT_OUT + each for each in left_out(plan)]
+    # A storm has printed these lines before it began.
+    omitted = [LEFT_OUT + each for each in left_out(plan) if plan.scenario != STORM.name]
     for line in [*omitted, *(lines if verbose or outcome.exit_code else ()), *rounds]:
         console.print(f"    {line}", soft_wrap=True, highlight=False, markup=False, emoji=False)
     if interrupted:
@@ -311,7 +313,7 @@ def show_counts(outcomes: Sequence[RunOutcome], console: Console) -> None:
     """Print how hard the runs hit ddq, as totals of their most important events."""
     totals = (
         f"{sum(outcome.measured.get(name, 0.0) for outcome in outcomes):,.0f} {name}"
-        for name in ("faults verified", "failovers", DEPOSED, CANCEL_RACES)
+        for name in ("faults verified", "failovers", RECOVERIES, DEPOSED, CANCEL_RACES)
     )
     console.print(f"counted: {', '.join(totals)}", highlight=False, soft_wrap=True)
 

@@ -18,12 +18,15 @@ from chaos.faults.links import GRPC_HELLO, STORE_HELLO, TOXIPROXY, Link, Toxipro
 from chaos.mutants import LAUNCH_MODULE
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
+from chaos.plan.scenarios.catalogue import STORM
 from chaos.plan.variants import varied
 from chaos.systems.ddq.options import SystemOptions
 from chaos.systems.ddq.processes import ProcessSystem
 from chaos.systems.protocol import System
 
 DISK_BYTES = 64 * 1024 * 1024
+STORM_DISK_BYTES = 384 * 1024 * 1024
+"""A storm runs for long enough to rewrite its append-only files, and may have large payloads."""
 _TOXIPROXY_LAST, _ENDPOINT_LAST = 190, 191
 _Cluster = SentinelCluster | ShardedCluster
 
@@ -236,12 +239,13 @@ def _mutation(plan: RunPlan) -> tuple[tuple[str, ...], str]:
 def _cluster(
     plan: RunPlan, backend: _Backend, folder: Path, needs: Needs, mutation: Sequence[str]
 ) -> _Cluster:
+    disk_bytes = STORM_DISK_BYTES if plan.scenario == STORM.name else DISK_BYTES
     options: dict[str, object] = {
         "folder": folder,
         "appendfsync": "always" if plan.fsync else "everysec",
         "clocks": Ability.CLOCK in needs.abilities,
         "power": Ability.POWER in needs.abilities,
-        "disk_bytes": DISK_BYTES if Ability.FULL_DISK in needs.abilities else None,
+        "disk_bytes": disk_bytes if Ability.FULL_DISK in needs.abilities else None,
     }
     if not needs.sharded:
         options |= {"data_nodes": needs.hosts_count, "sentinels": needs.hosts_count}

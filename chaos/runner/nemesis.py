@@ -8,14 +8,14 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Iterable
-from dataclasses import replace
 
 from chaos.checker.excuses import calm
+from chaos.checker.gates import RECOVERIES
 from chaos.clusters import ClusterError
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.resp import ReplyError
 from chaos.faults import kind
-from chaos.faults.nemesis import Schedule, Step, play
+from chaos.faults.nemesis import Schedule, play
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import LEFT_OUT
 from chaos.plan.scenarios.catalogue import scenario
@@ -60,7 +60,7 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
 def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
     """Return the minimum counts below which the run proves too little to be VALID."""
     length_s = max(plan.duration_s, chosen.duration_s)
-    return {
+    gates = {
         "operations": round(plan.rate * chosen.rate_share * length_s * OPERATIONS_SHARE),
         "faults verified": 1,
         "operations during faults": 10,
@@ -70,6 +70,11 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
         **application_gates(plan),
         **chosen.gates,
     }
+    steps = [step for schedule in plan.schedules for step in schedule.steps]
+    if RECOVERIES in gates and steps and not any(step.round for step in steps):
+        # The replay of a storm that release 0.7.0 has saved keeps the gates of that release.
+        gates |= {RECOVERIES: 0, "faults verified": 30}
+    return gates
 
 
 def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:
@@ -133,10 +138,7 @@ async def _schedules(
             session.console.print(line, highlight=False, soft_wrap=True, markup=False)
         return why is None
 
-    def available(track: tuple[Step, ...]) -> tuple[Step, ...]:
-        return tuple(step for step in track if possible(step.kind, step.target))
-
-    kept = (replace(each, tracks=tuple(map(available, each.tracks))) for each in plan.schedules)
+    kept = (each.only(lambda step: possible(step.kind, step.target)) for each in plan.schedules)
     return [each for each in kept if each.steps]
 
 

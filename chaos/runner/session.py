@@ -14,6 +14,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 
 from redis.exceptions import RedisError
@@ -26,6 +27,7 @@ from chaos.clusters.process import SentinelCluster, ShardedCluster
 from chaos.clusters.process.sentinel import has_terms
 from chaos.eventually import eventually
 from chaos.faults.nemesis import Schedule
+from chaos.faults.targets import NEXT_WORKER, NEXT_WORKER_TIMEOUT_S
 from chaos.history.final import collect_final
 from chaos.history.notes import PhaseNote, RunNote, TopicSettings
 from chaos.history.run_folder import Run
@@ -109,11 +111,14 @@ class RecordedSession:
     Attributes:
         topics: the topics of the recorded workload.
         client: a client whose requests are not recorded.
+        writer: writes the history.
         faults: records the driver's faults and steps.
         problems: failures of the run itself, such as a fault that could not be injected. Any of
             them rules out a VALID verdict.
         has_lost_writes: whether ddq has detected that the store lost confirmed writes. The run then
             skips the remaining schedules and the calm phase.
+        has_stalled: whether a round of a storm ended without a confirmed write, with the same
+            consequences.
         played: the schedules of faults that have been started so far.
         staying: holds the faults that are left in place during the calm phase. Closing this stack
             heals them.
@@ -136,12 +141,12 @@ class RecordedSession:
         self.console = console
         self.faults = FaultRecorder(writer, progress, clients)
         self.problems: list[str] = []
-        self.has_lost_writes = False
+        self.has_lost_writes = self.has_stalled = False
         self.played: list[Schedule] = []
         self.staying = contextlib.AsyncExitStack()
         self._experiment = experiment
         self._run = Run(deployment.folder)
-        self._writer = writer
+        self.writer = writer
         self._progress = progress
         self._workload = experiment.workload
         self._drained = False
@@ -160,7 +165,9 @@ class RecordedSession:
         self._stops: CalmStops | None = None
         if experiment.end_to_end:
             self._application = ddq_application(plan, self.ddq, self._run)
-            targets = {**deployment.context.processes, "worker": self._application.busy_worker}
+            busy = self._application.busy_worker
+            workers = {"worker": partial(busy), NEXT_WORKER: partial(busy, NEXT_WORKER_TIMEOUT_S)}
+            targets = {**deployment.context.processes, **workers}
             context = replace(
                 deployment.context, processes=targets, confirmed_write=self.faults.probe
             )
@@ -175,7 +182,7 @@ class RecordedSession:
     def enter(self, phase: str) -> None:
         """Show the phase, and record it in the history."""
         self._progress.phase = phase
-        self._writer.note("harness", "phase", PhaseNote(phase))
+        self.writer.note("harness", "phase", PhaseNote(phase))
 
     async def start(self) -> None:
         """Wait until the deployment is healthy, create the topics, and record their settings."""
@@ -208,11 +215,11 @@ class RecordedSession:
                 for name, topic in own.items()
                 if topic.max_leased or topic.max_leases_per_second
             }
-        self._writer.note(
+        self.writer.note(
             "harness",
             "run",
             RunNote(
-                wall_ms=(time.time_ns() - self._writer.now_ns()) // 1_000_000,
+                wall_ms=(time.time_ns() - self.writer.now_ns()) // 1_000_000,
                 topics=topics,
                 scenario=self.plan.scenario,
                 seed=self.plan.seed,
@@ -235,7 +242,7 @@ class RecordedSession:
             self._application.running() if self._application else contextlib.nullcontext(),
             watching(
                 self.deployment,
-                self._writer,
+                self.writer,
                 self._progress,
                 self.faults,
                 self.plan.mode,
@@ -267,7 +274,7 @@ class RecordedSession:
         if not self.has_lost_writes:
             self.problems.append(f"reset by `ddq store accept-rollback`, since {reason}")
         self.has_lost_writes = True
-        self._writer.note("operator", "phase", PhaseNote("accept-rollback"))
+        self.writer.note("operator", "phase", PhaseNote("accept-rollback"))
         await self.deployment.system.accept_rollback()
 
     @contextlib.asynccontextmanager
@@ -291,7 +298,7 @@ class RecordedSession:
 
     async def settle(self) -> None:
         """Wait for recovery, run the calm phase, and extend the load until the gates are met."""
-        if not await self._check_healed() or self.has_lost_writes:
+        if self.has_stalled or not await self._check_healed() or self.has_lost_writes:
             return
         calm_ms = time.time() * 1_000 + self.plan.bounds().recovery_limit_ms
         if self._experiment.calm:
@@ -301,7 +308,7 @@ class RecordedSession:
         # timeout is no error here: the checker reports the count that is too low.
         with contextlib.suppress(TimeoutError):
             await eventually(
-                lambda: self._writer.answered >= needed and self._pool.has_operated,
+                lambda: self.writer.answered >= needed and self._pool.has_operated,
                 LOAD_EXTRA_MAX_S,
             )
             if self._application is not None:
@@ -347,9 +354,7 @@ class RecordedSession:
             self._application.stop_producing()
         self._pool.load.producing = False
         if stayed := bool(self.faults.staying):
-            async with self.faults.step("repair", "fault left in place"):
-                self.faults.staying.clear()
-                await self.staying.aclose()
+            await self.repair()
         if self._stops is not None:
             await self._stops.restart()
         await self._pool.stop_producing()
@@ -369,7 +374,7 @@ class RecordedSession:
 
     async def collect(self) -> None:
         """Save the elected master's journal and tasks, then play any fault that destroys data."""
-        self._writer.close()
+        self.writer.close()
         self._progress.phase = "collect"
         shards = dict.fromkeys(self.topics, self._workload.shards)
         trimmed = await self.deployment.system.write_journal(self._run.journal, shards)
@@ -389,6 +394,12 @@ class RecordedSession:
             self._run.write_final(final)
 
     # For drivers -----------------------------------------------------------------------------
+
+    async def repair(self, *, waits: bool = True) -> None:
+        """Heal the faults that were left in place; see ``FaultRecorder.step`` for ``waits``."""
+        async with self.faults.step("repair", "fault left in place", waits=waits):
+            self.faults.staying.clear()
+            await self.staying.aclose()
 
     async def check_health(self) -> None:
         """Wait until the store is in sync and every API server is serving.

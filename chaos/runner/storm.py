@@ -1,45 +1,84 @@
-"""Plays a storm until it has caused enough failovers and deposed enough schedulers."""
+"""Plays the rounds of a storm until the run has its recoveries, faults and failovers."""
 
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 
-from chaos.checker.gates import DEPOSED
+from chaos.checker.excuses.rounds import REPAIRED
+from chaos.checker.gates import DEPOSED, RECOVERIES
 from chaos.faults.nemesis import Schedule, play
+from chaos.plan.preflight import LEFT_OUT
 from chaos.plan.scenarios.catalogue import STORM
+from chaos.runner.rounds import Rounds
 from chaos.runner.sentinel_rest import until_elections_end
 from chaos.runner.session import RecordedSession
 
 LONGEST = 240
 """The time after which a storm ends even without its counts, in multiples of down-after."""
+_DOWN_AFTER_MIN_MS = 2_000
+"""A shorter down-after does not make the rounds shorter."""
 
 
 async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
     """Play as much of the schedule as the run needs, and save that part for a replay.
 
     Raises:
-        ClusterError: a node did not rejoin the store, or an election did not end.
+        ClusterError: a fault could not be healed, or an election did not end.
     """
-    plan, began_s = session.plan, time.monotonic()
-    # Without Toxiproxy, more time would not depose a scheduler.
-    deposed_count = STORM.gates[DEPOSED] if session.deployment.context.links else 0
-
-    def is_over() -> bool:
-        if session.has_lost_writes:
-            return True
-        took_s = time.monotonic() - began_s
-        if schedule.seed is None or took_s < max(plan.duration_s, STORM.duration_s):
-            return False
-        # The last failover may not have a confirmed write after it yet, so one more is needed.
-        return took_s > LONGEST * plan.down_after_ms / 1_000 or (
-            session.failovers_count > STORM.failovers
-            and session.faults.verified["depose"] >= deposed_count
-        )
-
-    context = session.deployment.context
-    played = await play(schedule, context, session.faults.record, is_over=is_over)
+    if any(step.round for step in schedule.steps):
+        played = await _play_rounds(session, schedule)
+    else:
+        # The replay of a storm that release 0.7.0 has saved.
+        context, record = session.deployment.context, session.faults.record
+        played = await play(schedule, context, record, is_over=lambda: session.has_lost_writes)
     session.played.pop()
     # A schedule without a seed is played to its end.
-    session.begin_schedule(Schedule(played.tracks, played.down_after_ms))
+    session.begin_schedule(replace(played, seed=None))
     # A Sentinel in TILT resumes its election up to 30 s later, which would disturb the calm phase.
     await until_elections_end(session.sentinel)
+    session.enter(REPAIRED)
+
+
+async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule:
+    plan, began_s, rounds = session.plan, time.monotonic(), Rounds(session)
+    longest_s = LONGEST * max(plan.down_after_ms, _DOWN_AFTER_MIN_MS) / 1_000
+    played = owed = schedule.only(lambda _: False)
+    for number in sorted({step.round for step in schedule.steps}):
+        dealt = _round(owed, schedule, number)
+        played = played.then(await rounds.play(dealt))
+        if session.has_lost_writes or session.has_stalled:
+            break
+        if schedule.seed is None:
+            continue
+        missed = dealt.only(lambda step: step.tries > 0 and step not in rounds.verified)
+        owed = missed.only(lambda step: step.tries > 1)
+        for step in missed.only(lambda step: step.tries == 1).steps:
+            line = f"{LEFT_OUT}{step.kind} {step.target} in {plan.name} (it never had its effect)"
+            session.console.print(line, highlight=False, soft_wrap=True, markup=False)
+        took_s = time.monotonic() - began_s
+        is_complete = not owed.steps and _has_counts(session, rounds)
+        if took_s >= plan.duration_s and (is_complete or took_s > longest_s):
+            break
+    return played
+
+
+def _round(owed: Schedule, schedule: Schedule, number: int) -> Schedule:
+    """Return a round's steps, after the dealt faults that had no effect in the previous round."""
+    again = tuple(
+        tuple(replace(step, round=number, tries=step.tries - 1) for step in track)
+        for track in owed.tracks
+    )
+    return replace(owed, tracks=again).then(schedule.only(lambda step: step.round == number))
+
+
+def _has_counts(session: RecordedSession, rounds: Rounds) -> bool:
+    verified = session.faults.verified
+    # Without Toxiproxy, more time would not depose a scheduler.
+    deposed_count = STORM.gates[DEPOSED] if session.deployment.context.links else 0
+    return (
+        rounds.judged_count >= STORM.gates[RECOVERIES]
+        and session.failovers_count >= STORM.failovers
+        and verified.total() >= STORM.gates["faults verified"]
+        and verified["depose"] >= deposed_count
+    )

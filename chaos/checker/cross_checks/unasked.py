@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 
-from chaos.checker.excuses.faults import has_wrong_clock
 from chaos.checker.facts.cases import Case, is_successor
 from chaos.checker.inference.options import lives
 from chaos.checker.inference.rejected import rejected_cause
@@ -50,8 +49,6 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
     """Yield the first transition of each task that no request explains."""
     if not view.clock.known or not view.journal_complete:
         return
-    # A store whose clock was set back accepts requests after their deadlines.
-    clock_set = has_wrong_clock(view.timeline)
     for case in view.cases:
         if not view.journaled(case.topic):
             continue
@@ -66,6 +63,8 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
             first_ns = view.store_span_ns(entry.at_ms)[0]
             last_ns = moment_ns(view, entry.at_ms, SLACK_NS)[1]
             last_ns += slack_ns(view, entry.topic, entry.shard, SLACK_NS)
+            # A store whose clock was set back accepts requests after their deadlines.
+            clock_set = view.wrong_clocks.troubled(first_ns, last_ns)
             if not any(
                 op.begin_ns <= last_ns and (clock_set or _latest_ns(op) >= first_ns)
                 for op in _able(view, case, entry)

@@ -18,6 +18,7 @@ from chaos.checker.end_to_end import calm as calm_rules
 from chaos.checker.end_to_end import drain, safety
 from chaos.checker.end_to_end.findings import Calm, Findings, Kind, Violation
 from chaos.checker.end_to_end.log import Log, Task
+from chaos.checker.facts.spans import Spans
 from chaos.history.application import Event
 
 ID = "E2E"
@@ -32,19 +33,25 @@ ROUNDING_MS = 5.0
 
 
 def check(
-    events: Iterable[Event], early_ms: float = ROUNDING_MS, calm: Calm | None = None
+    events: Iterable[Event],
+    early_ms: float = ROUNDING_MS,
+    calm: Calm | None = None,
+    shifted_ms: Spans | None = None,
 ) -> Findings:
     """Check the log of an application.
 
     Args:
         early_ms: how long before its due time a task may start.
         calm: the run's calm phase, or None if it had none.
+        shifted_ms: when a clock was wrong. If given, ``early_ms`` applies only to the runs of
+            tasks that existed then.
     """
     log = Log(events, calm)
     found = Findings(counts=log.counts, complete=log.inventory is not None)
     for task in log.tasks.values():
         found.counts.update(_counts(task))
-        found.violations += safety.wrong_runs(log, task, early_ms)
+        is_exact = shifted_ms is not None and not _existed_during(task, shifted_ms)
+        found.violations += safety.wrong_runs(log, task, ROUNDING_MS if is_exact else early_ms)
     found.violations += safety.wrong_orders(log)
     found.violations += safety.missed_by_key(log)
     if log.inventory is not None:
@@ -54,6 +61,13 @@ def check(
         found.violations += calm_rules.violations(log, calm)
     found.violations.sort()
     return found
+
+
+def _existed_during(task: Task, spans_ms: Spans) -> bool:
+    if task.request is None or not task.runs:
+        return True
+    times_ms = (task.request.sent_ms, *(run.start.at_ms for run in task.runs))
+    return spans_ms.covered(int(min(times_ms)), int(max(times_ms)) + 1) > 0
 
 
 def _counts(task: Task) -> dict[str, int]:

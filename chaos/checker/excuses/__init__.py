@@ -9,6 +9,8 @@ excuses.py collects these intervals, which have five causes:
     limits.py   the shard was at a delivery limit
     workers.py  no worker asked for a task, except at a server with an outage (servers.py)
 
+In a storm, the deadline of each round (rounds.py) replaces the first two causes and servers.py.
+
 A sixth cause yields a duration, which is added to the lateness limit of each affected task:
 
     waits.py    the processes involved waited for a CPU, or the machine's timers were late

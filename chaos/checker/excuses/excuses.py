@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from chaos.checker.excuses.faults import delaying_faults
 from chaos.checker.excuses.intervals import (
@@ -15,12 +15,14 @@ from chaos.checker.excuses.intervals import (
 )
 from chaos.checker.excuses.pauses import paused_topics
 from chaos.checker.excuses.recovery import recovered_spans
+from chaos.checker.excuses.rounds import Round, round_excuses
 from chaos.checker.excuses.servers import ServerOutages
 from chaos.checker.excuses.takeovers import takeovers
 from chaos.checker.excuses.workers import full_workers, waiting_workers
 from chaos.checker.excuses.writes import failing_writes
 from chaos.checker.facts.spans import Spans
 from chaos.checker.facts.timeline import MS
+from chaos.history.reader import FOREVER_NS
 
 ALL_CAUSES = frozenset(Cause)
 OUTAGES = frozenset({Cause.FAILING_WRITES, Cause.FAULT})
@@ -39,20 +41,25 @@ class Excuses:
     exists.
 
     Attributes:
+        rounds: the rounds of a storm, which alone excuse its outages.
         server_outages: the excuses that apply only to the workers of one server.
     """
 
-    def __init__(self, run: RunFacts) -> None:
+    def __init__(self, run: RunFacts, rounds: Sequence[Round] = ()) -> None:
         self._end_ns = run.history.end_ns
         self._intervals: dict[_Key, list[ExcusedInterval]] = {}
-        recovered = recovered_spans(run)
-        of_writes = failing_writes(run, recovered)
-        self.add(of_writes)
-        self.add(delaying_faults(run, recovered))
+        self.rounds = list(rounds)
+        if self.rounds:
+            recovered, outages = Spans([(0, FOREVER_NS)]), round_excuses(run, self.rounds)
+        else:
+            recovered = recovered_spans(run)
+            outages = failing_writes(run, recovered)
+            self.add(delaying_faults(run, recovered))
+        self.add(outages)
         catch_up_ns = run.bounds.lateness_ms * MS
         late = [(begin_ns, end_ns + catch_up_ns) for begin_ns, end_ns in takeovers(run.history)]
         self.add(with_cause(Cause.FAULT, Stage.PROMOTION, late))
-        self.add(paused_topics(run, of_writes))
+        self.add(paused_topics(run, outages))
         self.server_outages = ServerOutages(run, recovered)
         self._waiting = waiting_workers(run, self.server_outages)
         self.add(full_workers(self._waiting))
@@ -77,6 +84,11 @@ class Excuses:
         """Return a promotion's deadline: ``unexcused_ns``, extended by the excused intervals."""
         intervals = self.select(Stage.PROMOTION, topic, shard, causes)
         return extended_deadline_ns(intervals, unexcused_ns)
+
+    def round_end_ns(self, at_ns: int) -> int:
+        """Return when the round around this time ends. No excuse of that round applies later."""
+        ends_ns = (each.ended_ns for each in self.rounds if each.is_judged)
+        return next((end_ns for end_ns in ends_ns if end_ns > at_ns), FOREVER_NS)
 
     def promotion_excuses(
         self, topic: str, shard: int, causes: Iterable[Cause] = ALL_CAUSES

@@ -19,7 +19,8 @@ from itertools import pairwise
 from chaos.checker.bounds import Bounds
 from chaos.checker.excuses.intervals import Cause, ExcusedInterval, RunFacts, Stage, with_cause
 from chaos.checker.facts.spans import Interval, Spans
-from chaos.checker.facts.timeline import MS, Timeline, Window
+from chaos.checker.facts.timeline import MS, Quiet, Timeline, Window
+from chaos.history.reader import FOREVER_NS
 
 LOST_REPLIES = "lost-replies"
 SERVER_TARGETS = frozenset({"api", "client-api", "api-store"})
@@ -27,6 +28,8 @@ SERVER_TARGETS = frozenset({"api", "client-api", "api-store"})
 _NO_SCHEDULER = frozenset({"api", "client-api", "guard", "sentinel", "sentinels", "worker"})
 """Targets at which a fault cannot stop a scheduler."""
 _TERM_CHANGE_NS = 500 * MS
+_AROUND_A_CLOCK_NS = 3_000 * MS
+"""A shifted clock stamps entries with times outside its fault, and a shard's clock stalls after."""
 _LEADER_LINKS = "leader-store"
 _SLOWING = frozenset({"slow", "sliced", "throttled", "reset", "packet-loss"})
 """Faults of a link through which a leader may still renew its leadership."""
@@ -87,6 +90,7 @@ EFFECTS: Mapping[str, Effect] = {
             "client-kill",
             "empty-disk",
             "truncated-log",
+            "restart-then-isolate",
             "spoilt-log",
             "kill-in-rewrite",
             "power-loss",
@@ -114,9 +118,14 @@ def effect_of(fault: Window) -> Effect:
     return EFFECTS.get(fault.kind, Effect.INTERRUPTION)
 
 
-def has_wrong_clock(timeline: Timeline) -> bool:
-    """Return whether any fault of the run changed a clock."""
-    return any(effect_of(fault) is Effect.WRONG_CLOCK for fault in timeline.windows)
+def wrong_clocks(timeline: Timeline) -> Quiet:
+    """Return the time around each fault that changed a clock."""
+    spells = [
+        (fault.begin_ns - _AROUND_A_CLOCK_NS, FOREVER_NS if fault.stays else fault.end_ns)
+        for fault in timeline.windows
+        if effect_of(fault) is Effect.WRONG_CLOCK
+    ]
+    return Quiet(spells, _AROUND_A_CLOCK_NS)
 
 
 def delaying_faults(run: RunFacts, recovered: Spans) -> list[ExcusedInterval]:

@@ -32,7 +32,8 @@ def paused_topics(run: RunFacts, of_writes: list[ExcusedInterval]) -> Iterator[E
         outages = [
             each
             for each in of_writes
-            if (each.stage, each.topic, each.shard) == (Stage.DELIVERY, topic, shard)
+            if each.stage is Stage.DELIVERY
+            and (each.topic, each.shard) in {(topic, shard), (None, None)}
         ]
         for pause, resumed_ns in run.grouped.paused(topic, run.history.end_ns):
             effective_ns = pause.end_ns

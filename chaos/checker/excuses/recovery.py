@@ -8,7 +8,7 @@ place, a usable master is enough: an elected one with the replicas that the run'
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 
 from chaos.checker.excuses.calm import calm_span
@@ -49,17 +49,20 @@ def recoveries(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
     Yields:
         The name of the group, the interval, and the first request that waited.
     """
-    return _stalls(run, _healthy(run))
+    return stalls_during(run, _healthy(run))
 
 
 def stalls_in_procedures(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
     """Yield the same as ``recoveries``, for a store that is usable during a procedure."""
     usable = _sampled_healthy(run.history, USABLE_IN_PROCEDURE)
     if usable.intervals:
-        yield from _stalls(run, usable)
+        yield from stalls_during(run, usable)
 
 
-def _stalls(run: RunFacts, usable: Spans) -> Iterator[tuple[str, Interval, Op]]:
+def stalls_during(
+    run: RunFacts, usable: Spans, is_ignored: Callable[[Op], bool] = lambda _: False
+) -> Iterator[tuple[str, Interval, Op]]:
+    """Yield the same as ``recoveries``, for the given times and without some requests."""
     end_ns, by_shard = run.history.end_ns, writes_by_shard(run.grouped)
     groups = {f"shard {n} of {topic}": ops for (topic, n), ops in by_shard.items()}
     writes = {op.index for ops in by_shard.values() for op in ops}
@@ -69,7 +72,8 @@ def _stalls(run: RunFacts, usable: Spans) -> Iterator[tuple[str, Interval, Op]]:
             groups.setdefault(f"the server of {op.process.partition('.')[0]}", []).append(op)
     unhealthy = Spans([(0, end_ns)]).without(usable).intervals
     for name, ops in groups.items():
-        hindered = sorted(filter(is_hindered, ops), key=lambda op: op.begin_ns)
+        hindered = [op for op in ops if is_hindered(op) and not is_ignored(op)]
+        hindered.sort(key=lambda op: op.begin_ns)
         # The padding bridges a caller's short pause between two requests.
         waiting = Spans((op.begin_ns, op.closed_ns + LONG_NS) for op in hindered)
         answered = [(op.end_ns, op.end_ns + 1) for op in ops if served(op)]
@@ -81,7 +85,9 @@ def _stalls(run: RunFacts, usable: Spans) -> Iterator[tuple[str, Interval, Op]]:
 
 def _healthy(run: RunFacts) -> Spans:
     """Return when the store was healthy according to ``STORE_HEALTHY`` or the calm phase."""
-    healthy = _sampled_healthy(run.history).intervals
+    # The rounds of a storm have deadlines that do not depend on the state of the store.
+    has_rounds = any(note.op == "round" for note in run.history.notes)
+    healthy = [] if has_rounds else _sampled_healthy(run.history).intervals
     calm_ns, calm_end_ns = calm_span(run.history, run.timeline)
     if calm_ns < calm_end_ns:
         # The harness begins the calm phase recovery_limit_ms after it has seen a usable store, so

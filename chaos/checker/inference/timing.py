@@ -12,17 +12,11 @@ from collections.abc import Iterator
 from itertools import accumulate, pairwise
 from weakref import WeakKeyDictionary
 
-from chaos.checker.excuses.faults import Effect, effect_of
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval
 from chaos.checker.facts.store_clock import NEAR_NS, offset_range_ns
-from chaos.checker.facts.timeline import Quiet
 from chaos.checker.view import MS, RunView
 from chaos.history.journal import Entry
-from chaos.history.reader import FOREVER_NS
-
-_AROUND_A_FAULT_NS = 3_000 * MS
-"""A shifted clock stamps entries with times outside its fault, and a shard's clock stalls after."""
 
 
 def near_ns(view: RunView) -> int:
@@ -33,7 +27,7 @@ def near_ns(view: RunView) -> int:
 def error_ms(view: RunView, begin_ns: int, end_ns: int) -> int:
     """Return the error of the store's clock in an interval of the controller's time."""
     index = _index(view)
-    if index.offsets_ns is None or index.shifted.troubled(begin_ns, end_ns):
+    if index.offsets_ns is None or view.wrong_clocks.troubled(begin_ns, end_ns):
         return view.bounds.clock_error_ms
     # Include 0, since some requests name a due time on the controller's wall clock.
     errors_ms = [0, *(offset_ns // MS + view.run.wall_ms for offset_ns in index.offsets_ns)]
@@ -49,7 +43,7 @@ def moment_ns(view: RunView, at_ms: int, margin_ns: int = 0) -> Interval:
     index = _index(view)
     if index.offsets_ns is not None:
         first_ns, last_ns = at_ms * MS + index.offsets_ns[0], at_ms * MS + index.offsets_ns[1]
-        if last_ns - first_ns < NEAR_NS and not index.shifted.troubled(first_ns, last_ns):
+        if last_ns - first_ns < NEAR_NS and not view.wrong_clocks.troubled(first_ns, last_ns):
             return first_ns, last_ns
     first_ns, last_ns = view.store_span_ns(at_ms)
     margin_ns = margin_ns or near_ns(view)
@@ -129,16 +123,10 @@ def _requested(case: Case) -> Iterator[tuple[int, int]]:
 
 
 class _Index:
-    """The clock faults of a run, the clocks' offset away from them, and each shard's revisions."""
+    """The clocks' offset away from any clock fault, and each shard's revisions."""
 
     def __init__(self, view: RunView) -> None:
-        spells = [
-            (fault.begin_ns - _AROUND_A_FAULT_NS, FOREVER_NS if fault.stays else fault.end_ns)
-            for fault in view.timeline.windows
-            if effect_of(fault) is Effect.WRONG_CLOCK
-        ]
-        self.shifted = Quiet(spells, _AROUND_A_FAULT_NS)
-        self.offsets_ns = offset_range_ns(view.history, self.shifted)
+        self.offsets_ns = offset_range_ns(view.history, view.wrong_clocks)
         cases: dict[tuple[str, int], list[Case]] = {}
         for case in view.cases:
             for shard in {entry.shard for _, entry in (*case.entries, *case.successor_entries)}:

@@ -37,6 +37,7 @@ from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval
 from chaos.checker.inference.lease_ends import lease_ends_ms
 from chaos.checker.rules.chain import PAST
+from chaos.checker.rules.recoveries import missed_deadlines
 from chaos.checker.rules.successors import broken_successions
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
@@ -96,6 +97,7 @@ def check(view: RunView) -> Found:
             "most that was waited": max(sample.waited_ms for sample in slowed),
         }
     beyond = [sample for sample in samples if sample.exceeds(bound_ms)]
+    missed_deadlines(view, found)
     if beyond:
         _too_late(view, found, beyond, bound_ms)
     _slow_recoveries(view, found)
@@ -235,6 +237,9 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
             "unknown whether ddq or the workers were late"
         )
         return
+    for sample in late:
+        due_ns = view.store_ns(sample.due_ms)
+        found.late_spans.append((due_ns, due_ns + round(sample.late_ms * MS)))
     for sample in late[:WORST]:
         assert sample.witness is not None
         was_due, became = _wait(sample.witness[1])
@@ -341,7 +346,12 @@ def timed(
     excused_ns = waited_ms = 0
     if late_ms > view.bounds.lateness_ms:
         ready_ns = due_ns + late_ms * MS
-        waited_ms = view.waits.promotion_ms(due_ns, ready_ns)
+
+        def waited_since_ms(since_ns: int) -> int:
+            until_ns = min(ready_ns, view.excuses.round_end_ns(since_ns))
+            return view.waits.promotion_ms(since_ns, until_ns)
+
+        waited_ms = waited_since_ms(due_ns)
         shard, limit_ns = witness[1].shard, view.bounds.lateness_ms * MS
         deadline_ns = due_ns + limit_ns + waited_ms * MS
         extend = partial(view.excuses.deadline_ns, case.topic, shard, causes=causes)
@@ -349,7 +359,7 @@ def timed(
             deadline_ns = extended_ns
             if deadline_ns < ready_ns:
                 # An excuse ends with the usual limit, in which CPU waits do not count either.
-                deadline_ns += view.waits.promotion_ms(deadline_ns - limit_ns, ready_ns) * MS
+                deadline_ns += waited_since_ms(deadline_ns - limit_ns) * MS
             excused_ns = deadline_ns - due_ns
     return Sample(late_ms, excused_ns / MS, due_ms, case, witness, waited_ms)
 

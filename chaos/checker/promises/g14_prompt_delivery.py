@@ -59,6 +59,7 @@ class Wait(NamedTuple):
     witnesses: tuple[tuple[int, Entry], ...]
     denied: Op | None
     workers: list[str]
+    ready: Interval
 
 
 def check(view: RunView) -> Found:
@@ -87,6 +88,7 @@ def check(view: RunView) -> Found:
         "bound (ms)": bound_ms,
     }
     late = [wait for wait in waits if wait.counted_ms > bound_ms]
+    found.late_spans = [each.ready for each in waits if each.denied or each.counted_ms > bound_ms]
     late.sort(key=lambda wait: -wait.counted_ms)
     for wait in late[:WORST]:
         entry = wait.witnesses[0][1]
@@ -185,7 +187,7 @@ def _waits(view: RunView) -> Iterator[Wait]:
                 )
             asked_ms = (ready_ns - no_worker.covered(begin_ns, end_ns)) / MS
             denied = _denied(view, empty[topic], hindered, (begin_ns, end_ns))
-            yield Wait(asked_ms, counted_ms, case, witnesses, denied, workers)
+            yield Wait(asked_ms, counted_ms, case, witnesses, denied, workers, (begin_ns, end_ns))
 
 
 def _cpu_waits_ms(view: RunView, counted: Spans, ready: Interval, workers: list[str]) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from chaos.checker.gates import DEPOSED
+from chaos.checker.gates import DEPOSED, RECOVERIES
 from chaos.checker.race_counts import STORM_GATES
 from chaos.clusters import NotAvailableError
 from chaos.plan.scenarios.connections import CONNECTIONS
@@ -477,11 +477,11 @@ EXPLORATORY = GeneratedScenario(
 
 STORM = StormScenario(
     "storm",
-    "ddq keeps its promises when faults follow each other without time to recover",
+    "ddq keeps its promises under overlapping faults, and recovers in time while one fault stays",
     workload="storm",
     duration_s=90.0,
     failovers=12,
-    gates={"faults verified": 30, DEPOSED: 5, **STORM_GATES},
+    gates={"faults verified": 50, DEPOSED: 5, RECOVERIES: 6, **STORM_GATES},
 )
 
 FAILOVER = ScriptedScenario(

@@ -1,69 +1,77 @@
-"""The storm: one deployment gets a fault every few seconds, whether or not it has recovered.
+"""The storm: rounds of overlapping faults, each of which ends with one fault that stays.
 
 Three tracks run in parallel: the faults of the store, of the schedulers, and of the servers and
-workers. A track has one fault at a time. With terms, a fourth track adds partitions and forced
-promotions, so two hosts can fail at once, but only one node at a time loses data. Faults come
-from the catalogue, and times are multiples of Sentinel's down-after.
+workers. A track has one fault at a time, and opens each round with a card of its deck (decks.py).
+With terms, a fourth track adds partitions and forced promotions, so two hosts can fail at once, but
+only one node at a time loses data. The last track has the lasting faults. Times are multiples of
+Sentinel's down-after.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import chain, islice
 
 from chaos.clusters import Ability
 from chaos.faults import KINDS, FaultRow, Kind, Mode, kind
 from chaos.faults.events import Event
-from chaos.faults.model import LEADER_LINK, LINK_TARGETS, PROCESS_TARGETS
+from chaos.faults.model import LEADER_LINK, LINK_TARGETS, PROCESS_TARGETS, Strength
 from chaos.faults.nemesis import Schedule, Step
 from chaos.faults.partitions import SPLIT
 from chaos.plan.features import BEYOND, FEATURES, FIVE_HOSTS, STORM_FEATURES
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
+from chaos.plan.scenarios import decks
+from chaos.plan.scenarios.decks import Card, Choice
 from chaos.plan.scenarios.scenario import Possible, Scenario
 
-Choice = tuple[str, str]
-"""The kind and the target of a fault."""
-
-STEPS_COUNT = 200
-"""The least number of steps in a track. A run plays only as many as it needs."""
+DECK_ROUNDS_COUNT = 6
+"""In this many rounds, every card of every deck is dealt."""
+ROUNDS_COUNT = 30
+"""The least number of rounds in a schedule. A run plays only as many as it needs."""
+STEPS_COUNT = 5
+"""The drawn steps of a track in one round. The round plays those that fit into its time."""
+TRIES_COUNT = 3
+ROUND_MIN_MS = 11_000
 HOLD_MAX = 3.0
 PARTITION_HOLD = (1.6, 2.4)
 """Most partitions are symmetric, and end soon after both sides have begun to act on them."""
+REPLIES_HOLD = (1.0, 2.0)
 EVENT_WAIT = 3.0
 """A fault is injected after this time even if its event has not happened."""
+RETURN_WAIT = 0.5
 LIMIT_MS = 3_000
 """How long an injection or a verification may take, beyond a leader lease and two down-afters."""
 FREQUENT_SHARE = 0.75
 """The share of steps that are drawn from the weighted tables below instead of the catalogue."""
 FOLLOWED_SHARE = 0.8
-_OF_THE_MASTER = {
-    ("kill", "master"): 8,
-    ("kill", "master-host"): 1,
-    ("failover", "master"): 2,
-    ("pause", "master"): 1,
-    ("partition-host", "master-host"): 2,
-}
-_OF_OTHER_NODES = {("partition-host", "replica-host"): 6, ("pause", "replica"): 1}
-_OF_SCHEDULERS = {("depose", LEADER_LINK): 4, ("lost-replies", "scheduler"): 1}
-_OF_SERVERS = {("lost-replies", "api"): 3, ("stalled", "api-store"): 1, ("pause", "api"): 1}
-_SECOND_FAULTS = {
-    ("partition-any", "all-hosts"): 2,
-    ("failover-lagging", "replica"): 1,
-    ("promote", "replica"): 1,
-    ("stop-guard", "guard"): 1,
+_LASTING_STRENGTHS: Mapping[str, Strength] = {
+    "silent-host": {"replaced": False},
+    "slow-disk": {"sleep_ms": 400},
+    # The keeper would restart a killed guard.
+    "stop-guard": {"signal": "SIGSTOP"},
 }
 _SCHEDULER_TARGETS = frozenset({"scheduler", "scheduler-leader", "scheduler-store", LEADER_LINK})
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
 _NEED_A_WHOLE_STORE = frozenset({FaultRow.OPERATOR, FaultRow.ELECTION})
 """These faults wait for a healthy store and restart Sentinels. A storm hits elections by events."""
-_COSTLY = (Ability.CLOCK, Ability.FULL_DISK, Ability.POWER, Ability.FAILPOINT)
-"""These abilities slow a whole run down or blunt its checks, so only some seeds use each."""
+_COSTLY = (Ability.POWER, Ability.FAILPOINT)
+"""These abilities slow a whole run down, so only some seeds use each."""
 _COSTLY_SHARE = 1 / 3
 _RESTARTING = frozenset({Ability.KILL, Ability.FULL_DISK})
 _FAILOVER_EVENTS = (Event.ELECTION, Event.SELECTION, Event.SWITCH)
+
+
+def faults_ms(down_after_ms: int, leader_lease_ms: int) -> int:
+    """Return how long the overlapping faults of a round last: two failovers, or a deposition."""
+    return max(ROUND_MIN_MS, leader_lease_ms + round(4.5 * down_after_ms))
+
+
+def takes_a_node(target: str) -> bool:
+    """Return whether a lasting fault at this target leaves the store with one data node less."""
+    return target.startswith(("master", "replica"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,36 +110,41 @@ class StormScenario(Scenario):
         rng = random.Random(f"storm/{seed}")
         covering = Mode.ALL if self.beyond or mode is Mode.ALL else Mode.QUORUM
         unused = {ability for ability in _COSTLY if rng.random() > _COSTLY_SHARE}
+        uncovered = {*decks.SECOND_FAULTS, *decks.RESTART_THEN_ISOLATE} if self.beyond else set()
         choices = [
             (each.name, target)
             for each in KINDS
             if each.row not in _NEED_A_WHOLE_STORE and not each.needs & unused
             for target, modes in each.targets.items()
-            if covering in modes or (self.beyond and (each.name, target) in _SECOND_FAULTS)
+            if covering in modes or (each.name, target) in uncovered
             if possible(each, target)
         ]
         limit_ms = LIMIT_MS + self.leader_lease_ms + 2 * down_after_ms
         has_links = any(target in LINK_TARGETS for _, target in choices)
 
-        def dice(name: str) -> _Dice:
-            return _Dice(random.Random(f"storm/{seed}/{name}"), down_after_ms, limit_ms, has_links)
-
+        count = max(ROUNDS_COUNT, round(self.duration_s * 1_000 / ROUND_MIN_MS))
+        dice = _Dice(rng, choices, count, down_after_ms, limit_ms, has_links)
         store = [each for each in choices if each[1] not in _OF_DDQ]
         schedulers = [each for each in choices if each[1] in _SCHEDULER_TARGETS]
         servers = [each for each in choices if each[1] in _OF_DDQ - _SCHEDULER_TARGETS]
+        cards = decks.STORE_CARDS + (() if self.beyond else decks.SECOND_CARDS)
+        # With terms, the fourth track has the faults that follow a fault of the master.
+        followed_share = FOLLOWED_SHARE / (4 if self.beyond else 1)
         tracks = [
-            dice("store").store_track(store, mode),
-            dice("schedulers").track(schedulers, _OF_SCHEDULERS, pause=2.0),
-            dice("servers").track(servers, _OF_SERVERS, pause=3.0),
+            dice.deal(cards, dice.store_steps(store, mode, followed_share)),
+            dice.deal(decks.SCHEDULER_CARDS, dice.steps(schedulers, decks.OF_SCHEDULERS, 0.1)),
+            dice.deal(decks.SERVER_CARDS, dice.steps(servers, decks.OF_SERVERS, 0.1)),
         ]
         if self.beyond:
             # Two hosts fail at once, but only the first track can cost a node its data.
-            second = [
-                each for each in store if each in _SECOND_FAULTS or each[0] == "partition-host"
-            ]
-            tracks.append(dice("beyond").track(second, _SECOND_FAULTS, pause=12.0))
-        count = max(STEPS_COUNT, round(self.duration_s * 1_000 / down_after_ms))
-        return Schedule(tuple(tuple(islice(each, count)) for each in tracks), down_after_ms, seed)
+            second = [e for e in store if e in decks.SECOND_FAULTS or e[0] == "partition-host"]
+            # That fault arranges the hosts by itself, and another partition would spoil it.
+            aimed = {s.round for s in tracks[0] if s.kind == "restart-then-isolate"}
+            steps = dice.steps(second, decks.SECOND_FAULTS, 1.0)
+            tracks.append(dice.deal(decks.SECOND_CARDS, steps, skipped=aimed, wait=1.0))
+        # ALL needs every node. Without terms, QUORUM may wait long for a lost host's Sentinel.
+        tracks.append(dice.lasting(of_nodes=self.beyond and mode is not Mode.ALL))
+        return Schedule(tuple(map(tuple, tracks)), down_after_ms, seed)
 
     def needs(self, plan: RunPlan) -> Needs:
         """Return the requirements of the plan's faults, and the number of hosts."""
@@ -154,32 +167,93 @@ class StormScenario(Scenario):
 
 @dataclass(frozen=True, slots=True)
 class _Dice:
-    """Draws the steps of one track."""
+    """Draws the tracks from ``choices``, the faults that the run can have."""
 
     rng: random.Random
+    choices: Sequence[Choice]
+    rounds_count: int
     down_after_ms: int
     limit_ms: int
     has_links: bool
 
-    def store_track(self, choices: Sequence[Choice], mode: Mode) -> Iterator[Step]:
-        """Yield faults of the master, most of them followed at once by a fault of another node."""
+    def deal(
+        self,
+        cards: Sequence[Card],
+        drawn: Iterator[Step],
+        *,
+        skipped: Collection[int] = (),
+        wait: float = 0.0,
+    ) -> list[Step]:
+        """Return a track whose rounds open with the cards, and continue with drawn steps.
+
+        Args:
+            skipped: the rounds in which the track has no step.
+            wait: the longest wait before a card.
+        """
+        track = []
+        for first in range(1, self.rounds_count + 1, DECK_ROUNDS_COUNT):
+            numbers = [n for n in range(first, first + DECK_ROUNDS_COUNT) if n not in skipped]
+            # A class of faults must have its effect once in a run.
+            tries = TRIES_COUNT if first == 1 and len(set(cards)) > 1 else 0
+            hand = [
+                replace(step, tries=tries, wait_ms=self._ms(self.rng.uniform(0, wait)))
+                for step in self._shuffled(cards)
+            ]
+            for position, number in enumerate(numbers):
+                steps = chain(hand[position :: len(numbers)], islice(drawn, STEPS_COUNT))
+                track += [replace(step, round=number) for step in steps]
+        return track
+
+    def lasting(self, *, of_nodes: bool) -> list[Step]:
+        """Return the lasting fault of each round. Each further deck opens with a lost host."""
+        cards = [card for card in decks.LASTING if of_nodes or not takes_a_node(card[0][1])]
+        steps = [replace(step, tries=TRIES_COUNT) for step in self._shuffled(cards)]
+        while 0 < len(steps) < self.rounds_count:
+            steps += sorted(self._shuffled(cards), key=lambda step: step.target != "master-host")
+        return [
+            replace(
+                step,
+                strength={**step.strength, **_LASTING_STRENGTHS.get(step.kind, {})},
+                hold_ms=0,
+                stays=True,
+                rejoin=False,
+                # The term's leader, which the Sentinels may not name yet.
+                pick=None if step.target.startswith("master") else step.pick,
+                round=number,
+            )
+            for number, step in enumerate(steps[: self.rounds_count], 1)
+        ]
+
+    def _shuffled(self, cards: Sequence[Card]) -> list[Step]:
+        """Return a step for each card that the run can have, in a random order."""
+        playable = ([each for each in card if each in self.choices] for card in cards)
+        hand = [self.rng.choice(card) for card in playable if card]
+        return [self._step(kind(name), target) for name, target in self.rng.sample(hand, len(hand))]
+
+    def store_steps(
+        self, choices: Sequence[Choice], mode: Mode, followed_share: float
+    ) -> Iterator[Step]:
+        """Yield faults of the master, some of them followed at once by a fault of another node."""
         rng = self.rng
         # ALL confirms nothing while any node is away, so its writes need more room between faults.
         spread = 2 if mode is Mode.ALL else 1
+        choices = [each for each in choices if each not in decks.RESTART_THEN_ISOLATE]
         of_master = [each for each in choices if each[1].startswith("master")]
-        firsts = self._steps(of_master, _OF_THE_MASTER)
-        seconds = self._steps([each for each in choices if each not in of_master], _OF_OTHER_NODES)
+        firsts = self._steps(of_master, decks.OF_THE_MASTER)
+        seconds = self._steps(
+            [each for each in choices if each not in of_master], decks.OF_OTHER_NODES
+        )
         for first in firsts:
             # A failover can lose only what was confirmed, so most of them follow a write.
             on = rng.choice((*[Event.WRITE] * 3, Event.RETURN))
             until = rng.choice(("", *_FAILOVER_EVENTS))
-            wait = EVENT_WAIT * (spread if on is Event.WRITE else 1)
+            wait = EVENT_WAIT * spread if on is Event.WRITE else RETURN_WAIT
             yield replace(first, on=on, wait_ms=self._ms(wait), until=until)
-            if rng.random() < FOLLOWED_SHARE / spread:
+            if rng.random() < followed_share / spread:
                 yield next(seconds)
 
-    def track(
-        self, choices: Sequence[Choice], frequent: Mapping[Choice, int], *, pause: float
+    def steps(
+        self, choices: Sequence[Choice], frequent: Mapping[Choice, int], pause: float
     ) -> Iterator[Step]:
         """Yield faults that begin after about ``pause``, or earlier at an event of the store."""
         for step in self._steps(choices, frequent):
@@ -207,9 +281,13 @@ class _Dice:
         if "direction" in strength and rng.random() < FREQUENT_SHARE:
             strength["direction"] = "both"
             shortest, longest = PARTITION_HOLD
+        if Ability.REPLIES in chosen.needs:
+            shortest, longest = REPLIES_HOLD
         restarts = bool(chosen.needs & _RESTARTING)
         # A restart takes time of its own.
-        longest = min(longest, 0.25 if restarts else HOLD_MAX)
+        longest = min(
+            longest, 0.25 if restarts and Ability.PARTITION not in chosen.needs else HOLD_MAX
+        )
         return Step(
             chosen.name,
             target,

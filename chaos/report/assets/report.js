@@ -109,7 +109,9 @@
         el("small", { text: [round.target, `clock started at ${tenths(round.healed)}`].filter(Boolean).join(" · ") }),
         ...(round.postponed || []).map((one) => el("small", { class: "why", text: `limit postponed by ${tenths(one.seconds)}: ${one.reason}` }))),
       el("td", {}, pill(OUTCOMES[round.outcome].pill, round.outcome)),
-      took(round, round.writes_s), took(round, round.delivery_s), el("td", { class: "n", text: tenths(round.limit_s) }))),
+      took(round, round.writes_s),
+      round.has_journal === false ? el("td", { class: "n", text: "unknown" }) : took(round, round.delivery_s),
+      el("td", { class: "n", text: tenths(round.limit_s) }))),
   ));
 
   // Promises --------------------------------------------------------------------------------

@@ -153,10 +153,13 @@ class FaultRecorder:
         self._writer.note("nemesis", "fault", note)
 
     @asynccontextmanager
-    async def step(self, kind: str, target: str) -> AsyncIterator[None]:
+    async def step(self, kind: str, target: str, *, waits: bool = True) -> AsyncIterator[None]:
         """Record a maintenance step, such as a restart, in the history as if it were a fault.
 
         The recorded period lasts until a write is confirmed again after the step.
+
+        Args:
+            waits: whether to wait for that write. Give False only inside ``windows``.
         """
         name = f"{target} {next(self._steps)}"
         self._progress.faults[name] = f"{kind} {target}"
@@ -165,6 +168,13 @@ class FaultRecorder:
         self._procedures[name] = kind
         yield
         self.active.discard(name)
+        if waits:
+            await self._end_step(kind, name)
+        else:
+            assert self._group is not None
+            self._group.create_task(self._end_step(kind, name), name=f"chaos probe {name}")
+
+    async def _end_step(self, kind: str, name: str) -> None:
         await self.probe()
         self._progress.faults.pop(name)
         self._writer.note("operator", "fault", FaultNote(kind, name, "heal"))

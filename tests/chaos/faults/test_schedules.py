@@ -7,7 +7,8 @@ from unittest import mock
 
 import pytest
 
-from chaos.clusters import ClusterError
+from chaos.clusters import ClusterError, NodeKind
+from chaos.drills.virtual_time import VirtualLoop
 from chaos.faults import KINDS, Mode
 from chaos.faults.nemesis import Schedule, Step, draw, play
 
@@ -77,3 +78,24 @@ async def test_a_fault_that_fails_does_not_leave_the_run_marked_as_cancelled() -
     task = asyncio.current_task()
     assert task is not None
     assert not task.cancelling()
+
+
+def test_a_round_ends_on_time_even_if_the_store_never_recovers() -> None:
+    fault = mock.AsyncMock()
+    each = mock.Mock(unavailable=lambda *_: None, make=lambda *_: fault)
+    step = Step("kill", "master", hold_ms=60_000, settle=False, rejoin=True)
+
+    async def timed() -> tuple[int, float]:
+        now_s = asyncio.get_running_loop().time
+        began_s, schedule = now_s(), Schedule(((step, step),), 1_000)
+        played = await play(schedule, mock.Mock(), mock.Mock(), length_ms=10_000)
+        return len(played.steps), round(now_s() - began_s)
+
+    with (
+        mock.patch("chaos.faults.nemesis.kind", return_value=each),
+        mock.patch("chaos.faults.nemesis.nodes", return_value=[mock.Mock(kind=NodeKind.DATA)]),
+        mock.patch("chaos.faults.nemesis.replicates", return_value=False),
+        asyncio.Runner(loop_factory=VirtualLoop) as runner,
+    ):
+        assert runner.run(timed()) == (1, 10)
+    fault.heal.assert_awaited_once()

@@ -1,8 +1,6 @@
-"""What a storm draws, and when it ends."""
+"""What a storm draws."""
 
-from collections import Counter
 from dataclasses import replace
-from unittest import mock
 
 import pytest
 
@@ -10,11 +8,9 @@ from chaos.clusters import Ability
 from chaos.faults import KINDS, FaultRow, Mode, kind
 from chaos.faults.events import Event
 from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS
-from chaos.faults.nemesis import Schedule, Step
 from chaos.plan.generator import complete, playable
 from chaos.plan.plan import RunPlan, read_plan, save_plan
 from chaos.plan.scenarios.catalogue import STORM
-from chaos.runner.storm import play_storm
 
 
 def planned(variant="plain", mode=Mode.QUORUM):
@@ -24,7 +20,7 @@ def planned(variant="plain", mode=Mode.QUORUM):
 def store_tracks(plan):
     (schedule,) = plan.schedules
     of_ddq = PROCESS_TARGETS | LINK_TARGETS
-    return [track for track in schedule.tracks if {step.target for step in track} - of_ddq]
+    return [track for track in schedule.tracks[:-1] if {step.target for step in track} - of_ddq]
 
 
 @pytest.mark.parametrize("mode", [Mode.QUORUM, Mode.ALL])
@@ -37,7 +33,7 @@ def test_storms_draw_exactly_the_faults_that_their_mode_covers(mode):
         if mode in modes and each.row not in {FaultRow.OPERATOR, FaultRow.ELECTION}
     }
     assert {step.on for step in steps} == {"", *Event}
-    assert not any(step.settle or step.stays for step in steps)
+    assert not any(step.settle for step in steps)
 
 
 def test_without_terms_one_host_fails_at_a_time():
@@ -69,30 +65,30 @@ def test_a_saved_storm_keeps_its_hosts_and_its_faults(tmp_path):
     assert (STORM.needs(plan).hosts_count, STORM.needs(planned()).hosts_count) == (5, 3)
 
 
-@pytest.mark.parametrize(
-    ("failovers", "deposed", "seed", "duration_s", "played_s"),
-    [
-        pytest.param(99, 99, 1, 0, 90, id="its least duration"),
-        pytest.param(99, 99, 1, 200, 200, id="the duration asked for"),
-        pytest.param(11, 99, 1, 0, 481, id="too few failovers"),
-        pytest.param(99, 4, 1, 0, 481, id="too few deposed schedulers"),
-        pytest.param(99, 99, None, 0, 600, id="a replay"),
-    ],
-)
-async def test_a_storm_saves_the_part_that_it_needed(
-    failovers, deposed, seed, duration_s, played_s
-):
-    session = mock.Mock(
-        plan=replace(planned(), duration_s=duration_s),
-        has_lost_writes=False,
-        failovers_count=failovers,
-        sentinel=mock.AsyncMock(),
-    )
-    session.faults.verified = Counter(depose=deposed)
-    with (
-        mock.patch("chaos.faults.nemesis._play_step") as play_step,
-        mock.patch("chaos.runner.storm.time", monotonic=lambda: play_step.call_count),
-    ):
-        await play_storm(session, Schedule(((Step("kill", "master"),) * 600,), 2_000, seed))
-    (saved,) = session.begin_schedule.call_args.args
-    assert (len(saved.steps), saved.seed) == (played_s, None)
+@pytest.mark.parametrize("seed", range(10))
+def test_the_first_six_rounds_have_every_class_of_faults(seed):
+    (schedule,) = complete(replace(planned(), seed=seed)).schedules
+    steps = [step for step in schedule.steps if step.round <= 6 and step.tries]
+    assert {kind(s.kind).row for s in steps} == set(FaultRow) - {
+        FaultRow.OPERATOR,
+        FaultRow.ELECTION,
+    }
+    killed = {s.target.removesuffix("-host") for s in steps if s.kind == "kill"}
+    assert killed == {"master", "replica", "api", "worker", "scheduler-leader"}
+    assert {"restart-then-isolate", "full-disk", "slow-disk", "stop-guard"} < {
+        s.kind for s in steps
+    }
+    lasting = [step for step in steps if step.stays]
+    assert [step.round for step in lasting] == [1, 2, 3, 4, 5, 6]
+    assert "master-host" in {step.target for step in lasting}
+
+
+@pytest.mark.parametrize(("variant", "mode"), [("plain", Mode.ALL), ("no-terms", Mode.QUORUM)])
+def test_no_node_stays_away_if_writes_may_wait_for_it(variant, mode):
+    (schedule,) = planned(variant, mode).schedules
+    lasting = {step.target for step in schedule.steps if step.stays}
+    assert lasting == {"guard", "api", "scheduler-leader"}
+
+
+def test_a_storm_can_have_large_payloads_despite_its_full_disk():
+    assert "large-payloads" in planned("large-payloads").variant

@@ -1,0 +1,127 @@
+"""Judges and measures the recovery in each round of a storm.
+
+By the round's deadline, every shard and every running server must confirm writes again. G6 and G14
+judge the overdue tasks, since the round's excuse ends at the same deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from chaos.checker.excuses.recovery import stalls_during
+from chaos.checker.excuses.rounds import Round
+from chaos.checker.excuses.writes import LONG_NS, SLOW_NS
+from chaos.checker.facts.spans import Interval, Spans
+from chaos.checker.verdict import Anomaly, Found
+from chaos.checker.view import MS, RunView, seconds
+from chaos.history.callers import describe_caller, only_server
+from chaos.history.reader import Op
+
+
+class _Stall(NamedTuple):
+    name: str
+    begin_ns: int
+    end_ns: int
+    op: Op
+
+
+def missed_deadlines(view: RunView, found: Found) -> None:
+    """Report the longest stall of writes in the calm seconds of each round."""
+    for number, (each, stalls) in enumerate(_stalls_by_round(view), 1):
+        if late := [stall for stall in stalls if _is_late(view, each, stall)]:
+            name, begin_ns, end_ns, op = max(late, key=lambda stall: stall.end_ns - stall.begin_ns)
+            summary = (
+                f"in round {number} ({each.note.lasting or 'no lasting fault'}), {name} confirmed "
+                f"no write from {seconds(begin_ns)} to {seconds(end_ns)}; the deadline was at "
+                f"{seconds(each.deadline_ns)}; waiting: {describe_caller(op.process)}"
+            )
+            found.anomalies.append(
+                Anomaly("G6", summary, op.request.topic, events=(op.index,), is_late=True)
+            )
+            found.late_spans.append((begin_ns, end_ns))
+
+
+def round_results(view: RunView, late: Spans) -> list[dict[str, Any]]:
+    """Return a row per round, for results.json and the reports.
+
+    Args:
+        late: the stalls and the waits of tasks that broke a promise.
+    """
+    rows, overdue = [], list(_overdue(view)) if view.excuses.rounds else []
+    for number, (each, stalls) in enumerate(_stalls_by_round(view), 1):
+        note = each.note
+        outcome = "late" if late.covered(each.deadline_ns, each.ended_ns) else "recovered"
+        rows.append(
+            {
+                "round": number,
+                "lasting_fault": note.lasting or "none",
+                "target": ", ".join(note.targets),
+                "began_ns": note.began_ns,
+                "healed_ns": note.healed_ns,
+                "ended_ns": each.ended_ns,
+                "writes_s": _until_over_s(each, [(one.begin_ns, one.end_ns) for one in stalls]),
+                "delivery_s": _until_over_s(each, overdue),
+                "has_journal": view.journal is not None,
+                "limit_s": (each.deadline_ns - note.healed_ns) // MS / 1_000,
+                "postponed": [
+                    {"reason": reason, "seconds": added_ms / 1_000}
+                    for reason, added_ms in note.postponed_ms.items()
+                ],
+                "outcome": outcome if each.is_judged else "not judged",
+            }
+        )
+    return rows
+
+
+def _stalls_by_round(view: RunView) -> Iterator[tuple[Round, list[_Stall]]]:
+    rounds = view.excuses.rounds
+    # The lead-in gives a stall that ends soon after the healing its true length.
+    healed = Spans((each.note.healed_ns - LONG_NS, each.ended_ns) for each in rounds)
+    stalls = list(stalls_during(view.facts, healed, _is_to_a_dead_server(rounds))) if rounds else []
+    for each in rounds:
+        own = [
+            _Stall(name, max(begin_ns, each.note.healed_ns), min(end_ns, each.ended_ns), op)
+            for name, (begin_ns, end_ns), op in stalls
+            if end_ns - begin_ns > LONG_NS
+        ]
+        yield each, [stall for stall in own if stall.begin_ns < stall.end_ns]
+
+
+def _is_to_a_dead_server(rounds: list[Round]) -> Callable[[Op], bool]:
+    def applies(op: Op) -> bool:
+        server = only_server(op.process)
+        return bool(server) and any(
+            server in each.note.targets and each.note.began_ns <= op.begin_ns <= each.ended_ns
+            for each in rounds
+        )
+
+    return applies
+
+
+def _is_late(view: RunView, each: Round, stall: _Stall) -> bool:
+    since_ns = max(stall.begin_ns, each.deadline_ns)
+    if since_ns >= stall.end_ns or not each.is_judged:
+        return False
+    waited_ns = view.waits.delivery_ms(since_ns, stall.end_ns) * MS
+    # A stall is measured by a caller, which pauses for up to LONG_NS between two requests.
+    return stall.end_ns - waited_ns > max(each.deadline_ns + SLOW_NS, stall.begin_ns + LONG_NS)
+
+
+def _overdue(view: RunView) -> Iterator[Interval]:
+    """Yield each long wait from a due time to a lease, in the topics that are never paused."""
+    for case in view.cases if view.clock.known else ():
+        entries = [entry for _, entry in case.entries if case.topic not in view.grouped.pauses]
+        for before, promote, lease in zip(entries, entries[1:], entries[2:], strict=False):
+            due_ms = max(before.at_ms, promote.due_ms)
+            is_long = (lease.at_ms - due_ms) * MS > LONG_NS
+            if is_long and (promote.op, lease.op) == ("promote", "lease"):
+                yield view.store_ns(due_ms), view.store_ns(lease.at_ms)
+
+
+def _until_over_s(each: Round, waits: list[Interval]) -> float | None:
+    """Return the time from the healing to the end of the last wait; None if it is not over."""
+    healed_ns = each.note.healed_ns
+    ends_ns = (end_ns for begin_ns, end_ns in waits if begin_ns < each.ended_ns - 2 * LONG_NS)
+    last_ns = max([healed_ns, *ends_ns])
+    return (last_ns - healed_ns) // MS / 1_000 if last_ns < each.ended_ns else None

@@ -1,0 +1,133 @@
+"""Times the recovery at the end of a storm's round.
+
+The clock starts when the harness has healed the round's faults. It is postponed only by the
+Sentinels' own delays, and by waits that docs/GUARANTEES.md lists. No state that the guards produce,
+such as a term or replicas in sync, gives ddq more time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Awaitable, Callable
+
+from chaos.checker.bounds import Bounds
+from chaos.checker.facts.timeline import MS
+from chaos.clusters import ClusterError, StoreNode
+from chaos.clusters.process.sentinel import MASTER_NAME, SentinelCluster
+from chaos.clusters.resp import ReplyError, as_pairs
+
+CALM_MS = 3_000
+"""How long a round continues after its deadline, with no fault as an excuse."""
+TERM_CHANGE_MS = 1_000
+"""After a postponement, ddq has this time for a term, and ``Bounds.recovery_ms`` to catch up."""
+ELECTION_MS = 5_000
+"""With terms, a silent node postpones the clock only until this time beyond down-after."""
+POSTPONED_MAX_MS = 30_000
+"""A round that is postponed for longer, beyond down-after, is not judged."""
+_POLL_S = 0.25
+_ANSWER_TIMEOUT_S = 0.5
+
+MASTER_DOWN = "the Sentinels had not replaced a master that was down"
+FAILOVER = "a Sentinel ran a failover"
+STARTING = "a restarted node was starting"
+RETURNED = "a node returned"
+SLOW_MASTER = "the Sentinels promoted the node with the slow disk"
+TIMING_RULE = "the timing rule waited for all replicas"
+
+
+class RecoveryClock:
+    """The deadline of one recovery.
+
+    Args:
+        started_ns: when the faults were healed; by default now.
+        lost: the nodes that the lasting fault has taken away.
+        slow: the nodes whose disk the lasting fault has made slow.
+
+    Attributes:
+        postponed_ms: by how much each reason has moved the deadline.
+    """
+
+    def __init__(
+        self,
+        cluster: SentinelCluster,
+        bounds: Bounds,
+        now_ns: Callable[[], int],
+        *,
+        started_ns: int | None = None,
+        lost: frozenset[StoreNode] = frozenset(),
+        slow: frozenset[StoreNode] = frozenset(),
+    ) -> None:
+        self._cluster, self._now_ns = cluster, now_ns
+        self._grace_ns = (TERM_CHANGE_MS + bounds.recovery_ms) * MS
+        self._sentinels = [node for node in cluster.sentinels if node not in lost]
+        self._starting = [node for node in cluster.data if node not in lost | slow]
+        self._slow_ips = {node.ip for node in slow}
+        self._named: dict[StoreNode, str] = {}
+        self.started_ns = now_ns() if started_ns is None else started_ns
+        self.deadline_ns = self.started_ns + bounds.recovery_limit_ms * MS
+        self.postponed_ms: Counter[str] = Counter()
+
+    async def run(self, is_done: Callable[[], Awaitable[bool]] | None = None) -> bool:
+        """Wait until the calm seconds end, or return True if ``is_done`` before they begin."""
+        while self._now_ns() < self.deadline_ns + CALM_MS * MS:
+            if is_done and self._now_ns() < self.deadline_ns and await is_done():
+                return True
+            await asyncio.sleep(_POLL_S)
+            if reason := await self._reason():
+                if (added_ms := (self._now_ns() + self._grace_ns - self.deadline_ns) // MS) > 0:
+                    self.postponed_ms[reason] += added_ms
+                    self.deadline_ns += added_ms * MS
+                is_hopeless = reason == SLOW_MASTER and reason in self.postponed_ms
+                if is_hopeless or self._has_passed(POSTPONED_MAX_MS):
+                    break
+        return False
+
+    def _has_passed(self, beyond_down_after_ms: int) -> bool:
+        limit_ms = self._cluster.down_after_ms + beyond_down_after_ms
+        return self._now_ns() > self.started_ns + limit_ms * MS
+
+    async def _reason(self) -> str:
+        """Return why the deadline is postponed at this moment, or an empty string."""
+        cluster = self._cluster
+        reasons = set(
+            await asyncio.gather(
+                *map(self._of_sentinel, self._sentinels), *map(self._of_node, self._starting)
+            )
+        )
+        if not cluster.has_terms:
+            # Without terms, the Sentinels alone bring the replicas back to their master.
+            try:
+                await cluster.wait_until_in_sync(_ANSWER_TIMEOUT_S)
+            except ClusterError:
+                reasons.add(TIMING_RULE)
+        elif self._has_passed(ELECTION_MS):
+            # By now the guards must choose a leader without the Sentinels.
+            reasons -= {MASTER_DOWN, STARTING}
+        ranked = (SLOW_MASTER, FAILOVER, MASTER_DOWN, STARTING, RETURNED, TIMING_RULE)
+        return next((reason for reason in ranked if reason in reasons), "")
+
+    async def _of_sentinel(self, sentinel: StoreNode) -> str:
+        words = ("SENTINEL", "MASTER", MASTER_NAME)
+        try:
+            reply = await self._cluster.command(sentinel, *words, timeout_s=_ANSWER_TIMEOUT_S)
+        except (OSError, ReplyError):
+            return ""
+        master = as_pairs(reply)
+        before, self._named[sentinel] = self._named.get(sentinel, master["ip"]), master["ip"]
+        if sum(ip in self._slow_ips for ip in self._named.values()) >= self._cluster.quorum:
+            return SLOW_MASTER
+        if master.get("failover-state") == "reconf_slaves":
+            # The new master is chosen. Re-pointing the other replicas is no reason to wait.
+            return ""
+        if "failover_in_progress" in master["flags"] or before != master["ip"]:
+            return FAILOVER
+        return MASTER_DOWN if "s_down" in master["flags"] else ""
+
+    async def _of_node(self, node: StoreNode) -> str:
+        with contextlib.suppress(OSError, ReplyError):
+            await self._cluster.command(node, "DBSIZE", timeout_s=_ANSWER_TIMEOUT_S)
+            self._starting.remove(node)
+            return RETURNED
+        return STARTING

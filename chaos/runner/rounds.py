@@ -1,0 +1,128 @@
+"""Plays one round of a storm: overlapping faults, one lasting fault, the recovery, the repair."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from chaos.clusters import ClusterError
+from chaos.clusters.process.terms import have_joined
+from chaos.eventually import NotYetError
+from chaos.faults.model import Evidence
+from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
+from chaos.history.notes import RoundNote
+from chaos.plan.scenarios.decks import LASTING
+from chaos.plan.scenarios.storm import faults_ms, takes_a_node
+from chaos.runner.recovery_clock import CALM_MS, RecoveryClock
+from chaos.runner.session import RecordedSession
+
+_IN_SYNC_TIMEOUT_S = 0.5
+
+
+class Rounds:
+    """Plays rounds, and records them for chaos/checker/excuses/rounds.py.
+
+    Attributes:
+        judged_count: the rounds that had a lasting fault, and reached their deadline.
+        verified: the steps that have had their effect; a lasting fault must also be judged.
+    """
+
+    def __init__(self, session: RecordedSession) -> None:
+        self._session = session
+        self._began_ns = self._injected_ns = session.writer.now_ns()
+        self._hit: list[str] = []
+        self._is_whole = True
+        self.judged_count = 0
+        self.verified: list[Step] = []
+
+    async def play(self, schedule: Schedule) -> Schedule:
+        """Play the steps of one round with the first lasting fault, and return the played steps."""
+        session, context = self._session, self._session.deployment.context
+        lasting = next((step for step in schedule.steps if step.stays), None)
+        # While a node lacks data, another damaged disk would exceed what ddq promises.
+        brief = schedule.only(lambda step: not step.stays and self._is_whole)
+        length_ms = faults_ms(schedule.down_after_ms, session.plan.leader_lease_ms)
+        played = await play(brief, context, self._record, length_ms=length_ms)
+        if lasting and takes_a_node(lasting.target):
+            await self._let_nodes_rejoin()
+        if session.has_stalled:
+            return played
+        staying = schedule.only(lambda step: step is lasting)
+        self._injected_ns = session.writer.now_ns()
+        await play(staying, context, self._record, session.staying)
+        await self._recover(lasting if session.faults.staying else None)
+        if session.faults.staying:
+            await session.repair(waits=False)
+        if not session.has_stalled:
+            await self._let_nodes_rejoin()
+        return played.then(staying)
+
+    def _record(self, event: FaultEvent) -> None:
+        self._session.faults.record(event)
+        if event.phase is FaultPhase.VERIFIED and not event.step.stays:
+            self.verified.append(event.step)
+        elif event.phase is FaultPhase.INJECTED:
+            self._hit, self._injected_ns = _names(event.evidence), self._session.writer.now_ns()
+
+    async def _recover(self, lasting: Step | None) -> None:
+        session, hit = self._session, self._hit if lasting else []
+        nodes = frozenset(node for node in session.sentinel.nodes if node.name in hit)
+        is_slow = lasting is not None and lasting.kind == "slow-disk"
+        clock = RecoveryClock(
+            session.sentinel,
+            session.plan.bounds(),
+            session.writer.now_ns,
+            started_ns=self._injected_ns,
+            lost=frozenset() if is_slow else nodes,
+            slow=nodes if is_slow else frozenset(),
+        )
+        await clock.run()
+        await self._end_round(clock, lasting, hit)
+
+    async def _let_nodes_rejoin(self) -> None:
+        """Give restarted nodes the recovery limit to catch up; until then they count as lost.
+
+        The store's state can only shorten this wait. A wait that reaches its limit is judged as a
+        round of its own, and the storm then continues as if the nodes had rejoined.
+        """
+        session = self._session
+        clock = RecoveryClock(session.sentinel, session.plan.bounds(), session.writer.now_ns)
+        self._is_whole = await clock.run(self._have_rejoined)
+        if not self._is_whole:
+            await self._end_round(clock, None, [])
+            self._is_whole = await self._have_rejoined()
+
+    async def _have_rejoined(self) -> bool:
+        cluster = self._session.sentinel
+        with contextlib.suppress(ClusterError, NotYetError):
+            if cluster.has_terms:
+                return await have_joined(cluster, cluster.data)
+            await cluster.wait_until_in_sync(_IN_SYNC_TIMEOUT_S)
+            return True
+        return False
+
+    async def _end_round(self, clock: RecoveryClock, lasting: Step | None, hit: list[str]) -> None:
+        writer = self._session.writer
+        if writer.now_ns() > clock.deadline_ns:
+            if lasting:
+                self.judged_count += 1
+                self.verified.append(lasting)
+            try:
+                await asyncio.wait_for(self._session.faults.probe(), CALM_MS / 1_000)
+            except TimeoutError:
+                self._session.has_stalled = True
+        name = _described(lasting) if lasting else ""
+        note = RoundNote(self._began_ns, clock.started_ns, name, hit, dict(clock.postponed_ms))
+        writer.note("harness", "round", note)
+        self._began_ns = writer.now_ns()
+
+
+def _described(step: Step) -> str:
+    names = (name for card, name in LASTING.items() if (step.kind, step.target) in card)
+    return next(names, f"{step.kind} {step.target}")
+
+
+def _names(evidence: Evidence) -> list[str]:
+    """Return the nodes or processes that an injection has hit."""
+    hit = evidence.get("killed") or evidence.get("paused") or evidence.get("node") or []
+    return hit if isinstance(hit, list) else [str(hit)]

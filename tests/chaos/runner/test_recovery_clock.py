@@ -1,0 +1,80 @@
+"""Only the Sentinels' delays and the documented waits postpone the deadline of a round."""
+
+from unittest import mock
+
+import pytest
+
+from chaos.clusters import ClusterError, NodeKind, StoreNode
+from chaos.faults import Mode
+from chaos.plan.plan import RunPlan
+from chaos.runner import recovery_clock
+from chaos.runner.recovery_clock import FAILOVER, MASTER_DOWN, STARTING, RecoveryClock
+
+SECOND_NS = 1_000_000_000
+DATA = [StoreNode(f"d{n}", NodeKind.DATA, f"h{n}", f"ip{n}", 1) for n in range(3)]
+SENTINELS = [StoreNode(f"s{n}", NodeKind.SENTINEL, f"h{n}", f"ip{n}", 2) for n in range(3)]
+DOWN, ELECTING = {"flags": "s_down,master"}, {"flags": "master,failover_in_progress"}
+
+
+class Store:
+    """Never in sync. Until a given time, the Sentinels report a state, or a node is silent."""
+
+    data, sentinels, quorum, down_after_ms, has_terms = DATA, SENTINELS, 2, 2_000, True
+    wait_until_in_sync = mock.AsyncMock(side_effect=ClusterError)
+
+    def __init__(self, state, until_s):
+        self.state, self.until_s, self.now_s = state, until_s, 0.0
+
+    async def command(self, node, *_words, **_options):
+        state = self.state if self.now_s <= self.until_s else {}
+        if state.get("silent") == node.name:
+            raise ConnectionRefusedError
+        return [
+            word for pair in ({"ip": "ip0", "flags": "master"} | state).items() for word in pair
+        ]
+
+    async def sleep(self, seconds):
+        self.now_s += seconds
+
+    async def timed(self, **nodes):
+        bounds = RunPlan("storm", 1, Mode.QUORUM).bounds()
+        clock = RecoveryClock(self, bounds, lambda: int(self.now_s * SECOND_NS), **nodes)
+        with mock.patch("asyncio.sleep", self.sleep):
+            await clock.run()
+        return clock.deadline_ns / SECOND_NS, set(clock.postponed_ms)
+
+
+@pytest.mark.parametrize(
+    ("state", "until_s", "deadline_s", "reasons"),
+    [
+        ({}, 0, 8, set()),
+        (DOWN, 2, 8, set()),
+        (DOWN, 5, 10, {MASTER_DOWN}),
+        (DOWN, 999, 12, {MASTER_DOWN}),
+        (ELECTING, 10, 15, {FAILOVER}),
+        (ELECTING | {"failover-state": "reconf_slaves"}, 999, 8, set()),
+        ({"silent": "d1"}, 999, 12, {STARTING}),
+        ({"silent": "d1"}, 9.9, 15, {STARTING, recovery_clock.RETURNED}),
+        ({"silent": "d0"}, 999, 8, set()),
+    ],
+)
+async def test_each_postponement_has_a_name_and_a_limit(state, until_s, deadline_s, reasons):
+    store = Store(state, until_s)
+    assert await store.timed(lost=frozenset(DATA[:1])) == (deadline_s, reasons)
+    assert store.now_s == deadline_s + 3
+
+
+@pytest.mark.parametrize(
+    ("state", "has_terms", "reason"),
+    [
+        (ELECTING, True, FAILOVER),
+        ({"ip": "ip1"}, True, recovery_clock.SLOW_MASTER),
+        ({}, False, recovery_clock.TIMING_RULE),
+    ],
+)
+async def test_a_round_that_stays_postponed_ends_before_its_deadline(state, has_terms, reason):
+    store = Store(state, 999)
+    store.has_terms = has_terms
+    deadline_s, reasons = await store.timed(slow=frozenset(DATA[1:2]))
+    assert store.now_s < deadline_s < 40
+    assert reasons == {reason}

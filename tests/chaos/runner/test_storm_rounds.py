@@ -1,0 +1,76 @@
+"""How many rounds a storm plays, and what it saves for a replay."""
+
+from collections import Counter
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+
+from chaos.checker.gates import RECOVERIES
+from chaos.faults.nemesis import Schedule, Step
+from chaos.plan.scenarios.catalogue import STORM
+from chaos.runner.nemesis import required_gates
+from chaos.runner.storm import play_storm
+from tests.chaos.plan.test_storm import planned
+
+ROUND_S = 25
+STEPS = tuple(Step("kill", "master", round=number) for number in range(1, 31))
+
+
+async def played(steps=STEPS, *, seed=1, duration_s=0, failovers=99, stalls=False, **verified):
+    session = mock.Mock(
+        plan=replace(planned(), duration_s=duration_s),
+        has_lost_writes=False,
+        has_stalled=stalls,
+        failovers_count=failovers,
+        sentinel=mock.AsyncMock(),
+    )
+    session.faults.verified = Counter({"depose": 9, "kill": 99} | verified)
+    rounds = mock.Mock(judged_count=0, verified=[])
+
+    async def play_round(schedule):
+        rounds.judged_count += 1
+        return schedule
+
+    rounds.play = play_round
+    with (
+        mock.patch("chaos.runner.storm.Rounds", return_value=rounds),
+        mock.patch("chaos.faults.nemesis._play_step"),
+        mock.patch("chaos.runner.storm.time", monotonic=lambda: ROUND_S * rounds.judged_count),
+    ):
+        await play_storm(session, Schedule((steps,), 2_000, seed))
+    (saved,) = session.begin_schedule.call_args.args
+    assert saved.seed is None
+    return saved.steps, session
+
+
+@pytest.mark.parametrize(
+    ("run", "count"),
+    [
+        ({}, 6),
+        ({"duration_s": 200}, 8),
+        ({"failovers": 11}, 20),
+        ({"depose": 4}, 20),
+        ({"kill": 40}, 20),
+        ({"stalls": True}, 1),
+        ({"seed": None}, 30),
+    ],
+)
+async def test_a_storm_saves_the_rounds_that_it_needed(run, count):
+    steps, _ = await played(**run)
+    assert steps == list(STEPS[:count])
+
+
+async def test_a_card_without_effect_is_dealt_again_and_then_reported():
+    steps, session = await played((Step("kill", "worker", round=6, tries=3), *STEPS))
+    assert [step.round for step in steps if step.target == "worker"] == [6, 7, 8]
+    assert session.console.print.call_args.args[0].startswith("left out: kill worker")
+
+
+async def test_a_storm_without_rounds_replays_with_its_own_gates():
+    old = (Step("kill", "master"),) * 3
+    steps, _ = await played(old, seed=None)
+    assert steps == list(old)
+    assert required_gates(planned(), STORM)[RECOVERIES] == 6
+    gates = required_gates(replace(planned(), schedules=(Schedule((old,), 2_000),)), STORM)
+    assert (gates[RECOVERIES], gates["faults verified"]) == (0, 30)
