@@ -18,6 +18,7 @@ from chaos.mutants.mistakes import MISTAKES, STANDBY_LATE_S, Patch, edited, slow
 from chaos.mutants.operations import OPERATIONS
 from chaos.mutants.options import OPTIONS
 from chaos.mutants.progress import PROGRESS
+from chaos.mutants.stalls import STALLS
 from chaos.mutants.successors import SUCCESSORS
 from ddq.client.codec import batch
 from ddq.client.codec import tasks as convert
@@ -376,6 +377,10 @@ MUTATIONS: Mapping[str, SeededMutation] = {
         *(
             SeededMutation(name, doc, breaks, "exploratory", Durability.QUORUM, patch)
             for name, (doc, breaks, patch) in {**PROGRESS, **OPTIONS}.items()
+        ),
+        *(
+            SeededMutation(name, doc, frozenset({"G6"}), "storm", Durability.QUORUM, patch)
+            for name, (doc, patch) in STALLS.items()
         ),
         *(
             SeededMutation(name, doc, breaks, "reminders-master-killed", Durability.QUORUM, patch)
