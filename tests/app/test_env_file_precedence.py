@@ -60,3 +60,16 @@ def test_loaded_credentials_belong_to_the_loaded_address(work, capfd, address, f
     assert "address from --address" in said
     assert ("token from DDQ_TOKEN, loaded by the application" in said) == bool(access.token)
     assert "secret" not in said
+
+
+@pytest.mark.parametrize(
+    ("address", "token"),
+    [
+        ("localhost:2", "secret"),
+        ("ipv4:127.0.0.1:2,127.0.0.1:1", "secret"),
+        ("ipv4:127.0.0.1:1,127.0.0.1:3", None),
+    ],
+)
+def test_loaded_credentials_apply_to_each_server_of_a_list(work, address, token):
+    loaded = {"DDQ_TOKEN": "secret", "DDQ_ADDRESS": "ipv4:127.0.0.1:1,127.0.0.1:2"}
+    assert work(loaded, f"--address {address}").args[2].token == token

@@ -78,7 +78,7 @@ class LoadedSettings:
 
     def _ignore_other_address(self, address: str, access: Access) -> None:
         other = self._loaded.get("address")
-        if not other or "address" in self._used or _canonical(other) == _canonical(address):
+        if not other or "address" in self._used or _servers(address) <= _servers(other):
             return
         names = {*VARIABLES}
         if (access.token or access.token_file) and not (access.uses_tls or access.plain_token):
@@ -125,9 +125,9 @@ def _source(context: typer.Context, parameter: str) -> str | None:
     return None if source is None else source.name
 
 
-def _canonical(address: str) -> str:
-    """Return the same text for the common spellings of one address."""
+def _servers(address: str) -> set[str]:
+    """Return the servers of an address or a list, with one text for their common spellings."""
     if address.startswith("unix:"):
-        return os.path.realpath(expand_path(address.removeprefix("unix:").removeprefix("//")))
-    address = re.sub(r"^(dns|ipv4|ipv6):(///)?", "", address.lower())
-    return re.sub(r"^(127\.0\.0\.1|\[::1\]):", "localhost:", address)
+        return {os.path.realpath(expand_path(address.removeprefix("unix:").removeprefix("//")))}
+    servers = re.sub(r"^(dns|ipv4|ipv6):(///)?", "", address.lower()).split(",")
+    return {re.sub(r"^(127\.0\.0\.1|\[::1\]):", "localhost:", each) for each in servers}
