@@ -12,7 +12,6 @@ from typing_extensions import TypedDict  # pydantic rejects that of typing befor
 from ddq.app.rejections import (
     Path,
     class_error,
-    expired_error,
     key_error,
     omitted_error,
     table_error,
@@ -28,6 +27,7 @@ from ddq.app.subclasses import (
     may_reduce,
     with_keys_of,
 )
+from ddq.app.table_rows import is_table_row
 
 
 class Details(TypedDict, total=False):
@@ -120,13 +120,9 @@ def _is_a(value: object, kind: type, strict: bool) -> bool:
 
 
 def _part_differences(sent: Any, received: Any, path: Path, strict: bool) -> Details:
-    is_model = isinstance(sent, BaseModel)
-    is_table = is_model and sent.model_config.get("table") and hasattr(sent, "__table__")
-    if is_table and vars(sent).keys().isdisjoint(type(sent).model_fields):
-        raise expired_error(sent, path)
     details, inner = Details(), {}
     before, after = _paired_parts(sent, received, path, strict)
-    if is_model and (unset := received.model_fields_set - sent.model_fields_set):
+    if isinstance(sent, BaseModel) and (unset := received.model_fields_set - sent.model_fields_set):
         details["unset"] = sorted(unset)
     for name, part in before.items():
         # The worker can restore a default with its exact class.
@@ -139,7 +135,7 @@ def _part_differences(sent: Any, received: Any, path: Path, strict: bool) -> Det
                 details.setdefault("defaults", []).append(name)
             elif _is_omitted(sent, name):
                 raise omitted_error((*path, name)) from None
-            elif is_table:
+            elif is_table_row(sent):
                 raise table_error(sent, (*path, name)) from None
             else:
                 raise

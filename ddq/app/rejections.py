@@ -131,15 +131,6 @@ def table_error(model: object, path: Path) -> ValueError:
     )
 
 
-def expired_error(model: object, path: Path) -> ValueError:
-    """Return the error for a SQLModel row that has none of its fields loaded."""
-    return _error(
-        path,
-        f"this {type(model).__name__} would arrive empty, because its fields are not loaded, as "
-        "after a commit; pass the row's id and load it in the task",
-    )
-
-
 def _annotation(value: object) -> type:
     """Return the class to annotate. pydantic rejects most subclasses of plain classes."""
     if not (_has_fields(value) or isinstance(value, enum.Enum)):

@@ -10,6 +10,7 @@ from numbers import Integral
 from typing import Any
 
 from ddq.app.structure import SCALARS, parts, rebuilt
+from ddq.app.table_rows import is_table_row, with_expired_fields
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 
@@ -84,8 +85,8 @@ def readable(value: Any, copies: Copies) -> Any:
         return (readable(each, copies) for each in items)
     if isinstance(value, Integral) and not issubclass(type(value), int):
         return value if float(value) == int(value) else int(value)
-    plain = value
     kind = next((each for each in _CONTAINERS if issubclass(type(value), each)), None)
+    plain = value = with_expired_fields(value) if kind is None and is_table_row(value) else value
     if kind is not None and type(value) is not kind and _hides_items(value, kind):
         return readable(_copy_as(kind, value), copies)
     if kind in {dict, list, tuple} and (shown := _as_indexed(kind, value)) is not value:

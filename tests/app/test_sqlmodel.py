@@ -3,6 +3,7 @@
 from uuid import UUID, uuid4
 
 import pytest
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlmodel import Field, Session, SQLModel, create_engine
 
 from ddq.app import ArgumentError
@@ -20,6 +21,11 @@ class Order(OrderData, table=True):
 class Tag(SQLModel, table=True):
     id: int | None = Field(default=None, primary_key=True)
     name: str
+
+
+class Coupon(SQLModel, table=True):
+    id: int | None = Field(default=None, primary_key=True)
+    code: UUID
 
 
 def arrived(app, annotation, value):
@@ -41,12 +47,43 @@ def test_a_table_model_of_json_types_arrives(app):
     assert arrived(app, Tag, Tag(id=1, name="new")).model_dump() == {"id": 1, "name": "new"}
 
 
-def test_a_row_that_a_commit_has_expired_does_not_arrive_empty(app):
+@pytest.fixture
+def session():
     engine = create_engine("sqlite://")
     SQLModel.metadata.create_all(engine)
     with Session(engine) as session:
-        session.add(tag := Tag(name="new"))
-        session.commit()
-        with pytest.raises(ArgumentError, match="load it in the task"):
-            arrived(app, Tag, tag)
+        yield session
     engine.dispose()
+
+
+def test_a_row_that_a_commit_has_expired_does_not_arrive_empty(app, session):
+    session.add_all([Tag(name="old"), tag := Tag(name="new")])
+    session.commit()
+    assert arrived(app, list[Tag], [tag])[0].model_dump() == {"id": 2, "name": "new"}
+    assert not session.in_transaction()
+    tag.name = "changed"
+    assert arrived(app, Tag, tag).model_dump() == {"id": 2, "name": "changed"}
+    assert tag in session.dirty
+
+
+def test_expired_fields_that_cannot_arrive_are_named(app, session, caplog):
+    session.add(coupon := Coupon(code=uuid4()))
+    session.commit()
+    assert arrived(app, Coupon, coupon).id == 1
+    assert "expired fields code;" in caplog.text
+    session.close()
+    assert arrived(app, Coupon, coupon).id is None
+    assert "expired fields id, code;" in caplog.text
+
+
+async def test_an_expired_row_of_an_async_session_is_accepted(app, caplog):
+    engine = create_async_engine("sqlite+aiosqlite://")
+    try:
+        async with AsyncSession(engine) as session:
+            await (await session.connection()).run_sync(SQLModel.metadata.create_all)
+            session.add(tag := Tag(name="new"))
+            await session.commit()
+            arrived(app, Tag, tag)
+    finally:
+        await engine.dispose()
+    assert "expired fields id, name;" in caplog.text
