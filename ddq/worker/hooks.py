@@ -116,6 +116,7 @@ class ErrorHooks:
 
 
 async def _call_and_log(hook: Callable[[], object], job: Job) -> None:
+    job.moves_to_loop = False
     try:
         with flask_context(job) if manages_flask() else contextlib.nullcontext():
             await call_hook(hook, None)

@@ -8,6 +8,7 @@ import enum
 import math
 import threading
 import time
+import weakref
 from collections.abc import Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
@@ -159,6 +160,13 @@ class Job:
     failure: Exception | None = None
     # Middleware sets it so that the error hook sees the attempt's context variables.
     hook_context: Context | None = None
+    # A sync wrapper has returned a coroutine, around which the middleware has yet to run.
+    moves_to_loop: bool = False
+    # Holds the Flask context for that coroutine, and tears it down if the coroutine never starts.
+    flask_finalizer: weakref.finalize[..., Job] | None = None
+    # For the error hook: a failed attempt's values in Flask's g, and the rows of its session.
+    flask_values: dict[str, object] | None = None
+    flask_rows: tuple[object, ...] = ()
     # Created on first use, because they would double the cost of a job.
     _lost: _StopEvent | None = None
     _lost_flag: threading.Event | None = None

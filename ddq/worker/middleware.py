@@ -55,6 +55,7 @@ def with_middleware(handler: Handler, middleware: Sequence[Middleware]) -> Handl
     factories = [(each, _factory(each)) for each in middleware]
 
     async def in_loop(call: Handler, job: Job) -> None:
+        job.moves_to_loop = False
         async with contextlib.AsyncExitStack() as stack:
             for each, factory in factories:
                 if isinstance(manager := factory(job), AbstractAsyncContextManager):
@@ -69,6 +70,7 @@ def with_middleware(handler: Handler, middleware: Sequence[Middleware]) -> Handl
             for each, factory in factories:
                 stack.enter_context(_sync_manager(each, factory(job)))
             result = handler(job)
+            job.moves_to_loop = inspect.isawaitable(result)
         # A sync wrapper of an async function returns its coroutine, which runs in the event loop.
         return in_loop(lambda _: result, job) if inspect.isawaitable(result) else result
 

@@ -17,7 +17,9 @@ from sqlalchemy import orm
 from ddq.app import App, current_job
 from ddq.client import Client, RetryPolicy
 from ddq.outbox.sqlalchemy import SQLAlchemyOutbox
+from ddq.testing import make_job
 from ddq.worker import AttemptStopped
+from ddq.worker.sessions import flask_context
 from tools.repo import ROOT
 
 
@@ -137,7 +139,10 @@ def test_teardown_is_told_of_an_attempt_that_is_not_acked(shop, work):
     assert seen == [ZeroDivisionError, AttemptStopped]
 
 
-@pytest.mark.parametrize(("error", "failed_count"), [(AttributeError, 0), (ConnectionError, 1)])
+@pytest.mark.parametrize(
+    ("error", "failed_count"),
+    [(AttributeError, 0), (TypeError, 0), (ConnectionError, 0), (sqlite3.OperationalError, 1)],
+)
 def test_a_failing_teardown_leaves_no_session_behind(shop, work, error, failed_count):
     sessions = []
 
@@ -153,6 +158,143 @@ def test_a_failing_teardown_leaves_no_session_behind(shop, work, error, failed_c
 
     assert len(work(task)) == failed_count
     assert not sessions[0].new
+
+
+def test_a_failing_teardown_does_not_skip_the_teardown_that_commits(shop, work):
+    shop.web.teardown_appcontext(lambda _: shop.session.commit())
+    shop.web.teardown_appcontext(lambda _: "is_task" in g and g.request_started)
+
+    def task():
+        g.is_task = True
+        shop.add("invoice")
+
+    assert work(task) == []
+    assert shop.names() == ["invoice"]
+    with pytest.raises(AttributeError), shop.web.app_context():
+        g.is_task = True
+
+
+def test_any_error_of_a_commit_in_a_teardown_fails_the_attempt(shop, work):
+    shop.web.teardown_appcontext(lambda _: shop.session.commit())
+
+    def task():
+        sa.event.listen(shop.session(), "before_commit", lambda _: g.user)
+
+    assert [type(each) for each in work(task)] == [AttributeError]
+
+
+def test_a_task_may_push_a_context_and_never_pop_it(shop, work):
+    sessions = []
+
+    def task():
+        for _ in range(2):
+            shop.add("uncommitted")
+            sessions.append(shop.session())
+            shop.web.app_context().push()
+
+    assert work(task) == []
+    assert not any(each.new for each in sessions)
+
+
+def test_an_async_function_continues_the_context_of_its_sync_decorator(shop, work):
+    closed = []
+    shop.web.teardown_appcontext(lambda _: closed.append(list(g)))
+
+    async def bill():
+        shop.add(g.tenant + g.user)
+        shop.session.commit()
+
+    def decorated():
+        g.user = "/ann"
+        shop.add("audit")
+        return bill()
+
+    g.tenant = "north"
+    assert work(decorated) == []
+    assert sorted(shop.names()) == ["audit", "north/ann"]
+    assert closed == [["user"]]
+
+
+def test_a_context_is_torn_down_if_its_async_function_never_starts(shop):
+    job = make_job(b"")
+    with flask_context(job):
+        shop.add("uncommitted")
+        session, job.moves_to_loop = shop.session(), True
+    assert session.new
+    del job
+    assert not session.new
+
+
+def test_teardown_leaves_the_threads_session_to_other_async_tasks(shop, work):
+    session = orm.scoped_session(orm.sessionmaker(shop.session.get_bind()))
+    shop.web.teardown_appcontext(lambda _: session.remove())
+    added, finished = asyncio.Event(), asyncio.Event()
+
+    async def bill():
+        session.execute(sa.text("INSERT INTO entry VALUES ('invoice')"))
+        added.set()
+        await finished.wait()
+        session.commit()
+
+    async def ping():
+        await added.wait()
+        finished.set()
+
+    assert work(bill, ping, concurrency=2) == []
+    assert shop.names() == ["invoice"]
+
+
+def test_an_async_tasks_connection_in_g_is_closed_in_its_thread(shop, work):
+    shop.web.teardown_appcontext(lambda _: "db" in g and g.db.close())
+
+    async def task():
+        g.db = sqlite3.connect(":memory:")
+
+    assert work(task) == []
+
+
+@pytest.mark.usefixtures("shop")
+def test_the_error_hook_reads_g_of_its_attempt(work):
+    def task():
+        g.user, g.db = "ann", orm.Session()
+        raise ValueError
+
+    seen = []
+    work(task, on_error=lambda *_: seen.append((g.get("user"), g.get("db"))))
+    assert seen == [("ann", None)]
+
+
+def test_the_error_hook_saves_only_its_own_changes_to_the_rows_of_its_attempt(shop, work):
+    def task():
+        shop.add("invoice")
+        shop.add("order")
+        g.invoice, g.order = shop.session.new
+        shop.session.commit()
+        g.order.name = "uncommitted"
+        raise ValueError
+
+    def hook(*_):
+        g.invoice.name = "failed"
+        shop.session.commit()
+
+    work(task, on_error=hook)
+    assert sorted(shop.names()) == ["failed", "order"]
+
+
+@pytest.mark.usefixtures("shop")
+def test_get_finds_a_shared_connection_in_g(work):
+    g.legacy, seen = orm.Session(), []
+    assert work(lambda: seen.extend([g.get("legacy"), g.get("other", 7)])) == []
+    assert seen == [g.legacy, 7]
+
+
+@pytest.mark.parametrize("keeps_row", [True, False])
+def test_a_row_that_the_import_keeps_is_named(shop, work, caplog, keeps_row):
+    shop.add("counter")
+    _kept = list(shop.session) if keeps_row else []
+    shop.session.commit()
+    work(lambda: None)
+    assert ("rows of Entry" in caplog.text) == keeps_row
 
 
 def test_tasks_of_the_test_queue_see_the_session_of_the_test(shop, app, ddq_queue):
