@@ -17,6 +17,7 @@ from chaos.runner.recovery_clock import CALM_MS, RecoveryClock
 from chaos.runner.session import RecordedSession
 
 _IN_SYNC_TIMEOUT_S = 0.5
+_HAND_OVER_S = 3.0
 
 
 class Rounds:
@@ -45,6 +46,9 @@ class Rounds:
         played = await play(brief, context, self._record, length_ms=length_ms)
         if lasting and takes_a_node(lasting.target):
             await self._let_nodes_rejoin()
+            # A leader that is about to hand over would not be missed.
+            with contextlib.suppress(ClusterError):
+                await session.sentinel.wait_until_in_sync(_HAND_OVER_S)
         if session.has_stalled:
             return played
         staying = schedule.only(lambda step: step is lasting)

@@ -481,7 +481,13 @@ STORM = StormScenario(
     workload="storm",
     duration_s=90.0,
     failovers=12,
-    gates={"faults verified": 50, DEPOSED: 5, RECOVERIES: 6, **STORM_GATES},
+    gates={
+        "faults verified": 50,
+        DEPOSED: 5,
+        RECOVERIES: 6,
+        "batches with mixed results": 30,
+        **STORM_GATES,
+    },
 )
 
 FAILOVER = ScriptedScenario(
