@@ -61,3 +61,17 @@ async def test_a_busy_connection_is_not_checked(server, monkeypatch):
         await client.enqueue("mail")
         await client.enqueue("mail")
         assert client._connection._channel._probe is None
+
+
+async def test_the_check_leaves_a_slow_link_the_time_for_its_request(server):
+    async with linked(server) as (client, link):
+        await client.enqueue("mail")
+        assert client._connection._response_s > 0
+        client._connection._response_s, link.delay_s = 450, 600
+        link.forget()
+        call = asyncio.create_task(client.enqueue("mail", timeout_s=600))
+        await eventually(lambda: client._connection._in_flight_bytes, None)
+        assert client._connection._idle_check.done()
+        assert not client._connection._draining
+        link.transports[0].resume_reading()
+        await call

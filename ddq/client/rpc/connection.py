@@ -143,6 +143,7 @@ class Connection:
         self._in_flight_bytes = 0
         # By the wall clock, because the monotonic clock stops while a machine is suspended.
         self._used_s = time.time()
+        self._response_s = 0.0
         self._idle_check: asyncio.Task[None] | None = None
         self.limits = attempt_limit.AttemptLimits()
         # The loop that gRPC has just chosen. Outside a coroutine, it is one that may never run.
@@ -205,6 +206,9 @@ class Connection:
         Raises:
             AttemptFailedError: the client is closed.
         """
+        # On a slow link, the request itself may need nearly all of the timeout.
+        if remaining_s < 2 * self._response_s:
+            return 0.0
         if self._idle_check is None or self._idle_check.done():
             is_idle = not self._in_flight_bytes and time.time() - self._used_s >= IDLE_S
             if not is_idle or self._state() is not grpc.ChannelConnectivity.READY:
@@ -278,7 +282,7 @@ class Connection:
         if on_overdue is None:
             move = asyncio.timeout(None)
             on_overdue = partial(move.reschedule, 0)
-        size_bytes = request.ByteSize()
+        size_bytes, sent_s = request.ByteSize(), time.monotonic()
         self._in_flight_bytes += size_bytes
         stop_timers = self._watch(request, timeout_s, on_overdue)
         if not probes:
@@ -307,6 +311,7 @@ class Connection:
             failure = self.closed_failure(definite=False).failure if self.is_closed else _replaced()
         else:
             channel.responses_count += 1
+            self._response_s = time.monotonic() - sent_s
             return response
         finally:
             stop_timers()
