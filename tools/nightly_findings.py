@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from chaos.checker import end_to_end
-from chaos.plan.preflight import DEFAULT_STORE
+from chaos.plan.preflight import DEFAULT_STORE, LEFT_OUT
 from models.promises import BY_ID
 from tools.report_failure import add_to_summary
 
@@ -82,7 +82,7 @@ class Findings:
     def add_pass(self, output: str) -> None:
         """Add the verdicts of a step's runs, with their rounds, to the step summary."""
         lines = output.splitlines()
-        if verdicts := [lines[number] for number in _blocks(lines, rf"{_RUN}VALID ")]:
+        if verdicts := [lines[number] for number in _blocks(lines, rf"{_RUN}VALID |{LEFT_OUT}")]:
             add_to_summary(_code(verdicts))
 
     def add_failure(self, kind: str, ending: str, lines: list[str], command: str) -> None:
@@ -99,13 +99,14 @@ class Findings:
             f"### {self._job}: {'defect of ddq' if kind == 'defect' else 'harness failure'}",
             *(_promises(lines) if kind == "defect" else ()),
             f"{ending} Repeat it with `{command}`",
-            _code(lines),
         ]
         if self._store:
             parts.append(f"First run `export STORE={self._store}` and `make chaos-image`.")
         if artifact := os.environ.get("NIGHTLY_ARTIFACT"):
             fetch = f"gh run download {os.environ.get('GITHUB_RUN_ID')} --name {artifact}"
             parts.append(f"To get the logs and the runs to replay: `{fetch}`")
+        # The issue may have room for only the start of a finding, so the commands come first.
+        parts.append(_code(lines))
         if self._counts[kind] == FINDINGS_MAX_COUNT:
             parts.append("Any further failures are only in the job's log.")
         add_to_summary(text := "\n\n".join(parts))

@@ -33,7 +33,8 @@ def main(arguments: list[str] | None = None) -> int:
         options.findings and saved_findings(options.findings),
         options.commands and saved_commands(options.commands),
     )
-    text = "\n\n".join(filter(None, parts))
+    # An argument of a command cannot contain a NUL.
+    text = "\n\n".join(filter(None, parts)).replace("\0", "\\0")
     add_to_summary(f"## {options.title}\n\n{text}")
     try:
         number = open_issue(options.title)
@@ -98,8 +99,11 @@ def failed_jobs() -> str:
 
 def add_to_summary(text: str) -> None:
     """Append Markdown to the summary page of a GitHub job; elsewhere, do nothing."""
-    with Path(os.environ.get("GITHUB_STEP_SUMMARY") or os.devnull).open("a") as file:
-        file.write(f"{text}\n\n")
+    try:
+        with Path(os.environ.get("GITHUB_STEP_SUMMARY") or os.devnull).open("a") as file:
+            file.write(f"{text}\n\n")
+    except OSError as error:
+        print(f"the step summary cannot be written: {error}", file=sys.stderr)
 
 
 def open_issue(title: str) -> int | None:

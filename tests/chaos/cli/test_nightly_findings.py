@@ -159,3 +159,17 @@ def test_the_scale_shortens_the_budget_but_not_the_timeout(night, monkeypatch, c
     assert "starting with 30.0 min" in capsys.readouterr().out
     assert timeouts_s == [pytest.approx(120 * 60 + nightly.GRACE_S, abs=20)]
     assert "MINUTES=120 NIGHTLY_SCALE=0.25" in issues
+
+
+def test_a_green_run_shows_the_faults_that_it_left_out(night, printing):
+    summary, _ = night([printing("left out: full-disk\nVALID   storm\n", "true")])
+    assert "left out: full-disk" in summary
+
+
+def test_the_issue_survives_a_nul_and_a_summary_that_cannot_be_written(
+    night, printing, monkeypatch, tmp_path
+):
+    (tmp_path / "summary").touch()
+    monkeypatch.setenv("GITHUB_STEP_SUMMARY", "/dev/full")
+    _, issues = night([printing(LOSS.replace("t17", "t\0"))])
+    assert "task t\\0 is gone" in issues
