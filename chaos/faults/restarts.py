@@ -31,12 +31,19 @@ class RestartThenIsolateFault:
         self._tail_bytes = int(strength.get("tail_bytes", 100_000))
         self._healing = AsyncExitStack()
         self._isolation = ""
+        self._arranging: asyncio.Task[Evidence] | None = None
 
     async def inject(self) -> Evidence:
         """Make a minority lag, restart the target with a truncated log, and isolate the rest."""
         cluster = self._cluster
         restarted = one(await nodes(cluster, self._target), self._target)
         master = await cluster.wait_for_master()
+        # A timeout must not leave half a restart, or a cut that the healing does not know.
+        self._arranging = asyncio.create_task(self._arrange(master, restarted))
+        return await asyncio.shield(self._arranging)
+
+    async def _arrange(self, master: StoreNode, restarted: StoreNode) -> Evidence:
+        cluster = self._cluster
         others = [node for node in cluster.data if node not in {master, restarted}]
         stale = others[: len(cluster.data) // 2]
         hosts = [node.host for node in cluster.data if node not in {restarted, *stale}]
@@ -49,12 +56,15 @@ class RestartThenIsolateFault:
             await asyncio.sleep(_LAG_S)
             rest = [node for node in cluster.nodes if node not in isolated]
             self._isolation = await self._cut(isolated, rest, self._healing)
+            self._healing.push_async_callback(self._revive, restarted)
             await cluster.kill(restarted)
-            try:
-                gone_bytes = await cluster.truncate_log(restarted, self._tail_bytes)
-            finally:
-                await cluster.restart(restarted)
+            gone_bytes = await cluster.truncate_log(restarted, self._tail_bytes)
+            await cluster.restart(restarted)
         return {"node": restarted.name, "gone_bytes": gone_bytes, "isolated": hosts}
+
+    async def _revive(self, node: StoreNode) -> None:
+        if not self._cluster.alive(node):
+            await self._cluster.restart(node)
 
     async def _cut(
         self, ours: Sequence[StoreNode], theirs: Sequence[StoreNode], healing: AsyncExitStack
@@ -72,4 +82,6 @@ class RestartThenIsolateFault:
 
     async def heal(self) -> None:
         """Let the isolated hosts return."""
+        if self._arranging:
+            await asyncio.gather(self._arranging, return_exceptions=True)
         await self._healing.aclose()
