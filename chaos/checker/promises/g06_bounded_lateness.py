@@ -180,7 +180,8 @@ def judged_shards(view: RunView) -> list[tuple[str, int]]:
 def excused_share(view: RunView) -> float:
     """Return the largest share of the run for which any one shard's lateness was excused."""
     shares = (view.excuses.share(*shard) for shard in judged_shards(view))
-    return round(max(shares, default=0.0), 3)
+    # Without a journal no shard is known, but the rounds of a storm excuse all shards alike.
+    return round(max(shares, default=view.excuses.share("", 0) if view.excuses.rounds else 0.0), 3)
 
 
 def _acknowledged_beyond(view: RunView, found: Found, case: Case) -> None:

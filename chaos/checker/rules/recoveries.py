@@ -7,6 +7,7 @@ judge the overdue tasks, since the round's excuse ends at the same deadline.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import groupby
 from typing import Any, NamedTuple
 
 from chaos.checker.excuses.recovery import stalls_during
@@ -76,9 +77,12 @@ def round_results(view: RunView, late: Spans) -> list[dict[str, Any]]:
 
 def _stalls_by_round(view: RunView) -> Iterator[tuple[Round, list[_Stall]]]:
     rounds = view.excuses.rounds
+    if not rounds:
+        return
     # The lead-in gives a stall that ends soon after the healing its true length.
     healed = Spans((each.note.healed_ns - LONG_NS, each.ended_ns) for each in rounds)
-    stalls = list(stalls_during(view.facts, healed, _is_to_a_dead_server(rounds))) if rounds else []
+    is_ignored = _is_to_a_dead_server(rounds)
+    stalls = [*stalls_during(view.facts, healed, is_ignored), *_failing_servers(view, is_ignored)]
     for each in rounds:
         own = [
             _Stall(name, max(begin_ns, each.note.healed_ns), min(end_ns, each.ended_ns), op)
@@ -86,6 +90,19 @@ def _stalls_by_round(view: RunView) -> Iterator[tuple[Round, list[_Stall]]]:
             if end_ns - begin_ns > LONG_NS
         ]
         yield each, [stall for stall in own if stall.begin_ns < stall.end_ns]
+
+
+def _failing_servers(
+    view: RunView, is_ignored: Callable[[Op], bool]
+) -> Iterator[tuple[str, Interval, Op]]:
+    """Yield each series of steady enqueues that one server has failed, however quickly."""
+    steady = [op for op in view.history.ops if only_server(op.process)]
+    steady.sort(key=lambda op: (only_server(op.process), op.begin_ns))
+    series = groupby(steady, lambda op: (only_server(op.process), op.ok or is_ignored(op)))
+    for (server, is_fine), group in series:
+        if not is_fine:
+            ops = list(group)
+            yield f"the server {server}", (ops[0].begin_ns, ops[-1].begin_ns), ops[0]
 
 
 def _is_to_a_dead_server(rounds: list[Round]) -> Callable[[Op], bool]:

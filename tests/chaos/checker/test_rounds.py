@@ -124,3 +124,16 @@ def test_a_stall_on_a_starved_machine_is_not_blamed_on_ddq(tmp_path, waited_shar
     run.waits.write_bytes(msgspec.json.Encoder().encode_lines(samples))
     results = judge(run).results
     assert (results.rounds[0]["outcome"], bool(results.late)) == (outcome, outcome == "late")
+
+
+@pytest.mark.parametrize(("failing_s", "is_late"), [(LIMIT_S - 1, False), (LIMIT_S + CALM_S, True)])
+def test_a_server_that_fails_every_write_quickly_has_not_recovered(tmp_path, failing_s, is_late):
+    history = SyntheticHistory()
+    history.enqueue("taken", delay_ms=HOUR_MS)
+    for second in range(LIMIT_S + CALM_S):
+        name = "taken" if second < failing_s else f"new{second}"
+        history.enqueue(name, f"of {second}", process=f"steady{3 * second}", delay_ms=HOUR_MS)
+        write_for(history, 1)
+    history.note("harness", "round", RoundNote(0, 0, "gone"))
+    results = judged(tmp_path, history, drained=False)
+    assert ("the server api1 confirmed no write" in explanation(results)) == is_late
