@@ -26,6 +26,9 @@ ELECTION_MS = 5_000
 """With terms, a silent node postpones the clock only until this time beyond down-after."""
 POSTPONED_MAX_MS = 30_000
 """A round that is postponed for longer, beyond down-after, is not judged."""
+SILENT_MS = 2_000
+"""A Sentinel pings every second, but flags a master only after down-after, and never in TILT."""
+_PROBE_TIMEOUT_S = 1.0
 _POLL_S = 0.25
 _ANSWER_TIMEOUT_S = 0.5
 
@@ -41,6 +44,7 @@ class RecoveryClock:
     """The deadline of one recovery.
 
     Args:
+        probe: returns when ddq has confirmed a write.
         started_ns: when the faults were healed; by default now.
         lost: the nodes that the lasting fault has taken away.
         slow: the nodes whose disk the lasting fault has made slow.
@@ -54,27 +58,34 @@ class RecoveryClock:
         cluster: SentinelCluster,
         bounds: Bounds,
         now_ns: Callable[[], int],
+        probe: Callable[[], Awaitable[object]],
         *,
         started_ns: int | None = None,
         lost: frozenset[StoreNode] = frozenset(),
         slow: frozenset[StoreNode] = frozenset(),
     ) -> None:
-        self._cluster, self._now_ns = cluster, now_ns
+        self._cluster, self._now_ns, self._probe = cluster, now_ns, probe
         self._grace_ns = (TERM_CHANGE_MS + bounds.recovery_ms) * MS
         self._sentinels = [node for node in cluster.sentinels if node not in lost]
         self._starting = [node for node in cluster.data if node not in lost | slow]
         self._slow_ips = {node.ip for node in slow}
         self._named: dict[StoreNode, str] = {}
+        self._ordered_epochs: set[str] = set()
+        self._inherited_epochs: set[str] = set()
         self.started_ns = now_ns() if started_ns is None else started_ns
         self.deadline_ns = self.started_ns + bounds.recovery_limit_ms * MS
         self.postponed_ms: Counter[str] = Counter()
 
     async def run(self, is_done: Callable[[], Awaitable[bool]] | None = None) -> bool:
         """Wait until the calm seconds end, or return True if ``is_done`` before they begin."""
+        probed_ns, is_missed = 0, False
         while self._now_ns() < self.deadline_ns + CALM_MS * MS:
             if is_done and self._now_ns() < self.deadline_ns and await is_done():
                 return True
             await asyncio.sleep(_POLL_S)
+            if is_missed:
+                # A later failover does not excuse a deadline that ddq has missed.
+                continue
             if reason := await self._reason():
                 if (added_ms := (self._now_ns() + self._grace_ns - self.deadline_ns) // MS) > 0:
                     self.postponed_ms[reason] += added_ms
@@ -82,6 +93,12 @@ class RecoveryClock:
                 is_hopeless = reason == SLOW_MASTER and reason in self.postponed_ms
                 if is_hopeless or self._has_passed(POSTPONED_MAX_MS):
                     break
+            elif probed_ns < self.deadline_ns <= self._now_ns():
+                probed_ns = self.deadline_ns
+                try:
+                    await asyncio.wait_for(self._probe(), _PROBE_TIMEOUT_S)
+                except TimeoutError:
+                    is_missed = True
         return False
 
     def _has_passed(self, beyond_down_after_ms: int) -> bool:
@@ -115,15 +132,24 @@ class RecoveryClock:
         except (OSError, ReplyError):
             return ""
         master = as_pairs(reply)
+        is_ordered = "force_failover" in master["flags"]
+        is_choosing = master.get("failover-state") != "reconf_slaves"
+        if is_ordered and is_choosing:
+            epochs = self._ordered_epochs if sentinel in self._named else self._inherited_epochs
+            epochs.add(master["config-epoch"])
         before, self._named[sentinel] = self._named.get(sentinel, master["ip"]), master["ip"]
         if sum(ip in self._slow_ips for ip in self._named.values()) >= self._cluster.quorum:
             return SLOW_MASTER
-        if master.get("failover-state") == "reconf_slaves":
+        if not is_choosing:
             # The new master is chosen. Re-pointing the other replicas is no reason to wait.
             return ""
-        if "failover_in_progress" in master["flags"] or before != master["ip"]:
+        if is_ordered or before != master["ip"]:
+            # Since the healing, only guards order failovers. They get the time for one of them.
+            return FAILOVER if len(self._ordered_epochs - self._inherited_epochs) <= 1 else ""
+        if "failover_in_progress" in master["flags"]:
             return FAILOVER
-        return MASTER_DOWN if "s_down" in master["flags"] else ""
+        is_down = "s_down" in master["flags"] or int(master["last-ok-ping-reply"]) > SILENT_MS
+        return MASTER_DOWN if is_down else ""
 
     async def _of_node(self, node: StoreNode) -> str:
         with contextlib.suppress(OSError, ReplyError):

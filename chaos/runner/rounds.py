@@ -26,6 +26,7 @@ class Rounds:
     Attributes:
         judged_count: the rounds that had a lasting fault, and reached their deadline.
         verified: the steps that have had their effect; a lasting fault must also be judged.
+        unjudged: the names of the lasting faults that were injected, but never judged.
     """
 
     def __init__(self, session: RecordedSession) -> None:
@@ -35,6 +36,7 @@ class Rounds:
         self._is_whole = True
         self.judged_count = 0
         self.verified: list[Step] = []
+        self.unjudged: set[str] = set()
 
     async def play(self, schedule: Schedule) -> Schedule:
         """Play the steps of one round with the first lasting fault, and return the played steps."""
@@ -52,14 +54,27 @@ class Rounds:
         if session.has_stalled:
             return played
         staying = schedule.only(lambda step: step is lasting)
+        is_of_leader = lasting is not None and lasting.target.startswith("master")
+        is_aimed = not is_of_leader or await self._is_leader_named()
         self._injected_ns = session.writer.now_ns()
         await play(staying, context, self._record, session.staying)
-        await self._recover(lasting if session.faults.staying else None)
-        if session.faults.staying:
+        is_judged = await self._recover(lasting if session.faults.staying else None)
+        if lasting and session.faults.staying:
+            self.judged_count += is_judged
+            if is_judged and is_aimed:
+                self.verified.append(lasting)
+            self.unjudged.add(_described(lasting))
+            self.unjudged -= {_described(step) for step in self.verified if step.stays}
             await session.repair(waits=False)
         if not session.has_stalled:
             await self._let_nodes_rejoin()
         return played.then(staying)
+
+    async def _is_leader_named(self) -> bool:
+        cluster = self._session.sentinel
+        with contextlib.suppress(ClusterError):
+            return await cluster.serving_master() == await cluster.master()
+        return False
 
     def _record(self, event: FaultEvent) -> None:
         self._session.faults.record(event)
@@ -68,7 +83,7 @@ class Rounds:
         elif event.phase is FaultPhase.INJECTED:
             self._hit, self._injected_ns = _names(event.evidence), self._session.writer.now_ns()
 
-    async def _recover(self, lasting: Step | None) -> None:
+    async def _recover(self, lasting: Step | None) -> bool:
         session, hit = self._session, self._hit if lasting else []
         nodes = frozenset(node for node in session.sentinel.nodes if node.name in hit)
         is_slow = lasting is not None and lasting.kind == "slow-disk"
@@ -76,12 +91,13 @@ class Rounds:
             session.sentinel,
             session.plan.bounds(),
             session.writer.now_ns,
+            session.faults.probe,
             started_ns=self._injected_ns,
             lost=frozenset() if is_slow else nodes,
             slow=nodes if is_slow else frozenset(),
         )
         await clock.run()
-        await self._end_round(clock, lasting, hit)
+        return await self._end_round(clock, lasting, hit)
 
     async def _let_nodes_rejoin(self) -> None:
         """Give restarted nodes the recovery limit to catch up; until then they count as lost.
@@ -90,7 +106,9 @@ class Rounds:
         round of its own, and the storm then continues as if the nodes had rejoined.
         """
         session = self._session
-        clock = RecoveryClock(session.sentinel, session.plan.bounds(), session.writer.now_ns)
+        clock = RecoveryClock(
+            session.sentinel, session.plan.bounds(), session.writer.now_ns, session.faults.probe
+        )
         self._is_whole = await clock.run(self._have_rejoined)
         if not self._is_whole:
             await self._end_round(clock, None, [])
@@ -105,12 +123,10 @@ class Rounds:
             return True
         return False
 
-    async def _end_round(self, clock: RecoveryClock, lasting: Step | None, hit: list[str]) -> None:
+    async def _end_round(self, clock: RecoveryClock, lasting: Step | None, hit: list[str]) -> bool:
+        """Record the round, and return whether it has reached its deadline."""
         writer = self._session.writer
-        if writer.now_ns() > clock.deadline_ns:
-            if lasting:
-                self.judged_count += 1
-                self.verified.append(lasting)
+        if is_judged := writer.now_ns() > clock.deadline_ns:
             try:
                 await asyncio.wait_for(self._session.faults.probe(), CALM_MS / 1_000)
             except TimeoutError:
@@ -119,6 +135,7 @@ class Rounds:
         note = RoundNote(self._began_ns, clock.started_ns, name, hit, dict(clock.postponed_ms))
         writer.note("harness", "round", note)
         self._began_ns = writer.now_ns()
+        return is_judged
 
 
 def _described(step: Step) -> str:

@@ -46,29 +46,41 @@ async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule
     played = owed = schedule.only(lambda _: False)
     for number in sorted({step.round for step in schedule.steps}):
         dealt = _round(owed, schedule, number)
-        played = played.then(await rounds.play(dealt))
+        tried = await rounds.play(dealt)
+        played = played.then(tried)
         if session.has_lost_writes or session.has_stalled:
             break
         if schedule.seed is None:
             continue
         missed = dealt.only(lambda step: step.tries > 0 and step not in rounds.verified)
-        owed = missed.only(lambda step: step.tries > 1)
-        for step in missed.only(lambda step: step.tries == 1).steps:
+        missed = _with_try_used(missed, tried)
+        owed = missed.only(lambda step: step.tries > 0)
+        for step in missed.only(lambda step: not step.tries).steps:
             line = f"{LEFT_OUT}{step.kind} {step.target} in {plan.name} (it never had its effect)"
             session.console.print(line, highlight=False, soft_wrap=True, markup=False)
         took_s = time.monotonic() - began_s
         is_complete = not owed.steps and _has_counts(session, rounds)
         if took_s >= plan.duration_s and (is_complete or took_s > longest_s):
+            session.problems += [
+                f"no round could judge the recovery while {name}"
+                for name in sorted(rounds.unjudged)
+            ]
             break
     return played
 
 
+def _with_try_used(missed: Schedule, tried: Schedule) -> Schedule:
+    """Count a try of each played step. A lasting fault that waited for its turn keeps its tries."""
+    tracks = (
+        tuple(replace(step, tries=step.tries - (step in tried.steps)) for step in track)
+        for track in missed.tracks
+    )
+    return replace(missed, tracks=tuple(tracks))
+
+
 def _round(owed: Schedule, schedule: Schedule, number: int) -> Schedule:
     """Return a round's steps, after the dealt faults that had no effect in the previous round."""
-    again = tuple(
-        tuple(replace(step, round=number, tries=step.tries - 1) for step in track)
-        for track in owed.tracks
-    )
+    again = tuple(tuple(replace(step, round=number) for step in track) for track in owed.tracks)
     return replace(owed, tracks=again).then(schedule.only(lambda step: step.round == number))
 
 

@@ -14,6 +14,8 @@ SECOND_NS = 1_000_000_000
 DATA = [StoreNode(f"d{n}", NodeKind.DATA, f"h{n}", f"ip{n}", 1) for n in range(3)]
 SENTINELS = [StoreNode(f"s{n}", NodeKind.SENTINEL, f"h{n}", f"ip{n}", 2) for n in range(3)]
 DOWN, ELECTING = {"flags": "s_down,master"}, {"flags": "master,failover_in_progress"}
+ORDERED = {"flags": "master,failover_in_progress,force_failover"}
+AT_REST = {"ip": "ip0", "flags": "master", "last-ok-ping-reply": "900"}
 
 
 class Store:
@@ -27,18 +29,18 @@ class Store:
 
     async def command(self, node, *_words, **_options):
         state = self.state if self.now_s <= self.until_s else {}
+        state = state(self.now_s) if callable(state) else state
         if state.get("silent") == node.name:
             raise ConnectionRefusedError
-        return [
-            word for pair in ({"ip": "ip0", "flags": "master"} | state).items() for word in pair
-        ]
+        return [word for pair in (AT_REST | state).items() for word in pair]
 
     async def sleep(self, seconds):
         self.now_s += seconds
 
-    async def timed(self, **nodes):
+    async def timed(self, write_error=None, **nodes):
         bounds = RunPlan("storm", 1, Mode.QUORUM).bounds()
-        clock = RecoveryClock(self, bounds, lambda: int(self.now_s * SECOND_NS), **nodes)
+        probe = mock.AsyncMock(side_effect=write_error)
+        clock = RecoveryClock(self, bounds, lambda: int(self.now_s * SECOND_NS), probe, **nodes)
         with mock.patch("asyncio.sleep", self.sleep):
             await clock.run()
         return clock.deadline_ns / SECOND_NS, set(clock.postponed_ms)
@@ -51,6 +53,8 @@ class Store:
         (DOWN, 2, 8, set()),
         (DOWN, 5, 10, {MASTER_DOWN}),
         (DOWN, 999, 12, {MASTER_DOWN}),
+        ({"last-ok-ping-reply": "2500"}, 999, 12, {MASTER_DOWN}),
+        (lambda now_s: ORDERED | {"config-epoch": str(now_s // 3)}, 999, 10.75, {FAILOVER}),
         (ELECTING, 10, 15, {FAILOVER}),
         (ELECTING | {"failover-state": "reconf_slaves"}, 999, 8, set()),
         ({"silent": "d1"}, 999, 12, {STARTING}),
@@ -78,3 +82,9 @@ async def test_a_round_that_stays_postponed_ends_before_its_deadline(state, has_
     deadline_s, reasons = await store.timed(slow=frozenset(DATA[1:2]))
     assert store.now_s < deadline_s < 40
     assert reasons == {reason}
+
+
+@pytest.mark.parametrize(("write_error", "deadline_s"), [(None, 15), (TimeoutError, 8)])
+async def test_a_failover_does_not_move_a_missed_deadline(write_error, deadline_s):
+    store = Store(lambda now_s: ELECTING if now_s > 9 else {}, 10)
+    assert (await store.timed(write_error))[0] == deadline_s

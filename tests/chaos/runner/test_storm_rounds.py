@@ -21,16 +21,19 @@ async def played(steps=STEPS, *, seed=1, duration_s=0, failovers=99, stalls=Fals
     session = mock.Mock(
         plan=replace(planned(), duration_s=duration_s),
         has_lost_writes=False,
+        problems=[],
         has_stalled=stalls,
         failovers_count=failovers,
         sentinel=mock.AsyncMock(),
     )
     session.faults.verified = Counter({"depose": 9, "kill": 99} | verified)
-    rounds = mock.Mock(judged_count=0, verified=[])
+    rounds = mock.Mock(judged_count=0, verified=[], unjudged=set())
 
     async def play_round(schedule):
         rounds.judged_count += 1
-        return schedule
+        lasting = [step for step in schedule.steps if step.stays]
+        rounds.unjudged |= {step.target for step in lasting}
+        return schedule.only(lambda step: step not in lasting[1:])
 
     rounds.play = play_round
     with (
@@ -74,3 +77,10 @@ async def test_a_storm_without_rounds_replays_with_its_own_gates():
     assert required_gates(planned(), STORM)[RECOVERIES] == 6
     gates = required_gates(replace(planned(), schedules=(Schedule((old,), 2_000),)), STORM)
     assert (gates[RECOVERIES], gates["faults verified"]) == (0, 30)
+
+
+async def test_a_lasting_fault_that_is_never_judged_gets_its_tries_and_rules_out_valid():
+    cards = [Step("kill", target, stays=True, round=1, tries=3) for target in ("api", "worker")]
+    steps, session = await played((*cards, *STEPS))
+    assert [step.target for step in steps if step.stays] == ["api"] * 3 + ["worker"] * 3
+    assert len(session.problems) == 2
