@@ -67,7 +67,7 @@
   ].filter(Boolean).join(" · ");
   const asked = Object.values(results.operations || {}).reduce((a, b) => a + b, 0);
   const unknowns = results.unknowns || {};
-  const faults = data.windows.filter((one) => !one.by_harness);
+  const faults = data.windows.filter((one) => one.verified && !one.by_harness);
   const counted = (count, noun) => [number(count), count === 1 ? noun : `${noun}s`];
   const tiles = [
     counted(asked, "operation"),
