@@ -23,7 +23,7 @@ CALM_MS = 3_000
 TERM_CHANGE_MS = 1_000
 """After a postponement, ddq has this time for a term, and ``Bounds.recovery_ms`` to catch up."""
 ELECTION_MS = 5_000
-"""With terms, a silent node postpones the clock only until this time beyond down-after."""
+"""With terms, a silent node or a guard's order counts only until this time beyond down-after."""
 POSTPONED_MAX_MS = 30_000
 """A round that is postponed for longer, beyond down-after, is not judged."""
 SILENT_MS = 2_000
@@ -34,6 +34,7 @@ _ANSWER_TIMEOUT_S = 0.5
 
 MASTER_DOWN = "the Sentinels had not replaced a master that was down"
 FAILOVER = "a Sentinel ran a failover"
+ORDERED = "a Sentinel ran a failover that a guard had ordered"
 STARTING = "a restarted node was starting"
 RETURNED = "a node returned"
 SLOW_MASTER = "the Sentinels promoted the node with the slow disk"
@@ -70,8 +71,8 @@ class RecoveryClock:
         self._starting = [node for node in cluster.data if node not in lost | slow]
         self._slow_ips = {node.ip for node in slow}
         self._named: dict[StoreNode, str] = {}
-        self._ordered_epochs: set[str] = set()
-        self._inherited_epochs: set[str] = set()
+        self._rested: set[StoreNode] = set()
+        self._last_failover = FAILOVER
         self.started_ns = now_ns() if started_ns is None else started_ns
         self.deadline_ns = self.started_ns + bounds.recovery_limit_ms * MS
         self.postponed_ms: Counter[str] = Counter()
@@ -121,8 +122,8 @@ class RecoveryClock:
                 reasons.add(TIMING_RULE)
         elif self._has_passed(ELECTION_MS):
             # By now the guards must choose a leader without the Sentinels.
-            reasons -= {MASTER_DOWN, STARTING}
-        ranked = (SLOW_MASTER, FAILOVER, MASTER_DOWN, STARTING, RETURNED, TIMING_RULE)
+            reasons -= {ORDERED, MASTER_DOWN, STARTING}
+        ranked = (SLOW_MASTER, FAILOVER, ORDERED, MASTER_DOWN, STARTING, RETURNED, TIMING_RULE)
         return next((reason for reason in ranked if reason in reasons), "")
 
     async def _of_sentinel(self, sentinel: StoreNode) -> str:
@@ -132,22 +133,21 @@ class RecoveryClock:
         except (OSError, ReplyError):
             return ""
         master = as_pairs(reply)
-        is_ordered = "force_failover" in master["flags"]
-        is_choosing = master.get("failover-state") != "reconf_slaves"
-        if is_ordered and is_choosing:
-            epochs = self._ordered_epochs if sentinel in self._named else self._inherited_epochs
-            epochs.add(master["config-epoch"])
+        is_failing_over = "failover_in_progress" in master["flags"]
+        if not is_failing_over:
+            self._rested.add(sentinel)
+        else:
+            # The harness orders no failover after the healing, so a new order is a guard's.
+            is_ordered = "force_failover" in master["flags"] and sentinel in self._rested
+            self._last_failover = ORDERED if is_ordered else FAILOVER
         before, self._named[sentinel] = self._named.get(sentinel, master["ip"]), master["ip"]
         if sum(ip in self._slow_ips for ip in self._named.values()) >= self._cluster.quorum:
             return SLOW_MASTER
-        if not is_choosing:
+        if master.get("failover-state") == "reconf_slaves":
             # The new master is chosen. Re-pointing the other replicas is no reason to wait.
             return ""
-        if is_ordered or before != master["ip"]:
-            # Since the healing, only guards order failovers. They get the time for one of them.
-            return FAILOVER if len(self._ordered_epochs - self._inherited_epochs) <= 1 else ""
-        if "failover_in_progress" in master["flags"]:
-            return FAILOVER
+        if is_failing_over or before != master["ip"]:
+            return self._last_failover
         is_down = "s_down" in master["flags"] or int(master["last-ok-ping-reply"]) > SILENT_MS
         return MASTER_DOWN if is_down else ""
 

@@ -49,7 +49,7 @@ async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule
         tried = await rounds.play(dealt)
         played = played.then(tried)
         if session.has_lost_writes or session.has_stalled:
-            break
+            return played
         if schedule.seed is None:
             continue
         missed = dealt.only(lambda step: step.tries > 0 and step not in rounds.verified)
@@ -61,11 +61,11 @@ async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule
         took_s = time.monotonic() - began_s
         is_complete = not owed.steps and _has_counts(session, rounds)
         if took_s >= plan.duration_s and (is_complete or took_s > longest_s):
-            session.problems += [
-                f"no round could judge the recovery while {name}"
-                for name in sorted(rounds.unjudged)
-            ]
             break
+    if schedule.seed is not None:
+        session.problems += [
+            f"no round could judge the recovery while {name}" for name in sorted(rounds.unjudged)
+        ]
     return played
 
 
