@@ -37,13 +37,18 @@ export class Isolator implements Member {
   ) {}
 
   /** Poll once, and start the leases or give them back. Return when the worker may take more. */
-  async take(poll: (maxCount: number) => Promise<Lease[]>): Promise<void> {
+  async take(poll: (maxCount: number, allowsExtras: boolean) => Promise<Lease[]>): Promise<void> {
     await this.#until(() => !this.#isPaused);
     this.#isTaking = true;
     try {
-      const leases = await poll(this.#rounds.isTurnOfOthers ? Infinity : this.#pollWidth);
+      const width = this.#rounds.isTurnOfOthers ? Infinity : this.#pollWidth;
+      let leases = await poll(width, this.#allowsExtras);
       this.#expectsFragile = leases.some(isFragile);
       this.#expectsLast = leases.some((lease) => lease.isLastAttempt);
+      if (!this.#allowsExtras) {
+        this.executor.release(leases.filter((lease) => lease.isExtra));
+        leases = leases.filter((lease) => !lease.isExtra);
+      }
       await this.#deliver(leases);
     } finally {
       this.#isTaking = false;
@@ -64,6 +69,11 @@ export class Isolator implements Member {
     return this.#rounds.pauses === "all" && (!this.#isPauseElsewhere || lease.isLastAttempt);
   }
 
+  /** Near a suspect a crash is likely, and would cost every waiting task an attempt. */
+  get #allowsExtras(): boolean {
+    return !this.#expectsFragile && !this.#rounds.isRunning;
+  }
+
   get #isPauseElsewhere(): boolean {
     return (this.#rounds.topic ?? this.topic) !== this.topic;
   }
@@ -80,7 +90,7 @@ export class Isolator implements Member {
   async #deliver(leases: Lease[]): Promise<void> {
     const rounds = this.#rounds;
     if (this.#isPauseElsewhere && !this.stop.aborted) return this.#keepApart(leases);
-    if (this.#isPaused || this.stop.aborted) return this.#release(leases);
+    if (this.#isPaused || this.stop.aborted) return this.executor.release(leases);
     const suspects = leases.filter(isSuspect);
     if (suspects.length && !rounds.isRunning && !rounds.isTurnOfOthers)
       return this.#isolate(leases);
@@ -92,7 +102,7 @@ export class Isolator implements Member {
     await this.executor.start(others);
     const isGone = await Promise.all(postponing);
     const kept = suspects.filter((_, at) => !isGone[at]);
-    if (!kept.length || this.#isPaused) return this.#release(kept);
+    if (!kept.length || this.#isPaused) return this.executor.release(kept);
     // Better to run beside a slow suspect than to lose the attempt without running.
     await (rounds.isRunning ? this.executor.start(kept) : this.#isolate(kept));
   }
@@ -104,7 +114,7 @@ export class Isolator implements Member {
     if (healthy.length) this.#pollWidth = Infinity;
     if (atRisk.length && performance.now() > this.#heldUntil + ISOLATION.aloneMs)
       this.#heldUntil = performance.now() + ISOLATION.holdMs;
-    if (this.#isPaused) this.#release(atRisk.splice(0));
+    if (this.#isPaused) this.executor.release(atRisk.splice(0));
     const postponing = atRisk.map((lease) =>
       this.reporter.postpone(lease, isSuspect(lease) ? ISOLATION.aloneMs : AT_RISK_DELAY_MS),
     );
@@ -126,7 +136,7 @@ export class Isolator implements Member {
     const group = first.isLastAttempt
       ? [first]
       : suspects.filter((lease) => !lease.isLastAttempt).slice(0, rounds.width);
-    this.#release(leases.filter((lease) => !group.includes(lease)));
+    this.executor.release(leases.filter((lease) => !group.includes(lease)));
     this.#isTaking = false;
     const isSafe = () => ![...rounds.members].some((member) => member.isExposed());
     await this.#until(isSafe, Math.min(first.durationMs / 6, ISOLATION.aloneMs));
@@ -148,10 +158,6 @@ export class Isolator implements Member {
     });
     if (isOver) await ended;
     this.#pollWidth = first.isLastAttempt ? 1 : rounds.width;
-  }
-
-  #release(leases: Lease[]): void {
-    for (const lease of leases) this.executor.hold(lease, this.reporter.release(lease));
   }
 
   /** Wait for a condition on other workers, but at most for `ms` and until this worker stops. */

@@ -38,7 +38,13 @@ export class Lease {
   #grantedAt = -Infinity;
   #deadlineAt = Infinity;
 
-  constructor(connection: Connection, leased: LeasedTask, sentAt: number) {
+  /** `isExtra` marks a prefetched task, for which the worker had no free slot. */
+  constructor(
+    connection: Connection,
+    leased: LeasedTask,
+    sentAt: number,
+    readonly isExtra = false,
+  ) {
     this.task = leased.task as Task;
     this.name = `${this.task.topic}/${this.task.id}`;
     this.reference = { topic: this.task.topic, id: this.task.id, leaseToken: leased.leaseToken };

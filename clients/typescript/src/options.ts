@@ -4,7 +4,7 @@ export const TASK_FIELDS =
   "id, payload, headers, delayMs, dueTime, key, expireAfterMs, retry, onConflict, debounceLimitMs";
 export const CLIENT_OPTIONS =
   "address, tls, tlsCa, tlsCert, tlsKey, token, tokenFile, plainToken, timeoutMs, logger";
-const WORK_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal";
+const WORK_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal, prefetch";
 export const WORKER_OPTIONS = `${WORK_OPTIONS}, name`;
 export const CALL_OPTIONS = "timeoutMs, signal";
 export const CANCEL_OPTIONS = `${CALL_OPTIONS}, revokeLease`;

@@ -58,7 +58,7 @@ export class Presence {
   /** Describe the worker now, with the tasks that it has held longest. */
   #report() {
     const { topic, settings } = this;
-    const leases = this.executor.leases.sort((a, b) => a.receivedAt - b.receivedAt);
+    const leases = this.executor.inSlots.sort((a, b) => a.receivedAt - b.receivedAt);
     const now = performance.now();
     return {
       workerId: this.workerId,
