@@ -448,8 +448,11 @@ class RetrieveRequest(_message.Message):
     WORKER_ID_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
     PREFETCH_FIELD_NUMBER: _builtins.int
+    EXTRA_TASKS_FIELD_NUMBER: _builtins.int
     max_tasks: _builtins.int
-    """Maximum number of tasks to lease; 1 to 1,000. Default 1."""
+    """Maximum number of tasks to lease, besides `extra_tasks`; 1 to 1,000.
+    Default 1.
+    """
     max_bytes: _builtins.int
     """Maximum total size of the payloads and headers in the response; at most 3
     MiB; 0 means 3 MiB. A task that exceeds it is returned alone.
@@ -479,6 +482,27 @@ class RetrieveRequest(_message.Message):
     then ends before the first task that has only one attempt left, even if
     that leaves it empty. Ask without `prefetch` to get that task. Servers up
     to 0.5.0 ignore this field.
+    """
+    extra_tasks: _builtins.int
+    """How many tasks may follow the first `max_tasks`, to wait in the worker for
+    a slot; 0 to 1,000. This speeds up short tasks. Set `max_tasks` to the free
+    slots, and this field to the tasks that the worker starts in about 20 ms.
+    Start the tasks in the order of the response. Release those that have no
+    slot after 100 ms, or at a stop, in one BatchRelease. An extra task has an
+    ordinary lease, so a crash of the worker costs it an attempt.
+
+    The response ends before the first extra task that cannot afford to wait.
+    A task can if all of this holds:
+      - This is its first attempt, and its retry policy allows another.
+      - It has been due for 20 ms or more, so no worker is idle.
+      - The lease lasts 5 s or more.
+      - Its deadline, if any, is more than 60 s after the end of the lease.
+      - Its topic has neither max_leased nor max_leases_per_second.
+
+    The server never waits for extra tasks, and adds them only if one shard
+    supplies the whole response. They count towards `max_bytes` and the limit
+    of 1,000 tasks per response. A retry returns them again, in the same order.
+    Servers up to 0.7.0 ignore this field.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -515,10 +539,11 @@ class RetrieveRequest(_message.Message):
         worker_id: _builtins.str = ...,
         attempt: Global___RetrieveAttempt.ValueType = ...,
         prefetch: _builtins.bool = ...,
+        extra_tasks: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease_duration", b"lease_duration", "not_after", b"not_after", "wait", b"wait"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "lease_duration", b"lease_duration", "max_bytes", b"max_bytes", "max_tasks", b"max_tasks", "not_after", b"not_after", "prefetch", b"prefetch", "request_id", b"request_id", "topics", b"topics", "wait", b"wait", "worker_id", b"worker_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "extra_tasks", b"extra_tasks", "lease_duration", b"lease_duration", "max_bytes", b"max_bytes", "max_tasks", b"max_tasks", "not_after", b"not_after", "prefetch", b"prefetch", "request_id", b"request_id", "topics", b"topics", "wait", b"wait", "worker_id", b"worker_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

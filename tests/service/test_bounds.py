@@ -223,6 +223,8 @@ BOUNDS = (
           lambda: retrieve(topics=["a", "a"])),
     Bound("retrieve_max_tasks", "max_tasks", lambda: retrieve(max_tasks=1_000),
           lambda: retrieve(max_tasks=1_001)),
+    Bound("", "extra_tasks", lambda: retrieve(extra_tasks=1_000),
+          lambda: retrieve(extra_tasks=1_001)),
     Bound("retrieve_max_bytes", "max_bytes", lambda: retrieve(max_bytes=3 * 2**20),
           lambda: retrieve(max_bytes=3 * 2**20 + 1)),
     Bound("", "wait", lambda: retrieve(wait=ms(0)), lambda: retrieve(wait=Duration(nanos=-1))),
