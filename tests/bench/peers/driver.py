@@ -50,7 +50,7 @@ class Job:
         header: each task of a batch has one header.
         concurrency: handlers that a worker runs at once.
         handler_ms: how long a handler sleeps.
-        prefetch: of ddq's worker.
+        prefetch: of ddq's worker. In Go and TypeScript, any number but 0 turns prefetch on.
         plain_def: the task of ddq's App is a plain function, not a coroutine function.
         keyed: each task of ddq's App has a key and a deadline.
         topics: how many of ddq's topics share the batches of tasks.

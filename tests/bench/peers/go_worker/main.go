@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"reflect"
 	"sync"
 	"syscall"
 	"time"
@@ -25,6 +26,7 @@ type job struct {
 	Address     string  `json:"address"`
 	Count       int     `json:"count"`
 	Concurrency int     `json:"concurrency"`
+	Prefetch    int     `json:"prefetch"`
 	HandlerMs   int64   `json:"handler_ms"`
 	LimitS      float64 `json:"limit_s"`
 	Stop        string  `json:"stop"`
@@ -78,9 +80,14 @@ func main() {
 		time.Sleep(time.Duration(j.HandlerMs) * time.Millisecond)
 		return nil
 	}
+	options := ddq.WorkerOptions{Concurrency: j.Concurrency}
+	// The library of a baseline may not have this field.
+	if field := reflect.ValueOf(&options).Elem().FieldByName("Prefetch"); field.IsValid() {
+		field.SetBool(j.Prefetch > 0)
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	var worker sync.WaitGroup
-	worker.Go(func() { check(client.Work(ctx, topic, handle, ddq.WorkerOptions{Concurrency: j.Concurrency})) })
+	worker.Go(func() { check(client.Work(ctx, topic, handle, options)) })
 	fmt.Println(`{"ready": true}`)
 
 	before, end := cpuSeconds(), time.Now().Add(time.Duration(j.LimitS*float64(time.Second)))

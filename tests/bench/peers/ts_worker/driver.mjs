@@ -21,7 +21,9 @@ async function handle({ payload }) {
 
 const client = new Client({ address: job.address });
 const stop = new AbortController();
-const worker = client.work(TOPIC, handle, { concurrency: job.concurrency, signal: stop.signal });
+const options = { concurrency: job.concurrency, signal: stop.signal };
+if (job.prefetch) options.prefetch = true;
+const worker = client.work(TOPIC, handle, options);
 console.log(JSON.stringify({ ready: true }));
 
 const before = process.cpuUsage();
