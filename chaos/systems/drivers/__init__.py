@@ -100,9 +100,16 @@ SYSTEMS: dict[str, tuple[Callable[[Path], list[str]] | None, Mode | None]] = {
     "ddq-fast": (None, Mode.FAST),
     "ddq-quorum": (None, Mode.QUORUM),
     "ddq-go": (_go_client, Mode.QUORUM),
+    "ddq-go-prefetch": (_go_client, Mode.QUORUM),
     "ddq-ts": (_typescript_client, Mode.QUORUM),
+    "ddq-ts-prefetch": (_typescript_client, Mode.QUORUM),
 }
-_VARIANTS = {"bullmq-plain-wait": ["bullmq", "plain-wait"], "bullmq-wait": ["bullmq", "wait"]}
+_VARIANTS = {
+    "bullmq-plain-wait": ["bullmq", "plain-wait"],
+    "bullmq-wait": ["bullmq", "wait"],
+    "ddq-go-prefetch": ["ddq-go", "prefetch"],
+    "ddq-ts-prefetch": ["ddq-ts", "prefetch"],
+}
 """Systems that use the driver of another system: that system, then the driver's arguments."""
 
 

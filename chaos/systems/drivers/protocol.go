@@ -19,7 +19,10 @@ type fields map[string]any
 type request struct {
 	Type, ID, Payload string
 	DelayMs           int `json:"delay_ms"`
-	Options           fields
+	Options           struct {
+		GenerateID bool `json:"generate_id"`
+		Headers    map[string]string
+	}
 }
 
 func (r request) delay() time.Duration { return time.Duration(r.DelayMs) * time.Millisecond }

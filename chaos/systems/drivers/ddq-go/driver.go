@@ -19,7 +19,10 @@ import (
 
 var topic = cmp.Or(os.Getenv("TOPIC"), "application")
 
-var features = []string{"block", "close", "crash", "errors", "exit", "hang", "name-server", "report", "second-signal", "tls"}
+var features = []string{
+	"block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "lease",
+	"name-server", "prefetch", "report", "second-signal", "tls",
+}
 
 func main() {
 	if server := os.Getenv("NAME_SERVER"); server != "" {
@@ -29,7 +32,7 @@ func main() {
 	}
 	client, err := ddq.Connect(ddq.Options{Timeout: 2 * time.Minute})
 	must(err)
-	if os.Args[1] == "worker" {
+	if os.Args[len(os.Args)-1] == "worker" {
 		work(client)
 		return
 	}
@@ -37,8 +40,8 @@ func main() {
 		ctx := context.Background()
 		switch r.Type {
 		case "enqueue":
-			task := ddq.Task{ID: r.ID, Payload: []byte(r.Payload), Delay: r.delay()}
-			if r.Options["generate_id"] == true {
+			task := ddq.Task{ID: r.ID, Payload: []byte(r.Payload), Delay: r.delay(), Headers: r.Options.Headers}
+			if r.Options.GenerateID {
 				task.ID = ""
 			}
 			_, err := client.Enqueue(ctx, topic, task)
@@ -71,8 +74,12 @@ func work(client *ddq.Client) {
 		serve(fields{}, func(request) { closeClient() })
 		stop()
 	}()
-	grace := time.Duration(setting("GRACE_MS", 5_000)) * time.Millisecond
-	must(client.Work(ctx, topic, handle, ddq.WorkerOptions{Concurrency: setting("SLOTS", concurrency), Grace: grace}))
+	must(client.Work(ctx, topic, handle, ddq.WorkerOptions{
+		Concurrency: setting("SLOTS", concurrency),
+		Grace:       time.Duration(setting("GRACE_MS", 5_000)) * time.Millisecond,
+		Lease:       time.Duration(setting("LEASE_MS", 0)) * time.Millisecond,
+		Prefetch:    os.Getenv("PREFETCH") == "1" || os.Args[1] == "prefetch",
+	}))
 	closeClient()
 }
 

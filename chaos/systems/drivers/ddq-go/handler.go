@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,7 +28,10 @@ func (e *requestError) Error() string {
 
 // handle adds the orders of the conformance suite to those of perform.
 func handle(ctx context.Context, job *ddq.Job) error {
-	var orders struct{ Mode, Error, Secret string }
+	var orders struct {
+		Mode, Error, Secret, Header string
+		DelayMs                     int64 `json:"delay_ms"`
+	}
 	must(json.Unmarshal(job.Payload, &orders))
 	if orders.Mode == "hang" || orders.Mode == "block" {
 		ctx = context.WithoutCancel(ctx)
@@ -40,13 +44,16 @@ func handle(ctx context.Context, job *ddq.Job) error {
 	if orders.Mode == "crash" {
 		os.Exit(70)
 	}
+	delay := cmp.Or(time.Duration(orders.DelayMs)*time.Millisecond, time.Hour)
 	switch orders.Error {
 	case "retry":
-		return ddq.RetryAfter(time.Hour, errors.New("later"))
+		return ddq.RetryAfter(delay, errors.New("later"))
 	case "snooze":
-		return ddq.Snooze(time.Hour)
+		return ddq.Snooze(delay)
 	case "dead":
 		return ddq.DeadLetter(errors.New("hopeless"))
+	case "header":
+		return errors.New(job.Headers[orders.Header])
 	case "panic":
 		panic("this attempt panics on purpose")
 	case "fields":

@@ -7,7 +7,10 @@ import { createClient } from "@connectrpc/connect";
 import { Client, DeadLetter, RejectedError, Retry, Snooze, TaskState } from "ddq";
 import { DelayQueueService } from "ddq/v1/delay_queue_service_pb";
 
-const FEATURES = ["block", "close", "crash", "errors", "exit", "hang", "name-server", "report", "second-signal", "tls"];
+const FEATURES = [
+  "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "lease",
+  "name-server", "prefetch", "report", "second-signal", "tls",
+];
 const HOUR_MS = 3_600_000;
 
 // dns.lookup asks the system's resolver, whose name servers only root can choose.
@@ -37,18 +40,20 @@ function requestError(message, secret, options) {
 }
 
 const ERRORS = {
-  retry: () => new Retry(HOUR_MS),
-  snooze: () => new Snooze(HOUR_MS),
+  retry: ({ delay_ms = HOUR_MS }) => new Retry(delay_ms),
+  snooze: ({ delay_ms = HOUR_MS }) => new Snooze(delay_ms),
   dead: () => new DeadLetter("hopeless"),
   panic: () => undefined,
-  fields: (secret) =>
+  header: ({ header }, job) => new Error(job.task.headers[header]),
+  fields: ({ secret }) =>
     requestError("the request failed", secret, { cause: requestError("the peer hung up", secret) }),
 };
 
 async function handle(job) {
   const { id } = job;
   emit("start", { id, crc: crc32(job.payload) });
-  const { failures = 0, sleep_ms = 0, mode, error, secret } = JSON.parse(job.text());
+  const orders = JSON.parse(job.text());
+  const { failures = 0, sleep_ms = 0, mode, error } = orders;
   const signal = mode === "hang" ? undefined : job.signal;
   if (mode === "block") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, sleep_ms);
   else if (await sleep(sleep_ms, false, { signal }).catch(() => true)) {
@@ -58,7 +63,7 @@ async function handle(job) {
   if (mode === "crash") process.exit(70);
   const fails = job.attempt <= failures || error;
   emit("end", { id, outcome: fails ? "failed" : "ok" });
-  if (error) throw ERRORS[error](secret);
+  if (error) throw ERRORS[error](orders, job);
   if (fails) throw new Error("planned failure");
 }
 
@@ -87,9 +92,10 @@ async function inspect() {
 
 async function answer({ type: op, id, payload, delay_ms: delayMs, options }) {
   if (op === "inspect") return inspect();
+  const { generate_id, headers } = options ?? {};
   try {
     if (op === "cancel") await client.cancel(topic, id);
-    else await client.enqueue(topic, { id: options?.generate_id ? undefined : id, payload, delayMs });
+    else await client.enqueue(topic, { id: generate_id ? undefined : id, payload, delayMs, headers });
     emit("result", { op, id, outcome: "ok" });
   } catch (error) {
     const outcome = error instanceof RejectedError ? "failed" : "unknown";
@@ -101,7 +107,9 @@ const requests = createInterface({ input: process.stdin }).on("close", () => pro
 if (process.argv.at(-1) === "worker") {
   const concurrency = Number(process.env.SLOTS || 10);
   const graceMs = Number(process.env.GRACE_MS || 5_000);
-  const working = client.work(topic, handle, { concurrency, graceMs });
+  const leaseMs = Number(process.env.LEASE_MS) || undefined;
+  const prefetch = process.env.PREFETCH === "1" || process.argv[2] === "prefetch";
+  const working = client.work(topic, handle, { concurrency, graceMs, leaseMs, prefetch });
   requests.on("line", () => client.close());
   emit("ready");
   await working;
