@@ -23,7 +23,7 @@ from chaos.clusters import ClusterError
 from tests.conformance import mutants
 from tests.conformance.drivers import CLIENTS, Driver, build
 from tests.conformance.server import NEVER_OVERLOADED, Server
-from tests.conformance.situations import HEAVY, SITUATIONS
+from tests.conformance.situations import HEAVY, PREFETCHING, SITUATIONS
 from tests.conformance.trial import NonconformingError, Trial, UnplayableError
 
 TRIALS_MAX_COUNT = 16
@@ -37,6 +37,7 @@ class Case:
     driver: Driver
     situation: str
     failure: str = ""
+    prefetch: bool = False
 
 
 class Verdict(enum.Enum):
@@ -45,12 +46,20 @@ class Verdict(enum.Enum):
     NOT_PLAYED = "NOT PLAYED"
 
 
-def prepare(clients: Sequence[str], situations: Sequence[str], folder: Path) -> list[Case]:
+def prepare(
+    clients: Sequence[str], situations: Sequence[str], folder: Path, *, prefetch: bool
+) -> list[Case]:
     cases = []
     for client in clients:
         print(f"preparing {client}", flush=True)
         driver = build(client)
-        cases += [Case(driver, situation) for situation in situations]
+        general = [name for name in situations if name not in PREFETCHING]
+        if client == "ddq-python":  # It prefetches on a stream, and sends no extra_tasks.
+            cases += [Case(driver, name) for name in general]
+            continue
+        cases += [Case(driver, name) for name in situations]
+        if prefetch:  # The heavy situations have no worker.
+            cases += [Case(driver, name, prefetch=True) for name in general if name not in HEAVY]
         for mutant in mutants.MUTANTS if client == "ddq-go" else ():
             if mutant.situation in situations:
                 broken = Driver(mutant.name, mutant.build(Path(driver.command[0]), folder))
@@ -60,11 +69,13 @@ def prepare(clients: Sequence[str], situations: Sequence[str], folder: Path) -> 
 
 async def play(case: Case, server: Server, folder: Path, starts: asyncio.Semaphore) -> Verdict:
     situation, began_s, problem = SITUATIONS[case.situation], time.monotonic(), ""
-    title = f"{case.driver.name} {case.situation}"
+    title = f"{case.driver.name} {case.situation}{' with prefetch' if case.prefetch else ''}"
     async with Trial(case.driver, server, folder, starts) as trial:
         if case.failure:
             trial.silence_limit_s = mutants.SILENCE_LIMIT_S
         try:
+            if case.prefetch:
+                trial.use_prefetch()
             await situation(trial)
         except NonconformingError as error:
             problem = str(error)
@@ -113,10 +124,14 @@ def main() -> int:
         help=f"{', '.join(CLIENTS)}, or your driver's command. Repeatable.",
     )
     parser.add_argument("--situation", action="append", choices=SITUATIONS, help="Repeatable.")
+    parser.add_argument(
+        "--prefetch", action="store_true", help="Repeat the general situations with prefetch on."
+    )
     given = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="ddq-conformance-")).resolve()
     try:
-        cases = prepare(given.client or CLIENTS, given.situation or [*SITUATIONS], folder)
+        situations = given.situation or [*SITUATIONS]
+        cases = prepare(given.client or CLIENTS, situations, folder, prefetch=given.prefetch)
     except ClusterError as error:
         print(f"conformance: {error}", file=sys.stderr)
         shutil.rmtree(folder)

@@ -21,6 +21,7 @@ from ddq.client.access import VARIABLES
 from tests.conformance.server import Server
 
 CLIENTS = ("ddq-python", "ddq-go", "ddq-ts")
+_FEATURE_VARIABLES = ("GRACE_MS", "HANDLER", "LEASE_MS", "NAME_SERVER", "PREFETCH", "SLOTS")
 
 
 class _Ready(msgspec.Struct):
@@ -68,6 +69,6 @@ def build(client: str) -> Driver:
 
 def environment(address: str, token_file: Path, topic: str) -> dict[str, str]:
     """Return a driver's variables. Empty ones hide those of the user's shell."""
-    unset = [*VARIABLES.values(), "GRACE_MS", "HANDLER", "NAME_SERVER", "SLOTS"]
+    unset = [*VARIABLES.values(), *_FEATURE_VARIABLES]
     given = {"DDQ_ADDRESS": address, "DDQ_TOKEN_FILE": str(token_file), "TOPIC": topic}
     return dict.fromkeys(unset, "") | given

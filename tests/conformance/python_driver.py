@@ -19,10 +19,10 @@ from ddq.worker import DeadLetter, Job, Retry, Snooze, Worker
 
 TOPIC = os.environ.get("TOPIC", "application")
 FEATURES = [
-    "block", "close", "crash", "errors", "exit", "hang", "name-server", "report",
-    "second-signal", "tls",
+    "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "lease",
+    "name-server", "report", "second-signal", "tls",
 ]  # fmt: skip
-HOUR = timedelta(hours=1)
+HOUR_MS = 3_600_000
 
 
 class RequestError(Exception):
@@ -43,13 +43,16 @@ def finish(job: Job, orders: dict[str, Any]) -> None:
         os._exit(70)
     fails = job.attempt <= orders["failures"] or "error" in orders
     emit("end", id=job.id, outcome="failed" if fails else "ok")
+    delay = timedelta(milliseconds=orders.get("delay_ms", HOUR_MS))
     match orders.get("error"):
         case "retry":
-            raise Retry("later", delay=HOUR)
+            raise Retry("later", delay=delay)
         case "snooze":
-            raise Snooze(HOUR)
+            raise Snooze(delay)
         case "dead":
             raise DeadLetter("hopeless")
+        case "header":
+            raise RuntimeError(job.headers[orders["header"]])
         case "panic":
             raise SystemExit
         case "fields":
@@ -89,6 +92,7 @@ async def work(client: Client) -> None:
         TOPIC,
         handle_sync if os.environ.get("HANDLER") == "sync" else handle,
         concurrency=int(os.environ.get("SLOTS") or 10),
+        lease=timedelta(milliseconds=int(os.environ.get("LEASE_MS") or 0)) or None,
         grace=timedelta(milliseconds=int(os.environ.get("GRACE_MS") or 5_000)),
     )
     running = asyncio.create_task(worker.run())
@@ -114,9 +118,14 @@ async def answer(client: Client, request: dict[str, Any]) -> None:
         if request["type"] == "cancel":
             await client.cancel(TOPIC, request["id"])
         else:
-            task_id = None if request.get("options", {}).get("generate_id") else request["id"]
-            delay = timedelta(milliseconds=request["delay_ms"])
-            await client.enqueue(TOPIC, request["payload"].encode(), task_id=task_id, delay=delay)
+            options = request.get("options", {})
+            await client.enqueue(
+                TOPIC,
+                request["payload"].encode(),
+                task_id=None if options.get("generate_id") else request["id"],
+                delay=timedelta(milliseconds=request["delay_ms"]),
+                headers=options.get("headers"),
+            )
     except DdqError as error:
         outcome = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
         emit("result", **line, outcome=outcome, error=f"{error.reason}: {error}")

@@ -21,6 +21,7 @@ from ddq.client import Client, RetryPolicy, Task, TaskState, TopicSettings
 from ddq.errors import TaskNotFound
 from tests.conformance.drivers import Driver, environment
 from tests.conformance.proxy import Proxy
+from tests.conformance.relay import Relay, relay_to
 from tests.conformance.server import PATIENCE_S, Server
 
 LineT = TypeVar("LineT", Start, End, Result)
@@ -47,7 +48,7 @@ def require(condition: object, otherwise: str) -> None:
         raise NonconformingError(otherwise)
 
 
-def payload(sleep_s: float = 0, failures: int = 0, **orders: str) -> str:
+def payload(sleep_s: float = 0, failures: int = 0, **orders: str | int) -> str:
     sleep_ms = round(sleep_s * 1_000)
     return json.dumps({"failures": failures, "sleep_ms": sleep_ms, "text": "é", **orders})
 
@@ -75,6 +76,7 @@ class Trial:
         self._starts = starts
         self._lines: list[Output | Signalled] = []
         self._drivers: list[DriverProcess] = []
+        self._relay: Relay | None = None
         self._stack = contextlib.AsyncExitStack()
 
     async def __aenter__(self) -> Trial:
@@ -94,13 +96,22 @@ class Trial:
         if feature not in self._driver.features:
             raise UnplayableError(f"the driver does not declare the feature `{feature}`")
 
+    def use_prefetch(self) -> None:
+        self.needs("prefetch")
+        self.env["PREFETCH"] = "1"
+
     async def add_proxy(
         self, host: str = "127.0.0.1", port: int = 0, tls: ssl.SSLContext | None = None
     ) -> Proxy:
-        proxy = Proxy(lambda: self.server.dev.address)
+        proxy = Proxy(lambda: (self._relay or self.server.dev).address)
         await proxy.start(host, port, tls)
         self._stack.callback(proxy.close)
         return proxy
+
+    async def use_relay(self) -> Relay:
+        """Put a relay between the proxy and the server. Call this before a driver starts."""
+        self._relay = await self._stack.enter_async_context(relay_to(self.server.dev.address))
+        return self._relay
 
     async def use_own_server(self) -> None:
         async with self._starts:
@@ -202,6 +213,10 @@ class Trial:
 
         names = " or ".join(state.name for state in states)
         return await self.until(task, f"{task_id} did not become {names}")
+
+    async def is_released(self, task_id: str) -> None:
+        task = await self.reaches(task_id, TaskState.READY)
+        require(task.attempt == 0, f"{task_id} lost an attempt")
 
     async def succeeds(self, task_id: str, attempt: int = 1) -> None:
         """Require that the task is acked, and has run once per attempt."""

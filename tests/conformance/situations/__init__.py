@@ -1,4 +1,4 @@
-"""The situations that every client must handle. The docstring of each states its rule."""
+"""The situations that every client must handle. docs/API.md names each after its rule."""
 
 import inspect
 
@@ -9,6 +9,7 @@ from tests.conformance.situations import (
     handlers,
     leases,
     load,
+    prefetch,
     presence,
     proxies,
     stopping,
@@ -26,6 +27,7 @@ SITUATIONS = {
         stopping,
         access,
         presence,
+        prefetch,
         load,
     )
     for name, function in vars(module).items()
@@ -34,3 +36,6 @@ SITUATIONS = {
 
 HEAVY = {name for name, function in SITUATIONS.items() if function.__module__ == load.__name__}
 """These run after the others, whose leases they would starve."""
+
+PREFETCHING = {name for name, each in SITUATIONS.items() if each.__module__ == prefetch.__name__}
+"""These turn the worker's prefetch on themselves."""

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
+import grpc
+
 from chaos.history.application import End, Result, Start
 from ddq.client import OnConflict, TaskState
+from ddq.v1.delay_queue_service_pb2 import RetrieveRequest
 from tests.conformance.names import name_server
 from tests.conformance.trial import (
     LATER_MS,
@@ -13,6 +16,7 @@ from tests.conformance.trial import (
     require,
 )
 
+OUTAGE_S = 12.0
 DNS_LIMIT_S = 20.0
 """A client needs a second or two. gRPC's default is to wait 30 s between look-ups."""
 
@@ -45,6 +49,34 @@ async def server_restart(t: Trial) -> None:
     await t.outcome(Result, "during", "ok")
     await t.succeeds("running")
     await t.succeeds("during")
+
+
+async def long_outage(t: Trial) -> None:
+    """A worker takes tasks again after an outage that outlasts any not_after."""
+    await t.set_up()
+    relay = await t.use_relay()
+    await t.start("worker")
+    await t.add("before")
+    await t.succeeds("before")
+    outlasted: set[int] = set()
+
+    def age(request: RetrieveRequest) -> None:
+        """Make each not_after that was sent during the outage an hour older."""
+        if relay.rejected and request.HasField("not_after"):
+            outlasted.add(request.not_after.ToNanoseconds())
+        if request.not_after.ToNanoseconds() in outlasted:
+            request.not_after.seconds -= 3_600
+
+    relay.on_request = age
+    relay.rejected = dict.fromkeys(("Retrieve", "StreamRetrieve"), grpc.StatusCode.UNAVAILABLE)
+    relay.calls.clear()
+    t.proxy.reset()
+    await asyncio.sleep(OUTAGE_S)
+    await t.until(lambda: relay.calls.keys() & relay.rejected, "the worker did not reconnect")
+    relay.rejected = {}
+    t.patience_s = t.silence_limit_s
+    await t.add("after")
+    await t.succeeds("after")
 
 
 async def lost_enqueue_reply(t: Trial) -> None:

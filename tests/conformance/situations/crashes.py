@@ -15,6 +15,7 @@ from tests.conformance.trial import (
     require,
 )
 
+BLOCKED_NOTE = "the event loop was blocked, by this task or another"
 ALONE_MAX_S = 10.0
 """How long a suspect has the worker to itself, and how long other suspects are snoozed."""
 
@@ -96,6 +97,23 @@ async def task_behind_suspects(t: Trial) -> None:
     await t.start("worker")
     await t.succeeds("healthy")
     require(len(t.lines(Start)) <= 20, "a healthy task waited for all suspects")
+    require(not _have_overlapped(t), "two suspects ran at the same time")
+
+
+async def frozen_suspects(t: Trial) -> None:
+    """Tasks whose previous attempt failed in a blocked event loop are suspects too."""
+    await t.set_up(default_retry_policy=RetryPolicy(max_attempts=2))
+    suspects = ("suspect-1", "suspect-2")
+    for task_id in suspects:
+        await t.add(task_id, sleep_s=1)
+        await t.reaches(task_id, TaskState.READY)
+    for lease in await t.admin.retrieve(t.topic, max_tasks=2):
+        await t.admin.nack(lease, error=f"too slow\n{BLOCKED_NOTE}")
+    for task_id in suspects:
+        await t.reaches(task_id, TaskState.READY)
+    await t.start("worker")
+    for task_id in suspects:
+        await t.outcome(End, task_id, "ok")
     require(not _have_overlapped(t), "two suspects ran at the same time")
 
 

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 from chaos.history.application import Cancel, End, Result, Start
 from ddq.client import NewTask, TaskState
+from ddq.config import LIMITS
 from tests.conformance.trial import (
     FOREVER_S,
     LATER_MS,
@@ -121,3 +122,27 @@ async def error_fields(t: Trial) -> None:
     await t.add("next")
     await t.succeeds("next")
     require(secret not in (t.folder / "worker.log").read_text(), "the log has a field of the error")
+
+
+async def rejected_delay(t: Trial) -> None:
+    """If the server rejects a handler's delay, the attempt fails in the ordinary way."""
+    t.needs("errors")
+    t.needs("delay")
+    await t.set_up(default_retry_policy=ONCE)
+    await t.start("worker")
+    for error in ("retry", "snooze"):
+        await t.add(error, error=error, delay_ms=2 * LIMITS.delay_max_ms)
+        await t.reaches(error, TaskState.DEAD)
+
+
+async def trace_context(t: Trial) -> None:
+    """The producer's trace context reaches the handler in the task's headers."""
+    t.needs("headers")
+    await t.set_up(default_retry_policy=ONCE)
+    producer, _ = await asyncio.gather(t.start("producer"), t.start("worker"))
+    headers = {"traceparent": f"00-{'1a' * 16}-{'2b' * 8}-01", "tracestate": "shop=7"}
+    for name, value in headers.items():
+        orders = payload(error="header", header=name)
+        producer.send(t.enqueue(name, orders, options={"headers": headers}))
+        seen = (await t.reaches(name, TaskState.DEAD)).last_error
+        require(value in seen, f"the handler did not get the header {name}: {seen}")

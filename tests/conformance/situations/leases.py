@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 import uuid
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from chaos.history.application import End, Start
-from ddq.client import NewTask, TaskState
+from ddq.client import NewTask, OnConflict, TaskState
 from tests.conformance.trial import (
     FOREVER_S,
     ONCE,
@@ -44,6 +44,38 @@ async def revoked_lease(t: Trial) -> None:
     await t.outcome(End, "revoked", "stopped")
     await t.add("next")
     await t.reaches("next", TaskState.SUCCEEDED)
+
+
+async def same_id_twice(t: Trial) -> None:
+    """The end of an earlier lease does not affect a new lease with the same task id."""
+    await t.set_up(SHORT_LEASE)
+    await t.start("worker")
+    await t.add("reused", sleep_s=FOREVER_S)
+    await t.line(Start, "reused")
+    await t.admin.cancel(t.topic, "reused", revoke_lease=True)
+    text, replace = payload(sleep_s=12).encode(), OnConflict.REPLACE_IF_FINISHED
+    await t.admin.enqueue(t.topic, text, task_id="reused", on_conflict=replace)
+    await t.outcome(End, "reused", "stopped")
+    await t.outcome(End, "reused", "ok", 2)
+    task = await t.reaches("reused", TaskState.SUCCEEDED)
+    require(task.attempt == 1, f"the new task took {task.attempt} attempts")
+
+
+async def own_lease_duration(t: Trial) -> None:
+    """A worker that chooses its lease duration also extends by that duration."""
+    t.needs("lease")
+    await t.set_up()
+    t.env["LEASE_MS"] = str(SHORT_LEASE // timedelta(milliseconds=1))
+    await t.start("worker")
+    await t.add("long", sleep_s=FOREVER_S)
+    first = await t.reaches("long", TaskState.LEASED)
+
+    async def new_expiry() -> datetime | None:
+        task = await t.admin.get_task(t.topic, "long")
+        return task.lease_expire_time if task.revision > first.revision else None
+
+    left = await t.until(new_expiry, "the lease was not extended") - datetime.now(UTC)
+    require(left < 2 * SHORT_LEASE, f"a lease of {SHORT_LEASE} was extended by {left}")
 
 
 async def slots(t: Trial) -> None:

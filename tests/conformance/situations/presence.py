@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import socket
 
+import grpc
+
 from chaos.eventually import NotYetError
 from ddq.client import WorkerInfo
 from tests.conformance.trial import FOREVER_S, SLOTS, Trial, require
@@ -33,3 +35,33 @@ async def listed_while_full(t: Trial) -> None:
     require(re.fullmatch(default_name, worker.name), f"the name must be HOST:PID: {worker}")
     held = {task.id for task in worker.tasks}
     require(len(held) == 5 and held <= ids, f"the worker must report 5 of its tasks: {worker}")
+
+
+async def rejected_reports(t: Trial) -> None:
+    """A worker keeps working and reporting although the server lacks ReportWorker."""
+    t.needs("report")
+    await t.set_up()
+    relay = await t.use_relay()
+    relay.rejected["ReportWorker"] = grpc.StatusCode.UNIMPLEMENTED
+    await t.start("worker")
+    await t.until(lambda: relay.calls["ReportWorker"] > 1, "the worker did not report twice")
+    await t.add("task")
+    await t.succeeds("task")
+
+
+async def unlisted_after_stop(t: Trial) -> None:
+    """A worker that has stopped leaves the list, instead of being listed as gone."""
+    t.needs("report")
+    await t.set_up()
+    worker = await t.start("worker")
+
+    async def is_listed() -> bool:
+        return any(each.library for each in (await t.admin.list_workers(t.topic)).workers)
+
+    async def is_unlisted() -> bool:
+        return not await is_listed()
+
+    await t.until(is_listed, "the worker did not report")
+    t.expect_exit(worker)
+    worker.terminate()
+    await t.until(is_unlisted, "the worker did not report its stop")

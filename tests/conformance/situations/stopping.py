@@ -34,8 +34,8 @@ async def sigterm(t: Trial) -> None:
     await t.add("late")
     require(await t.exit_status(worker) == 0, worker.problem)
     await t.outcome(End, "long", "stopped")
-    await _is_released(t, "long")
-    await _is_released(t, "late")
+    await t.is_released("long")
+    await t.is_released("late")
 
 
 async def second_signal(t: Trial) -> None:
@@ -68,7 +68,7 @@ async def stop_with_hung_handler(t: Trial) -> None:
     await t.line(Start, "hung")
     t.expect_exit(worker)
     worker.terminate()
-    await _is_released(t, "hung")
+    await t.is_released("hung")
 
 
 async def _start_two_handlers(t: Trial) -> DriverProcess:
@@ -93,10 +93,5 @@ async def _stop_with_an_ack_pending(
     await t.exit_status(worker)
     task = await t.admin.get_task(t.topic, "long")
     require(task.state is not TaskState.LEASED, "the worker exited without releasing long")
-    await _is_released(t, "long")
+    await t.is_released("long")
     await t.succeeds("short")
-
-
-async def _is_released(t: Trial, task_id: str) -> None:
-    task = await t.reaches(task_id, TaskState.READY)
-    require(task.attempt == 0, f"{task_id} lost an attempt")
