@@ -730,7 +730,8 @@ type RetrieveRequest struct {
 	// The topics to lease from; 1 to 16. The server polls them round-robin. A
 	// topic that does not exist counts as empty and is not created.
 	Topics []string `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
-	// Maximum number of tasks to lease; 1 to 1,000. Default 1.
+	// Maximum number of tasks to lease, besides `extra_tasks`; 1 to 1,000.
+	// Default 1.
 	MaxTasks uint32 `protobuf:"varint,2,opt,name=max_tasks,json=maxTasks,proto3" json:"max_tasks,omitempty"`
 	// Maximum total size of the payloads and headers in the response; at most 3
 	// MiB; 0 means 3 MiB. A task that exceeds it is returned alone.
@@ -764,7 +765,27 @@ type RetrieveRequest struct {
 	// then ends before the first task that has only one attempt left, even if
 	// that leaves it empty. Ask without `prefetch` to get that task. Servers up
 	// to 0.5.0 ignore this field.
-	Prefetch      bool `protobuf:"varint,10,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
+	Prefetch bool `protobuf:"varint,10,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
+	// How many tasks may follow the first `max_tasks`, to wait in the worker for
+	// a slot; 0 to 1,000. This speeds up short tasks. Set `max_tasks` to the free
+	// slots, and this field to the tasks that the worker starts in about 20 ms.
+	// Start the tasks in the order of the response. Release those that have no
+	// slot after 100 ms, or at a stop, in one BatchRelease. An extra task has an
+	// ordinary lease, so a crash of the worker costs it an attempt.
+	//
+	// The response ends before the first extra task that cannot afford to wait.
+	// A task can if all of this holds:
+	//   - This is its first attempt, and its retry policy allows another.
+	//   - It has been due for 20 ms or more, so no worker is idle.
+	//   - The lease lasts 5 s or more.
+	//   - Its deadline, if any, is more than 60 s after the end of the lease.
+	//   - Its topic has neither max_leased nor max_leases_per_second.
+	//
+	// The server never waits for extra tasks, and adds them only if one shard
+	// supplies the whole response. They count towards `max_bytes` and the limit
+	// of 1,000 tasks per response. A retry returns them again, in the same order.
+	// Servers up to 0.7.0 ignore this field.
+	ExtraTasks    uint32 `protobuf:"varint,11,opt,name=extra_tasks,json=extraTasks,proto3" json:"extra_tasks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -867,6 +888,13 @@ func (x *RetrieveRequest) GetPrefetch() bool {
 		return x.Prefetch
 	}
 	return false
+}
+
+func (x *RetrieveRequest) GetExtraTasks() uint32 {
+	if x != nil {
+		return x.ExtraTasks
+	}
+	return 0
 }
 
 type RetrieveResponse struct {
@@ -5214,7 +5242,7 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x12BatchEnqueueResult\x12*\n" +
 	"\x06status\x18\x01 \x01(\v2\x12.google.rpc.StatusR\x06status\x12-\n" +
 	"\x06result\x18\x02 \x01(\v2\x15.ddq.v1.EnqueueResultR\x06result\x12)\n" +
-	"\areceipt\x18\x03 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\x98\x03\n" +
+	"\areceipt\x18\x03 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xb9\x03\n" +
 	"\x0fRetrieveRequest\x12\x16\n" +
 	"\x06topics\x18\x01 \x03(\tR\x06topics\x12\x1b\n" +
 	"\tmax_tasks\x18\x02 \x01(\rR\bmaxTasks\x12\x1b\n" +
@@ -5227,7 +5255,9 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\tworker_id\x18\b \x01(\tR\bworkerId\x121\n" +
 	"\aattempt\x18\t \x01(\x0e2\x17.ddq.v1.RetrieveAttemptR\aattempt\x12\x1a\n" +
 	"\bprefetch\x18\n" +
-	" \x01(\bR\bprefetch\"<\n" +
+	" \x01(\bR\bprefetch\x12\x1f\n" +
+	"\vextra_tasks\x18\v \x01(\rR\n" +
+	"extraTasks\"<\n" +
 	"\x10RetrieveResponse\x12(\n" +
 	"\x05tasks\x18\x01 \x03(\v2\x12.ddq.v1.LeasedTaskR\x05tasks\"\x87\x03\n" +
 	"\n" +
