@@ -114,6 +114,7 @@ func (c classifier) attempt(ctx context.Context, limit *attemptLimit, method str
 		e.Reason = ErrPayloadTooLarge
 	case server.Addr == nil:
 		e.Reason, e.definite = ErrNotConnected, true
+		e.Message += fmt.Sprintf(" (address %q)", c.address)
 	case strings.Contains(e.Message, "RST_STREAM"): // gRPC reports some resets as RESOURCE_EXHAUSTED.
 		e.retryable = true
 	case e.Code == codes.Internal:

@@ -4,9 +4,11 @@ package ddq
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,7 +25,7 @@ import (
 
 // Options configure a [Client]. An unset field is read from the environment variable beside it.
 type Options struct {
-	Address    string // DDQ_ADDRESS; the default is 127.0.0.1:50051
+	Address    string // DDQ_ADDRESS: HOST:PORT, ipv4:IP:PORT,IP:PORT or another gRPC target; the default is 127.0.0.1:50051
 	TLS        bool   // DDQ_TLS: use TLS with the system's authorities
 	TLSCA      string // DDQ_TLS_CA: a PEM file with the authorities to trust instead; implies TLS
 	TLSCert    string // DDQ_TLS_CERT: a PEM file with the client's certificate, reread for each connection
@@ -34,6 +36,10 @@ type Options struct {
 
 	Timeout time.Duration // limits a call with all its requests and retries; the default is one minute
 	Logger  *slog.Logger  // the default is slog.Default()
+
+	// TLSConfig implies TLS, and is copied. TLSCA and TLSCert, or their variables, supply the
+	// authorities and the client's certificate only if the config has none.
+	TLSConfig *tls.Config
 }
 
 // A Client calls ddq. It is safe for concurrent use. Calls fail with an [*Error].
@@ -45,13 +51,15 @@ type Client struct {
 
 // shared is common to a client and the duplicates that its workers use.
 type shared struct {
-	address   string
-	transport credentials.TransportCredentials
-	token     *token
-	timeout   time.Duration
-	log       *slog.Logger
-	replyWait time.Duration
-	isolation *isolation
+	address     string
+	target      target
+	dialOptions []grpc.DialOption
+	transport   credentials.TransportCredentials
+	token       *token
+	timeout     time.Duration
+	log         *slog.Logger
+	replyWait   time.Duration
+	isolation   *isolation
 
 	hasAnswered   atomic.Bool // a call has succeeded, so the address is right
 	bytesInFlight atomic.Int64
@@ -63,35 +71,54 @@ type shared struct {
 }
 
 // Connect checks the options and returns a client, which connects at its first call.
-func Connect(options Options) (*Client, error) {
+func Connect(options Options) (*Client, error) { return ConnectWith(options) }
+
+// ConnectWith is [Connect] with dial options, such as a stats handler or a dialer. They apply to every
+// connection of the client and its workers, and override the library's own.
+//
+// An interceptor sees each try of a call. It must pass on the context and the call options, and must
+// not retry; otherwise an error may deny an effect that the call had.
+func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, error) {
 	if err := options.readEnvironment(); err != nil {
 		return nil, err
 	}
 	if options.Timeout < 0 {
 		return nil, fmt.Errorf("ddq: Timeout is %v; give a positive duration, or 0 for the default", options.Timeout)
 	}
+	target, err := parseAddress(options.Address)
+	if err != nil {
+		return nil, badAddress(options.Address, err)
+	}
 	transport, err := options.transport()
 	if err != nil {
 		return nil, err
 	}
-	token, err := options.token()
+	token, err := options.token(target)
 	if err != nil {
 		return nil, err
 	}
 	s := &shared{
-		address: options.Address, transport: transport, token: token, replyWait: defaultReplyWait, isolation: &processIsolation,
+		address: options.Address, target: target, dialOptions: slices.Clone(dialOptions),
+		transport: transport, token: token, replyWait: defaultReplyWait, isolation: &processIsolation,
 		timeout: cmp.Or(options.Timeout, time.Minute), log: cmp.Or(options.Logger, slog.Default()),
 	}
 	s.closing, s.beginClose = context.WithCancel(context.Background())
-	return s.duplicate()
+	client, err := s.duplicate()
+	if err != nil {
+		return nil, err
+	}
+	if err := checkTarget(client.conn.CanonicalTarget()); err != nil {
+		client.Close()
+		return nil, badAddress(s.address, err)
+	}
+	return client, nil
 }
 
 // duplicate returns a client with a new connection.
 func (s *shared) duplicate() (*Client, error) {
-	conn, err := grpc.NewClient(s.address,
+	defaults := []grpc.DialOption{
 		grpc.WithTransportCredentials(s.transport),
 		grpc.WithPerRPCCredentials(s.token),
-		grpc.WithResolvers(promptDNS{resolver.Get("dns")}),
 		grpc.WithDisableServiceConfig(), // its TXT lookup delays connecting where a name server ignores it
 		grpc.WithStatsHandler(replyWatcher{}),
 		// A silent connection is replaced within 15 s, in time to extend a default lease.
@@ -102,10 +129,13 @@ func (s *shared) duplicate() (*Client, error) {
 			MinConnectTimeout: 10 * time.Second,
 		}),
 		grpc.WithDisableRetry(), // a hidden attempt could have an effect that the error denies
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)),
-	)
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
+	}
+	// The last of two options counts, but the first of two resolvers.
+	resolvers := grpc.WithResolvers(promptDNS{resolver.Get("dns")}, s.target.servers)
+	conn, err := grpc.NewClient(s.target.name, append(slices.Concat(defaults, s.dialOptions), resolvers)...)
 	if err != nil {
-		return nil, fmt.Errorf("ddq: address %q: %w", s.address, err)
+		return nil, badAddress(s.address, err)
 	}
 	return &Client{conn, ddqv1.NewDelayQueueServiceClient(newClassifier(conn, s)), s}, nil
 }
@@ -138,9 +168,13 @@ func (s *shared) addWorker() bool {
 
 func (o *Options) readEnvironment() error {
 	o.Address = cmp.Or(o.Address, os.Getenv("DDQ_ADDRESS"), "127.0.0.1:50051")
-	o.TLSCA = cmp.Or(o.TLSCA, os.Getenv("DDQ_TLS_CA"))
-	o.TLSCert = cmp.Or(o.TLSCert, os.Getenv("DDQ_TLS_CERT"))
-	o.TLSKey = cmp.Or(o.TLSKey, os.Getenv("DDQ_TLS_KEY"))
+	if !o.configHasAuthorities() {
+		o.TLSCA = cmp.Or(o.TLSCA, os.Getenv("DDQ_TLS_CA"))
+	}
+	if !o.configHasCertificate() {
+		o.TLSCert = cmp.Or(o.TLSCert, os.Getenv("DDQ_TLS_CERT"))
+		o.TLSKey = cmp.Or(o.TLSKey, os.Getenv("DDQ_TLS_KEY"))
+	}
 	if o.Token == "" && o.TokenFile == "" {
 		o.Token, o.TokenFile = os.Getenv("DDQ_TOKEN"), os.Getenv("DDQ_TOKEN_FILE")
 	}
@@ -153,6 +187,6 @@ func (o *Options) readEnvironment() error {
 			return fmt.Errorf("ddq: %s is %q; give true or false", name, value)
 		}
 	}
-	o.TLS = o.TLS || o.TLSCA != "" || o.TLSCert != ""
+	o.TLS = o.TLS || o.TLSCA != "" || o.TLSCert != "" || o.TLSConfig != nil
 	return nil
 }

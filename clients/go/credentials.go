@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -16,14 +15,26 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
+func (o *Options) configHasAuthorities() bool {
+	return o.TLSConfig != nil && o.TLSConfig.RootCAs != nil
+}
+
+func (o *Options) configHasCertificate() bool {
+	return o.TLSConfig != nil && (len(o.TLSConfig.Certificates) > 0 || o.TLSConfig.GetClientCertificate != nil)
+}
+
 func (o *Options) transport() (credentials.TransportCredentials, error) {
-	if o.TLSKey != "" && o.TLSCert == "" {
+	switch {
+	case o.TLSKey != "" && o.TLSCert == "":
 		return nil, errors.New("ddq: TLSKey is set without TLSCert; set the certificate too")
-	}
-	if !o.TLS {
+	case o.TLSCA != "" && o.configHasAuthorities():
+		return nil, errors.New("ddq: both TLSCA and TLSConfig.RootCAs are set; set only one")
+	case o.TLSCert != "" && o.configHasCertificate():
+		return nil, errors.New("ddq: both TLSCert and a certificate in TLSConfig are set; set only one")
+	case !o.TLS:
 		return insecure.NewCredentials(), nil
 	}
-	config := &tls.Config{}
+	config := cmp.Or(o.TLSConfig.Clone(), &tls.Config{})
 	if o.TLSCA != "" {
 		pem, err := readText(o.TLSCA)
 		if err != nil {
@@ -47,15 +58,14 @@ func (o *Options) transport() (credentials.TransportCredentials, error) {
 	return credentials.NewTLS(config), nil
 }
 
-func (o *Options) token() (*token, error) {
-	t := &token{file: o.TokenFile}
-	host, _, _ := net.SplitHostPort(o.Address)
+func (o *Options) token(to target) (*token, error) {
+	t := &token{file: o.TokenFile, needsTLS: !o.PlainToken && !to.isLoopback()}
 	switch {
 	case o.Token == "" && o.TokenFile == "":
-		return t, nil
+		return &token{}, nil
 	case o.Token != "" && o.TokenFile != "":
 		return nil, errors.New("ddq: both Token and TokenFile are set; set only one")
-	case !o.TLS && !o.PlainToken && host != "localhost" && !net.ParseIP(host).IsLoopback():
+	case t.needsTLS && !o.TLS:
 		return nil, fmt.Errorf("ddq: the token would be sent to %s unencrypted; set TLS or TLSCA, "+
 			"or PlainToken if the network encrypts it", o.Address)
 	case o.TokenFile != "":
@@ -66,11 +76,13 @@ func (o *Options) token() (*token, error) {
 
 // token implements credentials.PerRPCCredentials.
 type token struct {
-	file  string
-	value atomic.Value
+	file     string
+	value    atomic.Value
+	needsTLS bool
 }
 
-func (t *token) RequireTransportSecurity() bool { return false } // Options.token has checked it.
+// RequireTransportSecurity protects the token from a dial option that turns TLS off.
+func (t *token) RequireTransportSecurity() bool { return t.needsTLS }
 
 func (t *token) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	if value := t.reload(); value != "" {
