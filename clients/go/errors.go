@@ -1,12 +1,15 @@
 package ddq
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // A Reason is ddq's name for an error. Test for one with [errors.Is].
@@ -40,7 +43,8 @@ const (
 	ErrSnoozeLimit      Reason = "SNOOZE_LIMIT"
 )
 
-// Error is the error of a call, after its retries.
+// Error is the error of a call, after its retries. [status.Code] returns its Code, also if it is
+// wrapped. Code is that of the last try, so test for [ErrOutcomeUnknown] first.
 type Error struct {
 	Reason   Reason
 	Code     codes.Code
@@ -51,6 +55,7 @@ type Error struct {
 	definite   bool  // the attempt had no effect
 	retryable  bool
 	retryDelay time.Duration
+	details    []*anypb.Any // of the server's status
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%s: %s", e.Reason, e.Message) }
@@ -63,6 +68,30 @@ func (e *Error) Is(target error) bool {
 // Unwrap returns the error of the call's context, if that ended the call. After Options.Timeout,
 // it returns [context.DeadlineExceeded].
 func (e *Error) Unwrap() error { return e.cause }
+
+// GRPCStatus returns the error as a status, with the server's details unless the outcome is unknown.
+func (e *Error) GRPCStatus() *status.Status {
+	code := cmp.Or(e.Code, codes.Unknown) // An Error that a program built without a Code is no success.
+	return status.FromProto(&spb.Status{Code: int32(code), Message: e.Error(), Details: e.details})
+}
+
+// A lostLease is the cause that stops a handler. It has the code of the failed heartbeat, but does
+// not wrap that error, because a handler would take context.DeadlineExceeded for its own timeout.
+type lostLease struct{ heartbeat error }
+
+func (l lostLease) Error() string {
+	return fmt.Sprintf("%s: could not extend the lease: %v", ErrLeaseLost, l.heartbeat)
+}
+
+func (l lostLease) Unwrap() error { return ErrLeaseLost }
+
+func (l lostLease) GRPCStatus() *status.Status {
+	s, isStatus := status.FromError(l.heartbeat)
+	if !isStatus {
+		s = status.FromContextError(l.heartbeat)
+	}
+	return status.New(s.Code(), l.Error())
+}
 
 func invalid(message string) *Error {
 	return &Error{Reason: ErrInvalidArgument, Code: codes.InvalidArgument, Message: message, definite: true}
@@ -78,7 +107,7 @@ func fromStatus(s *status.Status) *Error {
 	if s.Code() == codes.OK {
 		return nil
 	}
-	e := &Error{Reason: ErrTransport, Code: s.Code(), Message: s.Message()}
+	e := &Error{Reason: ErrTransport, Code: s.Code(), Message: s.Message(), details: s.Proto().Details}
 	switch e.Code {
 	case codes.Unauthenticated:
 		e.Reason, e.definite = ErrUnauthenticated, true

@@ -2,7 +2,6 @@ package ddq
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"ddq/ddqv1"
@@ -68,7 +67,7 @@ func (w *worker) keep(ctx context.Context, l lease) error {
 		pause := l.untilJoin()
 		if err != nil {
 			if pause = min(l.left(), l.remaining/20); pause <= 0 || isLost(err) {
-				return fmt.Errorf("%w: could not extend the lease: %v", ErrLeaseLost, cause)
+				return lostLease{cause}
 			}
 		}
 		if !sleep(ctx, pause) {
