@@ -72,7 +72,7 @@ async def play(case: Case, server: Server, folder: Path, starts: asyncio.Semapho
     title = f"{case.driver.name} {case.situation}{' with prefetch' if case.prefetch else ''}"
     async with Trial(case.driver, server, folder, starts) as trial:
         if case.failure:
-            trial.silence_limit_s = mutants.SILENCE_LIMIT_S
+            trial.recovery_limit_s = mutants.RECOVERY_LIMIT_S
         try:
             if case.prefetch:
                 trial.use_prefetch()

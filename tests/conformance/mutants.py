@@ -9,8 +9,8 @@ from pathlib import Path
 
 from chaos.clusters import ClusterError
 
-SILENCE_LIMIT_S = 25.0
-"""The intact client leaves a silent connection in 15 s; the full limit would prolong the suite."""
+RECOVERY_LIMIT_S = 25.0
+"""The intact client recovers from a fault within 15 s; the full limit would prolong the suite."""
 
 
 @dataclass(frozen=True)
@@ -23,6 +23,7 @@ class Mutant:
     new: str
     situation: str
     failure: str
+    imports: str = ""
 
     def build(self, driver: Path, folder: Path) -> list[str]:
         """Return the command of the Go driver at ``driver``, rebuilt with the change."""
@@ -32,6 +33,7 @@ class Mutant:
                 f"clients/go/{self.file} has changed; update {self.name} in {__file__}"
             )
         program, changed, overlay = (folder / f"{self.name}{end}" for end in ("", ".go", ".json"))
+        text = text.replace("import (", f"import ({self.imports}")
         changed.write_text(text.replace(self.old, self.new))
         overlay.write_text(json.dumps({"Replace": {str(source): str(changed)}}))
         flags = ["-buildvcs=false", "-ldflags=-s -w", f"-overlay={overlay}", f"-o={program}"]
@@ -55,5 +57,22 @@ MUTANTS = (
         "time.AfterFunc(remaining+time.Hour,",
         "long-handler",
         "the lease expired",
+    ),
+    Mutant(
+        "go-with-fixed-not-after",
+        "fetch.go",
+        "RequestId: rand.Text(),",
+        "RequestId: rand.Text(), NotAfter: timestamppb.New(time.Now().Add(5 * time.Minute)),",
+        "long-outage",
+        "after did not become SUCCEEDED",
+        imports='"google.golang.org/protobuf/types/known/timestamppb"',
+    ),
+    Mutant(
+        "go-without-release",
+        "prefetch.go",
+        "100 * time.Millisecond",
+        "time.Hour",
+        "prefetch-slow-handler",
+        "did not release the waiting tasks",
     ),
 )

@@ -69,7 +69,7 @@ class Trial:
     ) -> None:
         self.server = server
         self.topic = folder.name
-        self.patience_s = self.silence_limit_s = PATIENCE_S
+        self.patience_s = self.recovery_limit_s = PATIENCE_S
         self.env: dict[str, str] = {}
         self._driver = driver
         self.folder = folder

@@ -29,7 +29,7 @@ async def silent_connection(t: Trial) -> None:
     await t.outcome(Result, "before", "ok")
     await t.succeeds("before")
     t.proxy.go_silent()
-    t.patience_s = t.silence_limit_s
+    t.patience_s = t.recovery_limit_s
     producer.send(t.enqueue("after"))
     await t.outcome(Result, "after", "ok")
     await t.reaches("after", TaskState.SUCCEEDED)
@@ -74,7 +74,7 @@ async def long_outage(t: Trial) -> None:
     await asyncio.sleep(OUTAGE_S)
     await t.until(lambda: relay.calls.keys() & relay.rejected, "the worker did not reconnect")
     relay.rejected = {}
-    t.patience_s = t.silence_limit_s
+    t.patience_s = t.recovery_limit_s
     await t.add("after")
     await t.succeeds("after")
 

@@ -91,6 +91,7 @@ async def prefetch_slow_handler(t: Trial) -> None:
         return leased == running == SLOTS
 
     poll = await backlog.at_prefetch(slow_down)
+    t.patience_s = t.recovery_limit_s
     await t.until(holds_only_its_slots, "the worker did not release the waiting tasks")
     await _are_released(t, poll)
     require(not backlog.relay.calls["Release"], "the worker released tasks one by one")
