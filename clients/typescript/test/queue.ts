@@ -19,6 +19,8 @@ interface Setup extends WorkerOptions {
   topic?: string;
   methods?: Methods;
   grantMs?: number;
+  /** The server ignores `extra_tasks`, as 0.7.0 does. */
+  isOld?: boolean;
   client?: ClientOptions;
 }
 
@@ -28,6 +30,8 @@ export async function queue(t: TestContext, tasks: Queued[], setup: Setup = {}) 
   const errors: Record<string, string> = {};
   const batches: number[] = [];
   const polls: number[] = [];
+  const extras: number[] = [];
+  const releases: string[][] = [];
   const workerIds = new Set<string>();
   const leased = new Map<string, Queued[]>();
   const end = (id: string, text: string) => {
@@ -37,12 +41,14 @@ export async function queue(t: TestContext, tasks: Queued[], setup: Setup = {}) 
   const leaseRemaining = durationFromMs(setup.grantMs ?? 600_000);
   const receipt = { storeTime: {} };
   const methods: Methods = {
-    async retrieve({ maxTasks, requestId, workerId }) {
+    async retrieve({ maxTasks, extraTasks, requestId, workerId }) {
       workerIds.add(workerId);
       polls.push(maxTasks);
+      extras.push(extraTasks);
+      const count = maxTasks + (setup.isOld ? 0 : extraTasks);
       if (!tasks.length) await sleep(20);
       // As in ddq, a retry gets the leases of the lost reply.
-      if (!leased.get(requestId)?.length) leased.set(requestId, tasks.splice(0, maxTasks));
+      if (!leased.get(requestId)?.length) leased.set(requestId, tasks.splice(0, count));
       const due = (leased.get(requestId) ?? []).map((id) => (typeof id === "string" ? { id } : id));
       return { tasks: due.map((task) => ({ task, leaseRemaining, receipt })) };
     },
@@ -64,9 +70,22 @@ export async function queue(t: TestContext, tasks: Queued[], setup: Setup = {}) 
       return end(id, `snooze ${delay?.seconds}`);
     },
     release: ({ id }) => end(id, "release"),
+    batchRelease({ items }) {
+      releases.push(items.map(({ id }) => id));
+      return { results: items.map(({ id }) => end(id, "release")) };
+    },
     ...setup.methods,
   };
-  return { ends, errors, batches, polls, workerIds, ...(await serve(t, methods, setup.client)) };
+  return {
+    ends,
+    errors,
+    batches,
+    polls,
+    extras,
+    releases,
+    workerIds,
+    ...(await serve(t, methods, setup.client)),
+  };
 }
 
 /** Run a worker on a queue of these tasks. */
@@ -76,8 +95,8 @@ export async function start(
   handler: Handler<RunningJob>,
   setup: Setup = {},
 ) {
-  const { methods, grantMs, client, topic = "jobs", ...options } = setup;
-  const served = await queue(t, tasks, { methods, grantMs, client });
+  const { methods, grantMs, isOld, client, topic = "jobs", ...options } = setup;
+  const served = await queue(t, tasks, { methods, grantMs, isOld, client });
   const stopping = new AbortController();
   const working = served.client.work(topic, handler, { signal: stopping.signal, ...options });
   const stop = () => {
