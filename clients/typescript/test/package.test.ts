@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import { until } from "./fake.js";
@@ -15,4 +16,10 @@ test("the package loads as CommonJS, and its verdicts work in the ES module", as
   await until(() => ends.a);
   await stop();
   assert.equal(ends.a, "dead - DeadLetter: no");
+});
+
+test("the package has a README and the project's licence, which npm always packs", () => {
+  const read = (name: string) => readFileSync(new URL(`../../${name}`, import.meta.url), "utf8");
+  assert.match(read("README.md"), /import { Client } from "ddq"/);
+  assert.equal(read("LICENSE"), read("../../LICENSE"), "copy LICENSE to clients/typescript");
 });
