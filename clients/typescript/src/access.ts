@@ -1,10 +1,11 @@
 import { readFileSync } from "node:fs";
 import { createSecureContext } from "node:tls";
+import { isLocal, parseAddress } from "./address.js";
 import { checkFlag } from "./options.js";
 
 /** The server and the credentials. Each unset field comes from its environment variable. */
 export interface AccessOptions {
-  /** DDQ_ADDRESS, as host:port. Default 127.0.0.1:50051. */
+  /** DDQ_ADDRESS, such as host:port, ipv4:IP:PORT,IP:PORT or unix:PATH. Default 127.0.0.1:50051. */
   address?: string;
   /** DDQ_TLS: use TLS and trust Node's certificate authorities. */
   tls?: boolean;
@@ -38,14 +39,11 @@ export function loadAccess(options: AccessOptions) {
       : options;
   const tls = (options.tls ?? flag("DDQ_TLS")) || Boolean(ca || cert);
 
-  const url = `${tls ? "https" : "http"}://${address}`;
-  if (!/^[^/@]+:\d+$/.test(address) || !URL.canParse(url)) {
-    throw new TypeError(`address is "${address}"; give host:port, such as 127.0.0.1:50051`);
-  }
+  const target = parseAddress(address, tls);
   if (key && !cert) throw new TypeError("tlsKey is given without tlsCert; give both");
   if (token && tokenFile) throw new TypeError("token and tokenFile are both given; leave one out");
-  const { origin, hostname } = new URL(url);
-  const safe = tls || /^(localhost|127(\.\d+){3}|\[::1\])$/.test(hostname);
+  const { origin } = new URL(`${tls ? "https" : "http"}://${target.authority}`);
+  const safe = tls || isLocal(target);
   if ((token || tokenFile) && !safe && !(options.plainToken ?? flag("DDQ_PLAIN_TOKEN"))) {
     throw new TypeError(
       `the token would go to ${address} unencrypted; set tls, tlsCa or plainToken`,
@@ -53,6 +51,9 @@ export function loadAccess(options: AccessOptions) {
   }
   return {
     origin,
+    target,
+    /** For error messages. */
+    name: origin.endsWith(`//${address}`) ? origin : address,
     certificates: reloading(() => {
       const files = {
         ca: pem("tlsCa", ca, "CERTIFICATE"),

@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
-import type { CallOptions } from "./connection.js";
+import { after } from "./clock.js";
+import type { CallOptions } from "./options.js";
 import { afterReading, onAbort, spanText } from "./time.js";
 
 /**
@@ -54,15 +55,19 @@ export class Attempts {
     if (limitMs + retryMs <= leftMs) this.#limits.set(id, afterReading(limitMs, expire));
     // Each attempt states the whole deadline, from which the server derives the same not_after.
     const timeoutMs = Math.min(Math.max(Math.ceil(leftMs), 1), TIMEOUT_MAX_MS);
+    // Connect's own timeout would follow a test's fake timers.
+    const timeout = after(timeoutMs, () =>
+      controller.abort(new ConnectError("the operation timed out", Code.DeadlineExceeded)),
+    );
     try {
       return await send({
-        timeoutMs,
         signal: controller.signal,
-        headers: { [ATTEMPT_HEADER]: id },
+        headers: { [ATTEMPT_HEADER]: id, "grpc-timeout": `${timeoutMs}m` },
       });
     } catch (error) {
       throw silence ?? error;
     } finally {
+      timeout.cancel();
       this.#bytesInFlight -= bytes;
       this.liftLimit(id);
       forget();

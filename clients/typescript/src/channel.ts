@@ -47,9 +47,9 @@ export class Channel {
 
   /** Each connection looks up the name and reads the TLS files again. */
   async #open(): Promise<Session> {
-    const { origin, certificates } = this.access;
+    const { origin, target, certificates } = this.access;
     const options = { maxSessionMemory: SESSION_MAX_MB, ...certificates() };
-    const http2 = await dial(origin, options, this.closed).catch((error) => {
+    const http2 = await dial(origin, target, options, this.closed).catch((error) => {
       throw ConnectError.from(error, Code.Unavailable);
     });
     const session = new Session(http2);

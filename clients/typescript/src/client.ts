@@ -1,12 +1,13 @@
 import { randomUUID } from "node:crypto";
 import type { Transport } from "@connectrpc/connect";
-import { type CallOptions, type ClientOptions, Connection } from "./connection.js";
+import { type ClientOptions, Connection } from "./connection.js";
 import { OptionIgnoredError, OutcomeUnknownError } from "./errors.js";
 import type { Handler, RunningJob } from "./job.js";
 import { withToJson } from "./json.js";
 import {
   CALL_OPTIONS,
   CANCEL_OPTIONS,
+  type CallOptions,
   CLIENT_OPTIONS,
   checkFields,
   checkFlag,

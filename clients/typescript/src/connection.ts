@@ -1,29 +1,24 @@
 import type { ClientHttp2Stream } from "node:http2";
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { type AccessOptions, loadAccess } from "./access.js";
 import { ATTEMPT_HEADER, Attempts } from "./attempts.js";
 import { Channel } from "./channel.js";
+import { nextTurn, performance } from "./clock.js";
+import { Context } from "./context.js";
 import { DdqError, type Failure, failureOf, OutcomeUnknownError, RejectedError } from "./errors.js";
 import { Gate } from "./gate.js";
 import { hedged, type Outcome } from "./hedge.js";
+import type { CallOptions } from "./options.js";
 import { Session } from "./session.js";
 import { DelayQueueService } from "./stubs/ddq/v1/delay_queue_service_pb.js";
-import { atMost, checkMs, within } from "./time.js";
+import { atMost, checkMs, sleep, within } from "./time.js";
 
 export interface ClientOptions extends AccessOptions {
   /** The time limit of a call with all its retries. Default 60,000. */
   timeoutMs?: number;
   /** Gets retries, failed handlers and lost leases. Default `console`. */
   logger?: { warn(message: string): void };
-}
-
-export interface CallOptions {
-  /** Replaces the client's `timeoutMs`. */
-  timeoutMs?: number;
-  /** Gives up the call. A request that was sent then has an unknown outcome. */
-  signal?: AbortSignal;
 }
 
 interface RetryOptions extends CallOptions {
@@ -79,7 +74,7 @@ export class Connection {
     this.timeoutMs = checkMs("timeoutMs", options.timeoutMs ?? 60_000, 1);
     this.warn = (message) => {
       try {
-        (options.logger ?? console).warn(`ddq: ${message}`);
+        new Context().run(() => (options.logger ?? console).warn(`ddq: ${message}`));
       } catch {
         // A broken logger must not keep a result from being reported.
         console.warn(`ddq: ${message}`);
@@ -226,7 +221,7 @@ export class Connection {
         if (!signal.aborted) {
           const pauseMs = planRetry(failures);
           if (pauseMs === undefined) return;
-          if (await sleep(pauseMs, true, { signal }).catch(() => false)) continue;
+          if (await sleep(pauseMs, signal)) continue;
         }
         const cause = { value: signal.reason, writable: true, configurable: true };
         for (const { index } of pending) Object.defineProperty(results[index], "cause", cause);
@@ -291,7 +286,7 @@ export class Connection {
       if (outcome instanceof Session) return outcome;
       problem = signal.aborted ? signal.reason : (outcome ?? "no response");
     }
-    const message = `not sent to ${this.#access.origin}: ${ConnectError.from(problem).rawMessage}`;
+    const message = `not sent to ${this.#access.name}: ${ConnectError.from(problem).rawMessage}`;
     const code = signal.aborted ? Code.Canceled : Code.Unavailable;
     const cause = typeof problem === "string" ? undefined : problem;
     return { code, reason: "NOT_CONNECTED", message, definite: true, retryable: true, cause };

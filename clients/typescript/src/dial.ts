@@ -1,18 +1,23 @@
-import dns, { type LookupAddress } from "node:dns";
+import dns from "node:dns";
 import { type ClientHttp2Session, connect, type SecureClientSessionOptions } from "node:http2";
-import { isIP, type LookupFunction } from "node:net";
-import { aborted, after, atMost, within } from "./time.js";
+import { isIP } from "node:net";
+import tls from "node:tls";
+import type { Endpoint, Target } from "./address.js";
+import { after } from "./clock.js";
+import { aborted, atMost, onAbort, within } from "./time.js";
 
 const CONNECT_TIMEOUT_MS = 10_000;
+const QUERY_TIMEOUT_MS = 2_000;
 /** How long an address may be silent before the next address is tried beside it. */
 const HEAD_START_MS = 250;
 
 /**
- * Connect to the first address of a name whose server sends its HTTP/2 settings. A TCP handshake
+ * Connect to the first address of a target whose server sends its HTTP/2 settings. A TCP handshake
  * proves too little, because the kernel of a frozen server still completes it.
  */
 export function dial(
   origin: string,
+  target: Target,
   options: SecureClientSessionOptions,
   signal: AbortSignal,
 ): Promise<ClientHttp2Session> {
@@ -23,9 +28,9 @@ export function dial(
     const failures: Promise<Error>[] = [];
     let winner: ClientHttp2Session | undefined;
     try {
-      for (const address of (await Promise.race([addressesOf(origin), ended])) ?? []) {
+      for (const address of (await Promise.race([addressesOf(target, over), ended])) ?? []) {
         if (over.aborted) break;
-        const session = connect(origin, { ...options, lookup: answerWith(address) });
+        const session = connect(origin, { ...options, ...routeTo(address, origin) });
         sessions.push(session);
         session.once("remoteSettings", () => {
           winner ??= session;
@@ -41,7 +46,7 @@ export function dial(
       // The error of a server that was reached, such as a bad certificate, says the most.
       throw errors?.find((error) => !("syscall" in error)) ?? errors?.[0] ?? over.reason;
     } finally {
-      clearTimeout(limit);
+      limit.cancel();
       for (const session of sessions) if (session !== winner) session.destroy();
     }
   });
@@ -55,16 +60,39 @@ function endOf(session: ClientHttp2Session): Promise<Error> {
   });
 }
 
-function addressesOf(origin: string): Promise<LookupAddress[]> {
-  const host = new URL(origin).hostname.replace(/^\[|]$/g, "");
+/** Return the target's servers, with the IP addresses of a name instead of the name. */
+async function addressesOf({ servers, nameServer }: Target, signal: AbortSignal) {
+  const [first] = servers;
+  if (typeof first === "string" || isIP(first.host)) return servers;
+  const hosts = await (nameServer ? query(nameServer, first.host, signal) : lookUp(first.host));
+  return hosts.map((host) => ({ host, port: first.port }));
+}
+
+function lookUp(name: string): Promise<string[]> {
   return new Promise((resolve, reject) => {
-    if (isIP(host)) resolve([{ address: host, family: isIP(host) }]);
-    else dns.lookup(host, { all: true }, (error, all) => (error ? reject(error) : resolve(all)));
+    dns.lookup(name, { all: true }, (error, all) =>
+      error ? reject(error) : resolve(all.map(({ address }) => address)),
+    );
   });
 }
 
-/** Choose the address this way, so that TLS still verifies the name. */
-function answerWith(answer: LookupAddress): LookupFunction {
-  return (_, { all }, done) =>
-    setImmediate(() => (all ? done(null, [answer]) : done(null, answer.address, answer.family)));
+async function query(nameServer: string, name: string, signal: AbortSignal): Promise<string[]> {
+  const resolver = new dns.promises.Resolver({ timeout: QUERY_TIMEOUT_MS, tries: 2 });
+  resolver.setServers([nameServer]);
+  const queries = [resolver.resolve4(name), resolver.resolve6(name)];
+  onAbort(signal, () => resolver.cancel());
+  const hosts = (await Promise.all(queries.map((each) => each.catch(() => [])))).flat();
+  // Without an answer, the first query has the error.
+  return hosts.length ? hosts : queries[0];
+}
+
+/** Return the options that connect to this address, while TLS verifies the name of the origin. */
+function routeTo(address: Endpoint | string, origin: string): SecureClientSessionOptions {
+  const name = new URL(origin).hostname.replace(/^\[|]$/g, "");
+  return {
+    ...(typeof address === "string" ? { path: address } : address),
+    // TLS allows no IP address as a server name.
+    servername: isIP(name) ? "" : name,
+    checkServerIdentity: (_, certificate) => tls.checkServerIdentity(name, certificate),
+  };
 }

@@ -1,7 +1,8 @@
 import { Code } from "@connectrpc/connect";
 import { ATTEMPT_LIMIT } from "./attempts.js";
+import { after, type Timer } from "./clock.js";
 import type { Failure } from "./errors.js";
-import { after, afterReading, onAbort } from "./time.js";
+import { afterReading, onAbort } from "./time.js";
 
 /** The outcome of one item. `mayRetry` also covers a token that was rotated meanwhile. */
 export type Outcome<Reply> =
@@ -28,7 +29,7 @@ export async function hedged<Reply>({ send, planRetry, signal, readOnly }: Hedge
   const forget = onAbort(signal, (reason) => controller.abort(reason));
   let best: Outcome<Reply>[] = [];
   let [openCount, newest, wantsCopy] = [0, 0, true];
-  let resend: NodeJS.Timeout | undefined;
+  let resend: Timer | undefined;
   let stopWaiting: (() => void) | undefined;
   try {
     await new Promise<void>((finish, fail) => {
@@ -64,7 +65,7 @@ export async function hedged<Reply>({ send, planRetry, signal, readOnly }: Hedge
     });
     return openCount ? best.map(inDoubt) : best;
   } finally {
-    clearTimeout(resend);
+    resend?.cancel();
     stopWaiting?.();
     forget();
     if (openCount) controller.abort();

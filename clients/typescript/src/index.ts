@@ -1,9 +1,10 @@
 export { Code } from "@connectrpc/connect";
 export { type CancelOptions, Client } from "./client.js";
-export type { CallOptions, ClientOptions } from "./connection.js";
+export type { ClientOptions } from "./connection.js";
 export { DdqError, OptionIgnoredError, OutcomeUnknownError, RejectedError } from "./errors.js";
 export { DeadLetter, type Handler, type Job, Retry, type RunningJob, Snooze } from "./job.js";
 export { jsonPayload } from "./json.js";
+export type { CallOptions } from "./options.js";
 export type { BatchResult } from "./producer.js";
 export { type EnqueueResult, OnConflict } from "./stubs/ddq/v1/delay_queue_service_pb.js";
 export { type Task, TaskState } from "./stubs/ddq/v1/task_pb.js";

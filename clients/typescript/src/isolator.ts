@@ -1,9 +1,9 @@
-import { setTimeout as sleep } from "node:timers/promises";
+import { performance } from "./clock.js";
 import type { Executor } from "./executor.js";
 import type { Lease } from "./lease.js";
 import type { Reporter } from "./reporter.js";
 import { ISOLATION, join, type Member } from "./rounds.js";
-import { atMost } from "./time.js";
+import { atMost, sleep } from "./time.js";
 
 /** A single crash rarely has a task as its cause, and must not make all retries sequential. */
 const FIRST_SUSPECT_ATTEMPT = 3;

@@ -1,10 +1,12 @@
 import type { Duration } from "@bufbuild/protobuf/wkt";
 import { ConnectError } from "@connectrpc/connect";
-import { type CallOptions, type Connection, MISMATCH } from "./connection.js";
+import { after, performance, type Timer } from "./clock.js";
+import { type Connection, MISMATCH } from "./connection.js";
 import { failureOf, outcomes, RejectedError } from "./errors.js";
 import { type Lease, REQUEST_MAX_MS } from "./lease.js";
+import type { CallOptions } from "./options.js";
 import { BATCH_MAX_COUNT, ITEM_BYTES } from "./reporter.js";
-import { after, atMost } from "./time.js";
+import { atMost } from "./time.js";
 
 /** A request takes along the leases that are due within this share of their duration. */
 const EARLY_SHARE = 1 / 30;
@@ -13,7 +15,7 @@ const EARLY_SHARE = 1 / 30;
 export class Keeper {
   readonly #kept = new Map<Lease, (error: Error) => void>();
   readonly #inFlight = new Set<Lease>();
-  #timer?: NodeJS.Timeout;
+  #timer?: Timer;
   #wakeAt = Infinity;
 
   constructor(
@@ -33,7 +35,7 @@ export class Keeper {
   }
 
   stop(): void {
-    clearTimeout(this.#timer);
+    this.#timer?.cancel();
   }
 
   /** A long poll hides the age of its leases. Where the age matters, a heartbeat decides. */
@@ -45,7 +47,7 @@ export class Keeper {
   #watch(lease: Lease): void {
     const at = Math.min(lease.lostAt, this.#inFlight.has(lease) ? Infinity : lease.renewAt);
     if (at >= this.#wakeAt || !this.#kept.has(lease)) return;
-    clearTimeout(this.#timer);
+    this.#timer?.cancel();
     this.#wakeAt = at;
     this.#timer = after(Math.max(at - performance.now(), 1), () => this.#wake());
   }

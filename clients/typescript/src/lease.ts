@@ -1,9 +1,11 @@
 import { type Duration, durationMs, timestampMs } from "@bufbuild/protobuf/wkt";
 import { Code } from "@connectrpc/connect";
-import type { CallOptions, Connection } from "./connection.js";
+import { performance } from "./clock.js";
+import type { Connection } from "./connection.js";
 import { ERROR_MAX_LENGTH, errorText } from "./error-text.js";
 import { DdqError, RejectedError } from "./errors.js";
 import { verdictOf } from "./job.js";
+import type { CallOptions } from "./options.js";
 import type { LeasedTask } from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import type { Receipt, Task } from "./stubs/ddq/v1/task_pb.js";
 import { duration } from "./time.js";

@@ -1,5 +1,12 @@
 // Checks for plain JavaScript, where a misspelled or misplaced delay would run a task at once.
 
+export interface CallOptions {
+  /** Replaces the client's `timeoutMs`. */
+  timeoutMs?: number;
+  /** Gives up the call. A request that was sent then has an unknown outcome. */
+  signal?: AbortSignal;
+}
+
 export const TASK_FIELDS =
   "id, payload, headers, delayMs, dueTime, key, expireAfterMs, retry, onConflict, debounceLimitMs";
 export const CLIENT_OPTIONS =

@@ -1,3 +1,5 @@
+import { performance } from "./clock.js";
+
 /**
  * An object, so that tests can change the values. A poll asks for the tasks that the slots will
  * start within `horizonMs`, up to `maxCount`. Those that get no slot in `waitMs` are released.

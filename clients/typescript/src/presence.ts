@@ -1,6 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { after, performance, type Timer } from "./clock.js";
 import type { Connection } from "./connection.js";
 import type { Executor } from "./executor.js";
 import { VERSION } from "./version.js";
@@ -21,7 +22,7 @@ interface Settings {
 export class Presence {
   readonly workerId = randomUUID();
   readonly #periodic = new AbortController();
-  #timer?: NodeJS.Timeout;
+  #timer?: Timer;
 
   constructor(
     private readonly connection: Connection,
@@ -32,14 +33,13 @@ export class Presence {
 
   /** Send a report now and after each interval. */
   start(): void {
-    const send = () => void this.#send(false, TIMING.timeoutMs, this.#periodic.signal);
-    this.#timer = setInterval(send, TIMING.intervalMs);
-    send();
+    this.#timer = after(TIMING.intervalMs, () => this.start());
+    void this.#send(false, TIMING.timeoutMs, this.#periodic.signal);
   }
 
   /** End the reports with a last one, which removes the worker from the list. */
   async stop(signal: AbortSignal): Promise<void> {
-    clearInterval(this.#timer);
+    this.#timer?.cancel();
     this.#periodic.abort();
     await this.#send(true, TIMING.lastTimeoutMs, signal);
   }

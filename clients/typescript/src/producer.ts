@@ -1,10 +1,12 @@
 import { randomUUID } from "node:crypto";
-import { setImmediate as nextTurn } from "node:timers/promises";
 import { toBinary } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
-import type { CallOptions, Connection } from "./connection.js";
+import { nextTurn, performance } from "./clock.js";
+import type { Connection } from "./connection.js";
+import { Context } from "./context.js";
 import { DdqError, OptionIgnoredError, outcomes, RejectedError } from "./errors.js";
 import { withToJson } from "./json.js";
+import type { CallOptions } from "./options.js";
 import * as api from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import { checkMs } from "./time.js";
 
@@ -20,6 +22,8 @@ const REQUEST_MAX_BYTES = 4 * 1024 * 1024;
 const ALONE_MAX_COUNT = 16;
 const SHARED_MAX_BYTES = 10_000;
 const SHARED_MAX_COUNT = BATCH_MAX_BYTES / SHARED_MAX_BYTES;
+/** For shared requests, which belong to no caller. Even the client may be made by one caller. */
+const NEUTRAL = new Context();
 
 interface Group {
   items: api.BatchEnqueueItem[];
@@ -55,7 +59,8 @@ export class Producer {
     const isTwin = ({ task }: api.BatchEnqueueItem) => task?.id === item.task?.id;
     if (!group || group.items.length === SHARED_MAX_COUNT || group.items.some(isTwin)) {
       const items: api.BatchEnqueueItem[] = [];
-      group = { items, results: nextTurn().then(() => this.send(topic, items, options)) };
+      const results = NEUTRAL.run(() => nextTurn().then(() => this.send(topic, items, options)));
+      group = { items, results };
       this.#groups.set(name, group);
     }
     const at = group.items.push(item) - 1;

@@ -1,3 +1,5 @@
+import { performance } from "./clock.js";
+
 /**
  * An object, so that tests can change the values. A round pauses its topic for at most `aloneMs`.
  * When pauses add up to `aloneMs`, the tasks behind the suspects get a turn of `turnMs`. Rounds that

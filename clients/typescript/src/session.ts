@@ -1,5 +1,6 @@
 import type { ClientHttp2Session, ClientHttp2Stream, OutgoingHttpHeaders } from "node:http2";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { after, performance, type Timer } from "./clock.js";
 import { afterReading } from "./time.js";
 
 /** An object, so that tests can change the values. The server accepts one ping in 5 s. */
@@ -17,11 +18,11 @@ export class Session {
   #heardAt = performance.now();
   #isRetired = false;
   #ping?: Promise<void>;
-  #timer?: NodeJS.Timeout;
+  #timer?: Timer;
 
   constructor(private readonly http2: ClientHttp2Session) {
     http2.on("goaway", () => this.retire());
-    http2.once("close", () => clearTimeout(this.#timer));
+    http2.once("close", () => this.#timer?.cancel());
     this.#update();
   }
 
@@ -76,16 +77,16 @@ export class Session {
   }
 
   #update(): void {
-    clearTimeout(this.#timer);
+    this.#timer?.cancel();
     if (this.http2.destroyed) return;
     if (this.#streamCount) {
       this.http2.ref();
       const ms = Math.max(this.#heardAt + KEEPALIVE.intervalMs - performance.now(), 1);
-      this.#timer = setTimeout(() => this.verify().then(() => this.#update()), ms).unref();
+      this.#timer = after(ms, () => this.verify().then(() => this.#update()), { ref: false });
     } else {
       // An idle client does not keep the process alive.
       this.http2.unref();
-      this.#timer = setTimeout(() => this.destroy(), this.#isRetired ? 0 : IDLE_MAX_MS).unref();
+      this.#timer = after(this.#isRetired ? 0 : IDLE_MAX_MS, () => this.destroy(), { ref: false });
     }
   }
 }

@@ -1,11 +1,13 @@
 import { once } from "node:events";
 import { type Duration, durationFromMs } from "@bufbuild/protobuf/wkt";
+import { after, type Timer } from "./clock.js";
 
 const STEP_MS = 500;
 
-/** Like setTimeout, which would fire at once for more than 24 days. */
-export function after(ms: number, callback: () => void) {
-  return setTimeout(callback, Math.min(ms, 2 ** 31 - 1));
+/** Wait for `ms`. Return false if `signal` aborts first. */
+export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> {
+  await atMost(ms, new Promise(() => {}), signal);
+  return !signal?.aborted;
 }
 
 /**
@@ -13,13 +15,13 @@ export function after(ms: number, callback: () => void) {
  * length counts as one step. Return a function that cancels the callback.
  */
 export function afterReading(ms: number, callback: () => void): () => void {
-  let timer: NodeJS.Timeout;
+  let timer: Timer;
   const step = (leftMs: number) => {
     const next = () => step(leftMs - STEP_MS);
     timer = leftMs > 0 ? after(Math.min(leftMs, STEP_MS), next) : after(1, callback);
   };
   step(ms);
-  return () => clearTimeout(timer);
+  return () => timer?.cancel();
 }
 
 export function checkMs(name: string, ms: number, least = 0): number {
@@ -38,14 +40,14 @@ export async function aborted(signal: AbortSignal): Promise<void> {
 
 /** Wait for a promise, but at most for `ms` and until `signal` aborts. Then return undefined. */
 export function atMost<T>(ms: number, promise: Promise<T>, signal?: AbortSignal) {
-  let timer: NodeJS.Timeout | undefined;
+  let timer: Timer | undefined;
   let forget = () => {};
   const over = new Promise<undefined>((resolve) => {
     if (ms !== Infinity) timer = after(ms, () => resolve(undefined));
     forget = onAbort(signal, () => resolve(undefined));
   });
   return Promise.race([promise, over]).finally(() => {
-    clearTimeout(timer);
+    timer?.cancel();
     forget();
   });
 }

@@ -1,25 +1,15 @@
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import dns from "node:dns";
 import { once } from "node:events";
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import type { TLSSocket } from "node:tls";
 import { Client, Code } from "../src/index.js";
-import { accept, folder, type Methods, rejection, serve, until } from "./fake.js";
+import { accept, certificate, folder, type Methods, rejection, serve, until } from "./fake.js";
 import { returnOnAbort, start } from "./queue.js";
 
 const logger = { warn() {} };
-
-/** Return the paths of a self-signed certificate for 127.0.0.1 and of its key. */
-function certificate(t: TestContext, name: string) {
-  const [cert, key] = [join(folder(t), "cert"), join(folder(t), "key")];
-  const request = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1".split(" ");
-  const names = ["-subj", `/CN=${name}`, "-addext", "subjectAltName=IP:127.0.0.1"];
-  execFileSync("openssl", [...request, ...names, "-out", cert, "-keyout", key], { stdio: "pipe" });
-  return { cert, key };
-}
 
 test("TLS verifies the server, and a rotated certificate is used once its key matches", async (t) => {
   const [own, old, next] = ["server", "old", "next"].map((name) => certificate(t, name));

@@ -1,3 +1,4 @@
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import {
@@ -62,6 +63,15 @@ export function folder(t: TestContext): string {
   const path = mkdtempSync(join(tmpdir(), "ddq-"));
   t.after(() => rmSync(path, { recursive: true }));
   return path;
+}
+
+/** Return the paths of a self-signed certificate for the host and of its key. */
+export function certificate(t: TestContext, name: string, host = "IP:127.0.0.1") {
+  const [cert, key] = [join(folder(t), "cert"), join(folder(t), "key")];
+  const request = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1".split(" ");
+  const names = ["-subj", `/CN=${name}`, "-addext", `subjectAltName=${host}`];
+  execFileSync("openssl", [...request, ...names, "-out", cert, "-keyout", key], { stdio: "pipe" });
+  return { cert, key };
 }
 
 export function rejection(code: Code, reason: string): ConnectError {
