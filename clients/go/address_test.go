@@ -38,7 +38,7 @@ func dial(t *testing.T, options Options, more ...grpc.DialOption) *Client {
 	return client
 }
 
-func TestEachFormOfAddressReachesTheServer(t *testing.T) {
+func TestEachAddressFormWorks(t *testing.T) {
 	listener, socket := must(net.Listen("tcp", "127.0.0.1:0")), filepath.Join(t.TempDir(), "a,b ")
 	serveOn(t, listener, queue(0, nil))
 	serveOn(t, must(net.Listen("unix", socket)), queue(0, nil))
