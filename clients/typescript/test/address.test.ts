@@ -91,7 +91,8 @@ test("TLS verifies a host's name, or the first address of a list", async (t) => 
 test("a Unix socket takes a token without TLS", async (t) => {
   const { server } = await serve(t, { batchEnqueue: accept });
   const path = join(folder(t), "socket");
-  await once(server.close().listen(path), "listening");
+  server.close();
+  await once(server.listen(path), "listening");
   assert.ok((await enqueueOnce(t, `unix://${path}`, { token: "t" })).created);
 });
 
