@@ -162,7 +162,7 @@ class Connection:
         began_s = self.loop.time()
         while (down_s := self._network.down_until_s - self.loop.time()) > 0:
             if (left_s := began_s + remaining_s - self.loop.time()) < 1e-6:
-                raise AttemptFailedError(not_connected("the server"))
+                raise AttemptFailedError(not_connected("server:50051"))
             await asyncio.sleep(min(down_s, left_s) + 1e-6)
         return self.loop.time() - began_s
 

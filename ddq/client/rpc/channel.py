@@ -46,6 +46,10 @@ class Channel:
             if credentials is None
             else grpc.aio.secure_channel(address, credentials, options=options)
         )
+        # A channel begins in this state only if gRPC rejects its address or its credentials. gRPC
+        # never ends a watch of such a channel, and its shutdown would wait for that watch for ever.
+        self._is_rejected = self.raw.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+        self._closed = asyncio.Event()
         self.queue = DelayQueueServiceStub(self.raw)
         self._streams: weakref.WeakSet[StreamHandle] = weakref.WeakSet()
         for name in ("StreamCalls", "StreamRetrieve"):
@@ -65,6 +69,9 @@ class Channel:
         return self._watch
 
     async def _wait_for_change(self, state: grpc.ChannelConnectivity) -> None:
+        if self._is_rejected:
+            await self._closed.wait()
+            return
         with contextlib.suppress(grpc.aio.UsageError):
             await self.raw.wait_for_state_change(state)
 
@@ -115,6 +122,7 @@ class Channel:
         if self._probe is not None:
             self._probe.cancel()
         await self.raw.close(grace=grace_s)
+        self._closed.set()
         for stream in tuple(self._streams):
             await stream.release()
         if self._watch is not None:
@@ -122,7 +130,8 @@ class Channel:
             # closed by then, another loop of the process would log a traceback.
             await asyncio.wait([self._watch], timeout=WATCH_END_S)
             self._watch.cancel()
-        await _flush_completions(self._address)
+        if not self._is_rejected:
+            await _flush_completions(self._address)
 
 
 def _with_handles(

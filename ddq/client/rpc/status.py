@@ -13,6 +13,7 @@ from google.rpc import error_details_pb2, status_pb2
 
 from ddq import errors
 from ddq.client.proxy import proxy_of
+from ddq.client.rpc.address import address_mistake
 from ddq.errors import (
     BY_REASON,
     COVERS_MS,
@@ -141,7 +142,9 @@ def not_connected(address: str, said: str = "", *, encrypted: bool = False) -> F
     """
     proxy = proxy_of(address)
     through = "; is a ddq server listening there?"
-    if proxy is not None:
+    if mistake := address_mistake(address):
+        through = f": {mistake}"
+    elif proxy is not None:
         through = (
             f" through the proxy {proxy.url}, which is set by the environment variable "
             f"{proxy.variable}; to bypass the proxy, add the host to {proxy.exception}"
