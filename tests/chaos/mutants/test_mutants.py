@@ -24,6 +24,9 @@ from ddq.client.rpc.order import TaskLocks
 from ddq.errors import OutcomeUnknown
 from ddq.node import run as node_run
 from ddq.node.terms.change import TermChange
+from ddq.node.terms.guard import Guard
+from ddq.node.terms.membership import Group
+from ddq.node.terms.state import NodeState
 from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.visit import Visitor
 from ddq.server.delivery.long_poll import Retrieval
@@ -68,6 +71,9 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             {name: script.source for name, script in load_scripts().items()},
             Elections.read,
             TermChange._furthest,
+            Guard._change,
+            Group.can_start,
+            NodeState.sickness,
             TermSender._confirms,
             Ledgers.current,
             node_run.become_server,
