@@ -65,12 +65,18 @@ class Enqueue:
 
 @dataclass(frozen=True, slots=True)
 class Retrieve:
-    """Leases at most one task per token, ordered by due time, within ``max_bytes`` of payload."""
+    """Leases at most one task per token, ordered by due time, within ``max_bytes`` of payload.
+
+    The tasks of the last ``extra_tasks`` tokens will wait for a slot in the worker. With
+    ``is_prefetch``, any task may have to.
+    """
 
     lease_ms: int
     tokens: tuple[bytes, ...]
     max_bytes: int = 1 << 40
     recall_only: bool = False
+    is_prefetch: bool = False
+    extra_tasks: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,8 @@ UNLIMITED = 1 << 60
 OFFERS_KEPT_MS = 86_400_000
 SKIPPED_MAX_COUNT = 100
 """The maximum number of expired tasks that a Retrieve skips to fill its reply."""
+BACKLOG_MS, SHORT_LEASE_MS, NEAR_DEADLINE_MS = 20, 5_000, 60_000
+"""The bounds within which a task can afford to wait for a slot; see ``may_wait``."""
 EXPIRED_AFTER_FAILURE = "expired; last failure: "
 KEEP_PREFIX = "keep:"
 """The records of a request whose id begins with this prefix last as long as a tombstone."""
@@ -623,8 +625,9 @@ def retrieve(shard: Shard, op: Retrieve, context: Context) -> tuple[Shard, Resul
             shard = _note(shard, "repeat", op.tokens[0], offered, context)
         return shard, ("REPEATED", 0, still)
     leases: list[tuple[str, bytes, int]] = []
+    status = "LEASED"
     if not shard.settings.paused and not op.recall_only:
-        shard, leases = _lease_ready(shard, op, context.now_ms)
+        shard, status, leases = _lease_ready(shard, op, context.now_ms)
     if leases:
         record, expiry_ms = tuple((task_id, token) for task_id, token, _ in leases), leases[0][2]
         shard = remember(shard, "retrieve", context, record, until_ms=expiry_ms)
@@ -637,12 +640,12 @@ def retrieve(shard: Shard, op: Retrieve, context: Context) -> tuple[Shard, Resul
         shard = shard._replace(taken_until_us=taken_us + len(leases) * interval_us)
     # The reply counts only the ready tasks that the limits would allow a worker to lease.
     ready = min(len(index(shard, State.READY)), lease_room(shard, context.now_ms))
-    return shard, ("LEASED", 0 if shard.settings.paused else ready, tuple(leases))
+    return shard, (status, 0 if shard.settings.paused else ready, tuple(leases))
 
 
 def _lease_ready(
     shard: Shard, op: Retrieve, now_ms: int
-) -> tuple[Shard, list[tuple[str, bytes, int]]]:
+) -> tuple[Shard, str, list[tuple[str, bytes, int]]]:
     """Lease ready tasks in due order. Dead-letter and skip those that are past their deadline."""
     leases: list[tuple[str, bytes, int]] = []
     most, size_bytes, skipped = min(len(op.tokens), lease_room(shard, now_ms)), 0, 0
@@ -657,13 +660,35 @@ def _lease_ready(
             size_bytes -= len(entry.content)
             skipped = min(skipped + 1, SKIPPED_MAX_COUNT)
         elif task is not None:
+            is_extra = len(leases) >= len(op.tokens) - op.extra_tasks
+            if (op.is_prefetch or is_extra) and not may_wait(
+                shard, task, op.lease_ms, now_ms, is_extra=is_extra
+            ):
+                # Skipping the task would break the order, and starve it under a backlog.
+                return shard, "LEASED" if is_extra else "LAST_ATTEMPT", leases
             token = op.tokens[len(leases)]
             shard, task = move(
                 shard, task, State.LEASED, now_ms + op.lease_ms,
                 attempt=task.attempt + 1, token=token, settled=(b"", ""),
             )  # fmt: skip
             leases.append((task.id, token, task.at_ms))
-    return shard, leases
+    return shard, "LEASED", leases
+
+
+def may_wait(shard: Shard, task: Task, lease_ms: int, now_ms: int, *, is_extra: bool) -> bool:
+    """Return whether a task may wait for a slot in a worker, where a crash costs it an attempt.
+
+    A last attempt never may. A worker that sets ``is_prefetch`` judges the other risks itself.
+    """
+    if task.attempt + 1 >= task.policy.max_attempts:
+        return False
+    return not is_extra or (
+        task.attempt == 0
+        and now_ms - task.due_ms >= BACKLOG_MS
+        and lease_ms >= SHORT_LEASE_MS
+        and not (shard.settings.max_leased or shard.settings.interval_us)
+        and not is_overdue(task, now_ms + lease_ms + NEAR_DEADLINE_MS)
+    )
 
 
 def withdraw(shard: Shard, op: Withdraw, context: Context) -> tuple[Shard, Result]:

@@ -109,6 +109,23 @@ def _in_script(name: str, breaks: frozenset[str], source: str, *edit: str) -> Bu
     return Bug(name, breaks, source, ((script, text, other),), searches=(Search.STEPS,))
 
 
+WAITING_BUGS = tuple(
+    _in_script(name, _set("G10", "G14"), "prefetch by count alone", "retrieve", text, other)
+    for name, text, other in (
+        ("a last attempt waits for a slot", "t.attempt + 1 >=", "t.attempt >="),
+        ("a retry is an extra task", "return t.attempt == 0", "return true"),
+        ("extra tasks need no backlog", "t.due_ms + BACKLOG_MS", "t.due_ms"),
+        ("an extra task has a short lease", "and lease_ms >= SHORT_LEASE_MS", ""),
+        ("extra tasks use up the limits", "and control.limits == ''", ""),
+        ("an extra task is near its deadline", "lease_ms + NEAR_DEADLINE_MS", "NEAR_DEADLINE_MS"),
+        ("the first extra task is not checked", "#granted >= slots", "#granted > slots"),
+        ("a prefetch is held to all bounds", "if not is_extra then return true end", ""),
+        ("an expired task ends the extra tasks", "and not is_overdue(t)", ""),
+    )
+)
+"""Mistakes in the rule for which tasks may wait for a slot."""
+
+
 def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> Bug:
     """Return a mutation in which a condition, once true, stays true for the rest of a batch."""
     start = "if refusal then return refusal end\n"
@@ -937,6 +954,7 @@ BUGS: tuple[Bug, ...] = (
             ),
         ),
     ),
+    *WAITING_BUGS,
     _in_script(
         "an overdue task is leased",
         _set("G15"),

@@ -164,11 +164,6 @@ EXPLANATIONS: tuple[Explanation, ...] = (
         "the specification has no formats: tests/store/test_successors.py",
     ),
     Explanation("expire_tasks.lua", "if not t or", _BY_HAND),
-    Explanation(
-        "retrieve.lua",
-        "packed_policy(payload)",
-        "the specification has no prefetch: tests/worker/test_last_attempts.py",
-    ),
     Explanation("registry.lua", "", _REGISTRY),
     Explanation(
         "note_retrieve.lua", "", "the specification has one shard: tests/store/test_retrieve.py"
@@ -193,7 +188,7 @@ EXPLANATIONS: tuple[Explanation, ...] = (
 
 STATUSES: Mapping[type, str] = {
     ops.Enqueue: "CREATED EXISTS CONFLICT SCHEDULED READY LEASED FINISHED REVISION FULL",
-    ops.Retrieve: "LEASED REPEATED",
+    ops.Retrieve: "LEASED LAST_ATTEMPT REPEATED",
     ops.Ack: "OK LEASE_LOST NOT_FOUND",
     ops.RunAgain: "OK LEASE_LOST NOT_FOUND",
     ops.Nack: "OK LEASE_LOST NOT_FOUND",

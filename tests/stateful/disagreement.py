@@ -75,6 +75,13 @@ def promise_of_answer(op: ops.Operation, *answers: ops.Response) -> str:
         return "G10 retry bound"
     if isinstance(op, ops.Retrieve) and _fewer_leases(answers):
         return "G14 prompt delivery"
+    if (
+        isinstance(op, ops.Retrieve)
+        and (op.is_prefetch or op.extra_tasks)
+        and "REPEATED" not in said
+    ):
+        # A task that waits for a slot can lose an attempt without having started.
+        return "G10 retry bound"
     return _PROMISES.get(type(op), "G13 idempotent")
 
 

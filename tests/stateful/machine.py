@@ -20,6 +20,7 @@ from ddq.store.schema.records import FORMAT
 from models import operations as ops
 from models.queue import Shard, conserved, effective, step
 from tests.stateful import batches
+from tests.stateful.backlogs import BACKLOGS, Backlog
 from tests.stateful.disagreement import (
     difference_of,
     disputed_operation,
@@ -530,14 +531,51 @@ class QueueMachine(RuleBasedStateMachine):
         self.ask(ops.Reap(*self.leaders[-1], 5_000, (0.5, 0.5, 0.5)))
 
     def retrieve_some(
-        self, number: int, lease_ms: int, request_id: str = "", max_bytes: int = 1 << 40
-    ) -> None:
+        self, number: int, lease_ms: int, request_id: str = "", max_bytes: int = 1 << 40,
+        **options: Any,
+    ) -> None:  # fmt: skip
         """Retrieves, and keeps the tokens."""
         tokens = tuple(self._new_token() for _ in range(number))
-        response = self.ask(ops.Retrieve(lease_ms, tokens, max_bytes), request_id=request_id)
+        op = ops.Retrieve(lease_ms, tokens, max_bytes, **options)
+        response = self.ask(op, request_id=request_id)
         if response.status == "OK":
             granted: Any = response.results[0][2]
             self.tokens += [(task_id, token) for task_id, token, _ in granted]
+
+    # Tasks that wait for a slot ------------------------------------------------------------
+
+    @rule(
+        slots=st.integers(1, 2), extra=st.integers(0, 3), is_prefetch=st.booleans(),
+        request_id=REQUEST_IDS,
+    )  # fmt: skip
+    def prefetch(self, slots: int, extra: int, is_prefetch: bool, request_id: str) -> None:
+        self.retrieve_some(
+            slots + extra, 5_000, request_id, is_prefetch=is_prefetch, extra_tasks=extra
+        )
+
+    @rule(backlogs=st.lists(st.sampled_from(BACKLOGS), min_size=3, max_size=3, unique=True))
+    def prefetch_from_backlogs(self, backlogs: list[Backlog]) -> None:
+        """A Retrieve and its retry meet a task that only just may, or may not, wait for a slot."""
+        settings = self.spec.settings
+        for backlog in backlogs:
+            self.ask(replace(settings, paused=False, max_leased=0, interval_us=0))
+            policy = ops.Policy(backlog.max_attempts)
+            self._renew("b", policy=policy, expire_after_ms=backlog.expire_after_ms)
+            if backlog.has_failed:
+                self.retrieve_some(4, 1_000)
+                self.ask(ops.Nack(*self._lease_of("b"), 0))
+            for task_id in (UUID, "a", "c"):
+                self._renew(task_id)
+            self.ask(replace(self.spec.settings, **backlog.settings))
+            self.now_ms += backlog.age_ms
+            request_id = self._request_id("new")
+            for _ in range(2):
+                self.retrieve_some(
+                    4, backlog.lease_ms, request_id, backlog.max_bytes,
+                    is_prefetch=backlog.is_prefetch, extra_tasks=4 - backlog.slots,
+                )  # fmt: skip
+            self.same_state()
+        self.ask(settings)
 
     # Tasks with options --------------------------------------------------------------------
 

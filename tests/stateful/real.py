@@ -290,7 +290,7 @@ async def _enqueue(real: RealShard, items: Sequence[ops.Enqueue], call: Call) ->
 
 async def _retrieve(real: RealShard, items: Sequence[ops.Retrieve], call: Call) -> Handled:
     (op,) = items
-    leases, repeated, ready, _ = await real.store.jobs.retrieve(
+    reply = await real.store.jobs.retrieve(
         real.topic,
         0,
         max_tasks=len(op.tokens),
@@ -299,10 +299,14 @@ async def _retrieve(real: RealShard, items: Sequence[ops.Retrieve], call: Call) 
         call=call,
         recall_only=op.recall_only,
         offer=job_values.Offer(real.topic, 0, call.request_id, 0, b"".join(op.tokens)),
+        is_prefetch=op.is_prefetch,
+        extra_tasks=op.extra_tasks,
     )
+    leases, repeated, ready, _ = reply
+    status = "LAST_ATTEMPT" if isinstance(reply, job_values.PrefetchRefused) else "LEASED"
     granted = tuple((lease.task.id, lease.token, lease.expiry_ms) for lease in leases)
     at_ms = leases[0].receipt.store_ms if leases else 0
-    return (("REPEATED" if repeated else "LEASED", ready, granted),), at_ms
+    return (("REPEATED" if repeated else status, ready, granted),), at_ms
 
 
 async def _withdraw(real: RealShard, items: Sequence[ops.Withdraw], call: Call) -> Handled:

@@ -210,7 +210,8 @@ async def _retrieve(
 ) -> Handled:
     (op,) = items
     real.entropy.tokens = deque(op.tokens)
-    message = pb.RetrieveRequest(topics=[TOPIC], max_tasks=len(op.tokens))
+    message = pb.RetrieveRequest(topics=[TOPIC], max_tasks=len(op.tokens) - op.extra_tasks)
+    message.prefetch, message.extra_tasks = op.is_prefetch, op.extra_tasks
     message.lease_duration.FromMilliseconds(op.lease_ms)
     reply = await _call(real.stub.Retrieve, message, request)
     real.entropy.tokens.clear()

@@ -66,7 +66,10 @@ class ServedMachine(QueueMachine):
             )  # fmt: skip
         if isinstance(op, ops.Retrieve):
             tokens = op.tokens or (self._new_token(),)
-            return ops.Retrieve(max(op.lease_ms, 100), tokens, max_bytes=1 << 20)
+            lease_ms = max(op.lease_ms, 100)
+            return replace(
+                op, lease_ms=lease_ms, tokens=tokens, max_bytes=1 << 20, recall_only=False
+            )
         if isinstance(op, ops.Extend):
             return replace(op, lease_ms=max(op.lease_ms, 100))
         if isinstance(op, ops.Nack) and op.dead:
