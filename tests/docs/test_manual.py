@@ -46,7 +46,8 @@ def test_commands_start_the_sentinel_of_the_image():
 def test_other_pages_only_link_to_the_explanation_of_suspects():
     link = r"\[[^\]]*\]\([./]*WORKERS\.md[^)]*\)"
     pages = [name for name, text in MANUAL.items() if "suspect" in re.sub(link, "", text)]
-    assert pages == ["docs/WORKERS.md"]
+    # API.md must be enough to write a worker, so it has the rules too.
+    assert sorted(pages) == ["docs/API.md", "docs/WORKERS.md"]
 
 
 def test_the_figures_are_of_one_release_and_the_readme_only_repeats_them():
