@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import replace
 
 from chaos.clusters import ClusterError
 from chaos.clusters.process.terms import have_joined
@@ -11,7 +12,7 @@ from chaos.eventually import NotYetError
 from chaos.faults.model import Evidence
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
 from chaos.history.notes import RoundNote
-from chaos.plan.scenarios.decks import LASTING
+from chaos.plan.scenarios.decks import LASTING, RESTART_BEFORE
 from chaos.plan.scenarios.storm import faults_ms, takes_a_node
 from chaos.runner.recovery_clock import CALM_MS, RecoveryClock
 from chaos.runner.session import RecordedSession
@@ -47,10 +48,7 @@ class Rounds:
         length_ms = faults_ms(schedule.down_after_ms, session.plan.leader_lease_ms)
         played = await play(brief, context, self._record, length_ms=length_ms)
         if lasting and takes_a_node(lasting.target):
-            await self._let_nodes_rejoin()
-            # A leader that is about to hand over would not be missed.
-            with contextlib.suppress(ClusterError):
-                await session.sentinel.wait_until_in_sync(_HAND_OVER_S)
+            await self._prepare_loss(schedule, lasting)
         if session.has_stalled:
             return played
         staying = schedule.only(lambda step: step is lasting)
@@ -69,6 +67,18 @@ class Rounds:
         if not session.has_stalled:
             await self._let_nodes_rejoin()
         return played.then(staying)
+
+    async def _prepare_loss(self, schedule: Schedule, lasting: Step) -> None:
+        session = self._session
+        await self._let_nodes_rejoin()
+        # A leader that is about to hand over would not be missed.
+        with contextlib.suppress(ClusterError):
+            await session.sentinel.wait_until_in_sync(_HAND_OVER_S)
+        if self._is_whole and (kind := RESTART_BEFORE.get(lasting.target)):
+            restart = Step(kind, "replica", settle=False, limit_ms=lasting.limit_ms)
+            alone = replace(schedule, tracks=((restart,),))
+            await play(alone, session.deployment.context, self._record)
+            await self._let_nodes_rejoin()
 
     async def _is_leader_named(self) -> bool:
         cluster = self._session.sentinel

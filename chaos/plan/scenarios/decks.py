@@ -61,6 +61,12 @@ LASTING: Mapping[Card, str] = {
     _card("kill", "api"): "a server stays dead",
 }
 """The faults that are left in place at the end of a round, and their names in reports."""
+RESTART_BEFORE = {"master-host": "kill", "master": "empty-disk"}
+"""The target of a lasting fault, and the kind of a replica's restart that precedes it.
+
+Among overlapping faults, the next failover admits a restarted node even if the guards have failed
+to. This restart comes alone, and the store then cannot recover without that replica.
+"""
 
 # The rest of a round is filled mostly from these weighted tables.
 OF_THE_MASTER = {

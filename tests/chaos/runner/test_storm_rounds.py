@@ -10,6 +10,7 @@ from chaos.checker.gates import RECOVERIES
 from chaos.faults.nemesis import Schedule, Step
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.runner.nemesis import required_gates
+from chaos.runner.rounds import Rounds
 from chaos.runner.storm import play_storm
 from tests.chaos.plan.test_storm import planned
 
@@ -84,3 +85,22 @@ async def test_a_lasting_fault_that_is_never_judged_gets_its_tries_and_rules_out
     steps, session = await played((*cards, *STEPS))
     assert [step.target for step in steps if step.stays] == ["api"] * 3 + ["worker"] * 3
     assert len(session.problems) == 2
+
+
+@pytest.mark.parametrize(
+    ("target", "has_rejoined", "before"),
+    [("master-host", True, ["replica"]), ("master-host", False, []), ("api", True, [])],
+)
+async def test_a_replica_of_a_whole_store_restarts_before_the_leader_is_lost(
+    target, has_rejoined, before
+):
+    session = mock.AsyncMock(plan=planned(), has_stalled=False, writer=mock.Mock(now_ns=int))
+    session.sentinel.nodes = []
+    clock = mock.Mock(run=mock.AsyncMock(return_value=has_rejoined), deadline_ns=1, postponed_ms={})
+    with (
+        mock.patch("chaos.runner.rounds.RecoveryClock", return_value=clock),
+        mock.patch("chaos.runner.rounds.have_joined", return_value=has_rejoined),
+        mock.patch("chaos.faults.nemesis._play_step") as play_step,
+    ):
+        await Rounds(session).play(Schedule(((Step("kill", target, stays=True),),), 2_000))
+    assert [call.args[0].target for call in play_step.call_args_list] == [*before, target]
