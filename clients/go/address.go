@@ -14,26 +14,25 @@ import (
 
 var errAddressForm = errors.New("give HOST:PORT, ipv4:IP:PORT,IP:PORT, ipv6:[IP]:PORT,[IP]:PORT or unix:PATH")
 
-func badAddress(address string, err error) error {
-	return fmt.Errorf("ddq: address %q: %w", address, err)
-}
-
 // A target is an address in the form that gRPC for Go takes.
 type target struct {
 	name    string
 	servers serverList // set for ipv4: and ipv6:
+	// mistake explains failed calls. Connect does not return it, because a program may give a
+	// placeholder to a client that it never uses, or test an outage with port 0.
+	mistake error
 }
 
 // parseAddress translates the forms that only gRPC for Python knows, and passes the others on.
-func parseAddress(address string) (target, error) {
+func parseAddress(address string) target {
 	if scheme, path, ok := strings.Cut(address, ":"); ok && (scheme == "unix" || scheme == "unix-abstract") {
-		return target{name: scheme + ":" + socketPath(scheme, path)}, nil // A path may end with a space.
+		return target{name: scheme + ":" + socketPath(scheme, path)} // A path may end with a space.
 	}
 	address = strings.TrimSpace(address)
 	scheme, list, hasScheme := strings.Cut(address, ":")
 	// A host may be called ipv4, and a program may have its own resolver for the scheme.
 	if !hasScheme || (scheme != "ipv4" && scheme != "ipv6") || isPort(list) || resolver.Get(scheme) != nil {
-		return target{name: address}, nil
+		return target{name: address}
 	}
 	if decoded, err := url.PathUnescape(list); err == nil {
 		list = decoded
@@ -45,16 +44,16 @@ func parseAddress(address string) (target, error) {
 		}
 		server, err := netip.ParseAddrPort(entry)
 		if err != nil || server.Port() == 0 || server.Addr().Is4() != (scheme == "ipv4") {
-			return target{}, fmt.Errorf("%q is not an %s address with a port; %w", entry, scheme, errAddressForm)
+			return target{name: address, mistake: fmt.Errorf("%q is not an %s address with a port; %w", entry, scheme, errAddressForm)}
 		}
 		servers = append(servers, server)
 	}
 	if servers == nil {
-		return target{}, errAddressForm
+		return target{name: address, mistake: errAddressForm}
 	}
 	// As in Python, TLS looks for the first address in the certificate of every server.
 	first := netip.AddrPortFrom(servers[0].Addr().WithZone(""), servers[0].Port())
-	return target{servers.Scheme() + ":///" + first.String(), servers}, nil
+	return target{name: servers.Scheme() + ":///" + first.String(), servers: servers}
 }
 
 // socketPath expands ~ as the ddq command does, and decodes a relative path as gRPC does an absolute one.
@@ -92,7 +91,7 @@ func (t target) isLoopback() bool {
 	return t.servers != nil || strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
 }
 
-// checkTarget rejects a connection's canonical target if no retry could reach it. gRPC takes any
+// checkTarget returns advice if no retry could reach a canonical target. gRPC takes any
 // text without a known scheme for a host name. A program's own resolver may accept any target.
 func checkTarget(canonical string) error {
 	scheme, rest, _ := strings.Cut(canonical, "://")

@@ -3,6 +3,7 @@ package ddq
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -16,6 +17,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/resolver/manual"
 )
 
 // serveOn answers the requests on a listener concurrently.
@@ -65,6 +67,7 @@ func TestConnectAcceptsUnusualAddresses(t *testing.T) {
 		if client, err := Connect(Options{Address: address}); err != nil {
 			t.Error(err)
 		} else {
+			equal(t, address, client.target.mistake, nil)
 			client.Close()
 		}
 	}
@@ -73,15 +76,21 @@ func TestConnectAcceptsUnusualAddresses(t *testing.T) {
 func TestAnAddressThatCannotWorkIsNamed(t *testing.T) {
 	for _, address := range []string{
 		" ", "50051", "a:1,b:1", "a,b:1", "a b:1", "a:", "a:0", "a:65536", "a:1/", "http://a:1", "https://a", "xds:///a", "[::1:1",
-		"dns:", "dns://a:1", "dns:///a:1,b:1", "unix:", "unix://relative/path", "a%:1",
+		"dns:", "dns://a:1", "dns:///a:1,b:1", "unix:", "unix://relative/path", "127.0.0.1:0", ":",
 		"ipv4:", "ipv4:,", "ipv4:a:1", "ipv4:127.0.0.1", "ipv4://127.0.0.1:1", "ipv4:127.0.0.1:1,[::1]:1", "ipv6:127.0.0.1:1",
 	} {
-		if _, err := Connect(Options{Address: address}); !strings.Contains(fmt.Sprint(err), strconv.Quote(address)) {
+		// Connect succeeds, and the call fails. These resolvers never answer, so nothing is dialed.
+		silent := grpc.WithResolvers(manual.NewBuilderWithScheme("dns"), manual.NewBuilderWithScheme("unix"))
+		err := dial(t, Options{Address: address, Timeout: time.Millisecond}, silent).Cancel(t.Context(), "jobs", "a")
+		_, advice, _ := strings.Cut(fmt.Sprint(err), strconv.Quote(address))
+		if !errors.Is(err, ErrNotConnected) || !strings.Contains(advice, "give ") {
 			t.Errorf("%q: got %v", address, err)
 		}
 	}
+	_, err := Connect(Options{Address: "a%:1"})
+	equal(t, "gRPC rejects a bad escape at once", strings.Contains(fmt.Sprint(err), `"a%:1"`), true)
 	address := "unix:" + filepath.Join(t.TempDir(), "none")
-	err := dial(t, Options{Address: address, Timeout: 40 * time.Millisecond}).Cancel(t.Context(), "jobs", "a")
+	err = dial(t, Options{Address: address, Timeout: 40 * time.Millisecond}).Cancel(t.Context(), "jobs", "a")
 	equal(t, "a call names it", strings.Contains(err.Error(), address), true)
 }
 

@@ -115,6 +115,9 @@ func (c classifier) attempt(ctx context.Context, limit *attemptLimit, method str
 	case server.Addr == nil:
 		e.Reason, e.definite = ErrNotConnected, true
 		e.Message += fmt.Sprintf(" (address %q)", c.address)
+		if c.target.mistake != nil {
+			e.Message += ": " + c.target.mistake.Error()
+		}
 	case strings.Contains(e.Message, "RST_STREAM"): // gRPC reports some resets as RESOURCE_EXHAUSTED.
 		e.retryable = true
 	case e.Code == codes.Internal:

@@ -85,10 +85,7 @@ func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, erro
 	if options.Timeout < 0 {
 		return nil, fmt.Errorf("ddq: Timeout is %v; give a positive duration, or 0 for the default", options.Timeout)
 	}
-	target, err := parseAddress(options.Address)
-	if err != nil {
-		return nil, badAddress(options.Address, err)
-	}
+	target := parseAddress(options.Address)
 	transport, err := options.transport()
 	if err != nil {
 		return nil, err
@@ -107,10 +104,7 @@ func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := checkTarget(client.conn.CanonicalTarget()); err != nil {
-		client.Close()
-		return nil, badAddress(s.address, err)
-	}
+	s.target.mistake = cmp.Or(target.mistake, checkTarget(client.conn.CanonicalTarget()))
 	return client, nil
 }
 
@@ -135,7 +129,7 @@ func (s *shared) duplicate() (*Client, error) {
 	resolvers := grpc.WithResolvers(promptDNS{resolver.Get("dns")}, s.target.servers)
 	conn, err := grpc.NewClient(s.target.name, append(slices.Concat(defaults, s.dialOptions), resolvers)...)
 	if err != nil {
-		return nil, badAddress(s.address, err)
+		return nil, fmt.Errorf("ddq: address %q: %w", s.address, err)
 	}
 	return &Client{conn, ddqv1.NewDelayQueueServiceClient(newClassifier(conn, s)), s}, nil
 }
