@@ -11,12 +11,12 @@ export const TASK_FIELDS =
   "id, payload, headers, delayMs, dueTime, key, expireAfterMs, retry, onConflict, debounceLimitMs";
 export const CLIENT_OPTIONS =
   "address, tls, tlsCa, tlsCert, tlsKey, token, tokenFile, plainToken, timeoutMs, logger";
-const WORK_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal, prefetch";
-export const WORKER_OPTIONS = `${WORK_OPTIONS}, name`;
+const WORK_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal";
+export const WORKER_OPTIONS = `${WORK_OPTIONS}, prefetch, name`;
 export const CALL_OPTIONS = "timeoutMs, signal";
 export const CANCEL_OPTIONS = `${CALL_OPTIONS}, revokeLease`;
 
-/** One object may hold the options of several calls. `name` is too common a field to count as one. */
+/** One object may hold the options of several calls. `name` and `prefetch` are too common to count. */
 const SHARED = `${CLIENT_OPTIONS}, ${WORK_OPTIONS}, ${CANCEL_OPTIONS}`.split(", ");
 /** The names that other libraries have for an option. */
 const OTHER_NAMES: Record<string, RegExp> = {
