@@ -11,6 +11,10 @@ export const performance = {
   now: (): number => (Object.is(globalThis.performance, real) ? real.now() : realNow()),
 };
 
+const DELAY_MAX_MS = 2 ** 31 - 1;
+/** Real time for I/O to finish, when only one of a real and a fake clock has passed a limit. */
+const SLACK_MS = 1_000;
+
 export interface Timer {
   cancel(): void;
 }
@@ -20,7 +24,7 @@ export interface Timer {
  * not keep the process alive.
  */
 export function after(ms: number, callback: () => void, { ref = true } = {}): Timer {
-  const delayMs = Math.min(Math.max(ms, 1), 2 ** 31 - 1);
+  const delayMs = Math.min(Math.max(ms, 1), DELAY_MAX_MS);
   // A test may fake the timers before this timer is cancelled.
   const clear = clearTimeout;
   if (isFake(setTimeout, "setTimeout") || isFake(clear, "clearTimeout"))
@@ -28,6 +32,44 @@ export function after(ms: number, callback: () => void, { ref = true } = {}): Ti
   const timer = setTimeout(callback, delayMs);
   if (!ref) timer.unref();
   return { cancel: () => clear(timer) };
+}
+
+/** For the limits of a handler, which a test may also reach by advancing its fake timers. */
+export function afterEitherClock(ms: number, callback: () => void): Timer {
+  if (!isFake(setTimeout, "setTimeout")) return after(ms, callback);
+  const cancel = () => {
+    clearTimeout(fake);
+    fallback.cancel();
+  };
+  const fire = () => {
+    cancel();
+    callback();
+  };
+  const fallback = after(ms + SLACK_MS, fire);
+  const fake = setTimeout(fire, Math.min(ms, DELAY_MAX_MS));
+  return { cancel };
+}
+
+/**
+ * Call back soon after a test has advanced a fake `performance` by `ms`. The slack lets a healthy
+ * call finish, since the test may have advanced the clock for its own timers.
+ */
+export function afterFakeClock(ms: number, callback: () => void): Timer | undefined {
+  if (
+    Object.is(globalThis.performance, real) ||
+    !isFake(setTimeout, "setTimeout") ||
+    ms > DELAY_MAX_MS
+  )
+    return undefined;
+  let slack: Timer | undefined;
+  const fake = setTimeout(() => {
+    slack = after(SLACK_MS, callback);
+  }, ms);
+  const cancel = () => {
+    clearTimeout(fake);
+    slack?.cancel();
+  };
+  return { cancel };
 }
 
 /** Wait for the next turn of the event loop, like setImmediate. */

@@ -4,7 +4,7 @@ import { createGrpcTransport } from "@connectrpc/connect-node";
 import { type AccessOptions, loadAccess } from "./access.js";
 import { ATTEMPT_HEADER, Attempts } from "./attempts.js";
 import { Channel } from "./channel.js";
-import { nextTurn, performance } from "./clock.js";
+import { afterFakeClock, nextTurn, performance, type Timer } from "./clock.js";
 import { Context } from "./context.js";
 import { DdqError, type Failure, failureOf, OutcomeUnknownError, RejectedError } from "./errors.js";
 import { Gate } from "./gate.js";
@@ -191,7 +191,9 @@ export class Connection {
       loggedCodes.add(code);
       return pauseMs;
     };
-    await within([signal, this.closed], async (signal) => {
+    let fakeLimit: Timer | undefined;
+    await within([signal, this.closed], async (signal, end) => {
+      fakeLimit = afterFakeClock(timeoutMs, () => end(TIMED_OUT));
       for (;;) {
         const sending = pending.map(({ item }) => item);
         const attempt = (signal: AbortSignal, onOverdue?: (silence: Failure) => void) =>
@@ -227,7 +229,7 @@ export class Connection {
         for (const { index } of pending) Object.defineProperty(results[index], "cause", cause);
         return;
       }
-    });
+    }).finally(() => fakeLimit?.cancel());
     return results;
   }
 
@@ -287,7 +289,7 @@ export class Connection {
       problem = signal.aborted ? signal.reason : (outcome ?? "no response");
     }
     const message = `not sent to ${this.#access.name}: ${ConnectError.from(problem).rawMessage}`;
-    const code = signal.aborted ? Code.Canceled : Code.Unavailable;
+    const code = signal.aborted && signal.reason !== TIMED_OUT ? Code.Canceled : Code.Unavailable;
     const cause = typeof problem === "string" ? undefined : problem;
     return { code, reason: "NOT_CONNECTED", message, definite: true, retryable: true, cause };
   }
@@ -296,6 +298,8 @@ export class Connection {
 function isTimeout(reply: unknown): boolean {
   return reply instanceof ConnectError && reply.code === Code.DeadlineExceeded;
 }
+
+const TIMED_OUT = new ConnectError("the operation timed out", Code.DeadlineExceeded);
 
 export const MISMATCH = new ConnectError(
   "the reply does not have one result per item",

@@ -39,11 +39,11 @@ export async function aborted(signal: AbortSignal): Promise<void> {
 }
 
 /** Wait for a promise, but at most for `ms` and until `signal` aborts. Then return undefined. */
-export function atMost<T>(ms: number, promise: Promise<T>, signal?: AbortSignal) {
+export function atMost<T>(ms: number, promise: Promise<T>, signal?: AbortSignal, start = after) {
   let timer: Timer | undefined;
   let forget = () => {};
   const over = new Promise<undefined>((resolve) => {
-    if (ms !== Infinity) timer = after(ms, () => resolve(undefined));
+    if (ms !== Infinity) timer = start(ms, () => resolve(undefined));
     forget = onAbort(signal, () => resolve(undefined));
   });
   return Promise.race([promise, over]).finally(() => {

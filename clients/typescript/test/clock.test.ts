@@ -49,3 +49,50 @@ test("a cancelled timer stays silent if node:net has a fake clearTimeout", async
   await new Promise<void>((resolve) => after(20, resolve));
   assert.equal(callback.mock.callCount(), 0);
 });
+
+/** Run a program with a fake clock, and return its output. No test outlasts a real HOUR. */
+async function runFaked(program: string): Promise<string> {
+  const source = `import { mock } from "node:test";
+    const HOUR = 3_600_000;
+    const every = setInterval;
+    const keepTicking = () => every(() => mock.timers.tick(HOUR), 20).unref();
+    ${IMPORT + FAKE + program}`;
+  const flags = ["--input-type=module", "-e", source];
+  return (await promisify(execFile)(process.execPath, flags, { timeout: 60_000 })).stdout;
+}
+
+for (const limit of ["maxRunMs", "graceMs"]) {
+  for (const [clock, ms] of Object.entries({ fake: "HOUR", real: "1" })) {
+    test(`under fake timers, the ${clock} clock reaches ${limit}`, async (t) => {
+      const { address } = await queue(t, ["a"]);
+      const output = await runFaked(`const stop = new AbortController();
+        const handler = async ({ signal }) => {
+          stop.abort();
+          if (${clock === "fake"}) keepTicking();
+          await new Promise((resolve) => signal.addEventListener("abort", resolve));
+          console.log(signal.reason.message);
+        };
+        const options = { graceMs: 2 * HOUR, ${limit}: ${ms}, signal: stop.signal };
+        await new Client({ address: "${address}" }).work("jobs", handler, options);`);
+      assert.match(output, limit === "maxRunMs" ? /max_run/ : /stopping/);
+    });
+  }
+}
+
+test("a fake clock times out a call to a hung or broken server", async (t) => {
+  const [hung, broken] = [await serve(t, {}), await serve(t, {})];
+  hung.server.removeAllListeners("request");
+  broken.server.removeAllListeners("connection").on("connection", (socket) => socket.destroy());
+  const output = await runFaked(`const report = (error) => console.log(error.name, error.code);
+    const hung = new Client({ address: "${hung.address}", timeoutMs: HOUR });
+    const broken = new Client({ address: "${broken.address}", timeoutMs: HOUR });
+    // An unknown outcome shows that the connection is open.
+    const probe = () => hung.enqueue("jobs", {}, { timeoutMs: 200 }).catch((error) => error.name);
+    while ((await probe()) !== "OutcomeUnknownError");
+    keepTicking();
+    for (const client of [hung, broken]) await client.enqueue("jobs", {}).catch(report);`);
+  assert.equal(
+    output,
+    `OutcomeUnknownError ${Code.DeadlineExceeded}\nRejectedError ${Code.Unavailable}\n`,
+  );
+});
