@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { test } from "node:test";
-import { until } from "./fake.js";
+import { accept, certificate, serve, until } from "./fake.js";
 import { start } from "./queue.js";
 
 const require = createRequire(import.meta.url);
@@ -22,4 +22,14 @@ test("the package has a README and the project's licence, which npm always packs
   const read = (name: string) => readFileSync(new URL(`../../${name}`, import.meta.url), "utf8");
   assert.match(read("README.md"), /import { Client } from "ddq"/);
   assert.equal(read("LICENSE"), read("../../LICENSE"), "copy LICENSE to clients/typescript");
+});
+
+test("the CommonJS build looks up a host name and verifies its certificate", async (t) => {
+  const files = certificate(t, "server", "DNS:localhost");
+  const tls = { cert: readFileSync(files.cert), key: readFileSync(files.key) };
+  const server = await serve(t, { batchEnqueue: accept }, {}, tls);
+  const address = server.address.replace("127.0.0.1", "localhost");
+  const client = new (require("ddq").Client)({ address, tlsCa: files.cert, timeoutMs: 20_000 });
+  t.after(() => client.close());
+  assert.equal((await client.enqueue("jobs", { id: "a" })).id, "a");
 });
