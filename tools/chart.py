@@ -10,7 +10,7 @@ import msgspec
 import yaml
 
 from ddq.config import Settings, setting_names
-from ddq.node.config import DEFAULTS
+from ddq.node.local.config import DEFAULTS
 from tools.repo import ROOT
 
 CHART = ROOT / "deploy/helm/ddq"
@@ -52,7 +52,7 @@ def _described(
 
 def node_config() -> str:
     """The settings of a data node, as `ddq node` gives them where there is no file."""
-    return f"# Generated from ddq/node/config.py by `make gen`. Do not edit.\n{DEFAULTS}"
+    return f"# Generated from ddq/node/local/config.py by `make gen`. Do not edit.\n{DEFAULTS}"
 
 
 def values_schema() -> str:

@@ -11,8 +11,8 @@ from typing import Any
 from typer.main import get_command
 
 from ddq.cli.app import app
-from ddq.cli.exits import MEANINGS
-from ddq.cli.help import notes, synopsis
+from ddq.cli.common.exits import MEANINGS
+from ddq.cli.common.help import notes, synopsis
 from ddq.config import Settings, setting_names
 from tools.markdown import code, sentence, table
 

@@ -9,13 +9,13 @@ from typing import Any
 from chaos.drills.servers import DATA, Status
 from chaos.drills.stage import Drill, Stage, until
 from chaos.drills.wire import Matcher, command
-from ddq.node.config import DEFAULTS, Directives
 from ddq.node.decision import Follow
-from ddq.node.hidden import HiddenServer
+from ddq.node.local.config import DEFAULTS, Directives
+from ddq.node.local.hidden import HiddenServer
 from ddq.node.position import Position, State
 from ddq.node.run import NodeOptions, wait_for_role
 from ddq.node.sentinels import Sentinels
-from ddq.node.startup import Startup
+from ddq.node.without_terms.startup import Startup
 
 ASKS_SENTINEL = command("SENTINEL", "MASTER")
 _MASTER = str(DATA[0])

@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 
 from chaos.clusters.resp import ReplyError
 from chaos.drills.catalogue import DOWN_AFTER_S
-from ddq.node.config import DEFAULTS
+from ddq.node.local.config import DEFAULTS
 from ddq.store.topology import Node
 
 DATA = [Node("127.0.0.1", port) for port in (7001, 7002, 7003)]

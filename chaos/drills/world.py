@@ -12,8 +12,14 @@ from dataclasses import dataclass, field, replace
 from ddq.node.decision import SentinelAnswer, named_master
 from ddq.node.position import Position, Start, State
 from ddq.node.promotion import Exclusion, exclusion
-from ddq.node.step import MakeElectable, Restart, Route, next_step, objection_to_master
-from ddq.node.survey import Survey, unqueried
+from ddq.node.without_terms.step import (
+    MakeElectable,
+    Restart,
+    Route,
+    next_step,
+    objection_to_master,
+)
+from ddq.node.without_terms.survey import Survey, unqueried
 
 DOWN_AFTER_MS = 5_000
 REPLICA = {"flags": "slave", "last-ok-ping-reply": 0, "info-refresh": 0, "slave-priority": 100}
@@ -293,7 +299,7 @@ class World:
         return replace(survey, survivors=survivors)
 
     def run_node(self, host: Host) -> None:
-        """Take one step of ddq/node/startup.py."""
+        """Take one step of ddq/node/without_terms/startup.py."""
         survey = self.survey(host.address) if host.waiting else None
         if survey is None:
             return

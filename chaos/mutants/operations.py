@@ -10,8 +10,8 @@ from unittest import mock
 
 from chaos.mutants.mistakes import Patch
 from ddq.node import run
-from ddq.node.config import DEFAULTS, write_config
 from ddq.node.decision import Follow, Lead
+from ddq.node.local.config import DEFAULTS, write_config
 from ddq.store.pipeline.rollback import Ledger, Ledgers
 
 FORGET_S = 3.6

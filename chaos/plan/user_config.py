@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from ddq.config import ConfigurationError, Settings, setting_names
-from ddq.node.config import Directives
+from ddq.node.local.config import Directives
 from ddq.node.terms.settings import obstacles
 
 _DDQ_DROPPED = {

@@ -25,7 +25,13 @@ import typer
 
 from ddq.cli.app import app
 from ddq.cli.commands import get_command
-from ddq.cli.exits import CommandError, ExitCode, close_stdout, complain, flush_or_discard_stdout
+from ddq.cli.common.exits import (
+    CommandError,
+    ExitCode,
+    close_stdout,
+    complain,
+    flush_or_discard_stdout,
+)
 
 if TYPE_CHECKING:
     from ddq.cli.work.child import ParentLink

@@ -10,8 +10,8 @@ import typer
 from ddq import __version__
 from ddq.cli.command_line import is_ddq_program
 from ddq.cli.commands import LazyTyper
-from ddq.cli.exits import MEANINGS
-from ddq.cli.help import HelpGroup
+from ddq.cli.common.exits import MEANINGS
+from ddq.cli.common.help import HelpGroup
 
 _EXITS = "Exit status:\n\n" + "\n".join(f"- {code.value} {text}" for code, text in MEANINGS.items())
 

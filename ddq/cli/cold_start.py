@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ddq.cli import output
-from ddq.cli.exits import CommandError, ExitCode, UsageError, guarded, sure
+from ddq.cli.common import output
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded, sure
+from ddq.cli.common.settings_flags import configured
 from ddq.cli.node import (
     GuardPasswordOption,
     GuardUsernameOption,
@@ -25,12 +26,11 @@ from ddq.cli.node import (
     parse_peers,
 )
 from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
-from ddq.cli.settings_flags import configured
 from ddq.cli.terms import observe, requesting, show
 
 if TYPE_CHECKING:
     from ddq.node.position import Position
-    from ddq.node.survey import Survey
+    from ddq.node.without_terms.survey import Survey
 
 app = typer.Typer(
     no_args_is_help=True, help="Inspect and restart a store whose data nodes were all down."

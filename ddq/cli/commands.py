@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import typer
 import typer.main
 
-from ddq.cli.help import HelpCommand, HelpGroup
-from ddq.cli.settings_flags import configured
+from ddq.cli.common.help import HelpCommand, HelpGroup
+from ddq.cli.common.settings_flags import configured
 
 
 class Entry(NamedTuple):

@@ -8,10 +8,10 @@ from typing import Annotated, Any
 
 import typer
 
-from ddq.cli.exits import UsageError, complain
-from ddq.cli.options import Json
-from ddq.cli.output import emit, say, table
-from ddq.cli.settings_flags import configured
+from ddq.cli.common.exits import UsageError, complain
+from ddq.cli.common.options import Json
+from ddq.cli.common.output import emit, say, table
+from ddq.cli.common.settings_flags import configured
 from ddq.config import Configuration, StartupError, setting_specs
 
 app = typer.Typer(

@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 
 from ddq import __version__
-from ddq.cli.access import with_access
-from ddq.cli.exits import CommandError
-from ddq.cli.options import Address, parse_address
-from ddq.cli.output import say
+from ddq.cli.common.access import with_access
+from ddq.cli.common.exits import CommandError
+from ddq.cli.common.options import Address, parse_address
+from ddq.cli.common.output import say
+from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import Format, Level, LogFormat, LogLevel, run_until_stopped
-from ddq.cli.settings_flags import configured
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS, DEFAULT_CONSOLE
 from ddq.extras import install_command

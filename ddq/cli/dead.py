@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 
 from ddq.cli import triage
-from ddq.cli.connect import Connect, on_server
-from ddq.cli.exits import UsageError, complain, exit_code, sure
+from ddq.cli.common.connect import Connect, on_server
+from ddq.cli.common.exits import UsageError, complain, exit_code, sure
+from ddq.cli.common.options import Json, Utf8, Yes
+from ddq.cli.common.output import emit, plain, say, tasks_text
+from ddq.cli.common.progress import status_line
 from ddq.cli.listing import MORE, View, first_by_time
-from ddq.cli.options import Json, Utf8, Yes
-from ddq.cli.output import emit, plain, say, tasks_text
-from ddq.cli.progress import status_line
 from ddq.cli.tasks import KeyFilter, Limit, Payloads, Topic, page_size
 from ddq.cli.triage import Errors, Functions, ScanLimit
 from ddq.client import DeadTasksDeleted, Redriven

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from datetime import UTC, datetime, timedelta
 
-from ddq.cli.exits import sure
-from ddq.cli.output import setting_text, tasks_text
-from ddq.cli.progress import status_line
+from ddq.cli.common.exits import sure
+from ddq.cli.common.output import setting_text, tasks_text
+from ddq.cli.common.progress import status_line
 from ddq.client import Client
 from ddq.errors import PermissionDenied
 

@@ -6,8 +6,8 @@ import asyncio
 
 import typer
 
-from ddq.cli.exits import CommandError, ExitCode, guarded
-from ddq.cli.signals import stopping
+from ddq.cli.common.exits import CommandError, ExitCode, guarded
+from ddq.cli.common.signals import stopping
 from ddq.config import StartupError
 
 

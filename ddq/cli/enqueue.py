@@ -12,11 +12,10 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.access import with_access
-from ddq.cli.connect import connected
-from ddq.cli.enqueue_report import Report
-from ddq.cli.exits import CommandError, ExitCode, UsageError, guarded
-from ddq.cli.options import (
+from ddq.cli.common.access import with_access
+from ddq.cli.common.connect import connected
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded
+from ddq.cli.common.options import (
     DEFAULT_TIMEOUT,
     Address,
     At,
@@ -30,7 +29,8 @@ from ddq.cli.options import (
     Timeout,
     span_option,
 )
-from ddq.cli.progress import status_line
+from ddq.cli.common.progress import status_line
+from ddq.cli.enqueue_report import Report
 from ddq.cli.sources import Source, from_file, from_folder, from_lines
 from ddq.client import Access, NewTask, OnConflict, RetryPolicy
 from ddq.config import DEFAULT_ADDRESS, LIMITS

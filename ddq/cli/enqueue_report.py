@@ -6,8 +6,8 @@ from collections import Counter
 
 import typer
 
-from ddq.cli.exits import ExitCode, complain, exit_code
-from ddq.cli.output import emit, plain, say, tasks_text, when
+from ddq.cli.common.exits import ExitCode, complain, exit_code
+from ddq.cli.common.output import emit, plain, say, tasks_text, when
 from ddq.cli.sources import Source
 from ddq.client import Enqueued, ItemResult, NewTask, TaskState
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from ddq.cli.output import emit, task_document
+from ddq.cli.common.output import emit, task_document
 from ddq.cli.task_rows import show_tasks
 from ddq.client import Client, Task
 from ddq.client.codec.tasks import listed_time_s

@@ -13,9 +13,9 @@ from typing import Any
 import typer
 
 from ddq.access import check_exposure, metrics_protection
-from ddq.cli.exits import CommandError, ExitCode, UsageError
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError
+from ddq.cli.common.signals import on_hangup
 from ddq.cli.running import LogFormat, LogLevel, log_implementation, run_until_stopped
-from ddq.cli.signals import on_hangup
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.processes import ChildFailedError, ChildKilledError, Supervised, reserved_port
 from ddq.processes.monitoring import MonitoredSupervisor

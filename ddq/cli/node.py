@@ -10,9 +10,9 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.exits import CommandError, ExitCode, UsageError, guarded
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded
+from ddq.cli.common.signals import on_hangup
 from ddq.cli.running import Format, LogFormat
-from ddq.cli.signals import on_hangup
 from ddq.telemetry import logs
 
 _PORT_MAX = 65_535

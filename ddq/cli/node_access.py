@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ddq.cli.exits import complain
+from ddq.cli.common.exits import complain
 from ddq.cli.node import parse_peers, parse_sentinels
 
 if TYPE_CHECKING:
-    from ddq.node.config import Login
-    from ddq.node.recovery import Recovery
+    from ddq.node.local.config import Login
     from ddq.node.sentinels import Sentinels
     from ddq.node.terms.observer import Observer
+    from ddq.node.without_terms.recovery import Recovery
 
 NodeConfigOption = Annotated[
     Path | None,
@@ -35,11 +35,11 @@ def reach(
 ) -> tuple[Recovery, Observer]:
     """Return the means to query a store without terms, and a store with terms."""
     # Late, so that other commands do not load them.
-    from ddq.node.config import Directives  # noqa: PLC0415
-    from ddq.node.recovery import Recovery  # noqa: PLC0415
+    from ddq.node.local.config import Directives  # noqa: PLC0415
+    from ddq.node.local.tls import Tls  # noqa: PLC0415
     from ddq.node.terms.access import Access  # noqa: PLC0415
     from ddq.node.terms.observer import Observer  # noqa: PLC0415
-    from ddq.node.tls import Tls  # noqa: PLC0415
+    from ddq.node.without_terms.recovery import Recovery  # noqa: PLC0415
     from ddq.text import read_text  # noqa: PLC0415
 
     directives, tls, logins = Directives("", password), None, None

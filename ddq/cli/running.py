@@ -12,9 +12,9 @@ from typing import Annotated
 import typer
 
 from ddq import __version__, native
-from ddq.cli.exits import CommandError, ExitCode, guarded
-from ddq.cli.options import parse_address
-from ddq.cli.signals import stopping
+from ddq.cli.common.exits import CommandError, ExitCode, guarded
+from ddq.cli.common.options import parse_address
+from ddq.cli.common.signals import stopping
 from ddq.config import PROCESSES_MAX_COUNT, Settings, StartupError
 from ddq.errors import DdqError
 from ddq.telemetry import logs

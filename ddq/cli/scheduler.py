@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ddq import __version__
-from ddq.cli.output import say
+from ddq.cli.common.output import say
+from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import (
     Format,
     Level,
@@ -16,7 +17,6 @@ from ddq.cli.running import (
     metrics_note,
     run_until_stopped,
 )
-from ddq.cli.settings_flags import configured
 from ddq.config import Settings
 
 

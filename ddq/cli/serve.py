@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from ddq import __version__, native
-from ddq.cli.options import parse_address
-from ddq.cli.output import say
+from ddq.cli.common.options import parse_address
+from ddq.cli.common.output import say
+from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import (
     Format,
     Level,
@@ -27,7 +28,6 @@ from ddq.cli.running import (
     metrics_url,
     run_until_stopped,
 )
-from ddq.cli.settings_flags import configured
 from ddq.config import DEFAULT_ADDRESS, DEFAULT_CONSOLE, Settings
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
 
-from ddq.cli.exits import CommandError, ExitCode
+from ddq.cli.common.exits import CommandError, ExitCode
 from ddq.config import LIMITS
 from ddq.text import encoding_of
 

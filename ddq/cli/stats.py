@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.connect import Connect, on_server
-from ddq.cli.exits import complain, exit_code
-from ddq.cli.options import Json
-from ddq.cli.output import emit, plain, table, when
+from ddq.cli.common.connect import Connect, on_server
+from ddq.cli.common.exits import complain, exit_code
+from ddq.cli.common.options import Json
+from ddq.cli.common.output import emit, plain, table, when
 from ddq.client import Client, TopicStats
 from ddq.diagnosis.diagnosis import diagnose, diagnose_failure, read_topic
 from ddq.diagnosis.late_causes import Explanation, Reading

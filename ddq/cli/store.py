@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 import typer
 
-from ddq.cli.exits import CommandError, ExitCode, exit_code, guarded, sure
-from ddq.cli.options import Json, Yes
-from ddq.cli.output import emit, say, table
-from ddq.cli.progress import shard_progress
+from ddq.cli.common.exits import CommandError, ExitCode, exit_code, guarded, sure
+from ddq.cli.common.options import Json, Yes
+from ddq.cli.common.output import emit, say, table
+from ddq.cli.common.progress import shard_progress
+from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import StoreLocation
-from ddq.cli.settings_flags import configured
 from ddq.cli.store_backup import backup, clear_restore, restore
 from ddq.cli.store_check import check
 from ddq.cli.store_connect import opened_store

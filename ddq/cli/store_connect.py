@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ddq.cli.exits import CommandError, ExitCode, complain
+from ddq.cli.common.exits import CommandError, ExitCode, complain
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ddq.cli.exits import complain
+from ddq.cli.common.exits import complain
 
 if TYPE_CHECKING:
     from ddq.store.runtime.open import Store

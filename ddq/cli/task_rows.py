@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from rich.cells import cell_len
 
-from ddq.cli.output import console, escaped, preview, shortened, table, when
+from ddq.cli.common.output import console, escaped, preview, shortened, table, when
 from ddq.client import Client, Task
 from ddq.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, latest_note
 

@@ -9,12 +9,11 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.connect import Connect, Result, on_server
-from ddq.cli.durations import attempts_text
-from ddq.cli.exits import CommandError, ExitCode, UsageError, complain, exit_code
-from ddq.cli.listing import MORE, View, first_by_time
-from ddq.cli.options import At, Delay, Json, Utf8
-from ddq.cli.output import (
+from ddq.cli.common.connect import Connect, Result, on_server
+from ddq.cli.common.durations import attempts_text
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, complain, exit_code
+from ddq.cli.common.options import At, Delay, Json, Utf8
+from ddq.cli.common.output import (
     emit,
     facts,
     plain,
@@ -25,7 +24,8 @@ from ddq.cli.output import (
     tasks_text,
     when,
 )
-from ddq.cli.progress import status_line
+from ddq.cli.common.progress import status_line
+from ddq.cli.listing import MORE, View, first_by_time
 from ddq.client import Client, Task, TaskState
 from ddq.client.rpc.steps import after_steps
 from ddq.task_options import OPTION_NAMES

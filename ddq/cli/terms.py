@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from ddq.cli import output
-from ddq.cli.exits import CommandError, ExitCode, guarded
+from ddq.cli.common import output
+from ddq.cli.common.exits import CommandError, ExitCode, guarded
+from ddq.cli.common.settings_flags import configured
 from ddq.cli.node import (
     GuardPasswordOption,
     GuardUsernameOption,
@@ -23,7 +24,6 @@ from ddq.cli.node import (
     SentinelUsernameOption,
 )
 from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
-from ddq.cli.settings_flags import configured
 
 if TYPE_CHECKING:
     from ddq.node.terms.membership import Group

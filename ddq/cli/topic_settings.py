@@ -13,8 +13,8 @@ from typing import Annotated, Any
 
 import typer
 
-from ddq.cli.exits import UsageError
-from ddq.cli.options import (
+from ddq.cli.common.exits import UsageError
+from ddq.cli.common.options import (
     InitialBackoff,
     Jitter,
     MaxAttempts,
@@ -22,7 +22,7 @@ from ddq.cli.options import (
     Multiplier,
     span_option,
 )
-from ddq.cli.signatures import parameters_of, with_parameters
+from ddq.cli.common.signatures import parameters_of, with_parameters
 from ddq.client import Durability, RetryPolicy, TopicSettings
 
 _ADVANCED = "Advanced settings"

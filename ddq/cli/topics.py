@@ -8,13 +8,13 @@ from typing import Annotated, Any
 
 import typer
 
-from ddq.cli.connect import Connect, Result, on_server
+from ddq.cli.common.connect import Connect, Result, on_server
+from ddq.cli.common.durations import attempts_text
+from ddq.cli.common.exits import UsageError, sure
+from ddq.cli.common.options import Json, Yes
+from ddq.cli.common.output import emit, facts, plain, setting_text, table, tasks_text, when
+from ddq.cli.common.progress import status_line
 from ddq.cli.dead_retention import confirm_retention
-from ddq.cli.durations import attempts_text
-from ddq.cli.exits import UsageError, sure
-from ddq.cli.options import Json, Yes
-from ddq.cli.output import emit, facts, plain, setting_text, table, tasks_text, when
-from ddq.cli.progress import status_line
 from ddq.cli.topic_settings import reset_paths, with_topic_settings
 from ddq.client import Client, RetryPolicy, TaskCounts, Topic, TopicSettings
 from ddq.errors import PermissionDenied, TopicNotFound

@@ -13,9 +13,9 @@ from typing import Annotated
 import typer
 from rich.cells import cell_len
 
-from ddq.cli.exits import UsageError, complain
-from ddq.cli.output import emit, plain, say, tasks_text
-from ddq.cli.progress import INTERVAL_S, status_line
+from ddq.cli.common.exits import UsageError, complain
+from ddq.cli.common.output import emit, plain, say, tasks_text
+from ddq.cli.common.progress import INTERVAL_S, status_line
 from ddq.client import Client, Task
 from ddq.client.rpc.steps import after_steps
 from ddq.diagnosis.causes import NONE, Selection, copyable, error_group

@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.connect import Connect, on_server
-from ddq.cli.exits import CommandError, complain, exit_code
-from ddq.cli.options import Json
-from ddq.cli.output import emit, plain, say, table
+from ddq.cli.common.connect import Connect, on_server
+from ddq.cli.common.exits import CommandError, complain, exit_code
+from ddq.cli.common.options import Json
+from ddq.cli.common.output import emit, plain, say, table
 from ddq.client import Client, WorkerInfo, WorkerList
 from ddq.diagnosis.diagnosis import diagnose_failure
 from ddq.durations import span_text

@@ -23,16 +23,16 @@ from typing import Any, NoReturn
 import redis.exceptions
 
 from ddq.node import peers as protocol
-from ddq.node.config import Directives
 from ddq.node.decision import Follow, Lead
-from ddq.node.hidden import HiddenServer
+from ddq.node.local.config import Directives
+from ddq.node.local.hidden import HiddenServer
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position
 from ddq.node.reasons import ASK_INTERVAL_S
 from ddq.node.sentinels import Sentinels
-from ddq.node.startup import POLL_INTERVAL_S, Startup
 from ddq.node.terms.joining import Joining
 from ddq.node.terms.keeper import keep
-from ddq.node.tls import Tls
+from ddq.node.without_terms.startup import POLL_INTERVAL_S, Startup
 
 _DAEMON_START_S = 10.0
 

@@ -21,8 +21,8 @@ from dataclasses import asdict
 from typing import Any
 
 from ddq.node.causes import CLOSED, describe
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position, Report, State, decode_starts
-from ddq.node.tls import Tls
 
 POSITION = b"DDQ-POSITION"
 ELECT = b"DDQ-ELECT"

@@ -15,7 +15,9 @@ from typing import NoReturn
 
 from ddq.errors import DdqError
 from ddq.node import reasons
-from ddq.node.config import (
+from ddq.node.decision import Follow, Lead, Refuse, Wait, decide, named_master
+from ddq.node.gate import Gate, listen
+from ddq.node.local.config import (
     DEFAULTS,
     NAME,
     Directives,
@@ -24,17 +26,15 @@ from ddq.node.config import (
     keep_origin,
     write_config,
 )
-from ddq.node.decision import Follow, Lead, Refuse, Wait, decide, named_master
-from ddq.node.file_modes import protect_files, warn_of_exposure
-from ddq.node.gate import Gate, listen
-from ddq.node.hidden import HiddenServer
+from ddq.node.local.file_modes import protect_files, warn_of_exposure
+from ddq.node.local.hidden import HiddenServer
+from ddq.node.local.repair import repair_log
+from ddq.node.local.tls import Tls
 from ddq.node.reasons import WaitLog
-from ddq.node.repair import repair_log
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.access import Access
 from ddq.node.terms.joining import Joining
 from ddq.node.terms.settings import stored_promise
-from ddq.node.tls import Tls
 from ddq.store.runtime.append_only import AllZerosError
 from ddq.text import read_text
 
@@ -91,7 +91,7 @@ async def wait_for_role(options: NodeOptions, *, follow_self: bool = False) -> F
     Args:
         follow_self: if the Sentinels report this node as master, return ``Follow(options.own)``
             instead of waiting. ``become_server`` then lets the node take part in a cold start (see
-            cold_start.py).
+            without_terms/cold_start.py).
 
     Raises:
         NodeStartError: the node must not start, and waiting will not change that.

@@ -15,8 +15,8 @@ from redis.backoff import NoBackoff
 
 from ddq.node.causes import describe
 from ddq.node.decision import SentinelAnswer
+from ddq.node.local.tls import Identity
 from ddq.node.promotion import exclusion
-from ddq.node.tls import Identity
 from ddq.store.topology.election import QUESTION_COMMAND, QUESTION_EPOCH, QUESTION_NAME, read_vote
 
 _KEPT_SETTINGS = ("down-after-milliseconds", "failover-timeout", "parallel-syncs")

@@ -13,11 +13,11 @@ from collections.abc import Collection, Iterator
 from ddq.config import Settings
 from ddq.node import peers as protocol
 from ddq.node.causes import REFUSED
-from ddq.node.config import Directives
-from ddq.node.hidden import HiddenServer
+from ddq.node.local.config import Directives
+from ddq.node.local.hidden import HiddenServer
+from ddq.node.local.tls import Tls
 from ddq.node.position import State
 from ddq.node.sentinels import Sentinels
-from ddq.node.tls import Tls
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.node_settings import config_set, of_hazards, of_node
 from ddq.store.runtime.checks.server_settings import HAZARDS, QUERIED

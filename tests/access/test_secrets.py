@@ -147,9 +147,9 @@ def test_values_do_not_show_their_secrets(tmp_path: Path) -> None:
 def test_an_exception_that_is_not_expected_prints_no_values() -> None:
     """Typer could print the local variables of each frame, the token among them."""
     code = (
-        "import sys, ddq.client.access as a, ddq.cli.connect\n"
+        "import sys, ddq.client.access as a, ddq.cli.common.connect\n"
         "def fail(*_a, **_k): raise ZeroDivisionError\n"
-        "ddq.cli.connect.Client = fail\n"
+        "ddq.cli.common.connect.Client = fail\n"
         "from ddq.cli import main\n"
         "sys.exit(main(['stats', '--address', '127.0.0.1:1']))\n"
     )

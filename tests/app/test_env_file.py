@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from ddq.cli import main
-from ddq.cli.exits import UsageError
+from ddq.cli.common.exits import UsageError
 from ddq.client import Access
 
 LOADED = {"DDQ_ADDRESS": "unix:loaded", "DDQ_TOKEN": "loaded", "DDQ_TLS": "1"}

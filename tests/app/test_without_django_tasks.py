@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from ddq.cli.exits import UsageError
+from ddq.cli.common.exits import UsageError
 from ddq.cli.work.load_app import import_app
 
 

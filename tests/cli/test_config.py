@@ -13,7 +13,7 @@ import pytest
 import typer.main
 
 from ddq.cli.app import app
-from ddq.cli.exits import ExitCode
+from ddq.cli.common.exits import ExitCode
 from ddq.config import ProcessSettings, Settings, setting_specs, variable
 from tests.cli.conftest import Cli
 from tests.cli.test_usage import PROCESSES, options  # noqa: F401 - a fixture

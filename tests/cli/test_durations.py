@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import typer
 
-from ddq.cli.durations import parse_span, parse_time
-from ddq.cli.output import when
+from ddq.cli.common.durations import parse_span, parse_time
+from ddq.cli.common.output import when
 from ddq.durations import exact_span_text, moment_text, span_text
 
 

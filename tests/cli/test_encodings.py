@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ddq.access.entries import read_entries
-from ddq.cli.exits import CommandError
+from ddq.cli.common.exits import CommandError
 from ddq.client import Access, Client, SyncClient
 from ddq.config import ConfigurationError
 from ddq.config_loader import load, load_file

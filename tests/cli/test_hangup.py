@@ -4,7 +4,7 @@ import asyncio
 import os
 import signal
 
-from ddq.cli.signals import on_hangup
+from ddq.cli.common.signals import on_hangup
 from ddq.client import SyncClient
 from tests.cli.conftest import TIMEOUT_S, serving, spawn
 

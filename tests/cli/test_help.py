@@ -6,7 +6,7 @@ import pytest
 from typer.main import get_command
 
 from ddq.cli.app import app
-from ddq.cli.help import COMMON
+from ddq.cli.common.help import COMMON
 from tools.repo import ROOT
 
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from ddq.cli.progress import shard_progress
+from ddq.cli.common.progress import shard_progress
 
 
 class Terminal(io.StringIO):

@@ -4,7 +4,7 @@ import pytest
 from typer.main import get_command
 
 from ddq.cli.app import app
-from ddq.cli.exits import UsageError
+from ddq.cli.common.exits import UsageError
 
 SELECTORS = {"--certificate", "--exec", "--expected-revision", "--id", "--key", "--state"}
 VALUES = {

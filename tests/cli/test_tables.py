@@ -15,14 +15,14 @@ import pytest
 from rich.cells import cell_len
 
 from ddq.cli import main
-from ddq.cli.output import facts, table
+from ddq.cli.common.output import facts, table
 from ddq.client import NewTask, SyncClient, TaskCounts
 from ddq.demo import summary
 from ddq.demo.screen import DemoScreen
 from ddq.demo.worker_pool import Member, WorkerPool
 from ddq.node.position import Position, State
-from ddq.node.recovery import Recovery
-from ddq.node.survey import Survey
+from ddq.node.without_terms.recovery import Recovery
+from ddq.node.without_terms.survey import Survey
 from tests.cli.conftest import serving
 
 TOPIC = "reminders-for-the-customers-of-the-northern-region"

@@ -20,7 +20,7 @@ import ddq.scheduler.process
 import ddq.server
 from ddq import __version__, errors
 from ddq.cli import main
-from ddq.cli.exits import MEANINGS, ExitCode, exit_code, one_line
+from ddq.cli.common.exits import MEANINGS, ExitCode, exit_code, one_line
 from ddq.config import Settings
 from ddq.scheduler.process import SchedulerInfo, SchedulerOptions
 from ddq.server import ServerInfo, ServerOptions

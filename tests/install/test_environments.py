@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ddq.cli.exits import ExitCode
+from ddq.cli.common.exits import ExitCode
 from tests.cli.conftest import serving
 from tools.repo import ROOT
 

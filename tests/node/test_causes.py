@@ -13,11 +13,11 @@ from chaos.clusters.process.launch import launch
 from ddq.cli.node import parse_peers, parse_sentinels
 from ddq.errors import Unavailable
 from ddq.node import peers
-from ddq.node.config import Directives
+from ddq.node.local.config import Directives
+from ddq.node.local.tls import Tls
 from ddq.node.position import State
 from ddq.node.sentinels import Sentinels
-from ddq.node.survey import Survey, take_survey
-from ddq.node.tls import Tls
+from ddq.node.without_terms.survey import Survey, take_survey
 from ddq.store.runtime.binary import wheel_server
 from tests.node.test_process import tls_lines, until_it_says
 from tests.support.certificates import authority, other_authority

@@ -14,11 +14,11 @@ import pytest
 from chaos.clusters import Role
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from ddq.node import Follow, Lead, peers
-from ddq.node.cold_start import Position, State
-from ddq.node.config import Directives, keep_origin, write_config
 from ddq.node.gate import listen
-from ddq.node.recovery import Recovery
+from ddq.node.local.config import Directives, keep_origin, write_config
 from ddq.node.sentinels import Sentinels
+from ddq.node.without_terms.cold_start import Position, State
+from ddq.node.without_terms.recovery import Recovery
 from ddq.store.schema.keys import ShardId
 from tests.topology.test_aborted_elections import answer_to_a_new_process, is_over
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 import pytest
 
 from ddq.node import Wait
-from ddq.node.cold_start import Elect, Position, State, decide_cold_start
-from ddq.node.survey import Survey
+from ddq.node.without_terms.cold_start import Elect, Position, State, decide_cold_start
+from ddq.node.without_terms.survey import Survey
 
 A, B, C, D = (f"10.0.0.{n}:7000" for n in range(1, 5))
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ddq.node import Follow, Lead, NodeOptions, Refuse, SentinelAnswer, Wait, decide, wait_for_role
-from ddq.node.config import DEFAULTS, write_config
+from ddq.node.local.config import DEFAULTS, write_config
 from ddq.node.run import NodeStartError
 from ddq.node.sentinels import Sentinels
 from ddq.store.topology import Node

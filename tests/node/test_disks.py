@@ -10,9 +10,9 @@ from contextlib import suppress
 import pytest
 import redis
 
-from ddq.node.config import DEFAULTS, Directives
-from ddq.node.repair import repair_log
-from ddq.node.sync_watch import DiskWatch
+from ddq.node.local.config import DEFAULTS, Directives
+from ddq.node.local.repair import repair_log
+from ddq.node.local.sync_watch import DiskWatch
 from ddq.node.terms.change import promise_settings
 from ddq.store.runtime.append_only import AllZerosError, trim_zeros
 from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError

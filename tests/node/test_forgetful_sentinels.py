@@ -12,8 +12,8 @@ from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from chaos.clusters.process.sentinel import MASTER_NAME
 from chaos.clusters.resp import as_pairs
 from ddq.node import Lead
-from ddq.node.config import write_config
-from ddq.node.survey import COMPARE_HINT
+from ddq.node.local.config import write_config
+from ddq.node.without_terms.survey import COMPARE_HINT
 from tests.node.test_cold_start import CONTROL, assert_nothing_is_lost, cold_start
 
 pytestmark = pytest.mark.slow

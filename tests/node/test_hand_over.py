@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ddq.node.hand_over import _order
+from ddq.node.without_terms.hand_over import _order
 
 
 @pytest.mark.parametrize(("links", "is_ordered"), [("b9 b9", False), ("b4 b9 c9", True)])

@@ -6,7 +6,7 @@ import shlex
 import pytest
 import redis
 
-from ddq.node.replay_rights import with_replay_rights
+from ddq.node.local.replay_rights import with_replay_rights
 from ddq.store.connection import packed_commands
 from ddq.store.runtime.append_only import trim_transaction
 from ddq.store.runtime.checks import log_replay

@@ -14,8 +14,8 @@ import yaml
 
 from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
-from ddq.node.config import DEFAULTS, Directives
-from ddq.node.file_modes import protect_files, warn_of_exposure
+from ddq.node.local.config import DEFAULTS, Directives
+from ddq.node.local.file_modes import protect_files, warn_of_exposure
 from ddq.store.runtime.embedded import EmbeddedStore
 from tests.node.test_process import DDQ, node_command, until_it_says
 from tests.node.test_verify import master

@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 
 from chaos.drills import world as world_module
 from chaos.drills.world import DOWN_AFTER_MS, Disk, Sentinel, World
-from ddq.node.survey import COMPARE_HINT
+from ddq.node.without_terms.survey import COMPARE_HINT
 from tests import profiles
 
 ONE = st.integers(0, 4)

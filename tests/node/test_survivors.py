@@ -14,8 +14,8 @@ from ddq.node.decision import SentinelAnswer, Wait
 from ddq.node.position import State
 from ddq.node.promotion import Exclusion, exclusion
 from ddq.node.sentinels import Sentinels
-from ddq.node.step import MakeElectable, Restart, Route, next_step
-from ddq.node.survey import COMPARE_HINT, Survey, take_survey
+from ddq.node.without_terms.step import MakeElectable, Restart, Route, next_step
+from ddq.node.without_terms.survey import COMPARE_HINT, Survey, take_survey
 from tests.node.test_cold_start import CONTROL, assert_nothing_is_lost
 from tests.node.test_cold_start_decision import CURRENT, MASTER, STALE, TRUNCATED, A, B, C
 

@@ -14,12 +14,18 @@ from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
 from ddq.errors import StoreUnreachable
 from ddq.node import Lead, peers
-from ddq.node.config import DEFAULTS, Directives, inline_role_includes, keep_origin, write_config
 from ddq.node.decision import SentinelAnswer
+from ddq.node.local.config import (
+    DEFAULTS,
+    Directives,
+    inline_role_includes,
+    keep_origin,
+    write_config,
+)
+from ddq.node.local.sync_watch import login_problem
 from ddq.node.position import Position, State
-from ddq.node.survey import Survey
-from ddq.node.sync_watch import login_problem
 from ddq.node.verify import _of_settings
+from ddq.node.without_terms.survey import Survey
 from ddq.store.runtime.checks.passwords import examine_passwords
 from ddq.store.topology import open_topology, parse_store_url
 from tests.node.test_cold_start_decision import A, B, C, D

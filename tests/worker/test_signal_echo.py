@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ddq.cli.signals import stopping
+from ddq.cli.common.signals import stopping
 from ddq.worker.signals import also_on_signals
 
 

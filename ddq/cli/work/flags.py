@@ -12,10 +12,10 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.access import with_access
-from ddq.cli.connect import connected
-from ddq.cli.exits import CommandError, UsageError, guarded
-from ddq.cli.options import (
+from ddq.cli.common.access import with_access
+from ddq.cli.common.connect import connected
+from ddq.cli.common.exits import CommandError, UsageError, guarded
+from ddq.cli.common.options import (
     DEFAULT_TIMEOUT,
     Address,
     Json,

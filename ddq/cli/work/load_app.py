@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from ddq.cli.exits import UsageError, complain
+from ddq.cli.common.exits import UsageError, complain
 from ddq.cli.work.loaded_settings import LoadedSettings, has_flag
 from ddq.client import Access
 from ddq.client.access import VARIABLES

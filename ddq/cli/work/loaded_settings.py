@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from ddq.cli.exits import UsageError
-from ddq.cli.options import parse_address
+from ddq.cli.common.exits import UsageError
+from ddq.cli.common.options import parse_address
 from ddq.client import Access, AccessError
 from ddq.client.access import VARIABLES
 from ddq.config import DEFAULT_ADDRESS

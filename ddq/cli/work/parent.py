@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import asdict, replace
 from typing import Any
 
-from ddq.cli.exits import CommandError, ExitCode
-from ddq.cli.signals import stopping
+from ddq.cli.common.exits import CommandError, ExitCode
+from ddq.cli.common.signals import stopping
 from ddq.cli.work.adoption import Adoption
 from ddq.cli.work.child import SLOW_START_S, Assignment
 from ddq.cli.work.freeze_guard import anonymous_file

@@ -6,8 +6,8 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Any
 
-from ddq.cli.exits import UsageError, complain
-from ddq.cli.output import emit, payload_fields, payload_text, plain
+from ddq.cli.common.exits import UsageError, complain
+from ddq.cli.common.output import emit, payload_fields, payload_text, plain
 from ddq.cli.work.find_app import find_app, is_function_call, suggested_app
 from ddq.client import Client
 from ddq.errors import DdqError, TopicNotFound

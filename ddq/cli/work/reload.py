@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from ddq.child import launched, send_signal
-from ddq.cli.exits import UsageError, complain
-from ddq.cli.signals import stopping
+from ddq.cli.common.exits import UsageError, complain
+from ddq.cli.common.signals import stopping
 from ddq.extras import install_command
 
 _DDQ = [sys.executable, "-P", "-c", "import sys; from ddq.cli import main; sys.exit(main())"]

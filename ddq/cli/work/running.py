@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from ddq.cli.exits import ExitCode, UsageError, complain
-from ddq.cli.output import emit
-from ddq.cli.signals import stopping
+from ddq.cli.common.exits import ExitCode, UsageError, complain
+from ddq.cli.common.output import emit
+from ddq.cli.common.signals import stopping
 from ddq.cli.work.child import ParentLink, locked_stdout
 from ddq.cli.work.exec_handler import run_command
 from ddq.cli.work.printing import announce, job_document, print_job, print_summary, report_missing

@@ -11,7 +11,7 @@ import queue
 import threading
 from collections.abc import Callable, Iterator
 
-from ddq.cli.exits import ExitCode
+from ddq.cli.common.exits import ExitCode
 from ddq.cli.work.freeze_guard import BEAT_S, FreezeGuard
 from ddq.worker import Worker
 from ddq.worker.execution import Execution
@@ -55,7 +55,7 @@ class Watchdog:
 
     @contextlib.contextmanager
     def watching(self, worker: Worker, stop: Callable[[], None] | None = None) -> Iterator[None]:
-        """Watch this worker and pass signals to it; use it within ``ddq.cli.signals.stopping``.
+        """Watch this worker and pass signals to it; use it within ``signals.stopping``.
 
         Args:
             stop: is called at the first signal instead of the worker's ``stop``.

@@ -5,12 +5,12 @@ from __future__ import annotations
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
-from ddq.node.config import Directives, Login
+from ddq.node.local.config import Directives, Login
+from ddq.node.local.tls import Tls
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, checked
 from ddq.node.terms.memory import Memory
 from ddq.node.terms.state import PREFIX
-from ddq.node.tls import Tls
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
 

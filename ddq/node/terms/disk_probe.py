@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import TypeVar
 
-from ddq.node.config import NAME
+from ddq.node.local.config import NAME
 from ddq.node.terms.settings import stored_promise
 from ddq.store.sickness import SLOW_S, Sickness
 

@@ -8,9 +8,9 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from ddq.node.hidden import has_synchronized, is_rewriting
+from ddq.node.local.hidden import has_synchronized, is_rewriting
+from ddq.node.local.sync_watch import DiskWatch
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
-from ddq.node.sync_watch import DiskWatch
 from ddq.node.terms.access import Access
 from ddq.node.terms.disk_probe import in_daemon_thread
 from ddq.node.terms.link import Link, checked

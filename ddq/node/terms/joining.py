@@ -16,9 +16,9 @@ from pathlib import Path
 
 import redis.exceptions
 
-from ddq.node.config import Directives, quoted
 from ddq.node.decision import Follow
-from ddq.node.hidden import HiddenServer
+from ddq.node.local.config import Directives, quoted
+from ddq.node.local.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.terms.access import Access, RejectedError
 from ddq.node.terms.change import detach, promise_settings, seal

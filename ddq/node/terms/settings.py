@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
-from ddq.node.config import NAME, PREVIOUS_NAME, Directives
+from ddq.node.local.config import NAME, PREVIOUS_NAME, Directives
 from ddq.node.terms.access import GUARD_COMMANDS
 from ddq.node.terms.membership import NODES_MIN_COUNT
 from ddq.node.terms.state import term_of

@@ -16,7 +16,7 @@ from chaos.drills.events import play_event
 from chaos.drills.wire import command
 from chaos.eventually import eventually
 from chaos.runner.drills import judge_drills
-from ddq.node.step import Restart
+from ddq.node.without_terms.step import Restart
 
 PAIR = f"{Loop.MASTER_LOOKUP.title} and {StoreError.BROKEN}"
 

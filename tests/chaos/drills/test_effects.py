@@ -9,7 +9,7 @@ from chaos.drills.catalogue import Loop, StoreError
 from chaos.drills.registry import play_loop
 from chaos.drills.stage import script
 from ddq.node.decision import Follow
-from ddq.node.hidden import HiddenServer
+from ddq.node.local.hidden import HiddenServer
 from ddq.store.schema.keys import WORKERS
 from ddq.store.schema.scripts import default_scripts
 
@@ -49,13 +49,17 @@ EMPTIED_ACTIONS = [
     (Loop.SLOTS, "store.topology.ClusterTopology._adopt", NOTHING),
     (Loop.LINKS, "store.hints.HintFeed._deliver", NOTHING),
     (Loop.ANNOUNCEMENT, "node.peers.introduce", ASYNC_NOTHING),
-    (Loop.NODE_LOOKUP, "node.startup.Startup._follow_if_safe", ASYNC_NOTHING),
-    (Loop.NODE_QUERY, "node.startup.Startup._follow_if_safe", ASYNC_NOTHING),
-    (Loop.NODE_COMPARISON, "node.startup.objection_to_master", Mock(return_value="it objects")),
-    (Loop.OWN_STATE, "node.hidden.HiddenServer.follow", ASYNC_NOTHING),
-    (Loop.OWN_SETTINGS, "node.hidden.HiddenServer.follow", ASYNC_NOTHING),
-    (Loop.OWN_DATA, "node.hidden.HiddenServer.follow", ASYNC_NOTHING),
-    (Loop.SYNCHRONIZATION, "node.startup.has_synchronized", NOTHING),
+    (Loop.NODE_LOOKUP, "node.without_terms.startup.Startup._follow_if_safe", ASYNC_NOTHING),
+    (Loop.NODE_QUERY, "node.without_terms.startup.Startup._follow_if_safe", ASYNC_NOTHING),
+    (
+        Loop.NODE_COMPARISON,
+        "node.without_terms.startup.objection_to_master",
+        Mock(return_value="it objects"),
+    ),
+    (Loop.OWN_STATE, "node.local.hidden.HiddenServer.follow", ASYNC_NOTHING),
+    (Loop.OWN_SETTINGS, "node.local.hidden.HiddenServer.follow", ASYNC_NOTHING),
+    (Loop.OWN_DATA, "node.local.hidden.HiddenServer.follow", ASYNC_NOTHING),
+    (Loop.SYNCHRONIZATION, "node.without_terms.startup.has_synchronized", NOTHING),
     (Loop.WORKER_COUNT, "scheduler.worker_gauges.WorkerGauges._show", NOTHING),
 ]
 BACKLOGS = [Loop.MANY_TASKS, Loop.LARGE_TASKS]

@@ -9,7 +9,7 @@ from chaos.plan.needs import Needs
 from chaos.plan.plan import read_plan, save_plan
 from chaos.plan.user_config import read_setup
 from chaos.runner.deployment import open_deployment
-from ddq.node.config import DEFAULTS
+from ddq.node.local.config import DEFAULTS
 
 FILES = {
     "config": 'store = "redis://:SECRET@127.0.0.9:1"\ndurability = "all"\nfsync = "no"\n'

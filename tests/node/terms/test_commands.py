@@ -8,7 +8,7 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.config import Settings
-from ddq.node.config import NAME, PREVIOUS_NAME
+from ddq.node.local.config import NAME, PREVIOUS_NAME
 from ddq.node.terms.change import CALLS, TermChange, detach, seal
 from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.settings import stored_promise

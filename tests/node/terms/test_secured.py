@@ -13,7 +13,7 @@ import pytest
 from chaos.clusters.resp import ReplyError
 from chaos.eventually import eventually
 from ddq.config import Settings
-from ddq.node.config import DEFAULTS, Directives
+from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.terms.link import LinkError, SocketLink
 from ddq.node.terms.settings import obstacles
 from ddq.store.runtime.open import open_store

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from chaos.eventually import eventually
-from ddq.node.config import NAME
+from ddq.node.local.config import NAME
 from ddq.node.terms import disk_probe
 from ddq.node.terms.copy_watch import CopyWatch
 from ddq.node.terms.self_check import SelfCheck

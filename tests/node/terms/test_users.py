@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from ddq.node.config import Directives
+from ddq.node.local.config import Directives
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.access import Access
 from ddq.node.terms.advice import problem

@@ -1,4 +1,4 @@
-"""Checks that a data node would load all of its append-only file; see ddq/node/replay_rights.py.
+"""Checks that a data node would load its whole append-only file (ddq/node/local/replay_rights.py).
 
 Only `ddq store check` runs this, because a store may log or alert on each denied command.
 """

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import redis.exceptions
 
-from ddq.node.config import Directives
-from ddq.node.contents import connect_to, databases
-from ddq.node.tls import Tls
+from ddq.node.local.config import Directives
+from ddq.node.local.contents import connect_to, databases
+from ddq.node.local.tls import Tls
 from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
 from ddq.store.schema.keys import TOPICS
 

@@ -12,10 +12,10 @@ from typing import Any
 import redis.exceptions
 
 from ddq.node.causes import describe
-from ddq.node.config import Login
-from ddq.node.contents import connect_to
-from ddq.node.hidden import has_synchronized
-from ddq.node.tls import Tls
+from ddq.node.local.config import Login
+from ddq.node.local.contents import connect_to
+from ddq.node.local.hidden import has_synchronized
+from ddq.node.local.tls import Tls
 
 _MIB = 1024 * 1024
 # The server deletes a failed copy at once, so a sample seldom shows a disk that is entirely full.

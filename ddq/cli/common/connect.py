@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from ddq.cli.access import with_access
-from ddq.cli.exits import UsageError, guarded
-from ddq.cli.options import DEFAULT_TIMEOUT, Address, Json, Timeout
-from ddq.cli.output import emit, say
-from ddq.cli.settings_flags import configured
-from ddq.cli.signatures import keyword, parameters_of, with_parameters
+from ddq.cli.common.access import with_access
+from ddq.cli.common.exits import UsageError, guarded
+from ddq.cli.common.options import DEFAULT_TIMEOUT, Address, Json, Timeout
+from ddq.cli.common.output import emit, say
+from ddq.cli.common.settings_flags import configured
+from ddq.cli.common.signatures import keyword, parameters_of, with_parameters
 from ddq.client import Access, AccessError, Client
 from ddq.config import DEFAULT_ADDRESS
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from ddq.node.cold_start import STATUS_HINT, Elect
 from ddq.node.decision import Wait
 from ddq.node.position import Position, last_id
-from ddq.node.survey import COMPARE_HINT, Survey
+from ddq.node.without_terms.cold_start import STATUS_HINT, Elect
+from ddq.node.without_terms.survey import COMPARE_HINT, Survey
 
 
 class Route(Enum):

@@ -12,9 +12,9 @@ import redis.exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ddq.node.config import Directives
+from ddq.node.local.config import Directives
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position, Start, State, decode_starts
-from ddq.node.tls import Tls
 from ddq.store.schema.keys import STARTS, TERM, TOPICS
 
 Connect: TypeAlias = Callable[[int], redis.asyncio.Redis]

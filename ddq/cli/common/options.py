@@ -1,4 +1,4 @@
-"""Flags that commands share; those of the settings are in ddq/cli/settings_flags.py."""
+"""Flags that commands share; those of the settings are in ddq/cli/common/settings_flags.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ddq.cli.durations import parse_attempts, parse_span, parse_time
+from ddq.cli.common.durations import parse_attempts, parse_span, parse_time
 from ddq.config import TARGET
 from ddq.paths import expand_path
 

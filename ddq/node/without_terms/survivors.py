@@ -13,10 +13,10 @@ from typing import Any
 
 import redis.exceptions
 
-from ddq.node.config import Login
-from ddq.node.contents import connect_to, read_position
+from ddq.node.local.config import Login
+from ddq.node.local.contents import connect_to, read_position
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position
-from ddq.node.tls import Tls
 
 
 async def read_survivor(node: str, logins: Sequence[Login], tls: Tls | None) -> Position | str:

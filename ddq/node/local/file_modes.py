@@ -16,7 +16,7 @@ import struct
 import sys
 from pathlib import Path
 
-from ddq.node.config import NAME, PREVIOUS_NAME, Directives
+from ddq.node.local.config import NAME, PREVIOUS_NAME, Directives
 from ddq.store.runtime.privacy import (
     LOG_FOLDER,
     closing_advice,
@@ -32,7 +32,7 @@ _DEFAULT_ACL = "system.posix_acl_default"
 _ACL_VERSION = 2
 _OWNER, _GROUP, _OTHERS = 0x01, 0x04, 0x20
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ddq.node.file_modes")
 
 
 def protect_files(data: Path, directives: Directives) -> None:

@@ -18,7 +18,7 @@ from rich.text import Text
 from typer.core import TyperCommand, TyperGroup
 from typer.models import OptionInfo
 
-from ddq.cli.repeats import check_repeats
+from ddq.cli.common.repeats import check_repeats
 from ddq.config import MIB
 
 HELP_ALL = "--help-all"

@@ -8,14 +8,14 @@ from dataclasses import dataclass, field, replace
 from ddq.errors import Unavailable
 from ddq.node import peers as protocol
 from ddq.node.causes import REFUSED, SILENT
-from ddq.node.cold_start import Elect, decide_cold_start, newest
-from ddq.node.config import Login
 from ddq.node.decision import SentinelAnswer, Wait, name_a_replica, named_master, remember_nothing
+from ddq.node.local.config import Login
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position, Report, State
 from ddq.node.promotion import Exclusion
 from ddq.node.sentinels import Sentinels
-from ddq.node.survivors import read_survivor
-from ddq.node.tls import Tls
+from ddq.node.without_terms.cold_start import Elect, decide_cold_start, newest
+from ddq.node.without_terms.survivors import read_survivor
 
 COMPARE_HINT = "stop all data nodes, then start them (with --peers) to compare their data"
 _PEERS_HINT = " If a data node is not shown, give this command --peers."

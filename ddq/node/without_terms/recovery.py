@@ -10,15 +10,15 @@ from dataclasses import dataclass
 import redis.exceptions
 
 from ddq.node import peers as protocol
-from ddq.node.config import Login
-from ddq.node.contents import connect_to
-from ddq.node.hand_over import hand_over
+from ddq.node.local.config import Login
+from ddq.node.local.contents import connect_to
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position, Report, State
 from ddq.node.reasons import ASK_INTERVAL_S
 from ddq.node.sentinels import Sentinels
-from ddq.node.step import Route, route_to_master
-from ddq.node.survey import Survey, take_survey
-from ddq.node.tls import Tls
+from ddq.node.without_terms.hand_over import hand_over
+from ddq.node.without_terms.step import Route, route_to_master
+from ddq.node.without_terms.survey import Survey, take_survey
 
 _OPEN_TIMEOUT_S = 20.0
 _FAILOVERS_MAX_COUNT = 5

@@ -19,9 +19,6 @@ import redis.exceptions
 
 from ddq.errors import Unavailable
 from ddq.node import peers as protocol
-from ddq.node.cold_start import STATUS_HINT
-from ddq.node.config import Directives
-from ddq.node.contents import databases, read_master
 from ddq.node.decision import (
     Follow,
     Lead,
@@ -31,16 +28,25 @@ from ddq.node.decision import (
     name_a_replica,
     named_master,
 )
-from ddq.node.hidden import HiddenServer, has_synchronized, is_rewriting
+from ddq.node.local.config import Directives
+from ddq.node.local.contents import databases, read_master
+from ddq.node.local.hidden import HiddenServer, has_synchronized, is_rewriting
+from ddq.node.local.sync_watch import DiskWatch, login_problem
+from ddq.node.local.tls import Tls
 from ddq.node.position import Position, Report, State
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.sentinels import Sentinels
-from ddq.node.step import MakeElectable, Restart, Route, next_step, objection_to_master
-from ddq.node.survey import Survey, collect
-from ddq.node.survivors import make_electable
-from ddq.node.sync_watch import DiskWatch, login_problem
-from ddq.node.tls import Tls
 from ddq.node.verify import verify_addresses, verify_server
+from ddq.node.without_terms.cold_start import STATUS_HINT
+from ddq.node.without_terms.step import (
+    MakeElectable,
+    Restart,
+    Route,
+    next_step,
+    objection_to_master,
+)
+from ddq.node.without_terms.survey import Survey, collect
+from ddq.node.without_terms.survivors import make_electable
 
 POLL_INTERVAL_S = 0.02
 LISTEN_S = 3.0
@@ -49,7 +55,7 @@ LISTEN_S = 3.0
 A running replica contacts its master every second, and a Sentinel its peers every two seconds.
 """
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ddq.node.startup")
 
 
 @dataclass(slots=True)

@@ -6,8 +6,8 @@ import inspect
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
-from ddq.cli.help import with_metavar
-from ddq.cli.spellings import with_spellings
+from ddq.cli.common.help import with_metavar
+from ddq.cli.common.spellings import with_spellings
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from ddq.node.replay_rights import with_replay_rights
+from ddq.node.local.replay_rights import with_replay_rights
 
 FOLDER = "node.acl.d"
 

@@ -10,7 +10,7 @@ import copy
 from collections.abc import Sequence
 from typing import Any
 
-from ddq.cli.exits import UsageError, complain
+from ddq.cli.common.exits import UsageError, complain
 
 _OVERRIDABLE = {
     "--at",

@@ -11,8 +11,8 @@ from typing import Annotated, Any
 
 import typer
 
-from ddq.cli.exits import UsageError
-from ddq.cli.signatures import keyword, parameters_of, with_parameters
+from ddq.cli.common.exits import UsageError
+from ddq.cli.common.signatures import keyword, parameters_of, with_parameters
 from ddq.client import Access, AccessError
 from ddq.client.access import VARIABLES
 

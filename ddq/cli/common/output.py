@@ -14,7 +14,7 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
-from ddq.cli.exits import one_line
+from ddq.cli.common.exits import one_line
 from ddq.client import Task
 from ddq.durations import exact_span_text, span_text
 from ddq.tables import GAP, table_lines

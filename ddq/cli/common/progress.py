@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 from rich.console import Console
 
-from ddq.cli.exits import complain, one_line
+from ddq.cli.common.exits import complain, one_line
 
 INTERVAL_S = 1.0
 

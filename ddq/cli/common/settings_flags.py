@@ -16,8 +16,8 @@ from typing import Annotated, Any, get_type_hints
 
 import typer
 
-from ddq.cli.exits import UsageError
-from ddq.cli.signatures import keyword, parameters_of, with_parameters
+from ddq.cli.common.exits import UsageError
+from ddq.cli.common.signatures import keyword, parameters_of, with_parameters
 from ddq.config import ENV_PREFIX, Configuration, ConfigurationError, Settings, variable
 
 FILE_VARIABLE = "DDQ_CONFIG"

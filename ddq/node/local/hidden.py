@@ -14,11 +14,11 @@ import redis.exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ddq.node.acl_copy import AclCopy
-from ddq.node.config import Directives, inline_includes
-from ddq.node.contents import databases, read_position, read_shards
+from ddq.node.local.acl_copy import AclCopy
+from ddq.node.local.config import Directives, inline_includes
+from ddq.node.local.contents import databases, read_position, read_shards
+from ddq.node.local.replay_rights import revoking_rules, with_replay_rights
 from ddq.node.position import Position, Start, encode_starts
-from ddq.node.replay_rights import revoking_rules, with_replay_rights
 from ddq.store.schema.keys import STARTS
 
 # Relative to the data folder, because the path of a socket is limited to about 100 bytes.

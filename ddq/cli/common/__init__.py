@@ -1,0 +1,1 @@
+"""Flags, output and exit statuses that the commands share. This package imports no command."""
