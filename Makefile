@@ -93,7 +93,7 @@ SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
 test-root: $(READY) ## run the tests that need mounts, namespaces or packet filters (as root, or with sudo)
 	@$(SUDO) $(BIN)/python -B -m pytest -n $(JOBS) -p no:cacheprovider -m root tests/chaos tests/node tests/app/test_frozen_worker.py $(ARGS)
 
-PURE = DDQ_NATIVE=0 $(BIN)/python -m pytest -n $(JOBS) tests/unit/test_{entropy,ids,new_tasks,records,encode}.py
+PURE = DDQ_NATIVE=0 $(BIN)/python -m pytest -n $(JOBS) tests/unit/test_entropy.py tests/store/test_{ids,records}.py
 
 .PHONY: test-pure
 test-pure: $(READY) ## run the codec, client, worker and service tests without the compiled modules
@@ -103,7 +103,7 @@ test-pure: $(READY) ## run the codec, client, worker and service tests without t
 .PHONY: test-pure-codecs
 test-pure-codecs: $(READY) #+ run only the codec and RPC tests of make test-pure
 	@$(PURE) tests/client/test_{batch,convert,foreign_replies,lease}.py \
-		tests/service/test_{rpcs,stream_client,task_options}.py $(ARGS)
+		tests/service/test_{encode,new_tasks,rpcs,stream_client,task_options}.py $(ARGS)
 
 NODE_READY := clients/typescript/node_modules/.package-lock.json
 $(NODE_READY): clients/typescript/package.json clients/typescript/package-lock.json

@@ -1,7 +1,8 @@
 """A pytest plugin that divides the tests between `make test` and `make test-slow`.
 
-A test is slow if it is marked so, or listed in slow.txt. A quick test fails if it starts a Python
-program, such as ddq, or a Sentinel or Cluster node. Fixtures of the whole session may start them.
+A test is slow if it is marked so, or if slow.txt lists its file or folder. A quick test fails if it
+starts a Python program, such as ddq, or a Sentinel or Cluster node. Fixtures of the whole session
+may start them.
 """
 
 import os
@@ -29,9 +30,9 @@ _started: list[str] = []
 
 
 def selectors(nodeid):
-    """Return each line that would list a test: its function, its file, and its folders."""
+    """Return each line that would list a test: its file and its folders."""
     file = PurePosixPath(nodeid.partition("::")[0])
-    return {nodeid.partition("[")[0], str(file), *map(str, file.parents)}
+    return {str(file), *map(str, file.parents)}
 
 
 def pytest_configure():
@@ -101,8 +102,8 @@ def pytest_runtest_call(item):
     if _started and _is_quick(item):
         pytest.fail(
             f"a quick test started its own processes ({len(_started)}, such as {_started[0]}); "
-            f"add this line to tests/slow.txt: {item.nodeid.partition('[')[0]}\n"
-            "If a fixture of the module starts them, list the whole file instead.",
+            f"add @pytest.mark.slow to {item.nodeid.partition('[')[0]}\n"
+            "If a fixture of the module starts them, list the file in tests/slow.txt instead.",
             pytrace=False,
         )
     return result

@@ -57,6 +57,7 @@ def test_files_that_are_not_usable_pem_are_named(tmp_path):
             files(tmp_path, bad).credentials()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", ["expired", "wrong key"])
 async def test_a_waiting_call_connects_with_a_renewed_certificate(store_server, tmp_path, problem):
     good, expired = authority().issue("a.test"), authority().issue("a.test", expired=True)

@@ -106,6 +106,7 @@ def ask(address: str, path: str, token: str | None, context: ssl.SSLContext | No
         connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["server", "scheduler"])
 async def test_metrics_need_tls_and_a_token_that_may_read_every_topic(
     store_server: StoreServer, tmp_path: Path, kind: str

@@ -45,6 +45,7 @@ def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[byte
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["serve", "scheduler", "node", "work", "token create", ""])
 def test_help_does_not_show_values_of_the_environment(command: str) -> None:
     ran = run(*command.split(), "--help-all" if command else "--help")
@@ -52,6 +53,7 @@ def test_help_does_not_show_values_of_the_environment(command: str) -> None:
     assert_no_secret(ran.stdout + ran.stderr)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "store"),
     [
@@ -99,6 +101,7 @@ def children_of(pid: int) -> list[int]:
     return [each for child in map(int, found) for each in (child, *children_of(child))]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/task").is_dir(), reason="needs Linux's /proc")
 def test_titles_logs_and_crashes_of_running_processes_do_not_show_secrets(tmp_path: Path) -> None:
     access = AccessFile(tmp_path)
@@ -144,6 +147,7 @@ def test_values_do_not_show_their_secrets(tmp_path: Path) -> None:
     assert_no_secret(str(refused.value))
 
 
+@pytest.mark.slow
 def test_an_exception_that_is_not_expected_prints_no_values() -> None:
     """Typer could print the local variables of each frame, the token among them."""
     code = (

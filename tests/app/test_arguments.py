@@ -254,6 +254,7 @@ def test_stored_details_are_applied_as_far_as_they_fit(app):
     assert (line.model_fields_set, moment.tzinfo) == ({"sku"}, ZoneInfo("Europe/Berlin"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "value", "stored", "other"),
     [

@@ -243,6 +243,7 @@ async def test_after_downtime_only_what_was_enqueued_runs_late(app, ddq_queue, m
     assert restart - HOUR / 60 < first <= datetime.now(UTC) + HOUR
 
 
+@pytest.mark.slow
 async def test_three_workers_run_each_occurrence_once_past_dead_and_cancelled_ones(app, ddq_queue):
     ran = []
     app.on_error(lambda job, _: ran.append(job.id))

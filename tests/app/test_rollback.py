@@ -90,6 +90,7 @@ async def test_a_function_that_finishes_just_after_max_run(attempt):
     assert found == ["commit", Verdict.ACKED]
 
 
+@pytest.mark.slow
 async def test_a_function_whose_lease_was_revoked(attempt, ddq_queue):
     def revoked():
         ddq_queue.client.cancel("shop", "a", revoke_lease=True)

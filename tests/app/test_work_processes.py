@@ -59,6 +59,7 @@ def test_only_a_lasting_error_ends_the_command(was_ready, status, report, kind, 
     assert waits_out_a_404 == (was_ready and kind is not Exit.FATAL)
 
 
+@pytest.mark.slow
 def test_count_holds_across_processes_and_replacements(command):
     command.enqueue(*["plain"] * 8)
     command.start("tasks:app --processes 2 -c 4 --max-tasks-per-process 2 --count 5 --json")

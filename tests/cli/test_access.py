@@ -49,6 +49,7 @@ def encrypted(folder: Path) -> Iterator[str]:
         process.communicate(timeout=TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_flags_and_environment_lead_to_a_server_with_tls(
     encrypted: str, folder: Path, cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,6 +100,7 @@ def test_a_token_from_the_environment_is_not_sent_in_plain_text(
     assert "very-secret" not in ran.err + ran.out
 
 
+@pytest.mark.slow
 def test_a_token_is_made_used_listed_and_revoked(
     tmp_path: Path, cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:

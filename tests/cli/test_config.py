@@ -187,6 +187,7 @@ def test_check(cli: Cli, file: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert cli("config", "check", "--drain-ms", "0").status == ExitCode.USAGE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong",
     [

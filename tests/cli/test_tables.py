@@ -71,6 +71,7 @@ def places(tmp_path_factory):
         yield {"address": address, "store": f"unix://{folder}/data/valkey.sock", "access": access}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "value"),
     [

@@ -33,6 +33,7 @@ def assert_text(output):
     assert not any(line.startswith(FORGED) for line in output.splitlines())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setup", ["", "logging.basicConfig()"])
 def test_the_log_of_an_app(live, topic, tmp_path, setup):
     (tmp_path / "mailer.py").write_text(MODULE.format(topic=topic, setup=setup))
@@ -75,6 +76,7 @@ def test_a_plain_traceback_is_left_to_the_formatter_of_the_application(caplog, m
     assert caplog.records[0].exc_text == "its own form"
 
 
+@pytest.mark.slow
 def test_the_stderr_of_a_command(live, topic):
     live.ok("enqueue", topic, TEXT, "--max-attempts", "1")
     script = "import sys; sys.stderr.buffer.write(sys.stdin.buffer.read()); sys.exit(1)"

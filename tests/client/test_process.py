@@ -54,6 +54,7 @@ async def test_a_fork_that_runs_no_hooks_is_noticed(client, monkeypatch):
             await client.connect()
 
 
+@pytest.mark.slow
 async def test_the_client_needs_no_posix(server):
     server.script["Enqueue"] = [ENQUEUED]
     text = """

@@ -95,6 +95,7 @@ async def test_calls_errors_and_pages(server: FakeServer) -> None:
     assert [request.page_token for request in server.requests["ListTasks"]] == ["", "2", "3"]
 
 
+@pytest.mark.slow
 async def test_closing_during_an_outage_logs_nothing_in_other_event_loops(caplog):
     def fail_and_close():
         with (

@@ -43,6 +43,7 @@ def test_the_group_of_an_error(error, group):
     assert error_group(error) == group
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_a_group_survives_being_copied_into_a_filter(error):
     group = error_group(error)

@@ -307,6 +307,7 @@ def test_the_store_is_not_blamed_without_evidence():
         assert explain(error, store=store(0)) is None
 
 
+@pytest.mark.slow
 def test_ddq_stats_needs_no_package_of_the_console():
     program = (
         "import sys, ddq.cli.stats; print({'starlette', 'jinja2', 'uvicorn'} & {*sys.modules})"

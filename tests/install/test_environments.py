@@ -36,7 +36,7 @@ TESTS = [
     "tests/topology/test_replies.py",
     "tests/topology/test_tls.py",
     "tests/unit/test_logs.py",
-    "tests/unit/test_maps.py",
+    "tests/service/test_maps.py",
 ]
 # Libraries choose by platform when they are imported, so they come before the removals.
 WITHOUT_POSIX = """

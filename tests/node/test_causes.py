@@ -52,6 +52,7 @@ async def advice(port, tls=None) -> str:
     return Survey(node, await peers.query_all([node], None, tls, causes), causes=causes).advice()
 
 
+@pytest.mark.slow
 async def test_a_sentinel_that_rejects_a_request_is_not_called_down(tmp_path) -> None:
     port, config = free_port(), tmp_path / "sentinel.conf"
     monitor = f"sentinel monitor mymaster 127.0.0.1 {free_port()} 1"

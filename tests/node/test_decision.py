@@ -90,6 +90,7 @@ def options(sentinels: Sentinels, *, force_master: bool = False) -> NodeOptions:
     )
 
 
+@pytest.mark.slow
 async def test_it_waits_until_a_majority_names_another(caplog: pytest.LogCaptureFixture) -> None:
     async with three(OWN, OWN, None) as (fakes, sentinels):
         waiting = asyncio.create_task(wait_for_role(options(sentinels)))

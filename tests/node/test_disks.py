@@ -49,6 +49,7 @@ def damaged(tmp_path):
     return folder.parent
 
 
+@pytest.mark.slow
 async def test_a_data_node_starts_after_a_power_loss(damaged) -> None:
     async with master(damaged.parent, int(damaged.name), "") as log:
         assert "removed 600 zero bytes" in log
@@ -88,6 +89,7 @@ async def test_a_file_of_zeros_starts_no_empty_store_unasked(tmp_path, key) -> N
         await store.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("promise", [None, 3], ids=["without terms", "with terms"])
 def test_a_data_node_does_not_start_from_a_file_of_zeros(damaged, promise) -> None:
     (damaged / "appendonlydir/log").write_bytes(bytes(600))
@@ -99,6 +101,7 @@ def test_a_data_node_does_not_start_from_a_file_of_zeros(damaged, promise) -> No
     assert "only zeros" in ran.stderr
 
 
+@pytest.mark.slow
 async def test_only_a_running_master_with_topics_replaces_a_file_of_zeros(damaged) -> None:
     log, port = damaged / "appendonlydir/log", free_port()
     log.write_bytes(bytes(600))

@@ -64,6 +64,7 @@ async def unprotected(url_text):
         await topology.close()
 
 
+@pytest.mark.slow
 async def test_overridden_settings_are_reported_until_the_advice_is_followed(tmp_path) -> None:
     port, acl, included = free_port(), tmp_path / "users.acl", tmp_path / "base.conf"
     address = f"127.0.0.1:{port}"

@@ -32,7 +32,7 @@ def test_direct(case): subprocess.run(PYTHON)
 """
 
 
-def test_a_quick_test_that_starts_a_process_fails_until_it_is_listed(tmp_path):
+def test_a_quick_test_that_starts_a_process_fails_until_it_is_marked(tmp_path):
     tests = tmp_path / "tests"
     (tests / "a").mkdir(parents=True)
     (tests / "a/test_sample.py").write_text(SAMPLE)
@@ -46,9 +46,11 @@ def test_a_quick_test_that_starts_a_process_fails_until_it_is_listed(tmp_path):
             command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False
         ).stdout
 
-    lines = re.findall(r"add this line to tests/slow.txt: (\S+)", run(QUICK))
+    lines = re.findall(r"add @pytest.mark.slow to (\S+)", run(QUICK))
     names = [line.partition("::test_")[2] for line in lines]
     assert names == ["fixture", "launched", "shell", "sentinel", "direct"]
-    assert "= 2 passed, 5 deselected" in run(QUICK, *lines)
+    marked = re.sub(rf"(?=def test_({'|'.join(names)})\()", "@pytest.mark.slow\n", SAMPLE)
+    (tests / "a/test_sample.py").write_text(marked)
+    assert "= 2 passed, 5 deselected" in run(QUICK)
     assert "= 7 passed" in run("slow", "tests/a/")
     assert "try `make test-slow`" in run(QUICK, "tests/a")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from ddq.scheduler.queue import PLACES, Kind
 from tests.scheduler.simulation import Simulation, simulation
 
@@ -95,6 +97,7 @@ def test_a_node_that_hangs_holds_up_no_other_node() -> None:
         assert max(late_s) < BOUND_S, f"G6 bounded lateness: {max(late_s):.3f} s"
 
 
+@pytest.mark.slow
 def test_shards_whose_slots_move_delay_no_other_shard_of_their_node() -> None:
     """Each of 100 visits waited 5 s for its slot and kept one of the 16 places of the node."""
     with simulation() as it:

@@ -1,1 +1,1 @@
-"""The services over real gRPC."""
+"""The server: its modules alone, and its services over real gRPC."""

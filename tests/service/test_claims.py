@@ -71,6 +71,7 @@ def leased_count(store):
     return sum(len(each) for shard in store.shards.values() for each in shard.records.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("masters_count", [1, 2, 3])
 @pytest.mark.parametrize("mode", [Mode.AWAY, Mode.LOST])
 def test_two_attempts_lease_one_task_whichever_shards_each_reaches(mode, masters_count):

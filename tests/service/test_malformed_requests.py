@@ -170,6 +170,7 @@ async def test_a_flood_of_broken_requests_is_one_line(
     assert "could not parse" in line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS, ids=lambda method: method.name)
 async def test_no_message_ends_in_an_internal_error(
     server: RunningServer, method: MethodDescriptor, caplog: pytest.LogCaptureFixture

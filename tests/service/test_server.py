@@ -302,6 +302,7 @@ def listening_to_log() -> Iterator[Said]:
         logger.removeHandler(said)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [run_server, run_scheduler])
 async def test_a_program_that_starts_before_its_store_waits_for_it(program: Any) -> None:
     with TemporaryDirectory(prefix="ddq-test-") as folder, listening_to_log() as said:

@@ -257,6 +257,7 @@ print(json.dumps({span.name: f"{span.context.trace_id:032x}" for span in spans})
 """
 
 
+@pytest.mark.slow
 async def test_the_trace_crosses_processes(
     server: RunningServer, client: Client, exporter: InMemorySpanExporter
 ) -> None:
@@ -318,6 +319,7 @@ async def test_without_the_packages_it_is_said_how_to_get_them(
             pass
 
 
+@pytest.mark.slow
 def test_clients_do_not_load_opentelemetry() -> None:
     # A server loads redis, which loads it where it is installed.
     script = "import sys, ddq.cli, ddq.worker; sys.exit('opentelemetry' in sys.modules)"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import rule, run_state_machine_as_test
@@ -81,6 +82,7 @@ class ServedMachine(QueueMachine):
         self.ask(replace(message, id=task_id))
 
 
+@pytest.mark.slow
 def test_service_does_what_the_specification_says(stateful_socket, monkeypatch) -> None:
     """Validation, conversion and statuses change nothing about what happens."""
     # The machine sets the store's clock, but a server times its replies by the real one.

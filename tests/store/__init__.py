@@ -1,1 +1,1 @@
-"""The scripts and JobStore on a real Valkey, with a clock that the test moves."""
+"""The store layer: its modules alone, and its scripts on a real Valkey with a controlled clock."""

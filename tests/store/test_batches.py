@@ -26,6 +26,7 @@ COUNT = 1_300
 """More values than one store command of a script takes, whether a task has one of them or two."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 100])
 async def test_commands_of_a_batch_are_few(store_server: StoreServer, size: int) -> None:
     measured = await measure(store_server, [size], 1)
@@ -102,6 +103,7 @@ async def play(queue: Queue, together: int) -> dict[str, Any]:
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [7, COUNT])
 async def test_the_items_of_a_batch_do_what_they_would_do_alone(
     open_store_here: OpenStoreHere, together: int

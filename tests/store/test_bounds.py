@@ -73,6 +73,7 @@ async def test_a_listing_of_large_tasks_reads_them_in_bounded_scripts(queue: Que
     assert queue.server.script_calls() == -(-TASKS_COUNT // AT_ONCE_COUNT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     ["cancel", "ack", "nack", "extend", "release", "snooze", "enqueue", "debounce", "redrive"],

@@ -43,6 +43,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[SentinelCluster]:
         await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_is_set_well_and_each_way_in_which_it_is_not(
     cluster: SentinelCluster,
 ) -> None:

@@ -203,6 +203,7 @@ async def costs(queue: Queue, name: str) -> dict[str, dict[str, int]]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_commands_issued_do_not_grow_with_the_number_of_pending_tasks(
     queue: Queue,

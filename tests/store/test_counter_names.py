@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ddq.store.schema.keys import TOPICS_CONFIRMED
 from tests.support.fixtures import OpenStoreHere
 from tests.support.queue import Queue, call
@@ -39,6 +41,7 @@ async def test_a_shard_is_used_by_new_processes_however_many_there_were(
         left = now
 
 
+@pytest.mark.slow
 async def test_the_names_of_a_shard_are_all_looked_at_in_the_end(
     queue: Queue, open_store_here: OpenStoreHere
 ) -> None:

@@ -45,6 +45,7 @@ def registry_calls(work: ControlledStore) -> list[str]:
     return actions
 
 
+@pytest.mark.slow
 async def test_each_page_holds_a_bounded_number_of_records(work: ControlledStore) -> None:
     names: list[bytes] = []
     sizes: list[int] = []
@@ -58,6 +59,7 @@ async def test_each_page_holds_a_bounded_number_of_records(work: ControlledStore
     assert max(sizes) <= PAGE_MAX_COUNT
 
 
+@pytest.mark.slow
 async def test_a_listing_reads_the_names_once(work: ControlledStore) -> None:
     """Ten pages of a hundred: the names of all are read for the first page only."""
     registry_calls(work)
@@ -77,6 +79,7 @@ async def test_a_listing_reads_the_names_once(work: ControlledStore) -> None:
     assert reading[1:] == [0] * 9
 
 
+@pytest.mark.slow
 async def test_a_listing_sees_each_change(work: ControlledStore) -> None:
     directory = work.store.directory
     assert (await directory.page(b"", 2, call()))[1]
@@ -90,6 +93,7 @@ async def test_a_listing_sees_each_change(work: ControlledStore) -> None:
     assert [topic.name for topic in topics] == ["topic0000", "topic0002"]
 
 
+@pytest.mark.slow
 async def test_a_change_while_the_names_are_read_hides_no_topic(
     work: ControlledStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,6 +142,7 @@ async def test_a_page_with_a_record_that_cannot_be_read_names_it(queue: Queue) -
         await queue.store.directory.page(b"", 10, call())
 
 
+@pytest.mark.slow
 async def test_a_record_is_parsed_once_for_each_revision(
     work: ControlledStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -30,6 +30,7 @@ async def folder() -> AsyncIterator[Path]:
         yield Path(name)
 
 
+@pytest.mark.slow
 async def test_data_is_found_again_after_a_stop_and_after_a_kill(folder: Path) -> None:
     for kill in (False, True, None):
         store = EmbeddedStore(folder / "data")
@@ -135,6 +136,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
 async def test_no_process_is_left_behind_by_a_parent_that_is_killed(
     folder: Path, how: signal.Signals

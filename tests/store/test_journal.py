@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from ddq.task import OnConflict, TopicSettings
 from tests.support.queue import Queue, call
 
@@ -99,6 +101,7 @@ async def test_the_lineage_of_a_reply_is_that_of_the_latest_entry(queue: Queue) 
     assert receipt.lineage_id != before
 
 
+@pytest.mark.slow
 async def test_the_journal_is_trimmed(queue: Queue) -> None:
     queue = await journalled(queue, journal_max_entries=1_000)
     for i in range(3_000):

@@ -77,6 +77,7 @@ async def test_full_pages_are_bounded_by_bytes(queue: Queue) -> None:
     assert seen == [f"t{i}" for i in range(5)]
 
 
+@pytest.mark.slow
 async def test_a_rare_state_is_not_searched_for_among_all_tombstones(queue: Queue) -> None:
     for i in range(500):
         await queue.add(f"t{i:03}")

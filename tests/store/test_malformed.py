@@ -99,6 +99,7 @@ RETRIEVE_USES = ("control", "ready", "leases", "payloads", "states", "requests",
 """The scripts of the way of a task check the keys that they use; all others check every key."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("root", ROOTS)
 @pytest.mark.parametrize("kind", ["string", "list", "set", "other"])
 async def test_a_key_of_the_wrong_type_is_named_and_nothing_is_written(
@@ -227,6 +228,7 @@ SCORES = ("-inf", "-1", "0", "1.5", "1e15", "+inf")
 MEMBERS = (b"junk", b"", b"\xff\xfe\x00", b"x" * 300, "é".encode(), b"a:b", b"OK")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("root", ["tasks", "ready", "leases", "dead", "finished", "request_expiry"])
 @pytest.mark.parametrize("score", SCORES)
 async def test_entries_without_a_task_are_removed_and_counted(
@@ -279,6 +281,7 @@ def garbage(record: bytes) -> list[bytes]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("root", ["payloads", "states"])
 @pytest.mark.parametrize("state", STATES)
 async def test_a_record_that_cannot_be_read_harms_only_its_own_task(
@@ -573,6 +576,7 @@ def mutate(record: bytes, rng: random.Random) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 async def test_damaged_records_never_reach_their_neighbours(
     damaged_queue: Queue, seed: int

@@ -150,6 +150,7 @@ def claims_no_effect(answer: Any) -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_", REQUESTS, ids=lambda request: request.__name__)
 async def test_a_refusal_in_the_middle_is_not_reported_as_without_effect(
     open_store_here: OpenStoreHere, monkeypatch: pytest.MonkeyPatch, request_: Request

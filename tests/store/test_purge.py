@@ -155,6 +155,7 @@ async def test_every_shard_is_cut_before_any_is_swept(open_store_here: OpenStore
     assert_all_conserved(queue.server.sync)
 
 
+@pytest.mark.slow
 async def test_a_purge_of_more_shards_than_steps_ends(open_store_here: OpenStoreHere) -> None:
     settings = Settings(operator_steps_max_count=1, purge_batch_count=2)
     queue = Queue(open_store_here(settings=settings))

@@ -316,6 +316,7 @@ def test_a_setting_of_a_newer_version_is_named_with_the_remedy() -> None:
         unpack_topic("mail", b"u" * 24 + json.dumps(document).encode())
 
 
+@pytest.mark.slow
 async def test_a_default_of_all_hides_no_weaker_topic_while_a_replica_is_down(open_store_here):
     topics = open_store_here().store.topics
     for durability in (Durability.FAST, Durability.ALL):

@@ -183,6 +183,7 @@ async def test_a_named_node_must_report_the_role_of_a_master(scene: Scene) -> No
     assert await scene.find() == scene.new.node
 
 
+@pytest.mark.slow
 async def test_a_master_that_hangs_is_not_handed_out(scene: Scene) -> None:
     await scene.find()
     scene.old.hangs = True
@@ -439,6 +440,7 @@ async def test_a_suspension_counts_as_time_since_the_old_master_was_named(scene,
     assert scene.topology.trusted_s(scene.new.node) == pytest.approx(before_s - 600.0, abs=1.0)
 
 
+@pytest.mark.slow
 async def test_without_the_down_event_the_sentinels_are_queried_within_down_after(
     scene, monkeypatch
 ):

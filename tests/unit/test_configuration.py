@@ -189,6 +189,7 @@ def test_variables_that_look_misspelled_are_named() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_clients_do_not_load_what_reads_the_configuration() -> None:
     script = "import sys, ddq.cli, ddq.worker; sys.exit('pydantic' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0

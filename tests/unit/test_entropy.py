@@ -7,6 +7,7 @@ import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -88,6 +89,7 @@ print(entropy.token(16).hex())
 """
 
 
+@pytest.mark.slow
 def test_a_fork_gets_other_tokens_than_its_parent() -> None:
     done = subprocess.run([sys.executable, "-c", FORK], capture_output=True, text=True, check=True)
     tokens = done.stdout.split()

@@ -11,6 +11,7 @@ from ddq._compat import MODULES, NAMES
 from ddq.client import TopicSettings
 
 
+@pytest.mark.slow
 def test_importing_the_library_does_not_change_the_environment():
     program = (
         "import os; before = dict(os.environ);"
@@ -39,6 +40,7 @@ def test_a_pickle_may_name_an_old_path():
     assert pickle.loads(b"cddq.client.values\nTopicSettings\n.") is TopicSettings  # noqa: S301
 
 
+@pytest.mark.slow
 def test_the_supervisor_does_not_import_metrics():
     program = (
         "import sys, ddq.processes.supervisor;"

@@ -39,7 +39,7 @@ from ddq.task import (
     TopicSettings,
 )
 from ddq.v1 import delay_queue_service_pb2 as pb
-from tests.unit.test_new_tasks import NOW_MS, Deviation, deviations, item
+from tests.service.test_new_tasks import NOW_MS, Deviation, deviations, item
 
 RECEIPTS = [
     Receipt(Durability.FAST, 0, b"lineage!", NOW_MS, 5),

@@ -9,9 +9,9 @@ import pytest
 from ddq.native import TWINS
 from ddq.server.services import decode, encode
 from ddq.v1 import delay_queue_service_pb2 as pb
+from tests.service.test_new_tasks import VALID
 from tests.unit.test_native import NOW_MS, RECEIPTS
 from tests.unit.test_native_leases import Draw
-from tests.unit.test_new_tasks import VALID
 
 pytestmark = pytest.mark.skipif(not TWINS, reason="ddq was installed without a C compiler")
 

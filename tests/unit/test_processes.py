@@ -182,6 +182,7 @@ async def test_a_process_that_ends_is_replaced_and_what_it_counted_stays(tmp_pat
         assert value(await it.figures(), "ddq_process_ends_total") == 2
 
 
+@pytest.mark.slow
 async def test_the_delay_grows_while_processes_fail_at_their_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -130,6 +130,7 @@ async def test_on_error_gets_each_failure_and_cannot_stop_the_worker(is_async, c
     assert "the hook is broken" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_error_hooks_get_the_grace_period_and_unfinished_ones_are_named(
     is_stopped, monkeypatch, caplog

@@ -220,7 +220,7 @@ _OTHER_SPEC_FIELDS = _other_fields(
 
 class TaskReader:
     """Decodes new tasks. A short decoder reads valid tasks with the default conflict mode, and the
-    full one all others; tests/unit/test_new_tasks.py checks that they agree.
+    full one all others; tests/service/test_new_tasks.py checks that they agree.
 
     Args:
         clock: for due times.

@@ -15,7 +15,7 @@ from ddq.store.topology.query_connection import RETRIES_MAX_COUNT, QueryConnecti
 from tests.node.terms.fake_access import FakeAccess
 from tests.node.terms.fake_store import FakeStore
 from tests.stateful.virtual import VirtualLoop
-from tests.unit.test_term_barrier import Fixed, node, stamp
+from tests.store.test_term_barrier import Fixed, node, stamp
 
 CLOSED = ReplyLostError("the store closed the connection")
 

@@ -81,6 +81,7 @@ TEXT = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(
     message=TEXT,
     metadata=st.dictionaries(TEXT, TEXT, max_size=20),

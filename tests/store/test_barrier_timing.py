@@ -360,6 +360,7 @@ class LostHost(FakeTopology):
         self.successor.replicas_count = 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("idle_s", [0.0, 1.0, 3.0, 30.0, 3_600.0])
 def test_after_a_lost_host_a_request_waits_at_most_the_settling_time(idle_s):
     """However late the first request comes, it does not wait out an election."""
