@@ -11,7 +11,7 @@ ARGS ?=
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/bootstrap.json
-SOURCES := ddq models chaos tools
+SOURCES := ddq models chaos tools examples/tour
 CONDA_INSTALL := $(BIN)/uv run --quiet --isolated --no-project --with py-rattler==0.28.0 python tools/conda_install.py
 
 .DEFAULT_GOAL := help
@@ -35,7 +35,7 @@ RUN ?=
 SEED ?= $(shell date +%s)
 
 # `make help` lists these, and `make help-all` every other target that has a description.
-EVERYDAY := run demo test fmt lint types gen chaos bench-quick clean
+EVERYDAY := run demo tour test fmt lint types gen chaos bench-quick clean
 
 .PHONY: help
 help:
@@ -77,6 +77,13 @@ run: $(READY) ## start a local server with an embedded store on 127.0.0.1:50051
 .PHONY: demo
 demo: $(READY) ## show a short live demo of delays, retries, cancels and a killed worker
 	@$(BIN)/ddq demo
+
+.PHONY: tour
+tour: $(READY) ## step through promotion, cancellation and a failover on the real code (seconds)
+	@$(BIN)/python -m examples.tour.one_task
+	@echo
+	@$(BIN)/python -m examples.tour.one_failover
+	@printf '\nThe comments in examples/tour/one_task.py and one_failover.py explain each line.\n'
 
 .PHONY: test
 test: $(READY) ## run the quick tests; ARGS='-k cancel' selects some
