@@ -13,12 +13,12 @@ from ddq.child import launched, send_signal
 from ddq.config import Settings
 from ddq.node.terms.link import Link, SocketLink, checked
 from ddq.node.terms.state import NodeState, read_state
-from ddq.store.connection import Command, Reply
+from ddq.store import topology
+from ddq.store.connection import Command, Connection, Reply
 from ddq.store.runtime.binary import StoreStartError, wheel_server
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.schema.keys import TERM
-from ddq.store.topology import open_topology, parse_store_url
 from ddq.store.topology.info import info_fields
 
 TIMEOUT_S = 300
@@ -44,6 +44,12 @@ def run(tour: Coroutine[None, None, None]) -> None:
         sys.exit(str(error))
 
 
+class _PatientTopology(topology.SingleTopology):
+    def connect(self, node: topology.Node) -> Connection:
+        """Skip the check that the only node is a master, because that check has a fixed timeout."""
+        return self.look_at(node)
+
+
 @asynccontextmanager
 async def embedded_store() -> AsyncIterator[Store]:
     """Yield ddq's store layer on an empty Valkey, without a gRPC server or a scheduler's loop."""
@@ -53,7 +59,8 @@ async def embedded_store() -> AsyncIterator[Store]:
         await valkey.start()
         stack.push_async_callback(valkey.stop)
         settings = Settings(store_timeout_ms=TIMEOUT_S * 1000, max_clock_skew_ms=TIMEOUT_S * 1000)
-        store = open_store(open_topology(parse_store_url(f"unix://{valkey.socket_path}")), settings)
+        url = topology.parse_store_url(f"unix://{valkey.socket_path}")
+        store = open_store(_PatientTopology(url.node, url.connector()), settings)
         stack.push_async_callback(store.close)
         yield store
 
