@@ -158,7 +158,7 @@ def named_paths(text: str) -> list[str]:
     ]
 
 
-TOP = {"chaos", "ddq", "deploy", "docs", "models", "proto", "tests", "tools"}
+TOP = {"chaos", "ddq", "deploy", "docs", "examples", "models", "proto", "tests", "tools"}
 
 
 @pytest.mark.parametrize("name", ["CONTRIBUTING.md", *docs.PAGES])
@@ -182,7 +182,7 @@ def test_names_behind_a_file_are_in_that_file() -> None:
 
 def test_contributing_maps_every_test_folder() -> None:
     folders = {f"{named(file.parent)}/" for file in ROOT.glob("tests/*/__init__.py")}
-    assert folders - set(named_paths((ROOT / "CONTRIBUTING.md").read_text())) == set()
+    assert folders - set(named_paths((ROOT / "docs/reference/development.md").read_text())) == set()
 
 
 def test_verification_lists_every_state_machine() -> None:

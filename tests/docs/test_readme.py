@@ -41,6 +41,14 @@ def without_accidents(text: str) -> list[str]:
     return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
 
 
+def test_the_functions_that_a_reader_is_sent_to_exist() -> None:
+    pointers = re.findall(r"\]\(([\w/]+\.py)\) \(read ([^)]+)\)", README)
+    assert pointers
+    for path, names in pointers:
+        for name in re.findall(r"`(\w+)`", names):
+            assert f"def {name}(" in (ROOT / path).read_text(), f"{path}: {name}"
+
+
 def test_the_grace_time_is_the_one_that_is_documented() -> None:
     grace = inspect.signature(Worker).parameters["grace"].default
     assert grace == timedelta(seconds=30)
