@@ -9,8 +9,8 @@ runs one script at a time, so a race is only an order of scripts. This tour pick
 import asyncio
 
 from ddq.store.pipeline.runner import Call
-from ddq.store.schema.keys import ShardId
 from ddq.store.scheduler_api import Leadership
+from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import CancelItem, Settlement
 from ddq.task import NewTask, RetryOverrides, Schedule
 from examples.tour.servers import HOUR_MS, TIMEOUT_S, embedded_store, run

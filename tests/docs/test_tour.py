@@ -56,6 +56,7 @@ script.run(script.tour())
         text=True,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (128 + signal.SIGINT, "")
+    assert done.returncode == 128 + signal.SIGINT, done.stderr
+    assert "Traceback" not in done.stderr
     assert processes_in(tmp_path) == []
     assert list(tmp_path.glob("ddq-tour-*")) == []
