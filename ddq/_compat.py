@@ -10,9 +10,11 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
+from importlib.abc import InspectLoader, Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import ModuleType
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+from typing import cast
 
 MODULES = {
     "admin": "server.services.admin",
@@ -350,6 +352,12 @@ class _MovedModuleLoader(Loader):
         # An import returns what sys.modules holds after the module has run.
         current = MODULES[module.__name__.removeprefix("ddq.")]
         sys.modules[module.__name__] = import_module(f"ddq.{current}")
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        """Return the current module's code, for ``python -m``."""
+        spec = find_spec(f"ddq.{MODULES[fullname.removeprefix('ddq.')]}")
+        assert spec is not None
+        return cast("InspectLoader", spec.loader).get_code(spec.name)
 
 
 class _OldNamesLoader(SourceFileLoader):

@@ -1,6 +1,7 @@
 """Importing ddq leaves the process alone, and old import paths resolve."""
 
 import importlib
+import logging
 import pickle
 import subprocess
 import sys
@@ -34,6 +35,16 @@ def test_old_names_resolve_and_others_do_not():
         assert [name for name in names if not hasattr(module, name)] == [], path
         with pytest.raises(AttributeError, match="no attribute 'unknown'"):
             _ = module.unknown
+
+
+@pytest.mark.parametrize("path", ["ddq.cli.signals", "ddq.node.file_modes", "ddq.node.startup"])
+def test_a_moved_module_keeps_its_logger(path):
+    assert logging.getLogger(path) in vars(importlib.import_module(path)).values()
+
+
+@pytest.mark.slow
+def test_an_old_path_runs_as_a_program():
+    assert subprocess.call([sys.executable, "-m", "ddq.node.config"]) == 0
 
 
 def test_a_pickle_may_name_an_old_path():
