@@ -43,3 +43,29 @@ def old_constructor(adapter: Callable[..., None]) -> Callable[[type[T]], type[T]
         return cls
 
     return decorate
+
+
+# The arguments' classes are in higher layers, which this module must not import.
+
+
+def job_store_from_registry(init: Any, topics: Any, entropy: Any) -> None:
+    """Support the old constructor JobStore(topics, entropy) and its three-value ``retrieve``."""
+    init(topics, topics.scripts, entropy)
+    jobs = init.__self__
+    current = jobs.retrieve
+
+    async def retrieve(*args: Any, **options: Any) -> Any:
+        return (await current(*args, **options))[:3]
+
+    jobs.retrieve = retrieve
+
+
+def store_from_old_parts(
+    init: Callable[..., None], topics: Any, jobs: Any, upkeep: Any, operations: Any, repair: Any,
+    hints: Any, settings: Any, clock: Any, entropy: Any, router: Any, metrics: Any,
+) -> None:  # fmt: skip
+    """Support the old constructor of Store, which did not take the registry's parts."""
+    init(
+        topics, topics.shard_settings, topics.scripts, topics.directory, jobs, upkeep, operations,
+        repair, hints, settings, clock, entropy, router, metrics,
+    )  # fmt: skip

@@ -19,7 +19,7 @@ NONCE_BYTES = 16
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """The right to move tasks of one shard; the scripts check both, not the time."""
+    """The right to move one shard's tasks. Scripts check the nonce and the epoch, not the time."""
 
     nonce: bytes
     epoch: int
@@ -27,9 +27,14 @@ class Leadership:
 
 @dataclass(frozen=True, slots=True)
 class NextWakeUp:
-    """When something of a shard is next to be done, ms of the store's clock; None: nothing is.
+    """When a shard next needs each kind of work, by the store's clock; None if it has no such work.
 
-    ``store_ms`` is that clock now, ``expiry_ms`` is of a lease, and ``deadline_ms`` of a task.
+    Attributes:
+        store_ms: the store's current time.
+        due_ms: when the next task is due.
+        expiry_ms: when the next lease expires.
+        collect_ms: when the next tombstone, request record or dead task can be removed.
+        deadline_ms: the earliest deadline of a waiting task.
     """
 
     store_ms: int
@@ -64,10 +69,10 @@ class Survey:
     """A shard's counters, the format of its keys and records, its next wake-up and its leader.
 
     Attributes:
-        leader_id: of the latest leadership, as the journal names it; empty: there was none, or it
-            was given up.
-        leader_until_ms: when it ends unless it is kept, by the store's clock.
-        limited: ready tasks wait because of max_leased or max_leases_per_second.
+        leader_id: the latest leader's id in the journal; empty if the shard never had a leader, or
+            the leader resigned.
+        leader_until_ms: when the leadership ends unless it is renewed, by the store's clock.
+        limited: whether ready tasks wait because of max_leased or max_leases_per_second.
         events: the fields of ddq.v1.TaskEvents, by name.
     """
 
@@ -88,7 +93,7 @@ class Survey:
 
 @dataclass(frozen=True, slots=True)
 class Acquired:
-    """The answer to a scheduler that wants to lead; ``leadership`` is None if another does."""
+    """The result of ``acquire``. ``leadership`` is None if another scheduler leads."""
 
     leadership: Leadership | None
     remaining_ms: int
@@ -99,12 +104,12 @@ class Acquired:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """The answer to a batch.
+    """The result of promoting, reaping or expiring one batch.
 
     Attributes:
-        deposed: nothing moved because another leads.
-        count: tasks that moved.
-        late_ms: of a promotion: how long the first of them had been due; None when none moved.
+        deposed: whether the caller has lost the leadership, so that no task moved.
+        count: the number of tasks that moved.
+        late_ms: how long the first promoted task had been due; None if no task was promoted.
     """
 
     deposed: bool
@@ -121,7 +126,7 @@ class Moved:
     )
 )
 class SchedulerApi:
-    """The scheduler API of the store."""
+    """Runs the scheduler's scripts. Each method is one atomic script call on one shard."""
 
     topics = alias("_scripts._topics")
 
@@ -141,13 +146,14 @@ class SchedulerApi:
         rank: int = 0,
         challenge: bool = False,
     ) -> Acquired:
-        """Takes the leadership of a shard, or keeps it.
+        """Take or renew the leadership of a shard.
 
         Args:
-            nonce: random bytes by which the caller is to lead. An attempt whose reply was lost is
-                repeated with the same, since it may have succeeded. Empty: some are drawn here.
-            rank: of the caller on this shard, from 0 to 2**32 - 1.
-            challenge: take it also from a living leader, if that has a lower rank.
+            held: the leadership to renew, if the caller has any.
+            nonce: random bytes that identify the new leadership; generated if empty. After a lost
+                reply, retry with the same nonce, since the first attempt may have succeeded.
+            rank: the caller's priority for this shard, from 0 to 2**32 - 1.
+            challenge: whether to replace a live leader that has a lower rank.
         """
         nonce = nonce or self._entropy.token(NONCE_BYTES)
         reply = await self._scripts.run(
@@ -173,7 +179,7 @@ class SchedulerApi:
         return Acquired(Leadership(nonce, epoch), remaining_ms, next_wake_up)
 
     async def resign(self, topic: Topic, shard: ShardId, held: Leadership, call: Call) -> bool:
-        """Hands the leadership over; False if it was lost before."""
+        """Give up the leadership. Return False if the caller had already lost it."""
         reply = await self._scripts.run(
             topic, shard.index, "resign", [held.nonce, held.epoch], call
         )
@@ -187,10 +193,10 @@ class SchedulerApi:
         call: Call,
         limit: int | None = None,
     ) -> Moved:
-        """Moves one batch of due tasks to ready.
+        """Move one batch of due tasks to ready.
 
         Args:
-            limit: tasks to look at; None: promote_batch_count.
+            limit: the most tasks to examine; promote_batch_count by default.
         """
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
@@ -207,10 +213,10 @@ class SchedulerApi:
         call: Call,
         limit: int | None = None,
     ) -> Moved:
-        """Ends one batch of expired attempts.
+        """End one batch of attempts whose leases have expired.
 
         Args:
-            limit: leases to look at; None: promote_batch_count.
+            limit: the most leases to examine; promote_batch_count by default.
         """
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
@@ -228,10 +234,10 @@ class SchedulerApi:
         call: Call,
         limit: int | None = None,
     ) -> Moved:
-        """Make one batch of waiting tasks dead whose deadline has come.
+        """Move one batch of waiting tasks to dead, because their deadlines have come.
 
         Args:
-            limit: tasks to look at; None: promote_batch_count.
+            limit: the most tasks to examine; promote_batch_count by default.
         """
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
@@ -244,7 +250,7 @@ class SchedulerApi:
         """Remove one batch each of tombstones, request records and dead tasks that are too old.
 
         Returns:
-            How many were removed in all, and what is next.
+            The total number removed, and the shard's next wake-up.
         """
         reply = await self._scripts.run(
             topic, shard.index, "collect", [self._settings.collect_batch_count], call
@@ -253,7 +259,7 @@ class SchedulerApi:
         return tombstones + requests + dead, _next_wake_up(reply.store_ms, times)
 
     async def upgrade(self, topic: Topic, shard: ShardId, store_format: int, call: Call) -> bool:
-        """One step of bringing a shard to a format; whether it was the last one."""
+        """Run one step of a shard's upgrade to a format. Return whether the upgrade is complete."""
         policy = pack_topic_policy(topic.settings.retry_policy)
         args: list[str | bytes | int] = [store_format, policy, self._settings.promote_batch_count]
         reply = await self._scripts.run(topic, shard.index, "upgrade", args, call)
@@ -261,7 +267,7 @@ class SchedulerApi:
         return bool(done)
 
     async def survey(self, topic: Topic, shard: ShardId, call: Call) -> Survey:
-        """The counters of a shard and what is next."""
+        """Return a shard's counters, leader and next wake-up."""
         reply = await self._scripts.run(topic, shard.index, "survey", [], call)
         counts, tombstones, oldest_ms, epoch, leader_id, until_ms, form, limited, events, *times = (
             reply.body[0]
@@ -317,11 +323,11 @@ class StoreOffset:
         return self._ahead_ms is not None
 
     def note(self, store_ms: int, asked_s: float, answered_s: float) -> None:
-        """Takes in a reply.
+        """Update the offset from one reply.
 
         Args:
             store_ms: the node's clock in the script, in whole ms.
-            asked_s, answered_s: before and after it, in the event loop's time.
+            asked_s, answered_s: the event loop's times of the request and of the reply.
         """
         least_ms = store_ms - answered_s * MS_PER_SECOND
         # The store cuts its time to whole milliseconds.

@@ -194,7 +194,7 @@ def _options(message: Message) -> dict[str, Any]:
 
 def _payload(given: bytes) -> bytes:
     if not isinstance(given, bytes):
-        # Without its content, which may be secret, and the error logged.
+        # Leave the payload out of the message: it may be secret, and errors are logged.
         raise TypeError(f"payload is of type {type(given).__name__}; give bytes")
     return given
 

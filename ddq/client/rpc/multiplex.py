@@ -32,7 +32,7 @@ REFUSED_S = 1.0
 RESET_S = 30.0
 """The same after a proxy cut one: it would cut the retries too, and only unary calls learn why."""
 CARRIED_MAX_BYTES = MIB // 4
-"""A larger request would hold up those behind it, and its size costs more than its call."""
+"""Larger requests get their own RPC, so that they do not delay others on the shared stream."""
 
 _SERVICE = pb.DESCRIPTOR.services_by_name["DelayQueueService"]
 _NEVER_CARRIED = frozenset({"Retrieve", "ReportWorker"})

@@ -98,7 +98,8 @@ class TermChange:
         locked = self._enough(await self._on_each(nodes, self._lock))
         term = self._next_term(locked)
         await self._mark_master(locked)
-        # A held newcomer promises 0, the only number that no other guard can give to a term.
+        # A new member must not replicate until a majority has the new member list. It promises
+        # term 0, which never has a leader.
         terms = {at: 0 if at in locked.held else term for at in locked.nodes}
         fenced = self._enough(
             await self._on_each(locked.nodes.values(), lambda n: self._fence(n, terms[n.address]))

@@ -23,7 +23,7 @@ end
 
 return finish(each_item(ARGS + 2, 2, function(id, at)
   local t = load(id)
-  local id, revoke = ARGV[at], ARGV[at + 1] == '1'
+  local revoke = ARGV[at + 1] == '1'
   local done = recall_numbers('cancel', request_id, id, 2)
   if done then
     -- This is a retry, and a new task has taken the id since the cancel. Reply from the stored result, and

@@ -70,6 +70,8 @@ class BarrierSender:
         suspended_s: returns the total time that this machine has been suspended since boot.
     """
 
+    lacks_replicas_because = ""
+
     def __init__(
         self,
         connection: Connection,

@@ -41,8 +41,7 @@ from ddq.store.pipeline.pending import (
     UnconfirmedReplies,
     size_bytes,
 )
-from ddq.store.pipeline.sending import DemotedError, Sent, Sources
-from ddq.store.pipeline.term_sender import TermSender
+from ddq.store.pipeline.sending import DemotedError, Sender, Sent, Sources
 from ddq.store.schema.errors import NOT_HERE, NotHereError, store_error
 from ddq.store.schema.scripts import Script
 from ddq.store.timing_rule import ElectionAnswer, Policy
@@ -101,9 +100,9 @@ class GroupCommit:
         ask_elections: Callable[[float], Awaitable[ElectionAnswer]] | None = None,
         trusted_s: float = float("-inf"),
         suspended_s: Callable[[], float] = suspended_s,
-        by_terms: TermSender | None = None,
+        by_terms: Sender | None = None,
     ) -> None:
-        self._sender = by_terms or BarrierSender(
+        self._sender: Sender = by_terms or BarrierSender(
             connection,
             timeout_s,
             policy if policy is not None and policy.waits else None,
@@ -348,9 +347,9 @@ class GroupCommit:
             request.fail(NotHereError(error))
         else:
             failure = store_error(request.script, error)
-            if isinstance(failure, NotEnoughReplicas) and isinstance(self._sender, TermSender):
-                parts = (failure.message, self._sender.unconfirmed_because)
-                failure = NotEnoughReplicas("; ".join(filter(None, parts)))
+            if isinstance(failure, NotEnoughReplicas) and self._sender.lacks_replicas_because:
+                cause = self._sender.lacks_replicas_because
+                failure = NotEnoughReplicas(f"{failure.message}; {cause}")
             request.fail(failure)
         if is_lost_role(error):
             self._on_trouble(str(error))

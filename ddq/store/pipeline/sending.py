@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import Protocol
 
 import redis.exceptions
 
@@ -79,6 +80,46 @@ class Sent:
     replies: list[Reply]
     replicas_acked: int
     confirmed: bool
+
+
+class Sender(Protocol):
+    """Sends GroupCommit's batches on one connection, and decides when they are confirmed.
+
+    A store with terms uses TermSender, and any other store uses BarrierSender.
+    """
+
+    @property
+    def heartbeat_key(self) -> str:
+        """Return the key that heartbeats write, or an empty string."""
+
+    @property
+    def broken_because(self) -> str:
+        """Return why every replica must confirm writes for now, or an empty string."""
+
+    @property
+    def unconfirmed_because(self) -> str:
+        """Return the likely cause of an unconfirmed write, or an empty string."""
+
+    @property
+    def lacks_replicas_because(self) -> str:
+        """Return the likely cause of a NotEnoughReplicas error, or an empty string."""
+
+    async def send(
+        self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
+    ) -> Sent:
+        """Send a batch and its barrier. An empty batch is a heartbeat."""
+
+    def next_beat_s(self, *, unconfirmed: bool) -> float | None:
+        """Return when the next heartbeat is due, in event loop time; None if none is needed."""
+
+    def beat_now(self) -> None:
+        """Make the next heartbeat for unconfirmed replies due now."""
+
+    def drop_chain(self) -> None:
+        """Stop relying on earlier barriers."""
+
+    async def close(self) -> None:
+        """Close the connection."""
 
 
 async def exchange(

@@ -36,7 +36,7 @@ _PASSING = ("NOREPLICAS", "BUSY", "MISCONF")
 
 
 class TermSender:
-    """Owns one connection to the leader. It has the interface that GroupCommit uses.
+    """Owns one connection to the leader. Implements ``Sender``.
 
     Args:
         connection: the connection, which this object closes.
@@ -80,6 +80,11 @@ class TermSender:
         if self._barrier.mode is Durability.ALL:
             return "durability ALL needs every replica, so check that none is down or lagging"
         return ""
+
+    @property
+    def lacks_replicas_because(self) -> str:
+        """Return the likely cause of a NotEnoughReplicas error, or an empty string."""
+        return self.unconfirmed_because
 
     def next_beat_s(self, *, unconfirmed: bool) -> float | None:
         """Return when to repeat the barrier, in event loop time; None if no reply waits for it."""

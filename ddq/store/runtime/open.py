@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ddq.config import MS_PER_SECOND, SECOND_MS, Settings
@@ -10,7 +10,7 @@ from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
 from ddq.store.barrier import Barrier, DataNodes
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore
-from ddq.store.legacy import alias, old_constructor
+from ddq.store.legacy import alias, old_constructor, store_from_old_parts
 from ddq.store.operator_api import OperatorApi
 from ddq.store.pipeline.router import Router
 from ddq.store.pipeline.runner import ScriptRunner
@@ -30,18 +30,7 @@ DOWN_AFTER_MS = 5 * SECOND_MS
 """Until the store's own failover was asked for its time."""
 
 
-def _from_old_parts(
-    init: Callable[..., None], topics: TopicRegistry, jobs: JobStore, upkeep: SchedulerApi,
-    operations: OperatorApi, repair: RecoveryApi, hints: HintFeed, settings: Settings, clock: Clock,
-    entropy: Entropy, router: Router, metrics: Metrics,
-) -> None:  # fmt: skip
-    init(
-        topics, topics.shard_settings, topics.scripts, topics.directory, jobs, upkeep, operations,
-        repair, hints, settings, clock, entropy, router, metrics,
-    )  # fmt: skip
-
-
-@old_constructor(_from_old_parts)
+@old_constructor(store_from_old_parts)
 @dataclass(frozen=True, slots=True)
 class Store:
     """The APIs and connections of one store."""
