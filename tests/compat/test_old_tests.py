@@ -74,6 +74,14 @@ def test_an_old_test_runs_if_it_or_an_input_has_changed(file, expected, is_delet
     assert without_unchanged(old, ["tests/a", "go", "typescript"], today) == expected
 
 
+@pytest.mark.parametrize(("mark", "expected"), [("slow", []), ("skip", ["test_a.py"])])
+def test_only_a_slow_mark_is_no_change(mark, expected, tmp_path):
+    for name, line in (("old", ""), ("today", f"@pytest.mark.{mark}\n")):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "test_a.py").write_text(f"import pytest\n{line}def test_a(): ...")
+    assert without_unchanged(tmp_path / "old", ["test_a.py"], tmp_path / "today") == expected
+
+
 def test_every_exception_belongs_to_a_suite_and_has_a_reason():
     for test, reason in [*LEFT_OUT.items(), *((each.test, each.reason) for each in CHANGES)]:
         assert any(is_selected(test, targets) for targets in SUITES.values()), test

@@ -1,4 +1,4 @@
-"""Finds the old tests that this checkout has too, byte for byte, and therefore runs anyway."""
+"""Finds the old tests that this checkout has too, and therefore runs anyway."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -20,7 +20,7 @@ def without_unchanged(folder: Path, targets: Sequence[str], today: Path = ROOT) 
 
     def differs(file: Path) -> bool:
         current = today / file.relative_to(folder)
-        return not current.is_file() or current.read_bytes() != file.read_bytes()
+        return not current.is_file() or _content(current) != _content(file)
 
     found = []
     for target in targets:
@@ -33,6 +33,11 @@ def without_unchanged(folder: Path, targets: Sequence[str], today: Path = ROOT) 
         changed = [file for file in files if any(map(differs, _inputs(folder, file)))]
         found += [str(file.relative_to(folder)) for file in changed]
     return found
+
+
+def _content(file: Path) -> bytes:
+    """Return a file's bytes without the slow marks, since CI runs both tiers."""
+    return file.read_bytes().replace(b"\n@pytest.mark.slow\n", b"\n")
 
 
 def _inputs(folder: Path, test: Path) -> set[Path]:
