@@ -167,7 +167,8 @@ class RecordedSession:
             self._application = ddq_application(plan, self.ddq, self._run)
             busy = self._application.busy_worker
             workers = {"worker": partial(busy), NEXT_WORKER: partial(busy, NEXT_WORKER_TIMEOUT_S)}
-            targets = {**deployment.context.processes, **workers}
+            targets = dict(deployment.context.processes)
+            targets.update(workers)
             context = replace(
                 deployment.context, processes=targets, confirmed_write=self.faults.probe
             )
