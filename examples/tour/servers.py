@@ -1,13 +1,14 @@
 """Starts and stops the tours' Valkey servers. You can follow the tours without this file."""
 
 import asyncio
+import shutil
 import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 
 from ddq.child import launched, send_signal
 from ddq.config import Settings
@@ -25,6 +26,7 @@ TIMEOUT_S = 300
 """The limit of a whole tour. It replaces ddq's timeouts, so a busy machine prints the same text."""
 HOUR_MS = 3_600_000
 _POLL_S = 0.02
+_NEEDED_MIB = 1
 _CONFIG = f"""
 bind 127.0.0.1
 save ""
@@ -35,13 +37,38 @@ shutdown-timeout 0
 
 
 def run(tour: Coroutine[None, None, None]) -> None:
-    """Run a tour. Ctrl-C cancels the tour, which stops its servers and deletes their folders."""
+    """Run a tour. On a signal, stop its servers and delete their folders."""
+    received: list[int] = []
+
+    async def main() -> None:
+        task = asyncio.create_task(tour)
+
+        def stop(number: int) -> None:
+            if not received:  # A second signal must not interrupt the cleanup.
+                task.cancel()
+            received.append(number)
+
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, stop, number)
+        await asyncio.wait_for(task, TIMEOUT_S)
+
     try:
-        asyncio.run(asyncio.wait_for(tour, TIMEOUT_S))
-    except KeyboardInterrupt:
-        sys.exit(128 + signal.SIGINT)
+        asyncio.run(main())
+    except asyncio.CancelledError:
+        sys.exit(128 + received[0])
     except StoreStartError as error:
         sys.exit(str(error))
+
+
+def _new_folder(stack: AsyncExitStack) -> Path:
+    """Return a temporary folder. Check for space, because a full disk makes a tour hang."""
+    if shutil.disk_usage(gettempdir()).free < _NEEDED_MIB * 2**20:
+        raise StoreStartError(
+            f"the tour needs {_NEEDED_MIB} MiB in {gettempdir()}; free some space, or set TMPDIR "
+            "to another folder"
+        )
+    return Path(stack.enter_context(TemporaryDirectory(prefix="ddq-tour-")))
 
 
 class _PatientTopology(topology.SingleTopology):
@@ -54,7 +81,7 @@ class _PatientTopology(topology.SingleTopology):
 async def embedded_store() -> AsyncIterator[Store]:
     """Yield ddq's store layer on an empty Valkey, without a gRPC server or a scheduler's loop."""
     async with AsyncExitStack() as stack:
-        folder = Path(stack.enter_context(TemporaryDirectory(prefix="ddq-tour-")))
+        folder = _new_folder(stack)
         valkey = EmbeddedStore(folder, sync_always=False, ready_timeout_s=TIMEOUT_S)
         await valkey.start()
         stack.push_async_callback(valkey.stop)
@@ -134,7 +161,7 @@ def _reserve_port(stack: AsyncExitStack) -> int:
 async def data_node() -> AsyncIterator[Node]:
     """Yield an empty Valkey server on a free local port."""
     async with AsyncExitStack() as stack:
-        folder = Path(stack.enter_context(TemporaryDirectory(prefix="ddq-tour-")))
+        folder = _new_folder(stack)
         node, config, log = Node(_reserve_port(stack), stack), folder / "conf", folder / "log"
         config.write_text(f"port {node.port}{_CONFIG}")
         command = launched([str(wheel_server()), str(config)])
