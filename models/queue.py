@@ -1,4 +1,4 @@
-"""The specification of one shard, as a pure function.
+"""The model, or specification, of one shard, as a pure function.
 
     step(shard, request, now_ms) -> (shard, response)
 
@@ -21,6 +21,7 @@ A finished task leaves a *tombstone*, which answers retries until its retention 
 A LEASED task can have one successor: an enqueue of its id that takes effect when the lease ends.
 
 An *index* is the sorted set of one state. docs/ARCHITECTURE.md#glossary defines the other terms.
+Labels such as G11 name the guarantees in docs/GUARANTEES.md.
 """
 
 from __future__ import annotations

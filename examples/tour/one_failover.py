@@ -1,9 +1,13 @@
 """Why a wrong master loses no confirmed write. one_failover.txt has the output.
 
 In plain Redis, Sentinel can choose a master that lacks a write. The other nodes then copy that
-master, and the write is gone. So ddq divides time into numbered *terms*, each with one *leader*.
-A node that has *promised* term N logs in to its master as the user ddq-term-N, and only the leader
-of term N has that user. This tour plays Sentinel's part on three real Valkey nodes.
+master, and the write is gone. So ddq divides time into numbered *terms*, each with one *leader*:
+the only node that can confirm writes, even if several nodes act as masters.
+
+A node *promises* term N by changing its replication login to the user ddq-term-N. Only the leader
+of term N has that user, so the node can copy no other master.
+
+This tour plays Sentinel's part on three real Valkey nodes.
 """
 
 from ddq.node.terms.change import TermChange
@@ -15,12 +19,12 @@ from examples.tour.servers import Node, data_node, run
 async def write(node: Node, key: str) -> str:
     """Write a key, and confirm it by the rule of ddq/store/pipeline/term_sender.py."""
     async with node.connect() as link:
-        # The *tick* is a script that fails except on a term's leader. It raises a count in the
-        # replicated data. The node with the highest term, and then count, is the *furthest*.
+        # The *tick* is a script that fails except on a term's leader. It increments a replicated
+        # count. The *furthest* node has the newest data: compare terms first, and then counts.
         _, tick = await link.send(("SET", key, 1), ("EVAL", TICK, 1, TERM))
         if isinstance(tick, Exception):
             return "not confirmed (not the leader)"
-        # The leader and one replica are a majority of three.
+        # WAIT counts the replicas that have the write. With the leader, one is a majority of three.
         while await link.send(("WAIT", 1, 100)) == [0]:
             if not await node.has_replicas():
                 return "not confirmed (no replica has it)"
@@ -56,13 +60,15 @@ async def tour() -> None:
 
         # The guard makes a majority promise term 2, and only then picks the furthest of them.
         # tea is on a majority too. Two majorities share a node, here C, so the new leader has tea.
+        # B discards jam, which was never confirmed.
         print("a guard reaches only B and C, and starts a term")
         await start_term([b, c], wanted=b)
         print("B has", await b.contents(), "and C has", await c.contents())
         # A knows nothing of term 2, but the nodes that promised term 2 can no longer copy A.
         print("write pie to A:", await write(a, "pie"))
 
-        # B has caught up, and Sentinel's choice breaks the tie.
+        # Sentinel still names B as the master, so the guard starts another term. B and C now have
+        # the same data, and Sentinel's choice breaks the tie.
         await start_term([b, c], wanted=b)
         print("write pie to B:", await write(b, "pie"))
         print("B has", await b.contents(), "and C has", await c.contents())

@@ -3,7 +3,7 @@
     enqueue -> SCHEDULED --promote--> READY --retrieve--> LEASED --ack--> SUCCEEDED
 
 Each state is a sorted set of task ids, and each arrow is one Lua script in ddq/store/lua. The store
-runs one script at a time, so a race is only an order of scripts. This tour picks the order by hand.
+runs one script at a time, so in a race one script simply runs first. This tour picks the order.
 """
 
 import asyncio
@@ -42,14 +42,14 @@ async def tour() -> None:
             return outcome.error.reason if outcome.error else "cancelled"
 
         # One scheduler leads a shard. The store records that leader's number (epoch) and random id
-        # (nonce), and promote.lua checks both. Here a second scheduler takes over from the first.
+        # (nonce), and promote.lua checks both. A scheduler of a higher rank may take over at once.
         old = await scheduler.acquire(topic, shard, None, call)
         new = await scheduler.acquire(topic, shard, None, call, rank=1, challenge=True)
         print("the replaced scheduler promotes:", await promote(old.leadership))
         # At least once: a scheduler holds no task in memory, so the next scheduler finds them all.
         print("the new scheduler promotes:", await promote(new.leadership))
         # At most once: the script that adds an id to READY also removes the id from SCHEDULED.
-        # That would hold without a leader too. A leader only saves duplicate requests.
+        # So two schedulers could not promote a task twice. A single leader only saves work.
         print("it retries, as after a lost reply:", await promote(new.leadership))
 
         print("\n2. A cancel is too late once a worker has the task")
@@ -59,6 +59,7 @@ async def tour() -> None:
         got = await jobs.retrieve(topic, 0, max_tasks=3, max_bytes=999, lease_ms=HOUR_MS, call=call)
         print("a worker asks for 3 tasks, and leases:", *(lease.task.id for lease in got.leases))
         # The worker may be running tea by now, so the cancel fails and tells the caller why.
+        # A caller can insist with revoke_lease, but that cannot undo the worker's work.
         print("cancel tea, which is LEASED:", await cancel("tea"))
         # Without an ack, the lease would expire, and tea would be SCHEDULED and promoted again.
         # So each attempt has exactly one promotion, but a task can run more than once.

@@ -1,8 +1,9 @@
-"""Level 2: the specification against the real JobStore, one request after the other.
+"""Compares the model (``spec``, models/queue.py) with a real store, one request at a time.
 
-Each rule makes a request, asks both, and compares the answers; after each step the whole of the
-shard is read back and compared, field by field. Few ids, request ids and tokens are used, so
-that requests meet.
+Hypothesis calls the ``@rule`` methods in random order. ``ask`` sends each request to the model and
+the store, and compares the replies. After each rule, ``same_state`` compares the whole shard,
+including each task's state and number of promotions. The rules share a few ids, request ids and
+tokens, so that requests often collide. Other files call this test *level 2*.
 """
 
 from __future__ import annotations
@@ -136,9 +137,9 @@ class QueueMachine(RuleBasedStateMachine):
         skew_ms: int = 0,
         left_ms: int = 5_000,
     ) -> ops.Response:
-        """One request to both; they must agree."""
+        """Send one request to the model and the store, and fail if their replies differ."""
         if not self.real.has_options:
-            # The specification knows nothing of formats; tests/store/test_options.py does.
+            # Stored format 1 has no task options. The model ignores formats, so drop the options.
             operations = tuple(
                 _for_format_1(op) if isinstance(op, ops.Enqueue) else op for op in operations
             )
@@ -180,7 +181,7 @@ class QueueMachine(RuleBasedStateMachine):
 
     @invariant()
     def same_state(self) -> None:
-        """Every key agrees with the specification and with the other keys."""
+        """Read the whole shard from the store, and fail if any field differs from the model."""
         kept = read_shard(self.real.redis, self.real.id)
         expected = as_kept(self.spec, self.kept_content)
         if kept != expected:

@@ -1,12 +1,17 @@
 """Starts a new term, as the view change of Viewstamped Replication does. Safety needs no clock.
 
+A *guard*, the ddq process beside each data node, runs these steps over one *link* to each node:
+
 1. *Lock*: close all other connections to each node. A link never reconnects, so this stops any
    earlier guard. Then choose a term above every promise.
-2. *Fence*: make each node promise that term, and end its replication. Then read its position.
-3. *Lead*: stamp the furthest node, give it the term's user, and point the other nodes at it.
+2. *Fence*: make each node *promise* to copy only that term's leader, and end its replication. Then
+   read its *position*, which tells how recent its data is. The *furthest* node has the newest data.
+3. *Lead*: write the term's record, the *stamp*, to the furthest node. Create the term's replication
+   user there, and point the other nodes at that node.
 
-A confirmed write is on a majority, and steps 1 and 2 each need enough nodes. One node is in both
+A confirmed write is on a majority, and steps 1 and 2 each need a majority. One node is in both
 sets, so the furthest node has the write, and the old leader can confirm no further write.
+A restarted node may have lost writes, so a change can need more nodes; see membership.py.
 """
 
 from __future__ import annotations

@@ -12,14 +12,17 @@
 local refusal = begin({ writes_at_end = true })
 if refusal then return refusal end
 
--- The journal records the caller's epoch, not the shard's, so that a move by a former leader would show up
--- there.
+-- The files in prelude/ define the helpers and variables, such as `control`, the shard's settings and counters.
+-- The journal, an optional log of state changes, records the caller's epoch, not the shard's, so that a move by
+-- a former leader would show up there.
 acting_nonce, acting_epoch = ARGV[ARGS + 1], tonumber(ARGV[ARGS + 2])
 if not is_leader(ARGV[ARGS + 1], tonumber(ARGV[ARGS + 2])) then
   return finish({ 'NOT_LEADER', 0, -1, next_wake_up() })
 end
 set_control('leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 
+-- K.tasks is the sorted set of SCHEDULED ids, scored by due time. transition() removes an id from that set as it
+-- makes the task READY, so no later call finds the id there. examine() skips purged and damaged tasks.
 local moved, taken, late_ms = 0, 0, -1
 if control.paused == 0 then
   local due = packed_ids(run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
@@ -32,7 +35,7 @@ if control.paused == 0 then
     if t then
       t.promotion = t.promotion + 1
       transition('promote', t, READY, t.due_ms, true)
-      -- See create() for a score after the due time.
+      -- Lateness counts from the score, because a replacement task can be overdue when it is created.
       if moved == 0 then late_ms = math.max(0, now - as_ms(due[at + 1])) end
       moved = moved + 1
     end

@@ -21,6 +21,10 @@ local function refuse_cancel(id, status, t)
   return remember_refusal('cancel', request_id, id, status, t and t.revision or 0, t and t.incarnation or 0)
 end
 
+-- The files in prelude/ define the helpers. load() returns nil for a missing task and false for a damaged task.
+-- The states after LEASED are the finished states. A refusal is stored, so that a retry gets the same reply.
+-- A *successor* is an enqueue of the same id that waits for the lease to end; FOLLOWED marks a task that has one.
+-- An *incarnation* tells apart the tasks that have used an id, and a *revision* grows with each change of a task.
 return finish(each_item(ARGS + 2, 2, function(id, at)
   local t = load(id)
   local revoke = ARGV[at + 1] == '1'

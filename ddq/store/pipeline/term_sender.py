@@ -1,8 +1,8 @@
 """Sends batches of scripts on one connection, and confirms them by terms (see term.py).
 
-The barrier is a tick and WAIT. The tick succeeds only on the leader's process, and only nodes that
-have promised its term can acknowledge it. Any later term includes one of those nodes, so a majority
-confirms the batch at once, whatever the Sentinels are doing.
+Each batch ends with a *barrier*: a tick and WAIT. The tick succeeds only on the leader's process,
+and only nodes that have promised its term can acknowledge it. Once a majority has the tick, any
+later term includes one of those nodes, so the batch is confirmed whatever the Sentinels are doing.
 """
 
 from __future__ import annotations
