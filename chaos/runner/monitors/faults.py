@@ -84,7 +84,7 @@ class FaultRecorder:
         return [
             *(f"{name} is not available here: {why}" for name, why in self.not_available.items()),
             *(f"{name} did not happen: {why}" for name, why in self.did_not_happen.items()),
-            *self.unserved,
+            *dict.fromkeys(self.unserved),
         ]
 
     @property
