@@ -33,7 +33,7 @@ async def perform(
     """Deploy the store and ddq, record a run in ``folder``, and return its problems.
 
     A *problem* is a failure of the run itself, such as a fault that could not be injected. Broken
-    promises are found later, by ``conclude``.
+    guarantees are found later, by ``conclude``.
 
     Raises:
         ClusterError: the deployment did not start, or failed to carry out a command.

@@ -20,7 +20,7 @@ async def write(node: Node, key: str) -> str:
     """Write a key, and confirm it by the rule of ddq/store/pipeline/term_sender.py."""
     async with node.connect() as link:
         # The *tick* is a script that fails except on a term's leader. It increments a replicated
-        # count. The *furthest* node has the newest data: compare terms first, and then counts.
+        # count. The *furthest* node has the newest data: the highest term, then the highest count.
         _, tick = await link.send(("SET", key, 1), ("EVAL", TICK, 1, TERM))
         if isinstance(tick, Exception):
             return "not confirmed (not the leader)"
@@ -49,7 +49,7 @@ async def tour() -> None:
 
         # Sentinel believes that A is down. But A still runs, and C still copies A.
         await b.send("REPLICAOF", "NO", "ONE")
-        print("Sentinel makes B a master")
+        print("Sentinel makes B a master, but A still leads and C still copies A")
         print("write tea to A:", await write(a, "tea"))
         print("write jam to B:", await write(b, "jam"))
 

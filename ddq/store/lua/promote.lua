@@ -35,7 +35,7 @@ if control.paused == 0 then
     if t then
       t.promotion = t.promotion + 1
       transition('promote', t, READY, t.due_ms, true)
-      -- Lateness counts from the score, because a replacement task can be overdue when it is created.
+      -- Lateness counts from the score, because a task that replaces another can start out overdue.
       if moved == 0 then late_ms = math.max(0, now - as_ms(due[at + 1])) end
       moved = moved + 1
     end
