@@ -10,7 +10,13 @@ from chaos.clusters import ClusterError
 from chaos.faults import Mode
 from chaos.runner.campaign import RunOutcome
 
-COUNTS = {"faults verified": 40, "failovers": 13, "deposed schedulers": 6, "cancel races": 1_200}
+COUNTS = {
+    "faults verified": 40,
+    "failovers": 13,
+    "recoveries judged": 7,
+    "deposed schedulers": 6,
+    "cancel races": 1_200,
+}
 
 
 @pytest.mark.parametrize(
@@ -37,5 +43,6 @@ def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, sum
     assert verdicts.startswith(f"drills VALID, {summary}")
     assert (
         counts
-        == "counted: 40 faults verified, 13 failovers, 6 deposed schedulers, 1,200 cancel races"
+        == "counted: 40 faults verified, 13 failovers, 7 recoveries judged, 6 deposed schedulers, "
+        "1,200 cancel races"
     )
