@@ -18,10 +18,10 @@ async def signal_guards_of(
     """Send a signal to the guards of these nodes, and return the nodes that have a guard."""
     if Ability.GUARD in cluster.unavailable:
         return []
-    child = cast("ProcessCluster", cluster).child
+    processes = cast("ProcessCluster", cluster)
     data = (node for node in nodes if node.kind is NodeKind.DATA)
     # A guard is the only grandchild of its server.
-    return [node for node in data if await child(node).signal_grandchildren(number)]
+    return [node for node in data if await processes.child(node).signal_grandchildren(number)]
 
 
 class GuardFault:
