@@ -82,7 +82,7 @@ async def test_a_fault_that_fails_does_not_leave_the_run_marked_as_cancelled() -
 
 def test_a_round_ends_on_time_even_if_the_store_never_recovers() -> None:
     fault = mock.AsyncMock()
-    each = mock.Mock(unavailable=lambda *_: None, make=lambda *_: fault)
+    each = mock.Mock(needs=set(), unavailable=lambda *_: None, make=lambda *_: fault)
     step = Step("kill", "master", hold_ms=60_000, settle=False, rejoin=True)
 
     async def timed() -> tuple[int, float]:

@@ -74,6 +74,8 @@ async def test_a_window_begins_before_anything_is_done(
             pass
 
     class SlowKind:
+        needs = frozenset()
+
         def unavailable(self, *_: Any) -> None:
             return None
 

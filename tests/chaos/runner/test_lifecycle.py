@@ -210,7 +210,7 @@ class FakeSystem:
 
 
 class FakeCluster:
-    """A store of one node, of which nothing is asked but its health."""
+    """A store of one node, of which nothing is asked but its health and version."""
 
     unavailable: Mapping[str, str] = {}
     nodes = (StoreNode("d1", NodeKind.DATA, "h1", "127.0.0.1", 1),)
@@ -226,6 +226,9 @@ class FakeCluster:
 
     async def role(self, node: StoreNode) -> Role:
         return Role.MASTER
+
+    async def command(self, node: StoreNode, *words: str) -> str:
+        return "redis_version:7.0.0"
 
 
 async def produce(actor: Actor) -> None:
