@@ -115,6 +115,25 @@ class Store(RuleBasedStateMachine):
         self.start_sentinels(range(5))
         self.boot(numbers, settle=True)
 
+    @rule(number=ONE, shard=SHARD)
+    def return_disk_of_an_earlier_store(self, number, shard):
+        """Start from empty disks, and then return a disk with more writes than the new store."""
+        (host,) = self.hosts([number])
+        self.write([shard] * 3)
+        self.crash(range(5), sentinels_too=True)
+        earlier = host.disk
+        for each in range(self.world.count):
+            self.damage_disk(each, None)
+        self.restart_with_original_files(range(5))
+        self.write([shard])
+        self.crash(range(5), sentinels_too=False)
+        host.disk = earlier
+
+    @rule(number=ONE)
+    def restart_an_empty_node_first(self, number):
+        self.damage_disk(number, None)
+        self.restart_with_original_files([number])
+
     @rule(number=ONE)
     def lose_host(self, number):
         self.crash([number], sentinels_too=True)
@@ -238,7 +257,8 @@ def test_the_model_finds_a_seeded_fault(seed, monkeypatch) -> None:
 
     seed(monkeypatch)
     # The same examples under every profile: a random search can miss a fault, and that would fail
-    # the nightly job without a bug. TestStore searches with the night's seed.
+    # the nightly job without a bug. TestStore searches with the night's seed. Hypothesis also draws
+    # constants from the imported modules, so the rules must find each fault with any seed.
     search = settings(
         settings.get_profile("ci"),
         phases=[Phase.generate],
