@@ -158,10 +158,6 @@ class Connection:
     async def close(self):
         self.is_closed = True
 
-    async def check_if_idle(self, remaining_s):
-        """Take no time: the virtual network drops no idle connection."""
-        return 0.0
-
     async def ready(self, remaining_s):
         began_s = self.loop.time()
         while (down_s := self._network.down_until_s - self.loop.time()) > 0:

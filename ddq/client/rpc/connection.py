@@ -123,6 +123,7 @@ class Connection:
         admin, health: the stubs of the other services.
         loop: the event loop that it belongs to; None: unknown.
         limits: the time limits of attempts.
+        worker_id: the id of the worker that uses the connection; empty for a producer.
         is_closed: whether close() was called.
 
     Raises:
@@ -155,6 +156,7 @@ class Connection:
             "DelayQueueAdminServiceAsyncStub", _CurrentStub(lambda: self._channel.admin)
         )
         self.health: Any = _CurrentStub(lambda: self._channel.health)
+        self.worker_id = ""
         self.is_closed = False
 
     async def close(self) -> None:
@@ -198,7 +200,7 @@ class Connection:
         except AttemptFailedError as closed:
             raise closed.failure.error from None
 
-    async def check_if_idle(self, remaining_s: float) -> float:
+    async def _check_if_idle(self, remaining_s: float) -> float:
         """Replace a connection that was dropped while idle; return the seconds that this took.
 
         The check precedes the request, because a request without a response has an unknown outcome.
@@ -243,12 +245,14 @@ class Connection:
         Raises:
             AttemptFailedError: there is none, or the client is closed.
         """
+        # A worker's stream and reports watch its connection, and its extensions cannot wait.
+        checked_s = 0.0 if self.worker_id else await self._check_if_idle(remaining_s)
         state = self._state()
         if state is grpc.ChannelConnectivity.READY:
-            return 0.0
-        started_s = asyncio.get_running_loop().time()
+            return checked_s
+        started_s = asyncio.get_running_loop().time() - checked_s
         try:
-            async with asyncio.timeout(remaining_s):
+            async with asyncio.timeout(remaining_s - checked_s):
                 while state is not grpc.ChannelConnectivity.READY:
                     state = await self._next_state(state)
         except TimeoutError:

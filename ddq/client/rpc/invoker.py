@@ -65,7 +65,6 @@ class Invoker:
         backoff: Backoff | None = None,
     ) -> None:
         self._address = address
-        self.worker_id = ""
         self._timeout_s = seconds("timeout_s", timeout_s)
         self._access = access or Access()
         certificates = Certificates(self._access, credentials)
@@ -79,12 +78,22 @@ class Invoker:
         self._retrier = Retrier(self._timing, self._entropy, backoff or Backoff())
         self._connection = Connection(address, certificates, self._metadata)
         self._connection.limits = AttemptLimits(backoff)
+        self.worker_id = ""
         self._route = Route()
         self._locks = TaskLocks()
         self._key_order = KeyOrder()
         self._queue = self._connection.queue
         self._admin = self._connection.admin
         self._coalescers: dict[ItemRpc[Any], Coalescer[Any]] = {}
+
+    @property
+    def worker_id(self) -> str:
+        """The id that is sent with each request for tasks; set it if you call ``report_worker``."""
+        return self._connection.worker_id
+
+    @worker_id.setter
+    def worker_id(self, value: str) -> None:
+        self._connection.worker_id = value
 
     def duplicate(self) -> Self:
         """Create another client with the same address and settings, and its own connection.
@@ -385,9 +394,6 @@ class Invoker:
             if tracer is None
             else tracer.call(request, self._address, metadata)
         ) as (span, metadata):
-            # A worker's stream and reports watch its connection, and its extensions cannot wait.
-            if not self.worker_id:
-                timeout_s -= await self._connection.check_if_idle(timeout_s)
             timeout_s = max(ATTEMPT_MIN_S, timeout_s - await self._connection.ready(timeout_s))
             sent_s = self._timing.monotonic_s()
             overdue_handler.set(on_overdue)
