@@ -97,8 +97,7 @@ class TermChange:
     async def run(self, nodes: Collection[NodeState]) -> tuple[int, str]:
         """Start a term among these nodes, and return its number and its leader.
 
-        Lock other guards out. Fence the nodes: each promises the term and stops replicating. Stamp
-        the term on the furthest node, and make the others copy that node.
+        The module's docstring explains the three steps: lock, fence and lead.
 
         Raises:
             ChangeError: too few nodes completed a step, or another guard has taken over.
