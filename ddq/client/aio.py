@@ -34,6 +34,9 @@ class Client(StreamCalls, TopicCalls, WorkerCalls):
         timing, entropy, backoff: replace the clock, the random source and the retry delays in
             tests.
 
+    Attributes:
+        worker_id: sent with each request for tasks; set it if you call ``report_worker``.
+
     Raises:
         AccessError: the settings in ``access`` are invalid, or their files cannot be read.
     """

@@ -21,7 +21,7 @@ from ddq.v1 import task_pb2
 from tests.client.fake import FakeServer, refusal
 
 LEASE = LeaseRef("mail", "a", b"token")
-ONLY_ASYNC = {"ack_all", "address", "duplicate", "open_stream", "stream_retrieve", "worker_id"}
+ONLY_ASYNC = {"ack_all", "address", "duplicate", "open_stream", "stream_retrieve"}
 
 R = TypeVar("R")
 

@@ -29,6 +29,7 @@ class WorkerCalls(Invoker):
             InvalidArgument, TransportError
         """
         connection, span_s = self._connection, self._span_s(timeout_s)
+        connection.is_of_worker = True
         try:
             left_s = max(ATTEMPT_MIN_S, span_s - await connection.ready(span_s))
             await connection.call(

@@ -123,7 +123,7 @@ class Connection:
         admin, health: the stubs of the other services.
         loop: the event loop that it belongs to; None: unknown.
         limits: the time limits of attempts.
-        worker_id: the id of the worker that uses the connection; empty for a producer.
+        is_of_worker: whether a worker sends its reports on the connection.
         is_closed: whether close() was called.
 
     Raises:
@@ -156,7 +156,7 @@ class Connection:
             "DelayQueueAdminServiceAsyncStub", _CurrentStub(lambda: self._channel.admin)
         )
         self.health: Any = _CurrentStub(lambda: self._channel.health)
-        self.worker_id = ""
+        self.is_of_worker = False
         self.is_closed = False
 
     async def close(self) -> None:
@@ -246,7 +246,7 @@ class Connection:
             AttemptFailedError: there is none, or the client is closed.
         """
         # A worker's stream and reports watch its connection, and its extensions cannot wait.
-        checked_s = 0.0 if self.worker_id else await self._check_if_idle(remaining_s)
+        checked_s = 0.0 if self.is_of_worker else await self._check_if_idle(remaining_s)
         state = self._state()
         if state is grpc.ChannelConnectivity.READY:
             return checked_s

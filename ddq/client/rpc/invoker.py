@@ -86,15 +86,6 @@ class Invoker:
         self._admin = self._connection.admin
         self._coalescers: dict[ItemRpc[Any], Coalescer[Any]] = {}
 
-    @property
-    def worker_id(self) -> str:
-        """The id that is sent with each request for tasks; set it if you call ``report_worker``."""
-        return self._connection.worker_id
-
-    @worker_id.setter
-    def worker_id(self, value: str) -> None:
-        self._connection.worker_id = value
-
     def duplicate(self) -> Self:
         """Create another client with the same address and settings, and its own connection.
 
