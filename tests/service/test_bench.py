@@ -38,7 +38,8 @@ TASKS = 200
 )
 async def test_a_small_run_delivers_exactly_and_reports(system: str, tmp_path: Path) -> None:
     workloads = ["single-50", "bulk-100", "drain", "steady-500"]
-    sizes = f"--quick --tasks {TASKS} --steady-s {TASKS / 500}".split()
+    # The tasks must outweigh the buffers that the store frees after it has loaded the scripts.
+    sizes = f"--quick --tasks 2000 --steady-s {TASKS / 500}".split()
     choice = ["--systems", system, "--workloads", *workloads, "--out", str(tmp_path)]
     done = await bench(arguments([*sizes, *choice]))
     assert [(each.error, each.flaws) for each in done.results] == [(None, {})] * len(done.results)
