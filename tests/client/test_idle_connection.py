@@ -7,6 +7,7 @@ import pytest
 from chaos.eventually import eventually
 from ddq import errors
 from ddq.client.rpc import connection
+from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import refusal
 from tests.client.test_network import linked
 from tests.client.test_order import ENQUEUED
@@ -61,6 +62,15 @@ async def test_a_busy_connection_is_not_checked(server, monkeypatch):
         await client.enqueue("mail")
         await client.enqueue("mail")
         assert client._connection._channel._probe is None
+
+
+async def test_the_connection_of_a_worker_is_not_checked(server):
+    server.script.update(ReportWorker=[pb.ReportWorkerResponse()])
+    async with linked(server) as (client, _):
+        await client.report_worker(pb.ReportWorkerRequest(worker_id="w"))
+        await client.enqueue("mail")
+        await client.enqueue("mail")
+        assert client._connection._idle_check is None
 
 
 async def test_the_check_leaves_a_slow_link_the_time_for_its_request(server):
