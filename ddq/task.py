@@ -47,6 +47,21 @@ HELD = frozenset({TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED, TaskSt
 """States in which the store holds the payload."""
 
 
+class ResultStatus(IntEnum):
+    """Whether a result was stored with the ack of a task.
+
+    Attributes:
+        NONE: the task has not succeeded, or its ack carried no result.
+        KEPT: the result is stored for as long as the task's tombstone.
+        DROPPED: the task succeeded, but its result exceeded 64 KiB or the shard's budget, or could
+            not be encoded.
+    """
+
+    NONE = 1
+    KEPT = 2
+    DROPPED = 3
+
+
 class Durability(IntEnum):
     """How many data nodes of the store must have a write before the server confirms it.
 
@@ -158,6 +173,7 @@ class Task(NamedTuple):
         payload: None where it was not asked for or is gone.
         options: as in NewTask.
         deadline_ms: 0 for none.
+        result: None where it was not asked for or was not kept.
     """
 
     topic: str
@@ -182,6 +198,24 @@ class Task(NamedTuple):
     deadline_ms: int = 0
     snooze_reason: str = ""
     has_successor: bool = False
+    result_status: ResultStatus = ResultStatus.NONE
+    result: bytes | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FullKey:
+    """A key whose slots are taken while more of its tasks are due.
+
+    Attributes:
+        key_limit: the limit of the key's first waiting task.
+        slots_taken: the number of the key's tasks that are leased, or ready for a worker.
+        waiting: the number of the key's tasks that wait for a slot.
+    """
+
+    key: str
+    key_limit: int
+    slots_taken: int
+    waiting: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -956,6 +956,8 @@ class ShardStats(_message.Message):
     LEADER_EXPIRE_TIME_FIELD_NUMBER: _builtins.int
     DELIVERIES_LIMITED_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
+    WAITING_FOR_KEY_FIELD_NUMBER: _builtins.int
+    FULL_KEYS_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Index of the shard, from 0."""
     tombstones: _builtins.int
@@ -974,6 +976,10 @@ class ShardStats(_message.Message):
     """
     deliveries_limited: _builtins.bool
     """True if max_leased or max_leases_per_second is holding back ready tasks."""
+    waiting_for_key: _builtins.int
+    """Number of ready tasks that wait for a slot of their key; see
+    TaskSpec.key_limit. counts.ready includes them.
+    """
     @_builtins.property
     def counts(self) -> Global___TaskCounts: ...
     @_builtins.property
@@ -986,7 +992,9 @@ class ShardStats(_message.Message):
 
     @_builtins.property
     def oldest_ready_age(self) -> _duration_pb2.Duration:
-        """How long the oldest ready task has been due. Unset if no task is ready."""
+        """How long the oldest ready task has been due, or has had its key's slot.
+        Tasks that wait for a slot do not count. Unset if no other task is ready.
+        """
 
     @_builtins.property
     def receipt(self) -> _task_pb2.Receipt: ...
@@ -998,6 +1006,12 @@ class ShardStats(_message.Message):
 
     @_builtins.property
     def events(self) -> Global___TaskEvents: ...
+    @_builtins.property
+    def full_keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___FullKey]:
+        """Up to 10 keys for which tasks wait, starting with the key of the task that
+        has waited longest.
+        """
+
     def __init__(
         self,
         *,
@@ -1014,14 +1028,49 @@ class ShardStats(_message.Message):
         leader_expire_time: _timestamp_pb2.Timestamp | None = ...,
         deliveries_limited: _builtins.bool = ...,
         events: Global___TaskEvents | None = ...,
+        waiting_for_key: _builtins.int = ...,
+        full_keys: _abc.Iterable[Global___FullKey] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "events", b"events", "leader_expire_time", b"leader_expire_time", "next_due_time", b"next_due_time", "next_lease_expire_time", b"next_lease_expire_time", "oldest_ready_age", b"oldest_ready_age", "receipt", b"receipt"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "deliveries_limited", b"deliveries_limited", "events", b"events", "leader_epoch", b"leader_epoch", "leader_expire_time", b"leader_expire_time", "leader_id", b"leader_id", "next_due_time", b"next_due_time", "next_lease_expire_time", b"next_lease_expire_time", "oldest_ready_age", b"oldest_ready_age", "receipt", b"receipt", "shard", b"shard", "stray_entries", b"stray_entries", "tombstones", b"tombstones"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts", b"counts", "deliveries_limited", b"deliveries_limited", "events", b"events", "full_keys", b"full_keys", "leader_epoch", b"leader_epoch", "leader_expire_time", b"leader_expire_time", "leader_id", b"leader_id", "next_due_time", b"next_due_time", "next_lease_expire_time", b"next_lease_expire_time", "oldest_ready_age", b"oldest_ready_age", "receipt", b"receipt", "shard", b"shard", "stray_entries", b"stray_entries", "tombstones", b"tombstones", "waiting_for_key", b"waiting_for_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShardStats: _TypeAlias = ShardStats  # noqa: Y015
+
+@_typing.final
+class FullKey(_message.Message):
+    """A key whose slots are taken while more of its tasks are due."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    KEY_LIMIT_FIELD_NUMBER: _builtins.int
+    SLOTS_TAKEN_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    key_limit: _builtins.int
+    """The key_limit of the key's first waiting task."""
+    slots_taken: _builtins.int
+    """Number of the key's tasks that have a slot: leased, or ready for a worker."""
+    waiting: _builtins.int
+    """Number of the key's tasks that wait for a slot."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        key_limit: _builtins.int = ...,
+        slots_taken: _builtins.int = ...,
+        waiting: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "key_limit", b"key_limit", "slots_taken", b"slots_taken", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FullKey: _TypeAlias = FullKey  # noqa: Y015
 
 @_typing.final
 class ListTransitionsRequest(_message.Message):

@@ -910,10 +910,21 @@ class AckRequest(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     LEASE_TOKEN_FIELD_NUMBER: _builtins.int
     NOT_AFTER_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    RESULT_DROPPED_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     lease_token: _builtins.bytes
     """The lease_token of the LeasedTask."""
+    result: _builtins.bytes
+    """Data for GetTask to return, which ddq does not interpret. May be empty. The
+    first accepted ack decides the result; a retry changes nothing. A result
+    above 64 KiB or the shard's budget is dropped, and the ack still succeeds.
+    """
+    result_dropped: _builtins.bool
+    """Records DROPPED in place of `result`, for a value that the worker could not
+    encode or that is too large to send.
+    """
     @_builtins.property
     def not_after(self) -> _timestamp_pb2.Timestamp:
         """Fail with REQUEST_EXPIRED if the request reaches the store after this time.
@@ -927,12 +938,16 @@ class AckRequest(_message.Message):
         id: _builtins.str = ...,
         lease_token: _builtins.bytes = ...,
         not_after: _timestamp_pb2.Timestamp | None = ...,
+        result: _builtins.bytes | None = ...,
+        result_dropped: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["not_after", b"not_after"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "not_after", b"not_after", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "lease_token", b"lease_token", "not_after", b"not_after", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "id", b"id", "lease_token", b"lease_token", "not_after", b"not_after", "result", b"result", "result_dropped", b"result_dropped", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
+    _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
 
 Global___AckRequest: _TypeAlias = AckRequest  # noqa: Y015
 
@@ -965,16 +980,23 @@ class AckResult(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REVISION_FIELD_NUMBER: _builtins.int
+    RESULT_STATUS_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The task's revision after the ack."""
+    result_status: _task_pb2.ResultStatus.ValueType
+    """What became of the task's result. NONE if an earlier ack carried no result,
+    or a successor has replaced the task. UNSPECIFIED if this ack has neither
+    `result` nor `result_dropped`, or an older server ignored them.
+    """
     def __init__(
         self,
         *,
         revision: _builtins.int = ...,
+        result_status: _task_pb2.ResultStatus.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["result_status", b"result_status", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1019,19 +1041,29 @@ class BatchAckItem(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     LEASE_TOKEN_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    RESULT_DROPPED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     lease_token: _builtins.bytes
+    result: _builtins.bytes
+    """As in AckRequest. Send at most 3 MiB of results in one batch."""
+    result_dropped: _builtins.bool
+    """As in AckRequest."""
     def __init__(
         self,
         *,
         id: _builtins.str = ...,
         lease_token: _builtins.bytes = ...,
+        result: _builtins.bytes | None = ...,
+        result_dropped: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "lease_token", b"lease_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "id", b"id", "lease_token", b"lease_token", "result", b"result", "result_dropped", b"result_dropped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
+    _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
 
 Global___BatchAckItem: _TypeAlias = BatchAckItem  # noqa: Y015
 

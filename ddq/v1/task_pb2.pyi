@@ -86,6 +86,38 @@ was then deleted or replaced.
 """
 Global___TaskState: _TypeAlias = TaskState  # noqa: Y015
 
+class _ResultStatus:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ResultStatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResultStatus.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RESULT_STATUS_UNSPECIFIED: _ResultStatus.ValueType  # 0
+    """Same as NONE. Servers up to 0.7.0 ignore results and report no other value."""
+    RESULT_STATUS_NONE: _ResultStatus.ValueType  # 1
+    """The task has not succeeded, or its ack carried no result."""
+    RESULT_STATUS_KEPT: _ResultStatus.ValueType  # 2
+    """The result is stored for as long as the task's tombstone."""
+    RESULT_STATUS_DROPPED: _ResultStatus.ValueType  # 3
+    """The task succeeded, but its result was not stored: the result exceeded 64
+    KiB or the shard's budget, or the worker dropped it.
+    """
+
+class ResultStatus(_ResultStatus, metaclass=_ResultStatusEnumTypeWrapper):
+    """Whether a result was stored with the ack of a task."""
+
+RESULT_STATUS_UNSPECIFIED: ResultStatus.ValueType  # 0
+"""Same as NONE. Servers up to 0.7.0 ignore results and report no other value."""
+RESULT_STATUS_NONE: ResultStatus.ValueType  # 1
+"""The task has not succeeded, or its ack carried no result."""
+RESULT_STATUS_KEPT: ResultStatus.ValueType  # 2
+"""The result is stored for as long as the task's tombstone."""
+RESULT_STATUS_DROPPED: ResultStatus.ValueType  # 3
+"""The task succeeded, but its result was not stored: the result exceeded 64
+KiB or the shard's budget, or the worker dropped it.
+"""
+Global___ResultStatus: _TypeAlias = ResultStatus  # noqa: Y015
+
 class _TaskView:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -95,9 +127,9 @@ class _TaskViewEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskView.Val
     TASK_VIEW_UNSPECIFIED: _TaskView.ValueType  # 0
     """Same as BASIC."""
     TASK_VIEW_BASIC: _TaskView.ValueType  # 1
-    """All fields except the payload."""
+    """All fields except the payload and the result."""
     TASK_VIEW_FULL: _TaskView.ValueType  # 2
-    """All fields, including the payload."""
+    """All fields, including the payload and, in GetTask, the result."""
 
 class TaskView(_TaskView, metaclass=_TaskViewEnumTypeWrapper):
     """Selects whether a response includes the payloads of tasks."""
@@ -105,9 +137,9 @@ class TaskView(_TaskView, metaclass=_TaskViewEnumTypeWrapper):
 TASK_VIEW_UNSPECIFIED: TaskView.ValueType  # 0
 """Same as BASIC."""
 TASK_VIEW_BASIC: TaskView.ValueType  # 1
-"""All fields except the payload."""
+"""All fields except the payload and the result."""
 TASK_VIEW_FULL: TaskView.ValueType  # 2
-"""All fields, including the payload."""
+"""All fields, including the payload and, in GetTask, the result."""
 Global___TaskView: _TypeAlias = TaskView  # noqa: Y015
 
 class _Durability:
@@ -279,6 +311,7 @@ class TaskSpec(_message.Message):
     RETRY_POLICY_FIELD_NUMBER: _builtins.int
     EXPIRE_AFTER_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
+    KEY_LIMIT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Identifies the task in its topic; 1 to 256 bytes of UTF-8 without control
     characters. If empty, the server generates a UUIDv7, and a retry of the
@@ -291,6 +324,12 @@ class TaskSpec(_message.Message):
     key: _builtins.str
     """Groups tasks, such as those of one order, for CancelByKey and ListTasks.
     Same format as the id.
+    """
+    key_limit: _builtins.int
+    """How many tasks with this key may be leased at once; 1 to 1,000. Tasks
+    without a key_limit do not count. A due task stays READY, and uses no
+    attempt, until fewer of its key's slots are taken than its limit. Requires
+    `key`, a topic with one shard, and a store with format 5 or later.
     """
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -338,17 +377,22 @@ class TaskSpec(_message.Message):
         retry_policy: Global___RetryPolicy | None = ...,
         expire_after: _duration_pb2.Duration | None = ...,
         key: _builtins.str | None = ...,
+        key_limit: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "delay", b"delay", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "retry_policy", b"retry_policy", "schedule", b"schedule"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "delay", b"delay", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "retry_policy", b"retry_policy", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "delay", b"delay", "due_time", b"due_time", "expire_after", b"expire_after", "headers", b"headers", "id", b"id", "key", b"key", "payload", b"payload", "retry_policy", b"retry_policy", "schedule", b"schedule"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "delay", b"delay", "due_time", b"due_time", "expire_after", b"expire_after", "headers", b"headers", "id", b"id", "key", b"key", "key_limit", b"key_limit", "payload", b"payload", "retry_policy", b"retry_policy", "schedule", b"schedule"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__key_limit: _TypeAlias = _typing.Literal["key_limit"]  # noqa: Y015
+    _WhichOneofArgType__key_limit: _TypeAlias = _typing.Literal["_key_limit", b"_key_limit"]  # noqa: Y015
     _WhichOneofReturnType_schedule: _TypeAlias = _typing.Literal["delay", "due_time"]  # noqa: Y015
     _WhichOneofArgType_schedule: _TypeAlias = _typing.Literal["schedule", b"schedule"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key_limit) -> _WhichOneofReturnType__key_limit | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType_schedule) -> _WhichOneofReturnType_schedule | None: ...
 
@@ -403,6 +447,9 @@ class Task(_message.Message):
     EXPIRE_AFTER_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
     HAS_SUCCESSOR_FIELD_NUMBER: _builtins.int
+    KEY_LIMIT_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    RESULT_STATUS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     payload: _builtins.bytes
@@ -447,6 +494,14 @@ class Task(_message.Message):
     """True if the task is leased and a successor waits for the lease to end; see
     ON_CONFLICT_DEBOUNCE_OR_FOLLOW.
     """
+    key_limit: _builtins.int
+    """The key_limit of the TaskSpec. Unset after the task has finished."""
+    result: _builtins.bytes
+    """The result that was stored with the task's ack. Set only by GetTask, in the
+    FULL view, if result_status is KEPT.
+    """
+    result_status: Global___ResultStatus.ValueType
+    """Whether the task has a result. Set only by GetTask."""
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Empty after the task has finished."""
@@ -513,13 +568,25 @@ class Task(_message.Message):
         expire_after: _duration_pb2.Duration | None = ...,
         key: _builtins.str | None = ...,
         has_successor: _builtins.bool = ...,
+        key_limit: _builtins.int | None = ...,
+        result: _builtins.bytes | None = ...,
+        result_status: Global___ResultStatus.ValueType = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "lease_expire_time", b"lease_expire_time", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__key_limit: _TypeAlias = _typing.Literal["key_limit"]  # noqa: Y015
+    _WhichOneofArgType__key_limit: _TypeAlias = _typing.Literal["_key_limit", b"_key_limit"]  # noqa: Y015
+    _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
+    _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key_limit) -> _WhichOneofReturnType__key_limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
 
 Global___Task: _TypeAlias = Task  # noqa: Y015

@@ -1914,7 +1914,8 @@ type ShardStats struct {
 	NextDueTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=next_due_time,json=nextDueTime,proto3" json:"next_due_time,omitempty"`
 	// Earliest expiry of a lease. Unset if no task is leased.
 	NextLeaseExpireTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=next_lease_expire_time,json=nextLeaseExpireTime,proto3" json:"next_lease_expire_time,omitempty"`
-	// How long the oldest ready task has been due. Unset if no task is ready.
+	// How long the oldest ready task has been due, or has had its key's slot.
+	// Tasks that wait for a slot do not count. Unset if no other task is ready.
 	OldestReadyAge *durationpb.Duration `protobuf:"bytes,7,opt,name=oldest_ready_age,json=oldestReadyAge,proto3" json:"oldest_ready_age,omitempty"`
 	// Epoch (term number) of the shard's current or most recent leader. It
 	// increases with each new term.
@@ -1929,8 +1930,14 @@ type ShardStats struct {
 	// True if max_leased or max_leases_per_second is holding back ready tasks.
 	DeliveriesLimited bool        `protobuf:"varint,12,opt,name=deliveries_limited,json=deliveriesLimited,proto3" json:"deliveries_limited,omitempty"`
 	Events            *TaskEvents `protobuf:"bytes,13,opt,name=events,proto3" json:"events,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Number of ready tasks that wait for a slot of their key; see
+	// TaskSpec.key_limit. counts.ready includes them.
+	WaitingForKey uint64 `protobuf:"varint,14,opt,name=waiting_for_key,json=waitingForKey,proto3" json:"waiting_for_key,omitempty"`
+	// Up to 10 keys for which tasks wait, starting with the key of the task that
+	// has waited longest.
+	FullKeys      []*FullKey `protobuf:"bytes,15,rep,name=full_keys,json=fullKeys,proto3" json:"full_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShardStats) Reset() {
@@ -2054,6 +2061,92 @@ func (x *ShardStats) GetEvents() *TaskEvents {
 	return nil
 }
 
+func (x *ShardStats) GetWaitingForKey() uint64 {
+	if x != nil {
+		return x.WaitingForKey
+	}
+	return 0
+}
+
+func (x *ShardStats) GetFullKeys() []*FullKey {
+	if x != nil {
+		return x.FullKeys
+	}
+	return nil
+}
+
+// A key whose slots are taken while more of its tasks are due.
+type FullKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The key_limit of the key's first waiting task.
+	KeyLimit uint32 `protobuf:"varint,2,opt,name=key_limit,json=keyLimit,proto3" json:"key_limit,omitempty"`
+	// Number of the key's tasks that have a slot: leased, or ready for a worker.
+	SlotsTaken uint32 `protobuf:"varint,3,opt,name=slots_taken,json=slotsTaken,proto3" json:"slots_taken,omitempty"`
+	// Number of the key's tasks that wait for a slot.
+	Waiting       uint64 `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FullKey) Reset() {
+	*x = FullKey{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FullKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FullKey) ProtoMessage() {}
+
+func (x *FullKey) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FullKey.ProtoReflect.Descriptor instead.
+func (*FullKey) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *FullKey) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *FullKey) GetKeyLimit() uint32 {
+	if x != nil {
+		return x.KeyLimit
+	}
+	return 0
+}
+
+func (x *FullKey) GetSlotsTaken() uint32 {
+	if x != nil {
+		return x.SlotsTaken
+	}
+	return 0
+}
+
+func (x *FullKey) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
 type ListTransitionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -2068,7 +2161,7 @@ type ListTransitionsRequest struct {
 
 func (x *ListTransitionsRequest) Reset() {
 	*x = ListTransitionsRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2173,7 @@ func (x *ListTransitionsRequest) String() string {
 func (*ListTransitionsRequest) ProtoMessage() {}
 
 func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2186,7 @@ func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{31}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListTransitionsRequest) GetTopic() string {
@@ -2139,7 +2232,7 @@ type ListTransitionsResponse struct {
 
 func (x *ListTransitionsResponse) Reset() {
 	*x = ListTransitionsResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2244,7 @@ func (x *ListTransitionsResponse) String() string {
 func (*ListTransitionsResponse) ProtoMessage() {}
 
 func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2257,7 @@ func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{32}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListTransitionsResponse) GetTransitions() []*Transition {
@@ -2221,7 +2314,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2233,7 +2326,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2246,7 +2339,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{33}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Transition) GetOperation() string {
@@ -2344,7 +2437,7 @@ type ListWorkersRequest struct {
 
 func (x *ListWorkersRequest) Reset() {
 	*x = ListWorkersRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2449,7 @@ func (x *ListWorkersRequest) String() string {
 func (*ListWorkersRequest) ProtoMessage() {}
 
 func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2462,7 @@ func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{34}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListWorkersRequest) GetTopic() string {
@@ -2402,7 +2495,7 @@ type ListWorkersResponse struct {
 
 func (x *ListWorkersResponse) Reset() {
 	*x = ListWorkersResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2414,7 +2507,7 @@ func (x *ListWorkersResponse) String() string {
 func (*ListWorkersResponse) ProtoMessage() {}
 
 func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2427,7 +2520,7 @@ func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{35}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListWorkersResponse) GetWorkers() []*WorkerInfo {
@@ -2487,7 +2580,7 @@ type WorkerInfo struct {
 
 func (x *WorkerInfo) Reset() {
 	*x = WorkerInfo{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2592,7 @@ func (x *WorkerInfo) String() string {
 func (*WorkerInfo) ProtoMessage() {}
 
 func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2605,7 @@ func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerInfo.ProtoReflect.Descriptor instead.
 func (*WorkerInfo) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{36}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WorkerInfo) GetId() string {
@@ -2612,7 +2705,7 @@ type HeldTask struct {
 
 func (x *HeldTask) Reset() {
 	*x = HeldTask{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2717,7 @@ func (x *HeldTask) String() string {
 func (*HeldTask) ProtoMessage() {}
 
 func (x *HeldTask) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2730,7 @@ func (x *HeldTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldTask.ProtoReflect.Descriptor instead.
 func (*HeldTask) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{37}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HeldTask) GetId() string {
@@ -2666,7 +2759,7 @@ type GetStoreStatusRequest struct {
 
 func (x *GetStoreStatusRequest) Reset() {
 	*x = GetStoreStatusRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2771,7 @@ func (x *GetStoreStatusRequest) String() string {
 func (*GetStoreStatusRequest) ProtoMessage() {}
 
 func (x *GetStoreStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2784,7 @@ func (x *GetStoreStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStoreStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStoreStatusRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{38}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetStoreStatusRequest) GetPageSize() uint32 {
@@ -2732,7 +2825,7 @@ type GetStoreStatusResponse struct {
 
 func (x *GetStoreStatusResponse) Reset() {
 	*x = GetStoreStatusResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2744,7 +2837,7 @@ func (x *GetStoreStatusResponse) String() string {
 func (*GetStoreStatusResponse) ProtoMessage() {}
 
 func (x *GetStoreStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2757,7 +2850,7 @@ func (x *GetStoreStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStoreStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStoreStatusResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{39}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetStoreStatusResponse) GetTopology() string {
@@ -2827,7 +2920,7 @@ type StoreMaster struct {
 
 func (x *StoreMaster) Reset() {
 	*x = StoreMaster{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2839,7 +2932,7 @@ func (x *StoreMaster) String() string {
 func (*StoreMaster) ProtoMessage() {}
 
 func (x *StoreMaster) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2852,7 +2945,7 @@ func (x *StoreMaster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMaster.ProtoReflect.Descriptor instead.
 func (*StoreMaster) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{40}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StoreMaster) GetAddress() string {
@@ -2901,7 +2994,7 @@ type StoreReplica struct {
 
 func (x *StoreReplica) Reset() {
 	*x = StoreReplica{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +3006,7 @@ func (x *StoreReplica) String() string {
 func (*StoreReplica) ProtoMessage() {}
 
 func (x *StoreReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3019,7 @@ func (x *StoreReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreReplica.ProtoReflect.Descriptor instead.
 func (*StoreReplica) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{41}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StoreReplica) GetAddress() string {
@@ -2961,7 +3054,7 @@ type StoreConnection struct {
 
 func (x *StoreConnection) Reset() {
 	*x = StoreConnection{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +3066,7 @@ func (x *StoreConnection) String() string {
 func (*StoreConnection) ProtoMessage() {}
 
 func (x *StoreConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +3079,7 @@ func (x *StoreConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreConnection.ProtoReflect.Descriptor instead.
 func (*StoreConnection) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{42}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StoreConnection) GetAddress() string {
@@ -3041,7 +3134,7 @@ type StoreSickNode struct {
 
 func (x *StoreSickNode) Reset() {
 	*x = StoreSickNode{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3146,7 @@ func (x *StoreSickNode) String() string {
 func (*StoreSickNode) ProtoMessage() {}
 
 func (x *StoreSickNode) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3159,7 @@ func (x *StoreSickNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreSickNode.ProtoReflect.Descriptor instead.
 func (*StoreSickNode) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{43}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StoreSickNode) GetAddress() string {
@@ -3230,7 +3323,7 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\x0ffailed_attempts\x18\x01 \x01(\x04R\x0efailedAttempts\x12#\n" +
 	"\rdead_lettered\x18\x02 \x01(\x04R\fdeadLettered\x12#\n" +
 	"\rexpired_tasks\x18\x03 \x01(\x04R\fexpiredTasks\x12)\n" +
-	"\x10retention_purged\x18\x04 \x01(\x04R\x0fretentionPurged\"\xf9\x04\n" +
+	"\x10retention_purged\x18\x04 \x01(\x04R\x0fretentionPurged\"\xcf\x05\n" +
 	"\n" +
 	"ShardStats\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12*\n" +
@@ -3248,7 +3341,15 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	" \x01(\tR\bleaderId\x12H\n" +
 	"\x12leader_expire_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\x10leaderExpireTime\x12-\n" +
 	"\x12deliveries_limited\x18\f \x01(\bR\x11deliveriesLimited\x12*\n" +
-	"\x06events\x18\r \x01(\v2\x12.ddq.v1.TaskEventsR\x06events\"z\n" +
+	"\x06events\x18\r \x01(\v2\x12.ddq.v1.TaskEventsR\x06events\x12&\n" +
+	"\x0fwaiting_for_key\x18\x0e \x01(\x04R\rwaitingForKey\x12,\n" +
+	"\tfull_keys\x18\x0f \x03(\v2\x0f.ddq.v1.FullKeyR\bfullKeys\"s\n" +
+	"\aFullKey\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1b\n" +
+	"\tkey_limit\x18\x02 \x01(\rR\bkeyLimit\x12\x1f\n" +
+	"\vslots_taken\x18\x03 \x01(\rR\n" +
+	"slotsTaken\x12\x18\n" +
+	"\awaiting\x18\x04 \x01(\x04R\awaiting\"z\n" +
 	"\x16ListTransitionsRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1b\n" +
@@ -3373,7 +3474,7 @@ func file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP() []byte {
 	return file_ddq_v1_delay_queue_admin_service_proto_rawDescData
 }
 
-var file_ddq_v1_delay_queue_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_ddq_v1_delay_queue_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_ddq_v1_delay_queue_admin_service_proto_goTypes = []any{
 	(*CreateTopicRequest)(nil),       // 0: ddq.v1.CreateTopicRequest
 	(*CreateTopicResponse)(nil),      // 1: ddq.v1.CreateTopicResponse
@@ -3406,120 +3507,122 @@ var file_ddq_v1_delay_queue_admin_service_proto_goTypes = []any{
 	(*TaskCounts)(nil),               // 28: ddq.v1.TaskCounts
 	(*TaskEvents)(nil),               // 29: ddq.v1.TaskEvents
 	(*ShardStats)(nil),               // 30: ddq.v1.ShardStats
-	(*ListTransitionsRequest)(nil),   // 31: ddq.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil),  // 32: ddq.v1.ListTransitionsResponse
-	(*Transition)(nil),               // 33: ddq.v1.Transition
-	(*ListWorkersRequest)(nil),       // 34: ddq.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),      // 35: ddq.v1.ListWorkersResponse
-	(*WorkerInfo)(nil),               // 36: ddq.v1.WorkerInfo
-	(*HeldTask)(nil),                 // 37: ddq.v1.HeldTask
-	(*GetStoreStatusRequest)(nil),    // 38: ddq.v1.GetStoreStatusRequest
-	(*GetStoreStatusResponse)(nil),   // 39: ddq.v1.GetStoreStatusResponse
-	(*StoreMaster)(nil),              // 40: ddq.v1.StoreMaster
-	(*StoreReplica)(nil),             // 41: ddq.v1.StoreReplica
-	(*StoreConnection)(nil),          // 42: ddq.v1.StoreConnection
-	(*StoreSickNode)(nil),            // 43: ddq.v1.StoreSickNode
-	(*TopicSettings)(nil),            // 44: ddq.v1.TopicSettings
-	(*timestamppb.Timestamp)(nil),    // 45: google.protobuf.Timestamp
-	(*Topic)(nil),                    // 46: ddq.v1.Topic
-	(*fieldmaskpb.FieldMask)(nil),    // 47: google.protobuf.FieldMask
-	(TaskView)(0),                    // 48: ddq.v1.TaskView
-	(*Task)(nil),                     // 49: ddq.v1.Task
-	(*status.Status)(nil),            // 50: google.rpc.Status
-	(*Receipt)(nil),                  // 51: ddq.v1.Receipt
-	(*durationpb.Duration)(nil),      // 52: google.protobuf.Duration
-	(TaskState)(0),                   // 53: ddq.v1.TaskState
-	(Durability)(0),                  // 54: ddq.v1.Durability
+	(*FullKey)(nil),                  // 31: ddq.v1.FullKey
+	(*ListTransitionsRequest)(nil),   // 32: ddq.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),  // 33: ddq.v1.ListTransitionsResponse
+	(*Transition)(nil),               // 34: ddq.v1.Transition
+	(*ListWorkersRequest)(nil),       // 35: ddq.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),      // 36: ddq.v1.ListWorkersResponse
+	(*WorkerInfo)(nil),               // 37: ddq.v1.WorkerInfo
+	(*HeldTask)(nil),                 // 38: ddq.v1.HeldTask
+	(*GetStoreStatusRequest)(nil),    // 39: ddq.v1.GetStoreStatusRequest
+	(*GetStoreStatusResponse)(nil),   // 40: ddq.v1.GetStoreStatusResponse
+	(*StoreMaster)(nil),              // 41: ddq.v1.StoreMaster
+	(*StoreReplica)(nil),             // 42: ddq.v1.StoreReplica
+	(*StoreConnection)(nil),          // 43: ddq.v1.StoreConnection
+	(*StoreSickNode)(nil),            // 44: ddq.v1.StoreSickNode
+	(*TopicSettings)(nil),            // 45: ddq.v1.TopicSettings
+	(*timestamppb.Timestamp)(nil),    // 46: google.protobuf.Timestamp
+	(*Topic)(nil),                    // 47: ddq.v1.Topic
+	(*fieldmaskpb.FieldMask)(nil),    // 48: google.protobuf.FieldMask
+	(TaskView)(0),                    // 49: ddq.v1.TaskView
+	(*Task)(nil),                     // 50: ddq.v1.Task
+	(*status.Status)(nil),            // 51: google.rpc.Status
+	(*Receipt)(nil),                  // 52: ddq.v1.Receipt
+	(*durationpb.Duration)(nil),      // 53: google.protobuf.Duration
+	(TaskState)(0),                   // 54: ddq.v1.TaskState
+	(Durability)(0),                  // 55: ddq.v1.Durability
 }
 var file_ddq_v1_delay_queue_admin_service_proto_depIdxs = []int32{
-	44, // 0: ddq.v1.CreateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
-	45, // 1: ddq.v1.CreateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	46, // 2: ddq.v1.CreateTopicResponse.topic:type_name -> ddq.v1.Topic
-	46, // 3: ddq.v1.GetTopicResponse.topic:type_name -> ddq.v1.Topic
-	46, // 4: ddq.v1.ListTopicsResponse.topics:type_name -> ddq.v1.Topic
-	44, // 5: ddq.v1.UpdateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
-	47, // 6: ddq.v1.UpdateTopicRequest.update_mask:type_name -> google.protobuf.FieldMask
-	45, // 7: ddq.v1.UpdateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	46, // 8: ddq.v1.UpdateTopicResponse.topic:type_name -> ddq.v1.Topic
-	45, // 9: ddq.v1.DeleteTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	45, // 10: ddq.v1.PauseTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	46, // 11: ddq.v1.PauseTopicResponse.topic:type_name -> ddq.v1.Topic
-	45, // 12: ddq.v1.ResumeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	46, // 13: ddq.v1.ResumeTopicResponse.topic:type_name -> ddq.v1.Topic
-	45, // 14: ddq.v1.PurgeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	48, // 15: ddq.v1.ListDeadTasksRequest.view:type_name -> ddq.v1.TaskView
-	49, // 16: ddq.v1.ListDeadTasksResponse.tasks:type_name -> ddq.v1.Task
-	45, // 17: ddq.v1.RedriveDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
+	45, // 0: ddq.v1.CreateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
+	46, // 1: ddq.v1.CreateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	47, // 2: ddq.v1.CreateTopicResponse.topic:type_name -> ddq.v1.Topic
+	47, // 3: ddq.v1.GetTopicResponse.topic:type_name -> ddq.v1.Topic
+	47, // 4: ddq.v1.ListTopicsResponse.topics:type_name -> ddq.v1.Topic
+	45, // 5: ddq.v1.UpdateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
+	48, // 6: ddq.v1.UpdateTopicRequest.update_mask:type_name -> google.protobuf.FieldMask
+	46, // 7: ddq.v1.UpdateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	47, // 8: ddq.v1.UpdateTopicResponse.topic:type_name -> ddq.v1.Topic
+	46, // 9: ddq.v1.DeleteTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	46, // 10: ddq.v1.PauseTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	47, // 11: ddq.v1.PauseTopicResponse.topic:type_name -> ddq.v1.Topic
+	46, // 12: ddq.v1.ResumeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	47, // 13: ddq.v1.ResumeTopicResponse.topic:type_name -> ddq.v1.Topic
+	46, // 14: ddq.v1.PurgeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	49, // 15: ddq.v1.ListDeadTasksRequest.view:type_name -> ddq.v1.TaskView
+	50, // 16: ddq.v1.ListDeadTasksResponse.tasks:type_name -> ddq.v1.Task
+	46, // 17: ddq.v1.RedriveDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
 	20, // 18: ddq.v1.RedriveDeadTasksResponse.results:type_name -> ddq.v1.RedriveResult
-	50, // 19: ddq.v1.RedriveResult.status:type_name -> google.rpc.Status
-	45, // 20: ddq.v1.DeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
-	51, // 21: ddq.v1.DeleteDeadTaskResponse.receipt:type_name -> ddq.v1.Receipt
-	45, // 22: ddq.v1.DeleteDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
+	51, // 19: ddq.v1.RedriveResult.status:type_name -> google.rpc.Status
+	46, // 20: ddq.v1.DeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
+	52, // 21: ddq.v1.DeleteDeadTaskResponse.receipt:type_name -> ddq.v1.Receipt
+	46, // 22: ddq.v1.DeleteDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
 	25, // 23: ddq.v1.DeleteDeadTasksResponse.results:type_name -> ddq.v1.DeleteDeadResult
-	50, // 24: ddq.v1.DeleteDeadResult.status:type_name -> google.rpc.Status
+	51, // 24: ddq.v1.DeleteDeadResult.status:type_name -> google.rpc.Status
 	28, // 25: ddq.v1.GetTopicStatsResponse.counts:type_name -> ddq.v1.TaskCounts
 	30, // 26: ddq.v1.GetTopicStatsResponse.shards:type_name -> ddq.v1.ShardStats
 	29, // 27: ddq.v1.GetTopicStatsResponse.events:type_name -> ddq.v1.TaskEvents
 	28, // 28: ddq.v1.ShardStats.counts:type_name -> ddq.v1.TaskCounts
-	45, // 29: ddq.v1.ShardStats.next_due_time:type_name -> google.protobuf.Timestamp
-	45, // 30: ddq.v1.ShardStats.next_lease_expire_time:type_name -> google.protobuf.Timestamp
-	52, // 31: ddq.v1.ShardStats.oldest_ready_age:type_name -> google.protobuf.Duration
-	51, // 32: ddq.v1.ShardStats.receipt:type_name -> ddq.v1.Receipt
-	45, // 33: ddq.v1.ShardStats.leader_expire_time:type_name -> google.protobuf.Timestamp
+	46, // 29: ddq.v1.ShardStats.next_due_time:type_name -> google.protobuf.Timestamp
+	46, // 30: ddq.v1.ShardStats.next_lease_expire_time:type_name -> google.protobuf.Timestamp
+	53, // 31: ddq.v1.ShardStats.oldest_ready_age:type_name -> google.protobuf.Duration
+	52, // 32: ddq.v1.ShardStats.receipt:type_name -> ddq.v1.Receipt
+	46, // 33: ddq.v1.ShardStats.leader_expire_time:type_name -> google.protobuf.Timestamp
 	29, // 34: ddq.v1.ShardStats.events:type_name -> ddq.v1.TaskEvents
-	33, // 35: ddq.v1.ListTransitionsResponse.transitions:type_name -> ddq.v1.Transition
-	45, // 36: ddq.v1.ListTransitionsResponse.searched_until:type_name -> google.protobuf.Timestamp
-	53, // 37: ddq.v1.Transition.from_state:type_name -> ddq.v1.TaskState
-	53, // 38: ddq.v1.Transition.to_state:type_name -> ddq.v1.TaskState
-	45, // 39: ddq.v1.Transition.time:type_name -> google.protobuf.Timestamp
-	45, // 40: ddq.v1.Transition.due_time:type_name -> google.protobuf.Timestamp
-	36, // 41: ddq.v1.ListWorkersResponse.workers:type_name -> ddq.v1.WorkerInfo
-	45, // 42: ddq.v1.ListWorkersResponse.list_time:type_name -> google.protobuf.Timestamp
-	45, // 43: ddq.v1.WorkerInfo.last_seen_time:type_name -> google.protobuf.Timestamp
-	37, // 44: ddq.v1.WorkerInfo.tasks:type_name -> ddq.v1.HeldTask
-	45, // 45: ddq.v1.HeldTask.since_time:type_name -> google.protobuf.Timestamp
-	40, // 46: ddq.v1.GetStoreStatusResponse.masters:type_name -> ddq.v1.StoreMaster
-	42, // 47: ddq.v1.GetStoreStatusResponse.connections:type_name -> ddq.v1.StoreConnection
-	43, // 48: ddq.v1.GetStoreStatusResponse.sick_nodes:type_name -> ddq.v1.StoreSickNode
-	41, // 49: ddq.v1.StoreMaster.replicas:type_name -> ddq.v1.StoreReplica
-	54, // 50: ddq.v1.StoreConnection.durability:type_name -> ddq.v1.Durability
-	0,  // 51: ddq.v1.DelayQueueAdminService.CreateTopic:input_type -> ddq.v1.CreateTopicRequest
-	2,  // 52: ddq.v1.DelayQueueAdminService.GetTopic:input_type -> ddq.v1.GetTopicRequest
-	4,  // 53: ddq.v1.DelayQueueAdminService.ListTopics:input_type -> ddq.v1.ListTopicsRequest
-	6,  // 54: ddq.v1.DelayQueueAdminService.UpdateTopic:input_type -> ddq.v1.UpdateTopicRequest
-	8,  // 55: ddq.v1.DelayQueueAdminService.DeleteTopic:input_type -> ddq.v1.DeleteTopicRequest
-	10, // 56: ddq.v1.DelayQueueAdminService.PauseTopic:input_type -> ddq.v1.PauseTopicRequest
-	12, // 57: ddq.v1.DelayQueueAdminService.ResumeTopic:input_type -> ddq.v1.ResumeTopicRequest
-	14, // 58: ddq.v1.DelayQueueAdminService.PurgeTopic:input_type -> ddq.v1.PurgeTopicRequest
-	16, // 59: ddq.v1.DelayQueueAdminService.ListDeadTasks:input_type -> ddq.v1.ListDeadTasksRequest
-	18, // 60: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:input_type -> ddq.v1.RedriveDeadTasksRequest
-	21, // 61: ddq.v1.DelayQueueAdminService.DeleteDeadTask:input_type -> ddq.v1.DeleteDeadTaskRequest
-	23, // 62: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:input_type -> ddq.v1.DeleteDeadTasksRequest
-	26, // 63: ddq.v1.DelayQueueAdminService.GetTopicStats:input_type -> ddq.v1.GetTopicStatsRequest
-	31, // 64: ddq.v1.DelayQueueAdminService.ListTransitions:input_type -> ddq.v1.ListTransitionsRequest
-	34, // 65: ddq.v1.DelayQueueAdminService.ListWorkers:input_type -> ddq.v1.ListWorkersRequest
-	38, // 66: ddq.v1.DelayQueueAdminService.GetStoreStatus:input_type -> ddq.v1.GetStoreStatusRequest
-	1,  // 67: ddq.v1.DelayQueueAdminService.CreateTopic:output_type -> ddq.v1.CreateTopicResponse
-	3,  // 68: ddq.v1.DelayQueueAdminService.GetTopic:output_type -> ddq.v1.GetTopicResponse
-	5,  // 69: ddq.v1.DelayQueueAdminService.ListTopics:output_type -> ddq.v1.ListTopicsResponse
-	7,  // 70: ddq.v1.DelayQueueAdminService.UpdateTopic:output_type -> ddq.v1.UpdateTopicResponse
-	9,  // 71: ddq.v1.DelayQueueAdminService.DeleteTopic:output_type -> ddq.v1.DeleteTopicResponse
-	11, // 72: ddq.v1.DelayQueueAdminService.PauseTopic:output_type -> ddq.v1.PauseTopicResponse
-	13, // 73: ddq.v1.DelayQueueAdminService.ResumeTopic:output_type -> ddq.v1.ResumeTopicResponse
-	15, // 74: ddq.v1.DelayQueueAdminService.PurgeTopic:output_type -> ddq.v1.PurgeTopicResponse
-	17, // 75: ddq.v1.DelayQueueAdminService.ListDeadTasks:output_type -> ddq.v1.ListDeadTasksResponse
-	19, // 76: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:output_type -> ddq.v1.RedriveDeadTasksResponse
-	22, // 77: ddq.v1.DelayQueueAdminService.DeleteDeadTask:output_type -> ddq.v1.DeleteDeadTaskResponse
-	24, // 78: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:output_type -> ddq.v1.DeleteDeadTasksResponse
-	27, // 79: ddq.v1.DelayQueueAdminService.GetTopicStats:output_type -> ddq.v1.GetTopicStatsResponse
-	32, // 80: ddq.v1.DelayQueueAdminService.ListTransitions:output_type -> ddq.v1.ListTransitionsResponse
-	35, // 81: ddq.v1.DelayQueueAdminService.ListWorkers:output_type -> ddq.v1.ListWorkersResponse
-	39, // 82: ddq.v1.DelayQueueAdminService.GetStoreStatus:output_type -> ddq.v1.GetStoreStatusResponse
-	67, // [67:83] is the sub-list for method output_type
-	51, // [51:67] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	31, // 35: ddq.v1.ShardStats.full_keys:type_name -> ddq.v1.FullKey
+	34, // 36: ddq.v1.ListTransitionsResponse.transitions:type_name -> ddq.v1.Transition
+	46, // 37: ddq.v1.ListTransitionsResponse.searched_until:type_name -> google.protobuf.Timestamp
+	54, // 38: ddq.v1.Transition.from_state:type_name -> ddq.v1.TaskState
+	54, // 39: ddq.v1.Transition.to_state:type_name -> ddq.v1.TaskState
+	46, // 40: ddq.v1.Transition.time:type_name -> google.protobuf.Timestamp
+	46, // 41: ddq.v1.Transition.due_time:type_name -> google.protobuf.Timestamp
+	37, // 42: ddq.v1.ListWorkersResponse.workers:type_name -> ddq.v1.WorkerInfo
+	46, // 43: ddq.v1.ListWorkersResponse.list_time:type_name -> google.protobuf.Timestamp
+	46, // 44: ddq.v1.WorkerInfo.last_seen_time:type_name -> google.protobuf.Timestamp
+	38, // 45: ddq.v1.WorkerInfo.tasks:type_name -> ddq.v1.HeldTask
+	46, // 46: ddq.v1.HeldTask.since_time:type_name -> google.protobuf.Timestamp
+	41, // 47: ddq.v1.GetStoreStatusResponse.masters:type_name -> ddq.v1.StoreMaster
+	43, // 48: ddq.v1.GetStoreStatusResponse.connections:type_name -> ddq.v1.StoreConnection
+	44, // 49: ddq.v1.GetStoreStatusResponse.sick_nodes:type_name -> ddq.v1.StoreSickNode
+	42, // 50: ddq.v1.StoreMaster.replicas:type_name -> ddq.v1.StoreReplica
+	55, // 51: ddq.v1.StoreConnection.durability:type_name -> ddq.v1.Durability
+	0,  // 52: ddq.v1.DelayQueueAdminService.CreateTopic:input_type -> ddq.v1.CreateTopicRequest
+	2,  // 53: ddq.v1.DelayQueueAdminService.GetTopic:input_type -> ddq.v1.GetTopicRequest
+	4,  // 54: ddq.v1.DelayQueueAdminService.ListTopics:input_type -> ddq.v1.ListTopicsRequest
+	6,  // 55: ddq.v1.DelayQueueAdminService.UpdateTopic:input_type -> ddq.v1.UpdateTopicRequest
+	8,  // 56: ddq.v1.DelayQueueAdminService.DeleteTopic:input_type -> ddq.v1.DeleteTopicRequest
+	10, // 57: ddq.v1.DelayQueueAdminService.PauseTopic:input_type -> ddq.v1.PauseTopicRequest
+	12, // 58: ddq.v1.DelayQueueAdminService.ResumeTopic:input_type -> ddq.v1.ResumeTopicRequest
+	14, // 59: ddq.v1.DelayQueueAdminService.PurgeTopic:input_type -> ddq.v1.PurgeTopicRequest
+	16, // 60: ddq.v1.DelayQueueAdminService.ListDeadTasks:input_type -> ddq.v1.ListDeadTasksRequest
+	18, // 61: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:input_type -> ddq.v1.RedriveDeadTasksRequest
+	21, // 62: ddq.v1.DelayQueueAdminService.DeleteDeadTask:input_type -> ddq.v1.DeleteDeadTaskRequest
+	23, // 63: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:input_type -> ddq.v1.DeleteDeadTasksRequest
+	26, // 64: ddq.v1.DelayQueueAdminService.GetTopicStats:input_type -> ddq.v1.GetTopicStatsRequest
+	32, // 65: ddq.v1.DelayQueueAdminService.ListTransitions:input_type -> ddq.v1.ListTransitionsRequest
+	35, // 66: ddq.v1.DelayQueueAdminService.ListWorkers:input_type -> ddq.v1.ListWorkersRequest
+	39, // 67: ddq.v1.DelayQueueAdminService.GetStoreStatus:input_type -> ddq.v1.GetStoreStatusRequest
+	1,  // 68: ddq.v1.DelayQueueAdminService.CreateTopic:output_type -> ddq.v1.CreateTopicResponse
+	3,  // 69: ddq.v1.DelayQueueAdminService.GetTopic:output_type -> ddq.v1.GetTopicResponse
+	5,  // 70: ddq.v1.DelayQueueAdminService.ListTopics:output_type -> ddq.v1.ListTopicsResponse
+	7,  // 71: ddq.v1.DelayQueueAdminService.UpdateTopic:output_type -> ddq.v1.UpdateTopicResponse
+	9,  // 72: ddq.v1.DelayQueueAdminService.DeleteTopic:output_type -> ddq.v1.DeleteTopicResponse
+	11, // 73: ddq.v1.DelayQueueAdminService.PauseTopic:output_type -> ddq.v1.PauseTopicResponse
+	13, // 74: ddq.v1.DelayQueueAdminService.ResumeTopic:output_type -> ddq.v1.ResumeTopicResponse
+	15, // 75: ddq.v1.DelayQueueAdminService.PurgeTopic:output_type -> ddq.v1.PurgeTopicResponse
+	17, // 76: ddq.v1.DelayQueueAdminService.ListDeadTasks:output_type -> ddq.v1.ListDeadTasksResponse
+	19, // 77: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:output_type -> ddq.v1.RedriveDeadTasksResponse
+	22, // 78: ddq.v1.DelayQueueAdminService.DeleteDeadTask:output_type -> ddq.v1.DeleteDeadTaskResponse
+	24, // 79: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:output_type -> ddq.v1.DeleteDeadTasksResponse
+	27, // 80: ddq.v1.DelayQueueAdminService.GetTopicStats:output_type -> ddq.v1.GetTopicStatsResponse
+	33, // 81: ddq.v1.DelayQueueAdminService.ListTransitions:output_type -> ddq.v1.ListTransitionsResponse
+	36, // 82: ddq.v1.DelayQueueAdminService.ListWorkers:output_type -> ddq.v1.ListWorkersResponse
+	40, // 83: ddq.v1.DelayQueueAdminService.GetStoreStatus:output_type -> ddq.v1.GetStoreStatusResponse
+	68, // [68:84] is the sub-list for method output_type
+	52, // [52:68] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_delay_queue_admin_service_proto_init() }
@@ -3532,14 +3635,14 @@ func file_ddq_v1_delay_queue_admin_service_proto_init() {
 	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[6].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[16].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[21].OneofWrappers = []any{}
-	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36].OneofWrappers = []any{}
+	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ddq_v1_delay_queue_admin_service_proto_rawDesc), len(file_ddq_v1_delay_queue_admin_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1536,7 +1536,14 @@ type AckRequest struct {
 	LeaseToken []byte `protobuf:"bytes,3,opt,name=lease_token,json=leaseToken,proto3" json:"lease_token,omitempty"`
 	// Fail with REQUEST_EXPIRED if the request reaches the store after this time.
 	// Defaults to the deadline of the call.
-	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	NotAfter *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	// Data for GetTask to return, which ddq does not interpret. May be empty. The
+	// first accepted ack decides the result; a retry changes nothing. A result
+	// above 64 KiB or the shard's budget is dropped, and the ack still succeeds.
+	Result []byte `protobuf:"bytes,5,opt,name=result,proto3,oneof" json:"result,omitempty"`
+	// Records DROPPED in place of `result`, for a value that the worker could not
+	// encode or that is too large to send.
+	ResultDropped bool `protobuf:"varint,6,opt,name=result_dropped,json=resultDropped,proto3" json:"result_dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1599,6 +1606,20 @@ func (x *AckRequest) GetNotAfter() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *AckRequest) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *AckRequest) GetResultDropped() bool {
+	if x != nil {
+		return x.ResultDropped
+	}
+	return false
+}
+
 type AckResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        *AckResult             `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
@@ -1654,7 +1675,11 @@ func (x *AckResponse) GetReceipt() *Receipt {
 type AckResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The task's revision after the ack.
-	Revision      uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// What became of the task's result. NONE if an earlier ack carried no result,
+	// or a successor has replaced the task. UNSPECIFIED if this ack has neither
+	// `result` nor `result_dropped`, or an older server ignored them.
+	ResultStatus  ResultStatus `protobuf:"varint,2,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus" json:"result_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1694,6 +1719,13 @@ func (x *AckResult) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *AckResult) GetResultStatus() ResultStatus {
+	if x != nil {
+		return x.ResultStatus
+	}
+	return ResultStatus_RESULT_STATUS_UNSPECIFIED
 }
 
 type BatchAckRequest struct {
@@ -1760,9 +1792,13 @@ func (x *BatchAckRequest) GetNotAfter() *timestamppb.Timestamp {
 }
 
 type BatchAckItem struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	LeaseToken    []byte                 `protobuf:"bytes,2,opt,name=lease_token,json=leaseToken,proto3" json:"lease_token,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	LeaseToken []byte                 `protobuf:"bytes,2,opt,name=lease_token,json=leaseToken,proto3" json:"lease_token,omitempty"`
+	// As in AckRequest. Send at most 3 MiB of results in one batch.
+	Result []byte `protobuf:"bytes,3,opt,name=result,proto3,oneof" json:"result,omitempty"`
+	// As in AckRequest.
+	ResultDropped bool `protobuf:"varint,4,opt,name=result_dropped,json=resultDropped,proto3" json:"result_dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1809,6 +1845,20 @@ func (x *BatchAckItem) GetLeaseToken() []byte {
 		return x.LeaseToken
 	}
 	return nil
+}
+
+func (x *BatchAckItem) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *BatchAckItem) GetResultDropped() bool {
+	if x != nil {
+		return x.ResultDropped
+	}
+	return false
 }
 
 type BatchAckResponse struct {
@@ -5305,27 +5355,34 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x124\n" +
 	"\bheld_for\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\aheldFor\"\x16\n" +
-	"\x14ReportWorkerResponse\"\x8c\x01\n" +
+	"\x14ReportWorkerResponse\"\xdb\x01\n" +
 	"\n" +
 	"AckRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1f\n" +
 	"\vlease_token\x18\x03 \x01(\fR\n" +
 	"leaseToken\x127\n" +
-	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"c\n" +
+	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x1b\n" +
+	"\x06result\x18\x05 \x01(\fH\x00R\x06result\x88\x01\x01\x12%\n" +
+	"\x0eresult_dropped\x18\x06 \x01(\bR\rresultDroppedB\t\n" +
+	"\a_result\"c\n" +
 	"\vAckResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.ddq.v1.AckResultR\x06result\x12)\n" +
-	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"'\n" +
+	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"b\n" +
 	"\tAckResult\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"\x8c\x01\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x129\n" +
+	"\rresult_status\x18\x02 \x01(\x0e2\x14.ddq.v1.ResultStatusR\fresultStatus\"\x8c\x01\n" +
 	"\x0fBatchAckRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12*\n" +
 	"\x05items\x18\x02 \x03(\v2\x14.ddq.v1.BatchAckItemR\x05items\x127\n" +
-	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"?\n" +
+	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\x8e\x01\n" +
 	"\fBatchAckItem\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vlease_token\x18\x02 \x01(\fR\n" +
-	"leaseToken\"D\n" +
+	"leaseToken\x12\x1b\n" +
+	"\x06result\x18\x03 \x01(\fH\x00R\x06result\x88\x01\x01\x12%\n" +
+	"\x0eresult_dropped\x18\x04 \x01(\bR\rresultDroppedB\t\n" +
+	"\a_result\"D\n" +
 	"\x10BatchAckResponse\x120\n" +
 	"\aresults\x18\x01 \x03(\v2\x16.ddq.v1.BatchAckResultR\aresults\"\x92\x01\n" +
 	"\x0eBatchAckResult\x12*\n" +
@@ -5704,7 +5761,8 @@ var file_ddq_v1_delay_queue_service_proto_goTypes = []any{
 	(TaskState)(0),                 // 81: ddq.v1.TaskState
 	(*status.Status)(nil),          // 82: google.rpc.Status
 	(*Task)(nil),                   // 83: ddq.v1.Task
-	(TaskView)(0),                  // 84: ddq.v1.TaskView
+	(ResultStatus)(0),              // 84: ddq.v1.ResultStatus
+	(TaskView)(0),                  // 85: ddq.v1.TaskView
 }
 var file_ddq_v1_delay_queue_service_proto_depIdxs = []int32{
 	77,  // 0: ddq.v1.EnqueueRequest.task:type_name -> ddq.v1.TaskSpec
@@ -5744,144 +5802,145 @@ var file_ddq_v1_delay_queue_service_proto_depIdxs = []int32{
 	78,  // 34: ddq.v1.AckRequest.not_after:type_name -> google.protobuf.Timestamp
 	20,  // 35: ddq.v1.AckResponse.result:type_name -> ddq.v1.AckResult
 	80,  // 36: ddq.v1.AckResponse.receipt:type_name -> ddq.v1.Receipt
-	22,  // 37: ddq.v1.BatchAckRequest.items:type_name -> ddq.v1.BatchAckItem
-	78,  // 38: ddq.v1.BatchAckRequest.not_after:type_name -> google.protobuf.Timestamp
-	24,  // 39: ddq.v1.BatchAckResponse.results:type_name -> ddq.v1.BatchAckResult
-	82,  // 40: ddq.v1.BatchAckResult.status:type_name -> google.rpc.Status
-	20,  // 41: ddq.v1.BatchAckResult.result:type_name -> ddq.v1.AckResult
-	80,  // 42: ddq.v1.BatchAckResult.receipt:type_name -> ddq.v1.Receipt
-	26,  // 43: ddq.v1.RunAgainRequest.next:type_name -> ddq.v1.NextRun
-	78,  // 44: ddq.v1.RunAgainRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 45: ddq.v1.NextRun.delay:type_name -> google.protobuf.Duration
-	78,  // 46: ddq.v1.NextRun.due_time:type_name -> google.protobuf.Timestamp
-	27,  // 47: ddq.v1.NextRun.content:type_name -> ddq.v1.TaskContent
-	76,  // 48: ddq.v1.TaskContent.headers:type_name -> ddq.v1.TaskContent.HeadersEntry
-	29,  // 49: ddq.v1.RunAgainResponse.result:type_name -> ddq.v1.RunAgainResult
-	80,  // 50: ddq.v1.RunAgainResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 51: ddq.v1.RunAgainResult.due_time:type_name -> google.protobuf.Timestamp
-	31,  // 52: ddq.v1.NackRequest.verdict:type_name -> ddq.v1.NackVerdict
-	78,  // 53: ddq.v1.NackRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 54: ddq.v1.NackVerdict.delay:type_name -> google.protobuf.Duration
-	33,  // 55: ddq.v1.NackResponse.result:type_name -> ddq.v1.NackResult
-	80,  // 56: ddq.v1.NackResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 57: ddq.v1.NackResult.state:type_name -> ddq.v1.TaskState
-	78,  // 58: ddq.v1.NackResult.due_time:type_name -> google.protobuf.Timestamp
-	35,  // 59: ddq.v1.BatchNackRequest.items:type_name -> ddq.v1.BatchNackItem
-	78,  // 60: ddq.v1.BatchNackRequest.not_after:type_name -> google.protobuf.Timestamp
-	31,  // 61: ddq.v1.BatchNackItem.verdict:type_name -> ddq.v1.NackVerdict
-	37,  // 62: ddq.v1.BatchNackResponse.results:type_name -> ddq.v1.BatchNackResult
-	82,  // 63: ddq.v1.BatchNackResult.status:type_name -> google.rpc.Status
-	33,  // 64: ddq.v1.BatchNackResult.result:type_name -> ddq.v1.NackResult
-	80,  // 65: ddq.v1.BatchNackResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 66: ddq.v1.ExtendRequest.lease_duration:type_name -> google.protobuf.Duration
-	78,  // 67: ddq.v1.ExtendRequest.not_after:type_name -> google.protobuf.Timestamp
-	40,  // 68: ddq.v1.ExtendResponse.result:type_name -> ddq.v1.ExtendResult
-	80,  // 69: ddq.v1.ExtendResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 70: ddq.v1.ExtendResult.lease_expire_time:type_name -> google.protobuf.Timestamp
-	79,  // 71: ddq.v1.ExtendResult.lease_remaining:type_name -> google.protobuf.Duration
-	42,  // 72: ddq.v1.BatchExtendRequest.items:type_name -> ddq.v1.BatchExtendItem
-	78,  // 73: ddq.v1.BatchExtendRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 74: ddq.v1.BatchExtendItem.lease_duration:type_name -> google.protobuf.Duration
-	44,  // 75: ddq.v1.BatchExtendResponse.results:type_name -> ddq.v1.BatchExtendResult
-	82,  // 76: ddq.v1.BatchExtendResult.status:type_name -> google.rpc.Status
-	40,  // 77: ddq.v1.BatchExtendResult.result:type_name -> ddq.v1.ExtendResult
-	80,  // 78: ddq.v1.BatchExtendResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 79: ddq.v1.ReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
-	47,  // 80: ddq.v1.ReleaseResponse.result:type_name -> ddq.v1.ReleaseResult
-	80,  // 81: ddq.v1.ReleaseResponse.receipt:type_name -> ddq.v1.Receipt
-	49,  // 82: ddq.v1.BatchReleaseRequest.items:type_name -> ddq.v1.BatchReleaseItem
-	78,  // 83: ddq.v1.BatchReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
-	51,  // 84: ddq.v1.BatchReleaseResponse.results:type_name -> ddq.v1.BatchReleaseResult
-	82,  // 85: ddq.v1.BatchReleaseResult.status:type_name -> google.rpc.Status
-	47,  // 86: ddq.v1.BatchReleaseResult.result:type_name -> ddq.v1.ReleaseResult
-	80,  // 87: ddq.v1.BatchReleaseResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 88: ddq.v1.SnoozeRequest.delay:type_name -> google.protobuf.Duration
-	78,  // 89: ddq.v1.SnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
-	54,  // 90: ddq.v1.SnoozeResponse.result:type_name -> ddq.v1.SnoozeResult
-	80,  // 91: ddq.v1.SnoozeResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 92: ddq.v1.SnoozeResult.due_time:type_name -> google.protobuf.Timestamp
-	56,  // 93: ddq.v1.BatchSnoozeRequest.items:type_name -> ddq.v1.BatchSnoozeItem
-	78,  // 94: ddq.v1.BatchSnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 95: ddq.v1.BatchSnoozeItem.delay:type_name -> google.protobuf.Duration
-	58,  // 96: ddq.v1.BatchSnoozeResponse.results:type_name -> ddq.v1.BatchSnoozeResult
-	82,  // 97: ddq.v1.BatchSnoozeResult.status:type_name -> google.rpc.Status
-	54,  // 98: ddq.v1.BatchSnoozeResult.result:type_name -> ddq.v1.SnoozeResult
-	80,  // 99: ddq.v1.BatchSnoozeResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 100: ddq.v1.CancelRequest.not_after:type_name -> google.protobuf.Timestamp
-	61,  // 101: ddq.v1.CancelResponse.result:type_name -> ddq.v1.CancelResult
-	80,  // 102: ddq.v1.CancelResponse.receipt:type_name -> ddq.v1.Receipt
-	63,  // 103: ddq.v1.BatchCancelRequest.items:type_name -> ddq.v1.BatchCancelItem
-	78,  // 104: ddq.v1.BatchCancelRequest.not_after:type_name -> google.protobuf.Timestamp
-	65,  // 105: ddq.v1.BatchCancelResponse.results:type_name -> ddq.v1.BatchCancelResult
-	82,  // 106: ddq.v1.BatchCancelResult.status:type_name -> google.rpc.Status
-	61,  // 107: ddq.v1.BatchCancelResult.result:type_name -> ddq.v1.CancelResult
-	80,  // 108: ddq.v1.BatchCancelResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 109: ddq.v1.CancelByKeyRequest.not_after:type_name -> google.protobuf.Timestamp
-	80,  // 110: ddq.v1.CancelByKeyResponse.receipts:type_name -> ddq.v1.Receipt
-	79,  // 111: ddq.v1.RescheduleRequest.delay:type_name -> google.protobuf.Duration
-	78,  // 112: ddq.v1.RescheduleRequest.due_time:type_name -> google.protobuf.Timestamp
-	78,  // 113: ddq.v1.RescheduleRequest.not_after:type_name -> google.protobuf.Timestamp
-	78,  // 114: ddq.v1.RescheduleResponse.due_time:type_name -> google.protobuf.Timestamp
-	80,  // 115: ddq.v1.RescheduleResponse.receipt:type_name -> ddq.v1.Receipt
-	84,  // 116: ddq.v1.GetTaskRequest.view:type_name -> ddq.v1.TaskView
-	83,  // 117: ddq.v1.GetTaskResponse.task:type_name -> ddq.v1.Task
-	80,  // 118: ddq.v1.GetTaskResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 119: ddq.v1.ListTasksRequest.state:type_name -> ddq.v1.TaskState
-	84,  // 120: ddq.v1.ListTasksRequest.view:type_name -> ddq.v1.TaskView
-	83,  // 121: ddq.v1.ListTasksResponse.tasks:type_name -> ddq.v1.Task
-	79,  // 122: ddq.v1.StreamCallsRequest.timeout:type_name -> google.protobuf.Duration
-	82,  // 123: ddq.v1.StreamCallsResponse.status:type_name -> google.rpc.Status
-	2,   // 124: ddq.v1.DelayQueueService.Enqueue:input_type -> ddq.v1.EnqueueRequest
-	5,   // 125: ddq.v1.DelayQueueService.BatchEnqueue:input_type -> ddq.v1.BatchEnqueueRequest
-	9,   // 126: ddq.v1.DelayQueueService.Retrieve:input_type -> ddq.v1.RetrieveRequest
-	12,  // 127: ddq.v1.DelayQueueService.StreamRetrieve:input_type -> ddq.v1.StreamRetrieveRequest
-	15,  // 128: ddq.v1.DelayQueueService.ReportWorker:input_type -> ddq.v1.ReportWorkerRequest
-	18,  // 129: ddq.v1.DelayQueueService.Ack:input_type -> ddq.v1.AckRequest
-	21,  // 130: ddq.v1.DelayQueueService.BatchAck:input_type -> ddq.v1.BatchAckRequest
-	25,  // 131: ddq.v1.DelayQueueService.RunAgain:input_type -> ddq.v1.RunAgainRequest
-	30,  // 132: ddq.v1.DelayQueueService.Nack:input_type -> ddq.v1.NackRequest
-	34,  // 133: ddq.v1.DelayQueueService.BatchNack:input_type -> ddq.v1.BatchNackRequest
-	38,  // 134: ddq.v1.DelayQueueService.Extend:input_type -> ddq.v1.ExtendRequest
-	41,  // 135: ddq.v1.DelayQueueService.BatchExtend:input_type -> ddq.v1.BatchExtendRequest
-	45,  // 136: ddq.v1.DelayQueueService.Release:input_type -> ddq.v1.ReleaseRequest
-	48,  // 137: ddq.v1.DelayQueueService.BatchRelease:input_type -> ddq.v1.BatchReleaseRequest
-	52,  // 138: ddq.v1.DelayQueueService.Snooze:input_type -> ddq.v1.SnoozeRequest
-	55,  // 139: ddq.v1.DelayQueueService.BatchSnooze:input_type -> ddq.v1.BatchSnoozeRequest
-	59,  // 140: ddq.v1.DelayQueueService.Cancel:input_type -> ddq.v1.CancelRequest
-	62,  // 141: ddq.v1.DelayQueueService.BatchCancel:input_type -> ddq.v1.BatchCancelRequest
-	66,  // 142: ddq.v1.DelayQueueService.CancelByKey:input_type -> ddq.v1.CancelByKeyRequest
-	68,  // 143: ddq.v1.DelayQueueService.Reschedule:input_type -> ddq.v1.RescheduleRequest
-	70,  // 144: ddq.v1.DelayQueueService.GetTask:input_type -> ddq.v1.GetTaskRequest
-	72,  // 145: ddq.v1.DelayQueueService.ListTasks:input_type -> ddq.v1.ListTasksRequest
-	74,  // 146: ddq.v1.DelayQueueService.StreamCalls:input_type -> ddq.v1.StreamCallsRequest
-	3,   // 147: ddq.v1.DelayQueueService.Enqueue:output_type -> ddq.v1.EnqueueResponse
-	7,   // 148: ddq.v1.DelayQueueService.BatchEnqueue:output_type -> ddq.v1.BatchEnqueueResponse
-	10,  // 149: ddq.v1.DelayQueueService.Retrieve:output_type -> ddq.v1.RetrieveResponse
-	14,  // 150: ddq.v1.DelayQueueService.StreamRetrieve:output_type -> ddq.v1.StreamRetrieveResponse
-	17,  // 151: ddq.v1.DelayQueueService.ReportWorker:output_type -> ddq.v1.ReportWorkerResponse
-	19,  // 152: ddq.v1.DelayQueueService.Ack:output_type -> ddq.v1.AckResponse
-	23,  // 153: ddq.v1.DelayQueueService.BatchAck:output_type -> ddq.v1.BatchAckResponse
-	28,  // 154: ddq.v1.DelayQueueService.RunAgain:output_type -> ddq.v1.RunAgainResponse
-	32,  // 155: ddq.v1.DelayQueueService.Nack:output_type -> ddq.v1.NackResponse
-	36,  // 156: ddq.v1.DelayQueueService.BatchNack:output_type -> ddq.v1.BatchNackResponse
-	39,  // 157: ddq.v1.DelayQueueService.Extend:output_type -> ddq.v1.ExtendResponse
-	43,  // 158: ddq.v1.DelayQueueService.BatchExtend:output_type -> ddq.v1.BatchExtendResponse
-	46,  // 159: ddq.v1.DelayQueueService.Release:output_type -> ddq.v1.ReleaseResponse
-	50,  // 160: ddq.v1.DelayQueueService.BatchRelease:output_type -> ddq.v1.BatchReleaseResponse
-	53,  // 161: ddq.v1.DelayQueueService.Snooze:output_type -> ddq.v1.SnoozeResponse
-	57,  // 162: ddq.v1.DelayQueueService.BatchSnooze:output_type -> ddq.v1.BatchSnoozeResponse
-	60,  // 163: ddq.v1.DelayQueueService.Cancel:output_type -> ddq.v1.CancelResponse
-	64,  // 164: ddq.v1.DelayQueueService.BatchCancel:output_type -> ddq.v1.BatchCancelResponse
-	67,  // 165: ddq.v1.DelayQueueService.CancelByKey:output_type -> ddq.v1.CancelByKeyResponse
-	69,  // 166: ddq.v1.DelayQueueService.Reschedule:output_type -> ddq.v1.RescheduleResponse
-	71,  // 167: ddq.v1.DelayQueueService.GetTask:output_type -> ddq.v1.GetTaskResponse
-	73,  // 168: ddq.v1.DelayQueueService.ListTasks:output_type -> ddq.v1.ListTasksResponse
-	75,  // 169: ddq.v1.DelayQueueService.StreamCalls:output_type -> ddq.v1.StreamCallsResponse
-	147, // [147:170] is the sub-list for method output_type
-	124, // [124:147] is the sub-list for method input_type
-	124, // [124:124] is the sub-list for extension type_name
-	124, // [124:124] is the sub-list for extension extendee
-	0,   // [0:124] is the sub-list for field type_name
+	84,  // 37: ddq.v1.AckResult.result_status:type_name -> ddq.v1.ResultStatus
+	22,  // 38: ddq.v1.BatchAckRequest.items:type_name -> ddq.v1.BatchAckItem
+	78,  // 39: ddq.v1.BatchAckRequest.not_after:type_name -> google.protobuf.Timestamp
+	24,  // 40: ddq.v1.BatchAckResponse.results:type_name -> ddq.v1.BatchAckResult
+	82,  // 41: ddq.v1.BatchAckResult.status:type_name -> google.rpc.Status
+	20,  // 42: ddq.v1.BatchAckResult.result:type_name -> ddq.v1.AckResult
+	80,  // 43: ddq.v1.BatchAckResult.receipt:type_name -> ddq.v1.Receipt
+	26,  // 44: ddq.v1.RunAgainRequest.next:type_name -> ddq.v1.NextRun
+	78,  // 45: ddq.v1.RunAgainRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 46: ddq.v1.NextRun.delay:type_name -> google.protobuf.Duration
+	78,  // 47: ddq.v1.NextRun.due_time:type_name -> google.protobuf.Timestamp
+	27,  // 48: ddq.v1.NextRun.content:type_name -> ddq.v1.TaskContent
+	76,  // 49: ddq.v1.TaskContent.headers:type_name -> ddq.v1.TaskContent.HeadersEntry
+	29,  // 50: ddq.v1.RunAgainResponse.result:type_name -> ddq.v1.RunAgainResult
+	80,  // 51: ddq.v1.RunAgainResponse.receipt:type_name -> ddq.v1.Receipt
+	78,  // 52: ddq.v1.RunAgainResult.due_time:type_name -> google.protobuf.Timestamp
+	31,  // 53: ddq.v1.NackRequest.verdict:type_name -> ddq.v1.NackVerdict
+	78,  // 54: ddq.v1.NackRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 55: ddq.v1.NackVerdict.delay:type_name -> google.protobuf.Duration
+	33,  // 56: ddq.v1.NackResponse.result:type_name -> ddq.v1.NackResult
+	80,  // 57: ddq.v1.NackResponse.receipt:type_name -> ddq.v1.Receipt
+	81,  // 58: ddq.v1.NackResult.state:type_name -> ddq.v1.TaskState
+	78,  // 59: ddq.v1.NackResult.due_time:type_name -> google.protobuf.Timestamp
+	35,  // 60: ddq.v1.BatchNackRequest.items:type_name -> ddq.v1.BatchNackItem
+	78,  // 61: ddq.v1.BatchNackRequest.not_after:type_name -> google.protobuf.Timestamp
+	31,  // 62: ddq.v1.BatchNackItem.verdict:type_name -> ddq.v1.NackVerdict
+	37,  // 63: ddq.v1.BatchNackResponse.results:type_name -> ddq.v1.BatchNackResult
+	82,  // 64: ddq.v1.BatchNackResult.status:type_name -> google.rpc.Status
+	33,  // 65: ddq.v1.BatchNackResult.result:type_name -> ddq.v1.NackResult
+	80,  // 66: ddq.v1.BatchNackResult.receipt:type_name -> ddq.v1.Receipt
+	79,  // 67: ddq.v1.ExtendRequest.lease_duration:type_name -> google.protobuf.Duration
+	78,  // 68: ddq.v1.ExtendRequest.not_after:type_name -> google.protobuf.Timestamp
+	40,  // 69: ddq.v1.ExtendResponse.result:type_name -> ddq.v1.ExtendResult
+	80,  // 70: ddq.v1.ExtendResponse.receipt:type_name -> ddq.v1.Receipt
+	78,  // 71: ddq.v1.ExtendResult.lease_expire_time:type_name -> google.protobuf.Timestamp
+	79,  // 72: ddq.v1.ExtendResult.lease_remaining:type_name -> google.protobuf.Duration
+	42,  // 73: ddq.v1.BatchExtendRequest.items:type_name -> ddq.v1.BatchExtendItem
+	78,  // 74: ddq.v1.BatchExtendRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 75: ddq.v1.BatchExtendItem.lease_duration:type_name -> google.protobuf.Duration
+	44,  // 76: ddq.v1.BatchExtendResponse.results:type_name -> ddq.v1.BatchExtendResult
+	82,  // 77: ddq.v1.BatchExtendResult.status:type_name -> google.rpc.Status
+	40,  // 78: ddq.v1.BatchExtendResult.result:type_name -> ddq.v1.ExtendResult
+	80,  // 79: ddq.v1.BatchExtendResult.receipt:type_name -> ddq.v1.Receipt
+	78,  // 80: ddq.v1.ReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
+	47,  // 81: ddq.v1.ReleaseResponse.result:type_name -> ddq.v1.ReleaseResult
+	80,  // 82: ddq.v1.ReleaseResponse.receipt:type_name -> ddq.v1.Receipt
+	49,  // 83: ddq.v1.BatchReleaseRequest.items:type_name -> ddq.v1.BatchReleaseItem
+	78,  // 84: ddq.v1.BatchReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
+	51,  // 85: ddq.v1.BatchReleaseResponse.results:type_name -> ddq.v1.BatchReleaseResult
+	82,  // 86: ddq.v1.BatchReleaseResult.status:type_name -> google.rpc.Status
+	47,  // 87: ddq.v1.BatchReleaseResult.result:type_name -> ddq.v1.ReleaseResult
+	80,  // 88: ddq.v1.BatchReleaseResult.receipt:type_name -> ddq.v1.Receipt
+	79,  // 89: ddq.v1.SnoozeRequest.delay:type_name -> google.protobuf.Duration
+	78,  // 90: ddq.v1.SnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
+	54,  // 91: ddq.v1.SnoozeResponse.result:type_name -> ddq.v1.SnoozeResult
+	80,  // 92: ddq.v1.SnoozeResponse.receipt:type_name -> ddq.v1.Receipt
+	78,  // 93: ddq.v1.SnoozeResult.due_time:type_name -> google.protobuf.Timestamp
+	56,  // 94: ddq.v1.BatchSnoozeRequest.items:type_name -> ddq.v1.BatchSnoozeItem
+	78,  // 95: ddq.v1.BatchSnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 96: ddq.v1.BatchSnoozeItem.delay:type_name -> google.protobuf.Duration
+	58,  // 97: ddq.v1.BatchSnoozeResponse.results:type_name -> ddq.v1.BatchSnoozeResult
+	82,  // 98: ddq.v1.BatchSnoozeResult.status:type_name -> google.rpc.Status
+	54,  // 99: ddq.v1.BatchSnoozeResult.result:type_name -> ddq.v1.SnoozeResult
+	80,  // 100: ddq.v1.BatchSnoozeResult.receipt:type_name -> ddq.v1.Receipt
+	78,  // 101: ddq.v1.CancelRequest.not_after:type_name -> google.protobuf.Timestamp
+	61,  // 102: ddq.v1.CancelResponse.result:type_name -> ddq.v1.CancelResult
+	80,  // 103: ddq.v1.CancelResponse.receipt:type_name -> ddq.v1.Receipt
+	63,  // 104: ddq.v1.BatchCancelRequest.items:type_name -> ddq.v1.BatchCancelItem
+	78,  // 105: ddq.v1.BatchCancelRequest.not_after:type_name -> google.protobuf.Timestamp
+	65,  // 106: ddq.v1.BatchCancelResponse.results:type_name -> ddq.v1.BatchCancelResult
+	82,  // 107: ddq.v1.BatchCancelResult.status:type_name -> google.rpc.Status
+	61,  // 108: ddq.v1.BatchCancelResult.result:type_name -> ddq.v1.CancelResult
+	80,  // 109: ddq.v1.BatchCancelResult.receipt:type_name -> ddq.v1.Receipt
+	78,  // 110: ddq.v1.CancelByKeyRequest.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 111: ddq.v1.CancelByKeyResponse.receipts:type_name -> ddq.v1.Receipt
+	79,  // 112: ddq.v1.RescheduleRequest.delay:type_name -> google.protobuf.Duration
+	78,  // 113: ddq.v1.RescheduleRequest.due_time:type_name -> google.protobuf.Timestamp
+	78,  // 114: ddq.v1.RescheduleRequest.not_after:type_name -> google.protobuf.Timestamp
+	78,  // 115: ddq.v1.RescheduleResponse.due_time:type_name -> google.protobuf.Timestamp
+	80,  // 116: ddq.v1.RescheduleResponse.receipt:type_name -> ddq.v1.Receipt
+	85,  // 117: ddq.v1.GetTaskRequest.view:type_name -> ddq.v1.TaskView
+	83,  // 118: ddq.v1.GetTaskResponse.task:type_name -> ddq.v1.Task
+	80,  // 119: ddq.v1.GetTaskResponse.receipt:type_name -> ddq.v1.Receipt
+	81,  // 120: ddq.v1.ListTasksRequest.state:type_name -> ddq.v1.TaskState
+	85,  // 121: ddq.v1.ListTasksRequest.view:type_name -> ddq.v1.TaskView
+	83,  // 122: ddq.v1.ListTasksResponse.tasks:type_name -> ddq.v1.Task
+	79,  // 123: ddq.v1.StreamCallsRequest.timeout:type_name -> google.protobuf.Duration
+	82,  // 124: ddq.v1.StreamCallsResponse.status:type_name -> google.rpc.Status
+	2,   // 125: ddq.v1.DelayQueueService.Enqueue:input_type -> ddq.v1.EnqueueRequest
+	5,   // 126: ddq.v1.DelayQueueService.BatchEnqueue:input_type -> ddq.v1.BatchEnqueueRequest
+	9,   // 127: ddq.v1.DelayQueueService.Retrieve:input_type -> ddq.v1.RetrieveRequest
+	12,  // 128: ddq.v1.DelayQueueService.StreamRetrieve:input_type -> ddq.v1.StreamRetrieveRequest
+	15,  // 129: ddq.v1.DelayQueueService.ReportWorker:input_type -> ddq.v1.ReportWorkerRequest
+	18,  // 130: ddq.v1.DelayQueueService.Ack:input_type -> ddq.v1.AckRequest
+	21,  // 131: ddq.v1.DelayQueueService.BatchAck:input_type -> ddq.v1.BatchAckRequest
+	25,  // 132: ddq.v1.DelayQueueService.RunAgain:input_type -> ddq.v1.RunAgainRequest
+	30,  // 133: ddq.v1.DelayQueueService.Nack:input_type -> ddq.v1.NackRequest
+	34,  // 134: ddq.v1.DelayQueueService.BatchNack:input_type -> ddq.v1.BatchNackRequest
+	38,  // 135: ddq.v1.DelayQueueService.Extend:input_type -> ddq.v1.ExtendRequest
+	41,  // 136: ddq.v1.DelayQueueService.BatchExtend:input_type -> ddq.v1.BatchExtendRequest
+	45,  // 137: ddq.v1.DelayQueueService.Release:input_type -> ddq.v1.ReleaseRequest
+	48,  // 138: ddq.v1.DelayQueueService.BatchRelease:input_type -> ddq.v1.BatchReleaseRequest
+	52,  // 139: ddq.v1.DelayQueueService.Snooze:input_type -> ddq.v1.SnoozeRequest
+	55,  // 140: ddq.v1.DelayQueueService.BatchSnooze:input_type -> ddq.v1.BatchSnoozeRequest
+	59,  // 141: ddq.v1.DelayQueueService.Cancel:input_type -> ddq.v1.CancelRequest
+	62,  // 142: ddq.v1.DelayQueueService.BatchCancel:input_type -> ddq.v1.BatchCancelRequest
+	66,  // 143: ddq.v1.DelayQueueService.CancelByKey:input_type -> ddq.v1.CancelByKeyRequest
+	68,  // 144: ddq.v1.DelayQueueService.Reschedule:input_type -> ddq.v1.RescheduleRequest
+	70,  // 145: ddq.v1.DelayQueueService.GetTask:input_type -> ddq.v1.GetTaskRequest
+	72,  // 146: ddq.v1.DelayQueueService.ListTasks:input_type -> ddq.v1.ListTasksRequest
+	74,  // 147: ddq.v1.DelayQueueService.StreamCalls:input_type -> ddq.v1.StreamCallsRequest
+	3,   // 148: ddq.v1.DelayQueueService.Enqueue:output_type -> ddq.v1.EnqueueResponse
+	7,   // 149: ddq.v1.DelayQueueService.BatchEnqueue:output_type -> ddq.v1.BatchEnqueueResponse
+	10,  // 150: ddq.v1.DelayQueueService.Retrieve:output_type -> ddq.v1.RetrieveResponse
+	14,  // 151: ddq.v1.DelayQueueService.StreamRetrieve:output_type -> ddq.v1.StreamRetrieveResponse
+	17,  // 152: ddq.v1.DelayQueueService.ReportWorker:output_type -> ddq.v1.ReportWorkerResponse
+	19,  // 153: ddq.v1.DelayQueueService.Ack:output_type -> ddq.v1.AckResponse
+	23,  // 154: ddq.v1.DelayQueueService.BatchAck:output_type -> ddq.v1.BatchAckResponse
+	28,  // 155: ddq.v1.DelayQueueService.RunAgain:output_type -> ddq.v1.RunAgainResponse
+	32,  // 156: ddq.v1.DelayQueueService.Nack:output_type -> ddq.v1.NackResponse
+	36,  // 157: ddq.v1.DelayQueueService.BatchNack:output_type -> ddq.v1.BatchNackResponse
+	39,  // 158: ddq.v1.DelayQueueService.Extend:output_type -> ddq.v1.ExtendResponse
+	43,  // 159: ddq.v1.DelayQueueService.BatchExtend:output_type -> ddq.v1.BatchExtendResponse
+	46,  // 160: ddq.v1.DelayQueueService.Release:output_type -> ddq.v1.ReleaseResponse
+	50,  // 161: ddq.v1.DelayQueueService.BatchRelease:output_type -> ddq.v1.BatchReleaseResponse
+	53,  // 162: ddq.v1.DelayQueueService.Snooze:output_type -> ddq.v1.SnoozeResponse
+	57,  // 163: ddq.v1.DelayQueueService.BatchSnooze:output_type -> ddq.v1.BatchSnoozeResponse
+	60,  // 164: ddq.v1.DelayQueueService.Cancel:output_type -> ddq.v1.CancelResponse
+	64,  // 165: ddq.v1.DelayQueueService.BatchCancel:output_type -> ddq.v1.BatchCancelResponse
+	67,  // 166: ddq.v1.DelayQueueService.CancelByKey:output_type -> ddq.v1.CancelByKeyResponse
+	69,  // 167: ddq.v1.DelayQueueService.Reschedule:output_type -> ddq.v1.RescheduleResponse
+	71,  // 168: ddq.v1.DelayQueueService.GetTask:output_type -> ddq.v1.GetTaskResponse
+	73,  // 169: ddq.v1.DelayQueueService.ListTasks:output_type -> ddq.v1.ListTasksResponse
+	75,  // 170: ddq.v1.DelayQueueService.StreamCalls:output_type -> ddq.v1.StreamCallsResponse
+	148, // [148:171] is the sub-list for method output_type
+	125, // [125:148] is the sub-list for method input_type
+	125, // [125:125] is the sub-list for extension type_name
+	125, // [125:125] is the sub-list for extension extendee
+	0,   // [0:125] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_delay_queue_service_proto_init() }
@@ -5893,6 +5952,8 @@ func file_ddq_v1_delay_queue_service_proto_init() {
 	file_ddq_v1_delay_queue_service_proto_msgTypes[0].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[4].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[9].OneofWrappers = []any{}
+	file_ddq_v1_delay_queue_service_proto_msgTypes[16].OneofWrappers = []any{}
+	file_ddq_v1_delay_queue_service_proto_msgTypes[20].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[24].OneofWrappers = []any{
 		(*NextRun_Delay)(nil),
 		(*NextRun_DueTime)(nil),

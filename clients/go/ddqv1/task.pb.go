@@ -110,15 +110,73 @@ func (TaskState) EnumDescriptor() ([]byte, []int) {
 	return file_ddq_v1_task_proto_rawDescGZIP(), []int{0}
 }
 
+// Whether a result was stored with the ack of a task.
+type ResultStatus int32
+
+const (
+	// Same as NONE. Servers up to 0.7.0 ignore results and report no other value.
+	ResultStatus_RESULT_STATUS_UNSPECIFIED ResultStatus = 0
+	// The task has not succeeded, or its ack carried no result.
+	ResultStatus_RESULT_STATUS_NONE ResultStatus = 1
+	// The result is stored for as long as the task's tombstone.
+	ResultStatus_RESULT_STATUS_KEPT ResultStatus = 2
+	// The task succeeded, but its result was not stored: the result exceeded 64
+	// KiB or the shard's budget, or the worker dropped it.
+	ResultStatus_RESULT_STATUS_DROPPED ResultStatus = 3
+)
+
+// Enum value maps for ResultStatus.
+var (
+	ResultStatus_name = map[int32]string{
+		0: "RESULT_STATUS_UNSPECIFIED",
+		1: "RESULT_STATUS_NONE",
+		2: "RESULT_STATUS_KEPT",
+		3: "RESULT_STATUS_DROPPED",
+	}
+	ResultStatus_value = map[string]int32{
+		"RESULT_STATUS_UNSPECIFIED": 0,
+		"RESULT_STATUS_NONE":        1,
+		"RESULT_STATUS_KEPT":        2,
+		"RESULT_STATUS_DROPPED":     3,
+	}
+)
+
+func (x ResultStatus) Enum() *ResultStatus {
+	p := new(ResultStatus)
+	*p = x
+	return p
+}
+
+func (x ResultStatus) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ResultStatus) Descriptor() protoreflect.EnumDescriptor {
+	return file_ddq_v1_task_proto_enumTypes[1].Descriptor()
+}
+
+func (ResultStatus) Type() protoreflect.EnumType {
+	return &file_ddq_v1_task_proto_enumTypes[1]
+}
+
+func (x ResultStatus) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ResultStatus.Descriptor instead.
+func (ResultStatus) EnumDescriptor() ([]byte, []int) {
+	return file_ddq_v1_task_proto_rawDescGZIP(), []int{1}
+}
+
 // Selects whether a response includes the payloads of tasks.
 type TaskView int32
 
 const (
 	// Same as BASIC.
 	TaskView_TASK_VIEW_UNSPECIFIED TaskView = 0
-	// All fields except the payload.
+	// All fields except the payload and the result.
 	TaskView_TASK_VIEW_BASIC TaskView = 1
-	// All fields, including the payload.
+	// All fields, including the payload and, in GetTask, the result.
 	TaskView_TASK_VIEW_FULL TaskView = 2
 )
 
@@ -147,11 +205,11 @@ func (x TaskView) String() string {
 }
 
 func (TaskView) Descriptor() protoreflect.EnumDescriptor {
-	return file_ddq_v1_task_proto_enumTypes[1].Descriptor()
+	return file_ddq_v1_task_proto_enumTypes[2].Descriptor()
 }
 
 func (TaskView) Type() protoreflect.EnumType {
-	return &file_ddq_v1_task_proto_enumTypes[1]
+	return &file_ddq_v1_task_proto_enumTypes[2]
 }
 
 func (x TaskView) Number() protoreflect.EnumNumber {
@@ -160,7 +218,7 @@ func (x TaskView) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskView.Descriptor instead.
 func (TaskView) EnumDescriptor() ([]byte, []int) {
-	return file_ddq_v1_task_proto_rawDescGZIP(), []int{1}
+	return file_ddq_v1_task_proto_rawDescGZIP(), []int{2}
 }
 
 // How many data nodes of the store (the master and its replicas) must have a
@@ -205,11 +263,11 @@ func (x Durability) String() string {
 }
 
 func (Durability) Descriptor() protoreflect.EnumDescriptor {
-	return file_ddq_v1_task_proto_enumTypes[2].Descriptor()
+	return file_ddq_v1_task_proto_enumTypes[3].Descriptor()
 }
 
 func (Durability) Type() protoreflect.EnumType {
-	return &file_ddq_v1_task_proto_enumTypes[2]
+	return &file_ddq_v1_task_proto_enumTypes[3]
 }
 
 func (x Durability) Number() protoreflect.EnumNumber {
@@ -218,7 +276,7 @@ func (x Durability) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Durability.Descriptor instead.
 func (Durability) EnumDescriptor() ([]byte, []int) {
-	return file_ddq_v1_task_proto_rawDescGZIP(), []int{2}
+	return file_ddq_v1_task_proto_rawDescGZIP(), []int{3}
 }
 
 // Reports how durably the store had saved a result when the server replied.
@@ -422,7 +480,12 @@ type TaskSpec struct {
 	ExpireAfter *durationpb.Duration `protobuf:"bytes,7,opt,name=expire_after,json=expireAfter,proto3" json:"expire_after,omitempty"`
 	// Groups tasks, such as those of one order, for CancelByKey and ListTasks.
 	// Same format as the id.
-	Key           *string `protobuf:"bytes,8,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	Key *string `protobuf:"bytes,8,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	// How many tasks with this key may be leased at once; 1 to 1,000. Tasks
+	// without a key_limit do not count. A due task stays READY, and uses no
+	// attempt, until fewer of its key's slots are taken than its limit. Requires
+	// `key`, a topic with one shard, and a store with format 5 or later.
+	KeyLimit      *uint32 `protobuf:"varint,9,opt,name=key_limit,json=keyLimit,proto3,oneof" json:"key_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -524,6 +587,13 @@ func (x *TaskSpec) GetKey() string {
 	return ""
 }
 
+func (x *TaskSpec) GetKeyLimit() uint32 {
+	if x != nil && x.KeyLimit != nil {
+		return *x.KeyLimit
+	}
+	return 0
+}
+
 type isTaskSpec_Schedule interface {
 	isTaskSpec_Schedule()
 }
@@ -603,7 +673,14 @@ type Task struct {
 	Key *string `protobuf:"bytes,22,opt,name=key,proto3,oneof" json:"key,omitempty"`
 	// True if the task is leased and a successor waits for the lease to end; see
 	// ON_CONFLICT_DEBOUNCE_OR_FOLLOW.
-	HasSuccessor  bool `protobuf:"varint,23,opt,name=has_successor,json=hasSuccessor,proto3" json:"has_successor,omitempty"`
+	HasSuccessor bool `protobuf:"varint,23,opt,name=has_successor,json=hasSuccessor,proto3" json:"has_successor,omitempty"`
+	// The key_limit of the TaskSpec. Unset after the task has finished.
+	KeyLimit *uint32 `protobuf:"varint,24,opt,name=key_limit,json=keyLimit,proto3,oneof" json:"key_limit,omitempty"`
+	// The result that was stored with the task's ack. Set only by GetTask, in the
+	// FULL view, if result_status is KEPT.
+	Result []byte `protobuf:"bytes,25,opt,name=result,proto3,oneof" json:"result,omitempty"`
+	// Whether the task has a result. Set only by GetTask.
+	ResultStatus  ResultStatus `protobuf:"varint,26,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus" json:"result_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -799,6 +876,27 @@ func (x *Task) GetHasSuccessor() bool {
 	return false
 }
 
+func (x *Task) GetKeyLimit() uint32 {
+	if x != nil && x.KeyLimit != nil {
+		return *x.KeyLimit
+	}
+	return 0
+}
+
+func (x *Task) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *Task) GetResultStatus() ResultStatus {
+	if x != nil {
+		return x.ResultStatus
+	}
+	return ResultStatus_RESULT_STATUS_UNSPECIFIED
+}
+
 var File_ddq_v1_task_proto protoreflect.FileDescriptor
 
 const file_ddq_v1_task_proto_rawDesc = "" +
@@ -825,7 +923,7 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\x06jitter\x18\x05 \x01(\x01H\x02R\x06jitter\x88\x01\x01B\x0f\n" +
 	"\r_max_attemptsB\r\n" +
 	"\v_multiplierB\t\n" +
-	"\a_jitter\"\xb6\x03\n" +
+	"\a_jitter\"\xe6\x03\n" +
 	"\bTaskSpec\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x127\n" +
@@ -834,13 +932,16 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\bdue_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\adueTime\x126\n" +
 	"\fretry_policy\x18\x06 \x01(\v2\x13.ddq.v1.RetryPolicyR\vretryPolicy\x12<\n" +
 	"\fexpire_after\x18\a \x01(\v2\x19.google.protobuf.DurationR\vexpireAfter\x12\x15\n" +
-	"\x03key\x18\b \x01(\tH\x01R\x03key\x88\x01\x01\x1a:\n" +
+	"\x03key\x18\b \x01(\tH\x01R\x03key\x88\x01\x01\x12 \n" +
+	"\tkey_limit\x18\t \x01(\rH\x02R\bkeyLimit\x88\x01\x01\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\n" +
 	"\n" +
 	"\bscheduleB\x06\n" +
-	"\x04_key\"\xdf\a\n" +
+	"\x04_keyB\f\n" +
+	"\n" +
+	"_key_limit\"\xf2\b\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -868,11 +969,17 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\bdeadline\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12<\n" +
 	"\fexpire_after\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\vexpireAfter\x12\x15\n" +
 	"\x03key\x18\x16 \x01(\tH\x00R\x03key\x88\x01\x01\x12#\n" +
-	"\rhas_successor\x18\x17 \x01(\bR\fhasSuccessor\x1a:\n" +
+	"\rhas_successor\x18\x17 \x01(\bR\fhasSuccessor\x12 \n" +
+	"\tkey_limit\x18\x18 \x01(\rH\x01R\bkeyLimit\x88\x01\x01\x12\x1b\n" +
+	"\x06result\x18\x19 \x01(\fH\x02R\x06result\x88\x01\x01\x129\n" +
+	"\rresult_status\x18\x1a \x01(\x0e2\x14.ddq.v1.ResultStatusR\fresultStatus\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
-	"\x04_key*\xce\x01\n" +
+	"\x04_keyB\f\n" +
+	"\n" +
+	"_key_limitB\t\n" +
+	"\a_result*\xce\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14TASK_STATE_SCHEDULED\x10\x01\x12\x14\n" +
@@ -881,7 +988,12 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\x14TASK_STATE_SUCCEEDED\x10\x04\x12\x13\n" +
 	"\x0fTASK_STATE_DEAD\x10\x05\x12\x18\n" +
 	"\x14TASK_STATE_CANCELLED\x10\x06\x12\x15\n" +
-	"\x11TASK_STATE_PURGED\x10\a*N\n" +
+	"\x11TASK_STATE_PURGED\x10\a*x\n" +
+	"\fResultStatus\x12\x1d\n" +
+	"\x19RESULT_STATUS_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12RESULT_STATUS_NONE\x10\x01\x12\x16\n" +
+	"\x12RESULT_STATUS_KEPT\x10\x02\x12\x19\n" +
+	"\x15RESULT_STATUS_DROPPED\x10\x03*N\n" +
 	"\bTaskView\x12\x19\n" +
 	"\x15TASK_VIEW_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTASK_VIEW_BASIC\x10\x01\x12\x12\n" +
@@ -906,45 +1018,47 @@ func file_ddq_v1_task_proto_rawDescGZIP() []byte {
 	return file_ddq_v1_task_proto_rawDescData
 }
 
-var file_ddq_v1_task_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_ddq_v1_task_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_ddq_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_ddq_v1_task_proto_goTypes = []any{
 	(TaskState)(0),                // 0: ddq.v1.TaskState
-	(TaskView)(0),                 // 1: ddq.v1.TaskView
-	(Durability)(0),               // 2: ddq.v1.Durability
-	(*Receipt)(nil),               // 3: ddq.v1.Receipt
-	(*RetryPolicy)(nil),           // 4: ddq.v1.RetryPolicy
-	(*TaskSpec)(nil),              // 5: ddq.v1.TaskSpec
-	(*Task)(nil),                  // 6: ddq.v1.Task
-	nil,                           // 7: ddq.v1.TaskSpec.HeadersEntry
-	nil,                           // 8: ddq.v1.Task.HeadersEntry
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
+	(ResultStatus)(0),             // 1: ddq.v1.ResultStatus
+	(TaskView)(0),                 // 2: ddq.v1.TaskView
+	(Durability)(0),               // 3: ddq.v1.Durability
+	(*Receipt)(nil),               // 4: ddq.v1.Receipt
+	(*RetryPolicy)(nil),           // 5: ddq.v1.RetryPolicy
+	(*TaskSpec)(nil),              // 6: ddq.v1.TaskSpec
+	(*Task)(nil),                  // 7: ddq.v1.Task
+	nil,                           // 8: ddq.v1.TaskSpec.HeadersEntry
+	nil,                           // 9: ddq.v1.Task.HeadersEntry
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
 }
 var file_ddq_v1_task_proto_depIdxs = []int32{
-	2,  // 0: ddq.v1.Receipt.durability:type_name -> ddq.v1.Durability
-	9,  // 1: ddq.v1.Receipt.store_time:type_name -> google.protobuf.Timestamp
-	10, // 2: ddq.v1.RetryPolicy.initial_backoff:type_name -> google.protobuf.Duration
-	10, // 3: ddq.v1.RetryPolicy.max_backoff:type_name -> google.protobuf.Duration
-	7,  // 4: ddq.v1.TaskSpec.headers:type_name -> ddq.v1.TaskSpec.HeadersEntry
-	10, // 5: ddq.v1.TaskSpec.delay:type_name -> google.protobuf.Duration
-	9,  // 6: ddq.v1.TaskSpec.due_time:type_name -> google.protobuf.Timestamp
-	4,  // 7: ddq.v1.TaskSpec.retry_policy:type_name -> ddq.v1.RetryPolicy
-	10, // 8: ddq.v1.TaskSpec.expire_after:type_name -> google.protobuf.Duration
-	8,  // 9: ddq.v1.Task.headers:type_name -> ddq.v1.Task.HeadersEntry
+	3,  // 0: ddq.v1.Receipt.durability:type_name -> ddq.v1.Durability
+	10, // 1: ddq.v1.Receipt.store_time:type_name -> google.protobuf.Timestamp
+	11, // 2: ddq.v1.RetryPolicy.initial_backoff:type_name -> google.protobuf.Duration
+	11, // 3: ddq.v1.RetryPolicy.max_backoff:type_name -> google.protobuf.Duration
+	8,  // 4: ddq.v1.TaskSpec.headers:type_name -> ddq.v1.TaskSpec.HeadersEntry
+	11, // 5: ddq.v1.TaskSpec.delay:type_name -> google.protobuf.Duration
+	10, // 6: ddq.v1.TaskSpec.due_time:type_name -> google.protobuf.Timestamp
+	5,  // 7: ddq.v1.TaskSpec.retry_policy:type_name -> ddq.v1.RetryPolicy
+	11, // 8: ddq.v1.TaskSpec.expire_after:type_name -> google.protobuf.Duration
+	9,  // 9: ddq.v1.Task.headers:type_name -> ddq.v1.Task.HeadersEntry
 	0,  // 10: ddq.v1.Task.state:type_name -> ddq.v1.TaskState
-	9,  // 11: ddq.v1.Task.create_time:type_name -> google.protobuf.Timestamp
-	9,  // 12: ddq.v1.Task.due_time:type_name -> google.protobuf.Timestamp
-	9,  // 13: ddq.v1.Task.update_time:type_name -> google.protobuf.Timestamp
-	9,  // 14: ddq.v1.Task.lease_expire_time:type_name -> google.protobuf.Timestamp
-	4,  // 15: ddq.v1.Task.retry_policy:type_name -> ddq.v1.RetryPolicy
-	9,  // 16: ddq.v1.Task.deadline:type_name -> google.protobuf.Timestamp
-	10, // 17: ddq.v1.Task.expire_after:type_name -> google.protobuf.Duration
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	10, // 11: ddq.v1.Task.create_time:type_name -> google.protobuf.Timestamp
+	10, // 12: ddq.v1.Task.due_time:type_name -> google.protobuf.Timestamp
+	10, // 13: ddq.v1.Task.update_time:type_name -> google.protobuf.Timestamp
+	10, // 14: ddq.v1.Task.lease_expire_time:type_name -> google.protobuf.Timestamp
+	5,  // 15: ddq.v1.Task.retry_policy:type_name -> ddq.v1.RetryPolicy
+	10, // 16: ddq.v1.Task.deadline:type_name -> google.protobuf.Timestamp
+	11, // 17: ddq.v1.Task.expire_after:type_name -> google.protobuf.Duration
+	1,  // 18: ddq.v1.Task.result_status:type_name -> ddq.v1.ResultStatus
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_task_proto_init() }
@@ -963,7 +1077,7 @@ func file_ddq_v1_task_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ddq_v1_task_proto_rawDesc), len(file_ddq_v1_task_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file ddq/v1/task.proto.
  */
 export const file_ddq_v1_task: GenFile = /*@__PURE__*/
-  fileDesc("ChFkZHEvdjEvdGFzay5wcm90bxIGZGRxLnYxIp4BCgdSZWNlaXB0EiYKCmR1cmFiaWxpdHkYASABKA4yEi5kZHEudjEuRHVyYWJpbGl0eRIWCg5yZXBsaWNhc19hY2tlZBgCIAEoDRISCgpsaW5lYWdlX2lkGAMgASgMEi4KCnN0b3JlX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEg8KB2ZzeW5jZWQYBSABKAgi5QEKC1JldHJ5UG9saWN5EhkKDG1heF9hdHRlbXB0cxgBIAEoDUgAiAEBEjIKD2luaXRpYWxfYmFja29mZhgCIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIuCgttYXhfYmFja29mZhgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIXCgptdWx0aXBsaWVyGAQgASgBSAGIAQESEwoGaml0dGVyGAUgASgBSAKIAQFCDwoNX21heF9hdHRlbXB0c0INCgtfbXVsdGlwbGllckIJCgdfaml0dGVyIuUCCghUYXNrU3BlYxIKCgJpZBgBIAEoCRIPCgdwYXlsb2FkGAIgASgMEi4KB2hlYWRlcnMYAyADKAsyHS5kZHEudjEuVGFza1NwZWMuSGVhZGVyc0VudHJ5EioKBWRlbGF5GAQgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uSAASLgoIZHVlX3RpbWUYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wSAASKQoMcmV0cnlfcG9saWN5GAYgASgLMhMuZGRxLnYxLlJldHJ5UG9saWN5Ei8KDGV4cGlyZV9hZnRlchgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIQCgNrZXkYCCABKAlIAYgBARouCgxIZWFkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIKCghzY2hlZHVsZUIGCgRfa2V5IuIFCgRUYXNrEg0KBXRvcGljGAEgASgJEgoKAmlkGAIgASgJEg8KB3BheWxvYWQYAyABKAwSKgoHaGVhZGVycxgEIAMoCzIZLmRkcS52MS5UYXNrLkhlYWRlcnNFbnRyeRIgCgVzdGF0ZRgFIAEoDjIRLmRkcS52MS5UYXNrU3RhdGUSEAoIcmV2aXNpb24YBiABKAQSEwoLaW5jYXJuYXRpb24YByABKAQSEQoJcHJvbW90aW9uGAggASgNEg8KB2F0dGVtcHQYCSABKA0SCwoDcnVuGAogASgNEi8KC2NyZWF0ZV90aW1lGAsgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIsCghkdWVfdGltZRgMIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASLwoLdXBkYXRlX3RpbWUYDSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEjUKEWxlYXNlX2V4cGlyZV90aW1lGA4gASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIpCgxyZXRyeV9wb2xpY3kYDyABKAsyEy5kZHEudjEuUmV0cnlQb2xpY3kSEgoKbGFzdF9lcnJvchgQIAEoCRIaChJwYXlsb2FkX3NpemVfYnl0ZXMYESABKAQSDwoHc25vb3plcxgSIAEoDRIVCg1zbm9vemVfcmVhc29uGBMgASgJEiwKCGRlYWRsaW5lGBQgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIvCgxleHBpcmVfYWZ0ZXIYFSABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SEAoDa2V5GBYgASgJSACIAQESFQoNaGFzX3N1Y2Nlc3NvchgXIAEoCBouCgxIZWFkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIGCgRfa2V5Ks4BCglUYXNrU3RhdGUSGgoWVEFTS19TVEFURV9VTlNQRUNJRklFRBAAEhgKFFRBU0tfU1RBVEVfU0NIRURVTEVEEAESFAoQVEFTS19TVEFURV9SRUFEWRACEhUKEVRBU0tfU1RBVEVfTEVBU0VEEAMSGAoUVEFTS19TVEFURV9TVUNDRUVERUQQBBITCg9UQVNLX1NUQVRFX0RFQUQQBRIYChRUQVNLX1NUQVRFX0NBTkNFTExFRBAGEhUKEVRBU0tfU1RBVEVfUFVSR0VEEAcqTgoIVGFza1ZpZXcSGQoVVEFTS19WSUVXX1VOU1BFQ0lGSUVEEAASEwoPVEFTS19WSUVXX0JBU0lDEAESEgoOVEFTS19WSUVXX0ZVTEwQAipoCgpEdXJhYmlsaXR5EhoKFkRVUkFCSUxJVFlfVU5TUEVDSUZJRUQQABITCg9EVVJBQklMSVRZX0ZBU1QQARIVChFEVVJBQklMSVRZX1FVT1JVTRACEhIKDkRVUkFCSUxJVFlfQUxMEANCJgoGZGRxLnYxQg5UYXNrT3V0ZXJDbGFzc1oMZGRxL3YxO2RkcXYxYgZwcm90bzM", [file_google_protobuf_duration, file_google_protobuf_timestamp]);
+  fileDesc("ChFkZHEvdjEvdGFzay5wcm90bxIGZGRxLnYxIp4BCgdSZWNlaXB0EiYKCmR1cmFiaWxpdHkYASABKA4yEi5kZHEudjEuRHVyYWJpbGl0eRIWCg5yZXBsaWNhc19hY2tlZBgCIAEoDRISCgpsaW5lYWdlX2lkGAMgASgMEi4KCnN0b3JlX3RpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEg8KB2ZzeW5jZWQYBSABKAgi5QEKC1JldHJ5UG9saWN5EhkKDG1heF9hdHRlbXB0cxgBIAEoDUgAiAEBEjIKD2luaXRpYWxfYmFja29mZhgCIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIuCgttYXhfYmFja29mZhgDIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIXCgptdWx0aXBsaWVyGAQgASgBSAGIAQESEwoGaml0dGVyGAUgASgBSAKIAQFCDwoNX21heF9hdHRlbXB0c0INCgtfbXVsdGlwbGllckIJCgdfaml0dGVyIosDCghUYXNrU3BlYxIKCgJpZBgBIAEoCRIPCgdwYXlsb2FkGAIgASgMEi4KB2hlYWRlcnMYAyADKAsyHS5kZHEudjEuVGFza1NwZWMuSGVhZGVyc0VudHJ5EioKBWRlbGF5GAQgASgLMhkuZ29vZ2xlLnByb3RvYnVmLkR1cmF0aW9uSAASLgoIZHVlX3RpbWUYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wSAASKQoMcmV0cnlfcG9saWN5GAYgASgLMhMuZGRxLnYxLlJldHJ5UG9saWN5Ei8KDGV4cGlyZV9hZnRlchgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIQCgNrZXkYCCABKAlIAYgBARIWCglrZXlfbGltaXQYCSABKA1IAogBARouCgxIZWFkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIKCghzY2hlZHVsZUIGCgRfa2V5QgwKCl9rZXlfbGltaXQi1QYKBFRhc2sSDQoFdG9waWMYASABKAkSCgoCaWQYAiABKAkSDwoHcGF5bG9hZBgDIAEoDBIqCgdoZWFkZXJzGAQgAygLMhkuZGRxLnYxLlRhc2suSGVhZGVyc0VudHJ5EiAKBXN0YXRlGAUgASgOMhEuZGRxLnYxLlRhc2tTdGF0ZRIQCghyZXZpc2lvbhgGIAEoBBITCgtpbmNhcm5hdGlvbhgHIAEoBBIRCglwcm9tb3Rpb24YCCABKA0SDwoHYXR0ZW1wdBgJIAEoDRILCgNydW4YCiABKA0SLwoLY3JlYXRlX3RpbWUYCyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEiwKCGR1ZV90aW1lGAwgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIvCgt1cGRhdGVfdGltZRgNIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASNQoRbGVhc2VfZXhwaXJlX3RpbWUYDiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEikKDHJldHJ5X3BvbGljeRgPIAEoCzITLmRkcS52MS5SZXRyeVBvbGljeRISCgpsYXN0X2Vycm9yGBAgASgJEhoKEnBheWxvYWRfc2l6ZV9ieXRlcxgRIAEoBBIPCgdzbm9vemVzGBIgASgNEhUKDXNub296ZV9yZWFzb24YEyABKAkSLAoIZGVhZGxpbmUYFCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEi8KDGV4cGlyZV9hZnRlchgVIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIQCgNrZXkYFiABKAlIAIgBARIVCg1oYXNfc3VjY2Vzc29yGBcgASgIEhYKCWtleV9saW1pdBgYIAEoDUgBiAEBEhMKBnJlc3VsdBgZIAEoDEgCiAEBEisKDXJlc3VsdF9zdGF0dXMYGiABKA4yFC5kZHEudjEuUmVzdWx0U3RhdHVzGi4KDEhlYWRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQgYKBF9rZXlCDAoKX2tleV9saW1pdEIJCgdfcmVzdWx0Ks4BCglUYXNrU3RhdGUSGgoWVEFTS19TVEFURV9VTlNQRUNJRklFRBAAEhgKFFRBU0tfU1RBVEVfU0NIRURVTEVEEAESFAoQVEFTS19TVEFURV9SRUFEWRACEhUKEVRBU0tfU1RBVEVfTEVBU0VEEAMSGAoUVEFTS19TVEFURV9TVUNDRUVERUQQBBITCg9UQVNLX1NUQVRFX0RFQUQQBRIYChRUQVNLX1NUQVRFX0NBTkNFTExFRBAGEhUKEVRBU0tfU1RBVEVfUFVSR0VEEAcqeAoMUmVzdWx0U3RhdHVzEh0KGVJFU1VMVF9TVEFUVVNfVU5TUEVDSUZJRUQQABIWChJSRVNVTFRfU1RBVFVTX05PTkUQARIWChJSRVNVTFRfU1RBVFVTX0tFUFQQAhIZChVSRVNVTFRfU1RBVFVTX0RST1BQRUQQAypOCghUYXNrVmlldxIZChVUQVNLX1ZJRVdfVU5TUEVDSUZJRUQQABITCg9UQVNLX1ZJRVdfQkFTSUMQARISCg5UQVNLX1ZJRVdfRlVMTBACKmgKCkR1cmFiaWxpdHkSGgoWRFVSQUJJTElUWV9VTlNQRUNJRklFRBAAEhMKD0RVUkFCSUxJVFlfRkFTVBABEhUKEURVUkFCSUxJVFlfUVVPUlVNEAISEgoORFVSQUJJTElUWV9BTEwQA0ImCgZkZHEudjFCDlRhc2tPdXRlckNsYXNzWgxkZHEvdjE7ZGRxdjFiBnByb3RvMw", [file_google_protobuf_duration, file_google_protobuf_timestamp]);
 
 /**
  * Reports how durably the store had saved a result when the server replied.
@@ -206,6 +206,16 @@ export type TaskSpec = Message<"ddq.v1.TaskSpec"> & {
    * @generated from field: optional string key = 8;
    */
   key?: string | undefined;
+
+  /**
+   * How many tasks with this key may be leased at once; 1 to 1,000. Tasks
+   * without a key_limit do not count. A due task stays READY, and uses no
+   * attempt, until fewer of its key's slots are taken than its limit. Requires
+   * `key`, a topic with one shard, and a store with format 5 or later.
+   *
+   * @generated from field: optional uint32 key_limit = 9;
+   */
+  keyLimit?: number | undefined;
 };
 
 /**
@@ -389,6 +399,28 @@ export type Task = Message<"ddq.v1.Task"> & {
    * @generated from field: bool has_successor = 23;
    */
   hasSuccessor: boolean;
+
+  /**
+   * The key_limit of the TaskSpec. Unset after the task has finished.
+   *
+   * @generated from field: optional uint32 key_limit = 24;
+   */
+  keyLimit?: number | undefined;
+
+  /**
+   * The result that was stored with the task's ack. Set only by GetTask, in the
+   * FULL view, if result_status is KEPT.
+   *
+   * @generated from field: optional bytes result = 25;
+   */
+  result?: Uint8Array | undefined;
+
+  /**
+   * Whether the task has a result. Set only by GetTask.
+   *
+   * @generated from field: ddq.v1.ResultStatus result_status = 26;
+   */
+  resultStatus: ResultStatus;
 };
 
 /**
@@ -476,6 +508,48 @@ export const TaskStateSchema: GenEnum<TaskState> = /*@__PURE__*/
   enumDesc(file_ddq_v1_task, 0);
 
 /**
+ * Whether a result was stored with the ack of a task.
+ *
+ * @generated from enum ddq.v1.ResultStatus
+ */
+export enum ResultStatus {
+  /**
+   * Same as NONE. Servers up to 0.7.0 ignore results and report no other value.
+   *
+   * @generated from enum value: RESULT_STATUS_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The task has not succeeded, or its ack carried no result.
+   *
+   * @generated from enum value: RESULT_STATUS_NONE = 1;
+   */
+  NONE = 1,
+
+  /**
+   * The result is stored for as long as the task's tombstone.
+   *
+   * @generated from enum value: RESULT_STATUS_KEPT = 2;
+   */
+  KEPT = 2,
+
+  /**
+   * The task succeeded, but its result was not stored: the result exceeded 64
+   * KiB or the shard's budget, or the worker dropped it.
+   *
+   * @generated from enum value: RESULT_STATUS_DROPPED = 3;
+   */
+  DROPPED = 3,
+}
+
+/**
+ * Describes the enum ddq.v1.ResultStatus.
+ */
+export const ResultStatusSchema: GenEnum<ResultStatus> = /*@__PURE__*/
+  enumDesc(file_ddq_v1_task, 1);
+
+/**
  * Selects whether a response includes the payloads of tasks.
  *
  * @generated from enum ddq.v1.TaskView
@@ -489,14 +563,14 @@ export enum TaskView {
   UNSPECIFIED = 0,
 
   /**
-   * All fields except the payload.
+   * All fields except the payload and the result.
    *
    * @generated from enum value: TASK_VIEW_BASIC = 1;
    */
   BASIC = 1,
 
   /**
-   * All fields, including the payload.
+   * All fields, including the payload and, in GetTask, the result.
    *
    * @generated from enum value: TASK_VIEW_FULL = 2;
    */
@@ -507,7 +581,7 @@ export enum TaskView {
  * Describes the enum ddq.v1.TaskView.
  */
 export const TaskViewSchema: GenEnum<TaskView> = /*@__PURE__*/
-  enumDesc(file_ddq_v1_task, 1);
+  enumDesc(file_ddq_v1_task, 2);
 
 /**
  * How many data nodes of the store (the master and its replicas) must have a
@@ -549,5 +623,5 @@ export enum Durability {
  * Describes the enum ddq.v1.Durability.
  */
 export const DurabilitySchema: GenEnum<Durability> = /*@__PURE__*/
-  enumDesc(file_ddq_v1_task, 2);
+  enumDesc(file_ddq_v1_task, 3);
 
