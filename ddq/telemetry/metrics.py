@@ -33,6 +33,8 @@ LATENESS_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1
 BARRIER_BUCKETS_S = SEND_BUCKETS_S
 OTHER_TOPICS = "other"
 """The label of the topics that have none of their own."""
+RESULT_TOPICS_MAX_COUNT = 100
+"""How many topics have their own label in a server's count of dropped results."""
 COUNT_BUCKETS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 
 
@@ -78,6 +80,7 @@ class Metrics:
         default_factory=lambda: CollectorRegistry(auto_describe=False)
     )
     _exposed: set[str] = field(default_factory=set, init=False, repr=False)
+    _result_topics: set[str] = field(default_factory=set, init=False, repr=False)
 
     build: Gauge = metric(
         "ddq_build_info",
@@ -118,6 +121,13 @@ class Metrics:
         "worker; GetTopicStats shows which topics are limited",
         "server",
     )
+    results_dropped: Counter = metric(
+        "ddq_results_dropped_total",
+        "acks whose task succeeded without its result, because the result exceeded 64 KiB or the "
+        "shard's result budget, or could not be encoded. Topics beyond the first 100 with results "
+        "share the label other",
+        "server", ("topic",),
+    )  # fmt: skip
     delivery_lateness: Histogram = metric(
         "ddq_delivery_lateness_seconds",
         "time from a task's due time to its delivery, including the wait for a free worker; "
@@ -334,6 +344,13 @@ class Metrics:
         "metrics_topics_max_count share the label other",
         "scheduler", ("topic", "state"), several="max",
     )  # fmt: skip
+    topic_waiting_for_key: Gauge = metric(
+        "ddq_topic_tasks_waiting_for_key",
+        "ready tasks of each topic that wait for a slot of their key (key_limit), so that no "
+        "worker can take them; ddq_topic_tasks counts them as ready. Updated every "
+        "sweep_interval_ms. Topics beyond metrics_topics_max_count share the label other",
+        "scheduler", ("topic",), several="max",
+    )  # fmt: skip
     topic_oldest_ready: Gauge = metric(
         "ddq_topic_oldest_ready_age_seconds",
         "how long the oldest ready task of each topic has been due; updated every "
@@ -394,6 +411,16 @@ class Metrics:
         for name, spec in specs().items():
             if spec.process == process:
                 self.registry.register(getattr(self, name))
+
+    def count_results(self, topic: str, dropped_count: int) -> None:
+        """Count the dropped results of one batch of acks.
+
+        A count of 0 creates the topic's series, so that Prometheus sees the first drop as growth.
+        """
+        if len(self._result_topics) < RESULT_TOPICS_MAX_COUNT:
+            self._result_topics.add(topic)
+        label = topic if topic in self._result_topics else OTHER_TOPICS
+        self.results_dropped.labels(label).inc(dropped_count)
 
     def with_process(self) -> Metrics:
         """Add the metrics of the process itself: CPU time, memory, open files."""
