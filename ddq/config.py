@@ -97,6 +97,12 @@ class Limits:
     batch_max_bytes: int = described(
         3 * MIB, "maximum total size of the payloads and headers in a batch"
     )
+    result_max_bytes: int = described(
+        64 * KIB, "maximum size of a task's result; a larger result is dropped"
+    )
+    batch_results_max_bytes: int = described(
+        3 * MIB, "maximum total size of the results that a client sends in one batch of acks"
+    )
     error_max_bytes: int = described(
         2_048, "maximum stored size of a nack's error text; the rest is cut off"
     )
@@ -105,6 +111,7 @@ class Limits:
         1, "minimum debounce_limit, the total time by which debouncing may postpone a task"
     )
     expire_after_max_ms: int = described(10 * YEAR_MS, "maximum expire_after of a task")
+    key_limit_max: int = described(1_000, "highest key_limit of a task")
     retrieve_topics_max_count: int = described(16, "maximum number of topics in one Retrieve call")
     retrieve_max_tasks: int = described(
         1_000, "maximum number of tasks that one Retrieve call returns"
@@ -344,6 +351,14 @@ class Settings:
         "ids are remembered at least this long, so that retries are recognized",
         least=1,
         most=30 * DAY_MS,
+    )
+    result_budget_bytes: int = described(
+        64 * MIB,
+        "size of the results that a shard accepts per tombstone retention; it stores at most about "
+        "twice as much. Further results are dropped, and their tasks still succeed. 0 drops all "
+        "results",
+        least=0,
+        most=1_024 * 1_024 * MIB,
     )
     default_request_timeout_ms: int = described(
         75 * SECOND_MS,

@@ -12,7 +12,7 @@ from ddq.store.pipeline.runner import Call, text
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import pack_topic_policy
-from ddq.task import Receipt, Topic
+from ddq.task import FullKey, Receipt, Topic
 
 NONCE_BYTES = 16
 
@@ -74,6 +74,8 @@ class Survey:
         leader_until_ms: when the leadership ends unless it is renewed, by the store's clock.
         limited: whether ready tasks wait because of max_leased or max_leases_per_second.
         events: the fields of ddq.v1.TaskEvents, by name.
+        waiting_for_key: the number of ready tasks that wait for a slot of their key.
+        full_keys: up to 10 keys for which tasks wait, first the key with the longest wait.
     """
 
     counts: dict[str, int]
@@ -87,6 +89,8 @@ class Survey:
     leader_until_ms: int = 0
     limited: bool = False
     events: dict[str, int] = field(default_factory=dict)
+    waiting_for_key: int = 0
+    full_keys: tuple[FullKey, ...] = ()
 
     outlook = alias("next_wake_up")
 

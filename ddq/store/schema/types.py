@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ddq.config import KIB
 from ddq.store.schema.records import pack_headers
-from ddq.task import Receipt, Schedule, Task, TaskState, Topic
+from ddq.task import Receipt, ResultStatus, Schedule, Task, TaskState, Topic
 
 # What a reply carries of a task beside payload, headers, id and state record, at most: its topic,
 # times, retry policy, receipt.
@@ -67,6 +67,15 @@ class Settlement(NamedTuple):
 
     id: str
     token: bytes
+
+
+class ResultSettlement(NamedTuple):
+    """An ack that carries a result, or reports that the worker dropped the result."""
+
+    id: str
+    token: bytes
+    result: bytes | None = None
+    result_dropped: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +149,22 @@ class Changed(NamedTuple):
     state: TaskState
     revision: int
     at_ms: int = 0
+
+    @property
+    def result_status(self) -> ResultStatus | None:
+        """Return the status of the task's result; None unless the request carried a result."""
+        return None
+
+
+class ResultSettled(Changed):
+    """A task after an ack that carried a result.
+
+    Attributes:
+        is_retry: an earlier ack finished the task, and decided its result.
+    """
+
+    result_status: ResultStatus = ResultStatus.NONE
+    is_retry: bool = False
 
 
 @dataclass(frozen=True, slots=True)
