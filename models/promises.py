@@ -18,7 +18,7 @@ class Promise:
     """One promise.
 
     Attributes:
-        id: G1 to G15.
+        id: G1 to G17.
         name: two or three words.
         sentence: the promise itself.
         in_fast: its scope across a failover in FAST; in QUORUM and ALL all promises hold within
@@ -132,6 +132,19 @@ PROMISES: tuple[Promise, ...] = (
         "never stale",
         "By the store's clock no lease begins after a task's deadline, and no task expires before "
         "it.",
+        Scope.LINEAGE,
+    ),
+    Promise(
+        "G16",
+        "key limit",
+        "A key never has more leased tasks with a limit than the largest of their limits.",
+        Scope.LINEAGE,
+    ),
+    Promise(
+        "G17",
+        "one result",
+        "A result is that of the ack that finished its incarnation. Once confirmed or read, it "
+        "stays the same until its tombstone goes.",
         Scope.LINEAGE,
     ),
 )

@@ -34,7 +34,7 @@ def test_it_imports_the_standard_library_and_itself_only(page: Path) -> None:
 
 
 def test_the_promises_are_numbered_in_order() -> None:
-    assert [promise.id for promise in PROMISES] == [f"G{n}" for n in range(1, 16)]
+    assert [promise.id for promise in PROMISES] == [f"G{n}" for n in range(1, 18)]
     assert BY_ID["G4"].name == "cancel is final"
 
 
