@@ -61,6 +61,7 @@ class Enqueue:
     limit_ms: int = 0  # the longest total postponement by debounces; 0 means no limit
     expire_after_ms: int = 0  # 0 means that the task has no deadline
     key: str = ""
+    key_limit: int = 0  # 0 means no limit; a limit needs a key
 
 
 @dataclass(frozen=True, slots=True)

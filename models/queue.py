@@ -19,6 +19,7 @@ A SCHEDULED or READY task becomes DEAD at its deadline, if it has one.
 A task is *held* while it is SCHEDULED, READY, LEASED or DEAD, and any held task can be PURGED.
 A finished task leaves a *tombstone*, which answers retries until its retention is over.
 A LEASED task can have one successor: an enqueue of its id that takes effect when the lease ends.
+A READY task with a key limit is delivered only once it has a slot of its key (key_limits.py).
 
 An *index* is the sorted set of one state. docs/ARCHITECTURE.md#glossary defines the other terms.
 Labels such as G11 name the guarantees in docs/GUARANTEES.md.
@@ -31,6 +32,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from models.key_limits import WAITING_MS, fill_slots, is_waiting
 from models.operations import (
     HELD,
     Ack,
@@ -101,7 +103,8 @@ class Task(NamedTuple):
 
     ``at_ms`` is the task's score in the sorted set of its state: the due time while it waits, the
     lease expiry while it is leased, and otherwise the time at which it finished or died. A task
-    that a debounce creates overdue has the time of that debounce until it is promoted.
+    that a debounce creates overdue has the time of that debounce until it is promoted. key_limits.py
+    defines the score of a READY task with a key limit.
     """
 
     id: str
@@ -129,6 +132,7 @@ class Task(NamedTuple):
     # that the next run cannot escape a cancel by key.
     origin: int = 0
     successor: Successor | None = None  # only while LEASED
+    key_limit: int = 0
 
 
 class Shard(NamedTuple):
@@ -199,7 +203,9 @@ def move(shard: Shard, task: Task, to: State, at_ms: int, **changes: Any) -> tup
         shard = count(shard, **{before.name.lower(): -1})
     shard = count(shard, **{to.name.lower(): 1})
     if to not in HELD:
-        task = task._replace(last_error="", expire_after_ms=0, deadline_ms=0, key="", origin=0)
+        task = task._replace(
+            last_error="", expire_after_ms=0, deadline_ms=0, key="", origin=0, key_limit=0
+        )
     if to not in HELD or task.settled[1] != "snoozed":
         task = task._replace(snooze_reason="")
     return shard._replace(tasks={**shard.tasks, task.id: task}), task
@@ -214,6 +220,11 @@ def index(shard: Shard, state: State) -> list[Task]:
         if (task.state not in HELD if ended else task.state == state)
     ]
     return sorted(members, key=lambda task: (task.at_ms, task.id.encode()))
+
+
+def deliverable(shard: Shard) -> list[Task]:
+    """Return the index of READY without the tasks that wait for a slot of their key."""
+    return [task for task in index(shard, State.READY) if not is_waiting(task)]
 
 
 def of_key(shard: Shard, key: str, after: str) -> list[Task]:
@@ -446,7 +457,7 @@ def _create(
         op.id, op.content, op.policy, State.SCHEDULED, shard.sequence, shard.sequence, due, due,
         created_ms=since_ms, expire_after_ms=op.expire_after_ms,
         deadline_ms=deadline_ms(op.expire_after_ms, op.when, due),
-        key=op.key, origin=(origin or shard.sequence) if op.key else 0,
+        key=op.key, origin=(origin or shard.sequence) if op.key else 0, key_limit=op.key_limit,
     )  # fmt: skip
     return shard._replace(tasks={**shard.tasks, op.id: new}), new
 
@@ -640,7 +651,7 @@ def retrieve(shard: Shard, op: Retrieve, context: Context) -> tuple[Shard, Resul
     if interval_us and (leases or shard.taken_until_us > taken_us):
         shard = shard._replace(taken_until_us=taken_us + len(leases) * interval_us)
     # The reply counts only the ready tasks that the limits would allow a worker to lease.
-    ready = min(len(index(shard, State.READY)), lease_room(shard, context.now_ms))
+    ready = min(len(deliverable(shard)), lease_room(shard, context.now_ms))
     return shard, (status, 0 if shard.settings.paused else ready, tuple(leases))
 
 
@@ -650,7 +661,7 @@ def _lease_ready(
     """Lease ready tasks in due order. Dead-letter and skip those that are past their deadline."""
     leases: list[tuple[str, bytes, int]] = []
     most, size_bytes, skipped = min(len(op.tokens), lease_room(shard, now_ms)), 0, 0
-    for position, entry in enumerate(index(shard, State.READY)):
+    for position, entry in enumerate(deliverable(shard)):
         # Checked before the task is leased: an oversized reply would use up an attempt.
         size_bytes += len(entry.content)
         if position >= most + skipped or (size_bytes > op.max_bytes and leases):
@@ -687,7 +698,7 @@ def may_wait(shard: Shard, task: Task, lease_ms: int, now_ms: int, *, is_extra: 
         task.attempt == 0
         and now_ms - task.due_ms >= BACKLOG_MS
         and lease_ms >= SHORT_LEASE_MS
-        and not (shard.settings.max_leased or shard.settings.interval_us)
+        and not (shard.settings.max_leased or shard.settings.interval_us or task.key_limit)
         and not is_overdue(task, now_ms + lease_ms + NEAR_DEADLINE_MS)
     )
 
@@ -837,8 +848,9 @@ def run_again(shard: Shard, op: RunAgain, context: Context) -> tuple[Shard, Resu
     due = due_ms(op.when, context.now_ms)
     shard, _ = move(shard, task, State.SUCCEEDED, context.now_ms)
     run = Enqueue(
-        op.id, content, op.when, task.policy, expire_after_ms=task.expire_after_ms, key=task.key
-    )
+        op.id, content, op.when, task.policy, expire_after_ms=task.expire_after_ms, key=task.key,
+        key_limit=task.key_limit,
+    )  # fmt: skip
     shard, new = _create(shard, run, due, context.now_ms, task.origin)
     shard = remember(shard, "next", by_token, (new.incarnation, due), op.id)
     return schedule_successor(shard, task.successor, context), ("OK", new.incarnation, due)
@@ -1055,22 +1067,30 @@ def purge(shard: Shard, op: Purge, context: Context) -> tuple[Shard, Result]:
     The first step sets the purge watermark to the sequence: no task at or below it moves again. The
     steps then remove those tasks, index by index; each continues where the last one ended. A step
     also counts the tasks that other operations have removed since the previous step.
+
+    READY takes two passes, of which the first covers the tasks that wait for their key. In a single
+    pass, a task that gets a slot between two steps could move to a place that the cursor has left.
     """
     watermark, began_ms, state, after = _walk(shard, "purge", context, State.SCHEDULED)
     if watermark > shard.purge_watermark:
         shard = shard._replace(purge_watermark=watermark, purge_unreported=0)
     was_done, limit = state == 0, op.limit
     while limit > 0 and state != 0:
-        page = behind(index(shard, state), after)[:limit]
+        in_waiting = after is not None and after[0] >= WAITING_MS
+        entries = [task for task in index(shard, state) if is_waiting(task) == in_waiting]
+        page = behind(entries, after)[:limit]
         limit -= len(page)
         for entry in page:
             shard, task = skip_purged(shard, entry, context.now_ms)
             if task is not None:
                 after = (task.at_ms, task.id)
-        if limit > 0:
+        if limit > 0 and in_waiting:
+            after = None
+        elif limit > 0:
             following = {State.SCHEDULED: State.READY, State.READY: State.LEASED,
                          State.LEASED: State.DEAD, State.DEAD: 0}  # fmt: skip
-            state, after = following[state], None
+            state = following[state]
+            after = (WAITING_MS, "") if state == State.READY else None
     shard = remember_progress(shard, "purge", context, (watermark, began_ms, state, after))
     if was_done:
         return shard, (0, 1)
@@ -1134,7 +1154,8 @@ def promote(shard: Shard, op: Promote, context: Context) -> tuple[Shard, Result]
     for entry in [] if shard.settings.paused else due[: op.limit]:
         shard, task = skip_purged(shard, entry, context.now_ms)
         if task is not None:
-            shard, _ = move(shard, task, State.READY, task.due_ms, promotion=task.promotion + 1)
+            at_ms = task.due_ms + (WAITING_MS if task.key_limit else 0)
+            shard, _ = move(shard, task, State.READY, at_ms, promotion=task.promotion + 1)
             late_ms = context.now_ms - task.at_ms if moved == 0 else late_ms
             moved += 1
     return shard, ("OK", moved, late_ms)
@@ -1241,7 +1262,7 @@ def step(shard: Shard, request: Request, now_ms: int) -> tuple[Shard, Response]:
     for operation in request.operations:
         shard, result = TRANSITIONS[type(operation)](shard, operation, context)
         results.append(result)
-    return shard, Response("OK", now_ms, tuple(results))
+    return fill_slots(shard, now_ms), Response("OK", now_ms, tuple(results))
 
 
 def conserved(shard: Shard) -> bool:
