@@ -97,6 +97,14 @@ class Ack:
 
     id: str
     token: bytes
+    result: bytes | None = None
+    result_dropped: bool = False  # the worker had a result, but could not send it
+    budget_bytes: int = 64 << 20  # the server's budget for results, per tombstone retention
+
+    @property
+    def reports_result(self) -> bool:
+        """Whether the ack carries a result, or says that the worker dropped the result."""
+        return self.result is not None or self.result_dropped
 
 
 @dataclass(frozen=True, slots=True)

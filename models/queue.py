@@ -18,6 +18,7 @@ A lease that no server has sent is refunded: the task is SCHEDULED again without
 A SCHEDULED or READY task becomes DEAD at its deadline, if it has one.
 A task is *held* while it is SCHEDULED, READY, LEASED or DEAD, and any held task can be PURGED.
 A finished task leaves a *tombstone*, which answers retries until its retention is over.
+The tombstone of a SUCCEEDED task can hold the result of its ack (results.py).
 A LEASED task can have one successor: an enqueue of its id that takes effect when the lease ends.
 A READY task with a key limit is delivered only once it has a slot of its key (key_limits.py).
 
@@ -67,6 +68,7 @@ from models.operations import (
     When,
     Withdraw,
 )  # fmt: skip
+from models.results import charge
 
 MAX_SKEW_MS = 1_000
 """The difference between two clocks above which a call is refused."""
@@ -133,6 +135,8 @@ class Task(NamedTuple):
     origin: int = 0
     successor: Successor | None = None  # only while LEASED
     key_limit: int = 0
+    result_status: str = "NONE"  # or, once SUCCEEDED, "KEPT" or "DROPPED"
+    result: bytes | None = None  # only if KEPT
 
 
 class Shard(NamedTuple):
@@ -157,6 +161,7 @@ class Shard(NamedTuple):
     taken_until_us: int = 0  # the time up to which leases have used up the rate limit
     events: Mapping[str, int] = _NOTHING  # counters that are not part of G11
     purge_unreported: int = 0  # tasks that were removed for a purge since its last step
+    results_until_us: int = 0  # the time up to which results have used up their budget
 
 
 class Context(NamedTuple):
@@ -820,18 +825,32 @@ def _settled(shard: Shard, kind: str, op: Ack | Nack | Release | Snooze) -> Any:
 
 
 def ack(shard: Shard, op: Ack, context: Context) -> tuple[Shard, Result]:
-    """Finishes a task; the token holds until it is superseded, also after the lease has expired."""
+    """Finishes a task; the token holds until it is superseded, also after the lease has expired.
+
+    The first accepted ack decides the task's result (G17). A successor leaves no tombstone for it.
+    """
+
+    def reply(revision: int, result_status: str) -> Result:
+        return ("OK", revision, result_status) if op.reports_result else ("OK", revision)
+
     if done := _settled(shard, "ack", op):
-        return shard, done
+        return shard, reply(done[1], "NONE")
     task = effective(shard, shard.tasks.get(op.id))
     if task is None:
         return shard, ("NOT_FOUND", 0)
     if op.token and task.token == op.token and task.state <= State.LEASED:
+        if op.reports_result and not task.successor:
+            retention_ms = shard.settings.retention_ms
+            kept, until_us = charge(op, shard.results_until_us, context.now_ms, retention_ms)
+            shard = shard._replace(results_until_us=until_us)
+            task = task._replace(result=kept, result_status="DROPPED" if kept is None else "KEPT")
         shard, task = move(
             shard, task, State.SUCCEEDED, context.now_ms, token=b"", settled=(op.token, "acked")
         )
-        return _settle(shard, "ack", task, context, ("OK", task.revision))
-    return shard, ("OK" if task.settled == (op.token, "acked") else "LEASE_LOST", task.revision)
+        shard, _ = _settle(shard, "ack", task, context, ("OK", task.revision))
+    if task.settled == (op.token, "acked"):
+        return shard, reply(task.revision, task.result_status)
+    return shard, ("LEASE_LOST", task.revision)
 
 
 def run_again(shard: Shard, op: RunAgain, context: Context) -> tuple[Shard, Result]:
@@ -934,8 +953,10 @@ def snooze(shard: Shard, op: Snooze, context: Context) -> tuple[Shard, Result]:
 
 
 def get(shard: Shard, op: Get, context: Context) -> tuple[Shard, Result]:
-    """Returns the effective view of a task."""
+    """Returns the effective view of a task, and its result if its ack reported a result."""
     task = effective(shard, shard.tasks.get(op.id))
+    if task is not None and task.result_status != "NONE":
+        return shard, ("OK", _view(task), task.result_status, task.result)
     return shard, ("NOT_FOUND",) if task is None else ("OK", _view(task))
 
 
