@@ -21,6 +21,8 @@ class Kind(Enum):
     """A timedelta in the client, and milliseconds in the server."""
     NAME = "name"
     """Text without control characters, measured in bytes of UTF-8."""
+    COUNT = "count"
+    """A whole number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +55,15 @@ KEY = Option(
     LIMITS.task_id_max_bytes,
     "Names a group of tasks, which can be listed and cancelled together.",
 )
+KEY_LIMIT = Option(
+    3,
+    "key_limit",
+    Kind.COUNT,
+    LIMITS.key_limit_max,
+    "How many tasks with this key may be leased at once; the others wait. Requires a key.",
+)
 
-OPTIONS = (EXPIRE_AFTER, KEY)
+OPTIONS = (EXPIRE_AFTER, KEY, KEY_LIMIT)
 """All options, ordered by tag."""
 OPTION_NAMES = tuple(option.name for option in OPTIONS)
 
@@ -64,6 +73,7 @@ class TaskOptions(TypedDict, total=False):
 
     expire_after: timedelta | None
     key: str | None
+    key_limit: int | None
 
 
 def check_option_names(function: str, options: TaskOptions) -> None:

@@ -52,7 +52,7 @@ from ddq.client.types import (
 )
 from ddq.client.worker_types import HeldTask, WorkerInfo, WorkerList
 from ddq.config import UNLIMITED_ATTEMPTS
-from ddq.task import Durability, OnConflict, TaskState
+from ddq.task import Durability, FullKey, OnConflict, TaskState
 
 __all__ = [
     "UNLIMITED_ATTEMPTS",
@@ -67,6 +67,7 @@ __all__ = [
     "Durability",
     "Enqueued",
     "Extended",
+    "FullKey",
     "HeldTask",
     "ItemResult",
     "KeyCancelled",

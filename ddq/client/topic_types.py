@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from ddq.client.types import ItemResult, Page, Receipt, RetryPolicy
-from ddq.task import Durability, TaskState
+from ddq.task import Durability, FullKey, TaskState
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +132,8 @@ class ShardStats:
     Attributes:
         tombstones: the number of finished tasks whose ids are still remembered.
         stray_entries: the number of index entries that were removed because they matched no task.
-        oldest_ready_age: how long the oldest ready task has been due, or None if no task is ready.
+        oldest_ready_age: how long the oldest ready task has been due, or has had its key's slot.
+            None if no task is ready, apart from those that wait for a slot.
         leader_epoch: the term number of the current or most recent leader.
         leader_id: identifies the leader's term. Empty if the shard has never had a leader, or the
             leader has resigned.
@@ -140,6 +141,8 @@ class ShardStats:
             shard has no leader, which is normal for an idle shard.
         deliveries_limited: whether ``max_leased`` or ``max_leases_per_second`` is holding back
             ready tasks.
+        waiting_for_key: the number of ready tasks that wait because of their ``key_limit``.
+        full_keys: up to 10 keys for which tasks wait, starting with the longest wait.
     """
 
     shard: int
@@ -155,6 +158,8 @@ class ShardStats:
     leader_expire_time: datetime | None = None
     deliveries_limited: bool = False
     events: TaskEvents = TaskEvents()
+    waiting_for_key: int = 0
+    full_keys: tuple[FullKey, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +169,16 @@ class TopicStats:
     counts: TaskCounts
     shards: tuple[ShardStats, ...]
     events: TaskEvents = TaskEvents()
+
+    @property
+    def waiting_for_key(self) -> int:
+        """The number of ready tasks that wait because of their ``key_limit``."""
+        return sum(shard.waiting_for_key for shard in self.shards)
+
+    @property
+    def full_keys(self) -> tuple[FullKey, ...]:
+        """Up to 10 keys for which tasks wait, starting with the longest wait."""
+        return tuple(key for shard in self.shards for key in shard.full_keys)
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,6 +65,8 @@ class NewTask:
             together; 1 to 256 bytes of UTF-8.
         requested_delay: the delay from which ``due`` was computed, for a program that forwards
             enqueues. The server compares it instead of ``due`` to tell a duplicate from a conflict.
+        key_limit: how many tasks with this ``key`` may be leased at once, 1 to 1,000. The others
+            stay ready and use no attempt. It requires ``key``, and a topic with one shard.
     """
 
     payload: bytes = b""
@@ -79,6 +81,7 @@ class NewTask:
     expire_after: timedelta | None = None
     key: str | None = None
     requested_delay: timedelta | None = None
+    key_limit: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +109,7 @@ class Task:
     """A stored task and its current state.
 
     A task that has succeeded, or was cancelled or purged, is finished. It no longer has a payload,
-    headers, ``create_time``, ``retry_policy``, ``deadline``, ``expire_after`` or ``key``.
+    headers, ``create_time``, ``retry_policy``, ``deadline``, or options such as ``key``.
 
     Attributes:
         payload: None if the payload was not requested, or the task has finished.
@@ -151,6 +154,7 @@ class Task:
     expire_after: timedelta | None = None
     key: str | None = None
     has_successor: bool = False
+    key_limit: int | None = None
 
 
 class _Unread:
@@ -249,6 +253,12 @@ class Lease(LeaseRef):
     def attempt(self) -> int:
         """The number of this attempt. It starts at 1, and at 1 again after a redrive."""
         value: int = self._of_task("attempt")
+        return value
+
+    @property
+    def key_limit(self) -> int | None:
+        """How many tasks with this task's key may be leased at once; None without a limit."""
+        value: int | None = self._of_task("key_limit")
         return value
 
     @property

@@ -91,13 +91,24 @@ cpdef bytes optional_fields(headers, retry_policy, options):
         data = map_field(3, <dict?>headers)
         if retry_policy is not None:
             data += policy_field(retry_policy)
-        for name, number, is_name in OPTION_ROWS:
+        for name, number, kind in OPTION_ROWS:
             known_count += name in options
             if (value := options.get(name)) is not None:
-                data += text_field(number, value) if is_name else span_field(number, value)
+                data += option_field(number, kind, value)
     except (AttributeError, TypeError, ValueError, OverflowError):
         return None
     return data if known_count == len(options) else None
+
+
+cdef bytes option_field(int number, kind, value):
+    cdef uint8_t part[16]
+    if kind is NAME:
+        return text_field(number, value)
+    if kind is DURATION:
+        return span_field(number, value)
+    if type(value) is not int:
+        raise TypeError
+    return part[: write_varint(write_tag(part, number, VARINT), <uint32_t>value) - part]
 
 
 cdef bytes policy_field(policy):
@@ -254,14 +265,14 @@ cdef Py_ssize_t write_span(uint8_t* at, delay) except -2:
 cdef object new = object.__new__
 cdef object Item = None
 cdef object ItemResult, DdqError, Enqueued, known_states, full_state, read_receipt
-cdef object RetryPolicy
+cdef object RetryPolicy, NAME, DURATION
 cdef tuple OTHER_FIELDS
 cdef list OPTION_ROWS
 
 
 cdef int complete() except -1:
     global Item, ItemResult, DdqError, Enqueued, OTHER_FIELDS, known_states, full_state, read_receipt
-    global RetryPolicy, OPTION_ROWS
+    global RetryPolicy, OPTION_ROWS, NAME, DURATION
     from ddq.client.codec import batch
     from ddq.client.codec.tasks import receipt_of, task_state
     from ddq.client.types import Enqueued, ItemResult, RetryPolicy
@@ -271,7 +282,8 @@ cdef int complete() except -1:
     from ddq.v1.task_pb2 import TaskSpec
 
     fields = TaskSpec.DESCRIPTOR.fields_by_name
-    OPTION_ROWS = [(each.name, fields[each.name].number, each.kind is Kind.NAME) for each in OPTIONS]
+    OPTION_ROWS = [(each.name, fields[each.name].number, each.kind) for each in OPTIONS]
+    NAME, DURATION = Kind.NAME, Kind.DURATION
     OTHER_FIELDS = batch.OTHER_FIELDS
     known_states, full_state, read_receipt = STATES, task_state, receipt_of
     # Last, because other threads take it for the sign that all are set.

@@ -60,7 +60,7 @@ cdef class Unread:
     cdef Py_ssize_t payload_at, payload_size
     cdef bint has_due_time, has_deadline, early
     cdef int64_t due_us, deadline_us
-    cdef uint64_t attempt, max_attempts
+    cdef uint64_t attempt, max_attempts, key_limit
     cdef object message
 
     def __call__(self, str name):
@@ -76,6 +76,8 @@ cdef class Unread:
             return EPOCH + timedelta(0, 0, self.deadline_us) if self.has_deadline else None
         if name == "due_time":
             return EPOCH + timedelta(0, 0, self.due_us) if self.has_due_time else None
+        if name == "key_limit":
+            return self.key_limit or None
         if self.message is None:
             self.message = LeasedTask.FromString(self.data)
         return read_field(self.message, name)
@@ -159,7 +161,7 @@ def leases_of_reply(reply):
             rest.at = lease.at
         topic.at = topic.end = id.at = id.end = payload.at = payload.end = due_time.at = NULL
         unread = Unread.__new__(Unread)
-        unread.attempt = unread.max_attempts = 0
+        unread.attempt = unread.max_attempts = unread.key_limit = 0
         unread.has_deadline = False
         while has_more(&task):
             tag = read_varint(&task)
@@ -182,6 +184,8 @@ def leases_of_reply(reply):
             elif tag == (20 << 3 | LENGTH):
                 unread.has_deadline = True
                 unread.deadline_us = moment_us(read_part(&task))
+            elif tag == (24 << 3 | VARINT):
+                unread.key_limit = read_varint(&task)
             else:
                 skip(&task, tag)
 

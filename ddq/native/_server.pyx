@@ -51,8 +51,8 @@ cdef int64_t DELAY_MAX_MS = LIMITS.delay_max_ms
 cdef int64_t SECONDS_MAX = 1 << 50
 # By protobuf's tag. Fields arrive in the order of their numbers, which is that of OPTIONS.
 cdef dict OPTION_ROWS = {
-    TaskSpec.DESCRIPTOR.fields_by_name[each.name].number << 3 | LENGTH:
-        (each.tag, each.kind is Kind.NAME, each.maximum)
+    TaskSpec.DESCRIPTOR.fields_by_name[each.name].number << 3
+    | (VARINT if each.kind is Kind.COUNT else LENGTH): (each.tag, each.kind is Kind.NAME, each.maximum)
     for each in OPTIONS
 }
 
@@ -107,7 +107,7 @@ cdef object task_of(Reader spec, bytes topic_part, int64_t now_ms):
     cdef Reader id, payload, when, policy
     cdef uint64_t tag
     cdef int kind = 0
-    cdef bint expires = False
+    cdef bint expires = False, has_key = False
     cdef dict headers = NO_HEADERS
     cdef bytes options = b"", packed = b"", digested = b""
     id = payload = when = policy = reader_of(b"")
@@ -126,9 +126,12 @@ cdef object task_of(Reader spec, bytes topic_part, int64_t now_ms):
             when = read_part(&spec)
         elif tag == (6 << 3 | LENGTH):
             policy = read_part(&spec)
-        elif tag in OPTION_ROWS and (option := packed_option(OPTION_ROWS[tag], read_part(&spec))):
+        elif tag in OPTION_ROWS and (option := packed_option(tag, &spec)):
             options += option
             expires |= tag >> 3 == 7
+            has_key |= tag >> 3 == 8
+            if tag >> 3 == 9 and not has_key:  # a key_limit requires a key
+                return None
         else:
             return None
     if (
@@ -196,11 +199,16 @@ cdef bint add_header(dict headers, Reader entry) except -1:
     return True
 
 
-cdef bytes packed_option(tuple row, Reader value):
+cdef bytes packed_option(uint64_t tag, Reader* spec):
     # As pack_options packs it; None if the value is invalid.
     cdef uint8_t head[3 + 8]
-    cdef int64_t maximum, value_ms
-    head[0], is_text, maximum = row
+    cdef int64_t maximum, value_ms, count
+    head[0], is_text, maximum = <tuple>OPTION_ROWS[tag]
+    if tag & 7 == VARINT:
+        count = <int64_t>read_varint(spec)
+        write_number(write_number(head + 1, 2, 2), count, 2)
+        return <bytes>head[: 3 + 2] if 1 <= count <= maximum else None
+    cdef Reader value = read_part(spec)
     if is_text:
         write_number(head + 1, value.end - value.at, 2)
         return <bytes>head[:3] + <bytes>value.at[: value.end - value.at] if is_name(value, maximum) else None

@@ -30,7 +30,8 @@ from ddq.config import LIMITS
 from ddq.server.services import encode as wire
 from ddq.server.status import to_status
 from ddq.store.schema.types import Settlement
-from ddq.task_options import OPTION_NAMES
+from ddq.task import ResultStatus
+from ddq.task_options import OPTIONS, Kind
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1.task_pb2 import Task
 
@@ -41,7 +42,10 @@ cdef object new = tuple.__new__
 cdef Py_ssize_t ID_MAX_BYTES = LIMITS.task_id_max_bytes
 cdef Py_ssize_t TOKEN_BYTES = LIMITS.lease_token_bytes
 cdef Py_ssize_t ITEMS_MAX_COUNT = LIMITS.batch_max_items
-cdef list OPTION_FIELDS = [Task.DESCRIPTOR.fields_by_name[name].number for name in OPTION_NAMES]
+cdef list OPTION_FIELDS = [
+    (Task.DESCRIPTOR.fields_by_name[each.name].number, each.kind is Kind.COUNT) for each in OPTIONS
+]
+cdef object NO_RESULT = ResultStatus.NONE
 
 cdef enum:
     NANOS_PER_MS = 1_000_000
@@ -169,7 +173,7 @@ def leased_tasks(leases):
 cdef bint has_other_fields(tuple task) except -1:
     cdef Py_ssize_t at
     for at in range(KNOWN_FIELDS_COUNT, len(task)):
-        if task[at]:
+        if task[at] is not NO_RESULT and task[at]:
             return True
     return False
 
@@ -193,9 +197,11 @@ cdef bytes option_fields(bytes block):
     cdef list values = options_of(block)
     if values is None:
         return None
-    for number, value in zip(OPTION_FIELDS, values):
+    for (number, is_count), value in zip(OPTION_FIELDS, values):
         if isinstance(value, str):
             data += text_field(number, value)
+        elif value is not None and is_count:
+            data += span[: write_varint(write_tag(span, number, VARINT), value) - span]
         elif value is not None:
             data += span[: put_moment(span, number, value) - span]
     return data
@@ -208,7 +214,7 @@ cdef bytes leased_task(
     (
         _, id, state, revision, incarnation, promotion, attempt, run, due_ms, updated_ms,
         last_error, snoozes, created_ms, lease_expiry_ms, headers, _, payload, payload_size_bytes,
-        block, deadline_ms, _, _,
+        block, deadline_ms, _, _, _, _,
     ) = <tuple>task
     cdef bytes options = option_fields(block) if block else b""
     # Only a damaged record has a longer token.

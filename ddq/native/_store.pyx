@@ -7,17 +7,18 @@ Each function has the name, the arguments and the result of a Python function, w
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t
 
+from ddq.store.schema.options import NUMBER_BYTES
 from ddq.store.schema.records import DIGEST_BYTES, pack_headers
 from ddq.store.schema.types import Enqueued
 from ddq.task import NO_OVERRIDES, STATES, NewTask, Outcome
-from ddq.task_options import OPTIONS, Kind
+from ddq.task_options import OPTIONS
 
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
 
 cdef object new = tuple.__new__
 cdef tuple DEFAULTS = tuple(NewTask._field_defaults.values())
-cdef list OPTION_ROWS = [(each.tag, each.kind is Kind.NAME, each.maximum) for each in OPTIONS]
+cdef list OPTION_ROWS = [(each.tag, NUMBER_BYTES.get(each.kind), each.maximum) for each in OPTIONS]
 
 cdef enum:
     UUID_CHARS = 36
@@ -102,15 +103,15 @@ cdef list options_of(bytes block):
     cdef const uint8_t* end = at + len(block)
     cdef Py_ssize_t size
     cdef list values = []
-    for tag, is_name, maximum in OPTION_ROWS:
-        value = None
+    for tag, width, maximum in OPTION_ROWS:
+        value, is_name = None, width is None
         if end - at >= 3 and at[0] == tag:
             size = number(at + 1, 2)
             at += 3
-            if size > end - at or not (is_name or size == 8 and number(at, 8) <= maximum):
+            if size > end - at or not (is_name or size == width and number(at, size) <= maximum):
                 return None
             try:
-                value = at[:size].decode() if is_name else number(at, 8)
+                value = at[:size].decode() if is_name else number(at, size)
             except UnicodeDecodeError:
                 return None
             at += size

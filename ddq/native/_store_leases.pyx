@@ -12,13 +12,14 @@ from ddq.native._store cimport number, options_of, packed_id
 from ddq.store.schema.keys import unpack_id
 from ddq.store.schema.types import ENVELOPE_BYTES, Changed, Leased
 from ddq.store.schema.records import pack_headers, unpack_headers, unpack_policy
-from ddq.task import Outcome, Task, TaskState
+from ddq.task import Outcome, ResultStatus, Task, TaskState
 
 cdef extern from "Python.h":
     const char* PyUnicode_AsUTF8AndSize(object text, Py_ssize_t* size) except NULL
 
 cdef object new = tuple.__new__
 cdef object LEASED = TaskState.LEASED
+cdef object NO_RESULT = ResultStatus.NONE
 cdef dict NO_HEADERS = {}
 cdef bytes DIGITS = b"0123456789abcdef"
 
@@ -141,6 +142,8 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
             deadline_ms,
             "",
             at[STATE_HEAD_BYTES - 1] == FOLLOWED,
+            NO_RESULT,
+            None,
         ))
         leases.append(new(Leased, (task, token, expiry_ms, receipt, max_run_ms, is_limited)))
     return leases

@@ -18,7 +18,7 @@ from ddq.config import LIMITS, UNLIMITED_ATTEMPTS
 from ddq.durations import exact_span_text, moment_text
 from ddq.errors import FieldViolation, InvalidArgument, PayloadTooLarge
 from ddq.task import NO_OVERRIDES, Durability, RetryOverrides, RetryPolicy, Schedule, TopicSettings
-from ddq.task_options import KEY, OPTIONS, Kind, Option
+from ddq.task_options import KEY, KEY_LIMIT, OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb2
 from ddq.v1 import task_pb2, topic_pb2
 
@@ -325,11 +325,16 @@ def options(problems: Problems, spec: task_pb2.TaskSpec) -> dict[Option, int | s
     for option in OPTIONS:
         if spec.HasField(option.name):  # type: ignore[arg-type]
             value = getattr(spec, option.name)
-            values[option] = (
-                name(problems, value, option.name, most_bytes=option.maximum)
-                if option.kind is Kind.NAME
-                else duration_ms(problems, value, option.name, least_ms=1, most_ms=option.maximum)
-            )
+            field, most = option.name, option.maximum
+            if option.kind is Kind.NAME:
+                name(problems, value, field, most_bytes=most)
+            elif option.kind is Kind.DURATION:
+                value = duration_ms(problems, value, field, least_ms=1, most_ms=most)
+            elif not 1 <= value <= most:
+                problems.add(field, f"is {value}; give 1 to {most}, or leave it out")
+            if option is KEY_LIMIT and KEY not in values:
+                problems.add(field, "requires a key; give the tasks that share the limit one key")
+            values[option] = value
     return values
 
 

@@ -220,6 +220,11 @@ class Job:
         return self.lease.task.key
 
     @property
+    def key_limit(self) -> int | None:
+        """How many tasks with this key may be leased at once; None without a limit."""
+        return self.lease.key_limit
+
+    @property
     def last_error(self) -> str:
         """The error of the previous attempt; empty in the first."""
         return self.lease.task.last_error

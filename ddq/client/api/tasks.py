@@ -80,7 +80,7 @@ class TaskCalls(Invoker):
             debounce_limit: required with DEBOUNCE, and optional with DEBOUNCE_OR_FOLLOW: the
                 longest time for which repeated enqueues may postpone the task, counted from the
                 first one.
-            options: task options such as ``expire_after`` and ``key``; see NewTask.
+            options: the task options ``expire_after``, ``key`` and ``key_limit``; see NewTask.
 
         Raises:
             TaskIdConflict: a task with this id exists and has different content.

@@ -16,7 +16,7 @@ from ddq.client.codec.arguments import wrong_type
 from ddq.config import LIMITS
 from ddq.errors import FieldViolation, InvalidArgument, Unimplemented
 from ddq.task import Durability, TaskState
-from ddq.task_options import OPTIONS, Kind
+from ddq.task_options import OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb
 from ddq.v1 import task_pb2
 
@@ -176,16 +176,27 @@ def task_spec(task: values.NewTask, task_id: str) -> task_pb2.TaskSpec:
             continue
         if option.kind is Kind.NAME:
             setattr(spec, option.name, text(option.name, given))
+        elif option.kind is Kind.COUNT:
+            setattr(spec, option.name, _count(option, given))
         else:
             put_duration(option.name, getattr(spec, option.name), given)
     return spec
+
+
+def _count(option: Option, value: int) -> int:
+    """Validate that a count can be encoded. The server checks the range, for each task alone."""
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise wrong_type(option.name, value, f"an int from 1 to {option.maximum}")
+    if not 0 <= value < 1 << 32:
+        raise refused(option.name, f"is {value}; give 1 to {option.maximum}, or leave it out")
+    return value
 
 
 def _options(message: Message) -> dict[str, Any]:
     """Decode the options that a task has, by name."""
     return {
         option.name: getattr(message, option.name)
-        if option.kind is Kind.NAME
+        if option.kind is not Kind.DURATION
         else span(message, option.name)
         for option in OPTIONS
         if message.HasField(option.name)
@@ -420,6 +431,7 @@ _LEASE_READERS: Mapping[str, Callable[[queue_pb.LeasedTask], object]] = {
     "payload": lambda message: message.task.payload,
     "headers": lambda message: dict(message.task.headers),
     "attempt": lambda message: message.task.attempt,
+    "key_limit": lambda message: message.task.key_limit or None,
     "early": _is_early,
 }
 

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 from ddq.client import topic_types
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import wrong_type
-from ddq.task import Durability, TaskState
+from ddq.task import Durability, FullKey, TaskState
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb
 from ddq.v1 import task_pb2, topic_pb2
 
@@ -151,6 +151,11 @@ def topic_stats(message: admin_pb.GetTopicStatsResponse) -> topic_types.TopicSta
                 leader_id=shard.leader_id,
                 leader_expire_time=convert.time(shard, "leader_expire_time"),
                 deliveries_limited=shard.deliveries_limited,
+                waiting_for_key=shard.waiting_for_key,
+                full_keys=tuple(
+                    FullKey(full.key, full.key_limit, full.slots_taken, full.waiting)
+                    for full in shard.full_keys
+                ),
                 events=events(shard.events),
             )
             for shard in message.shards

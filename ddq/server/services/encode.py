@@ -28,7 +28,7 @@ from ddq.store.scheduler_api import Survey
 from ddq.store.schema.options import unpack_options
 from ddq.store.schema.types import Changed, Cursor, Enqueued, Leased, Order, Removed
 from ddq.task import Outcome, Receipt, RetryPolicy, Task, TaskState, Topic, TopicSettings
-from ddq.task_options import OPTION_NAMES
+from ddq.task_options import OPTION_NAMES, Kind
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb2
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2 as queue_pb2
@@ -139,7 +139,7 @@ def put_task(target: task_pb2.Task, value: Task) -> None:
 
 def _put_options(target: task_pb2.Task, block: bytes) -> None:
     for option, value in unpack_options(block).items():
-        if isinstance(value, str):
+        if isinstance(value, str) or option.kind is Kind.COUNT:
             setattr(target, option.name, value)
         else:
             put_duration(getattr(target, option.name), value)

@@ -1,7 +1,7 @@
 """Packs the options block of a payload record; lua/prelude/options.lua is the counterpart.
 
 For each option that is set, ordered by tag: tag u8, length u16, value. A duration is ms as u64,
-and a name is UTF-8.
+a count is u16, and a name is UTF-8.
 """
 
 from __future__ import annotations
@@ -13,8 +13,9 @@ from ddq.task_options import OPTIONS, Kind, Option
 
 Values = Mapping[Option, int | str]
 
+NUMBER_BYTES = {Kind.DURATION: 8, Kind.COUNT: 2}
+
 _HEAD = struct.Struct(">BH")
-_DURATION = struct.Struct(">Q")
 _BY_TAG = {option.tag: option for option in OPTIONS}
 
 
@@ -23,7 +24,11 @@ def pack_options(values: Values) -> bytes:
     block = b""
     for option in OPTIONS:
         if (value := values.get(option)) is not None:
-            packed = value.encode() if isinstance(value, str) else _DURATION.pack(value)
+            packed = (
+                value.encode()
+                if isinstance(value, str)
+                else value.to_bytes(NUMBER_BYTES[option.kind])
+            )
             block += _HEAD.pack(option.tag, len(packed)) + packed
     return block
 
@@ -49,7 +54,7 @@ def unpack_options(block: bytes) -> Values:
 def _unpack_value(option: Option, packed: bytes) -> int | str:
     if option.kind is Kind.NAME:
         return packed.decode()
-    value: int = _DURATION.unpack(packed)[0]
-    if value > option.maximum:
+    value = int.from_bytes(packed)
+    if len(packed) != NUMBER_BYTES[option.kind] or value > option.maximum:
         raise ValueError(f"the stored task option {option.name} is out of range")
     return value
