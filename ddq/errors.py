@@ -44,13 +44,15 @@ An error is *definite* when the request it answers certainly had no effect. That
 request as a whole only if no earlier attempt of it ended indefinitely: LEASE_LOST after an
 unknown nack says nothing about that nack. COVERS_MS describes an exception. The table in
 docs/reference/ is generated from here.
+
+NoResult and its subclasses are DdqErrors too. They describe a task, and no request fails with them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import ClassVar, Self
+from typing import Any, ClassVar, Self
 
 import grpc
 
@@ -391,13 +393,76 @@ class NotConnected(TransportError):
     definite = True
 
 
+class NoResult(DdqError):
+    """A wait for a task has ended without a result. The subclass says why.
+
+    Attributes:
+        task: the ``ddq.client.Task`` as it was last read; None while the task is in an outbox.
+    """
+
+    reason = "NO_RESULT"
+    definite = True
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        task: Any = None,
+        metadata: Mapping[str, str] | None = None,
+        violations: tuple[FieldViolation, ...] = (),
+    ) -> None:
+        super().__init__(message, metadata=metadata, violations=violations)
+        self.task = task
+
+    def copy(self) -> Self:
+        """Return a copy without a traceback."""
+        copied = super().copy()
+        copied.task = self.task
+        return copied
+
+
+class TaskPending(NoResult):
+    """The task had not finished by the timeout. It may still succeed."""
+
+    reason = "TASK_PENDING"
+
+
+class TaskDead(NoResult):
+    """The task is dead, and gets no result unless it is redriven."""
+
+    reason = "TASK_DEAD"
+
+    @property
+    def last_error(self) -> str:
+        """The error of the task's last attempt, or the message if no task was stored."""
+        return self.message if self.task is None else str(self.task.last_error)
+
+
+class TaskCancelled(NoResult):
+    """The task was cancelled or purged."""
+
+    reason = "TASK_CANCELLED"
+
+
+class ResultMissing(NoResult):
+    """The task succeeded without a result."""
+
+    reason = "RESULT_MISSING"
+
+
+class ResultDropped(ResultMissing):
+    """The task succeeded, but its result was too large, over the budget or not encodable."""
+
+    reason = "RESULT_DROPPED"
+
+
 def all_errors() -> list[type[DdqError]]:
-    """Return all error classes, parents before children, in the order of their definition."""
+    """Return the errors of requests, parents before children, in the order of their definition."""
 
     def walk(cls: type[DdqError]) -> list[type[DdqError]]:
         return [cls, *(found for child in cls.__subclasses__() for found in walk(child))]
 
-    return walk(DdqError)
+    return [cls for cls in walk(DdqError) if not issubclass(cls, NoResult)]
 
 
 BY_REASON: dict[str, type[DdqError]] = {cls.reason: cls for cls in all_errors()}
@@ -416,6 +481,7 @@ __all__ = [
     "FieldViolation",
     "InvalidArgument",
     "LeaseLost",
+    "NoResult",
     "NotConnected",
     "NotEnoughReplicas",
     "NotFound",
@@ -426,17 +492,22 @@ __all__ = [
     "PermissionDenied",
     "RequestExpired",
     "ResourceExhausted",
+    "ResultDropped",
+    "ResultMissing",
     "RevisionMismatch",
     "RollbackDetected",
     "SnoozeLimit",
     "StoreFull",
     "StoreMalformed",
     "StoreUnreachable",
+    "TaskCancelled",
+    "TaskDead",
     "TaskFinished",
     "TaskIdConflict",
     "TaskLeased",
     "TaskNotDead",
     "TaskNotFound",
+    "TaskPending",
     "TaskReady",
     "TopicChanged",
     "TopicExists",

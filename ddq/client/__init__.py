@@ -52,7 +52,8 @@ from ddq.client.types import (
 )
 from ddq.client.worker_types import HeldTask, WorkerInfo, WorkerList
 from ddq.config import UNLIMITED_ATTEMPTS
-from ddq.task import Durability, FullKey, OnConflict, TaskState
+from ddq.errors import NoResult, ResultDropped, ResultMissing, TaskCancelled, TaskDead, TaskPending
+from ddq.task import Durability, FullKey, OnConflict, ResultStatus, TaskState
 
 __all__ = [
     "UNLIMITED_ATTEMPTS",
@@ -76,6 +77,7 @@ __all__ = [
     "LeaseStream",
     "Nacked",
     "NewTask",
+    "NoResult",
     "OnConflict",
     "Page",
     "RanAgain",
@@ -83,6 +85,9 @@ __all__ = [
     "Redriven",
     "Released",
     "Rescheduled",
+    "ResultDropped",
+    "ResultMissing",
+    "ResultStatus",
     "RetryPolicy",
     "ShardStats",
     "Snoozed",
@@ -96,8 +101,11 @@ __all__ = [
     "SyncClient",
     "SystemTiming",
     "Task",
+    "TaskCancelled",
     "TaskCounts",
+    "TaskDead",
     "TaskEvents",
+    "TaskPending",
     "TaskState",
     "Timing",
     "Topic",

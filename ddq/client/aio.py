@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from types import TracebackType
 
+from ddq.client.api.results import ResultCalls
 from ddq.client.api.streams import StreamCalls
 from ddq.client.api.topics import TopicCalls
 from ddq.client.api.workers import WorkerCalls
 
 
-class Client(StreamCalls, TopicCalls, WorkerCalls):
+class Client(StreamCalls, ResultCalls, TopicCalls, WorkerCalls):
     """An asyncio client with one connection to a ddq server.
 
     Any number of coroutines can share a client, in the event loop that created it::

@@ -259,6 +259,7 @@ class SyncClient:
     cancel_by_key = _blocking(Client.cancel_by_key)
     reschedule = _blocking(Client.reschedule)
     get_task = _blocking(Client.get_task)
+    wait = _blocking(Client.wait)
     list_tasks = _iterating(Client.list_tasks)
     tasks_page = _blocking(Client.tasks_page)
 

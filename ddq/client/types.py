@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar
 
 from ddq.errors import DdqError
-from ddq.task import Durability, OnConflict, TaskState
+from ddq.task import Durability, OnConflict, ResultStatus, TaskState
 
 T = TypeVar("T")
 
@@ -129,6 +129,8 @@ class Task:
             ``expire_after``.
         has_successor: whether a successor waits for the task's lease to end; see
             ``OnConflict.DEBOUNCE_OR_FOLLOW``.
+        result_status: whether a result was stored with the task's ack. Always NONE in a listing.
+        result: the stored result; None if there is none, or the payload was not requested.
     """
 
     topic: str
@@ -155,6 +157,8 @@ class Task:
     key: str | None = None
     has_successor: bool = False
     key_limit: int | None = None
+    result_status: ResultStatus = ResultStatus.NONE
+    result: bytes | None = None
 
 
 class _Unread:
@@ -301,10 +305,17 @@ class Enqueued:
 
 @dataclass(frozen=True, slots=True)
 class Acked:
-    """The result of an ack: the task has succeeded."""
+    """The result of an ack: the task has succeeded.
+
+    Attributes:
+        result_status: what became of the task's result. NONE if an earlier ack carried no result,
+            or a successor has replaced the task. None if this ack carried no result, or an older
+            server ignored it.
+    """
 
     revision: int
     receipt: Receipt
+    result_status: ResultStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)

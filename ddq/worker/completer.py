@@ -25,12 +25,14 @@ from ddq.worker.heartbeater import REQUEST_MAX_S, StoreClock
 from ddq.worker.job import DeadLetter, Job, Retry, Snooze, Verdict
 from ddq.worker.options import WorkerOptions
 from ddq.worker.primitives import BackgroundTasks, Timer
+from ddq.worker.results import ResultSender
 
 # The other modules of the worker share this logger, and so its filter.
 log = escaping_logger("ddq.worker")
 
 _deadline_s = attrgetter("_deadline_s")
 """Job.deadline_s without a function call for each ack."""
+_key_limit = attrgetter("lease.key_limit")
 
 STOP_TIMEOUT_S = 5.0
 """The timeout of requests that may hold up a stopping worker after its grace period."""
@@ -87,6 +89,7 @@ class Completer:
         self._on_error = on_error
         self._acks = Batcher(self._send_acks, ACKS)
         self._prefetch_acks = Batcher(self._send_acks, PREFETCH_ACKS)
+        self._results = ResultSender(client)
         self._loop = asyncio.get_running_loop()
         self._is_aborted = self._is_prefetching = False
         self._held: list[Job] = []
@@ -114,7 +117,9 @@ class Completer:
         self._is_prefetching = is_prefetching
         # More pending acks would reduce the worker's credit.
         is_full = len(self._held) >= self._options.concurrency
-        if may_wait and not is_full and self._pace.must_wait(self._loop.time()):
+        is_early = may_wait and not is_full and self._pace.must_wait(self._loop.time())
+        # The next task of a limited key waits for this ack.
+        if is_early and not any(map(_key_limit, jobs)):
             self._timer.fire_by(self._pace.next_s)
         else:
             self._timer.fire()
@@ -298,7 +303,9 @@ class Completer:
     async def _succeed(self, job: Job) -> Verdict:
         planned, timeout_s = job.next_run, retry_timeout_s([job])
         try:
-            if planned is None:
+            if planned is None and (job.result is not None or job.result_dropped):
+                await self._results.ack(job, timeout_s)
+            elif planned is None:
                 await self._client.ack(job.lease, timeout_s=timeout_s)
             else:
                 await self._client.run_again(

@@ -1,7 +1,7 @@
 """Gives jobs their slots, starts their handlers, and asks handlers to stop.
 
 A handler that returns normally costs no asyncio task and no timer in the worker's loop. Only an
-attempt that has to be stopped, released or reported by something other than an ack gets a task.
+attempt that has to be stopped, released or reported by something other than a plain ack gets one.
 """
 
 from __future__ import annotations
@@ -181,6 +181,7 @@ class Executor:
     def _on_ended(self, ends: Sequence[Ended]) -> None:
         self.last_ended_s = self._loop.time()
         succeeded: list[Execution] = []
+        with_result: set[Execution] = set()
         for execution, outcome in ends:
             if execution.ended is not None:
                 execution.outcome = outcome
@@ -192,6 +193,9 @@ class Executor:
                 job = execution.job
                 if outcome is RETURNED and job.next_run is None:
                     succeeded.append(execution)
+                    if job.result is not None or job.result_dropped:
+                        with_result.add(execution)
+                        self.completer.complete_soon(job, outcome)
                 else:
                     self.unstarted_count += outcome is NOT_STARTED
                     self.completer.complete_soon(job, outcome)
@@ -201,7 +205,7 @@ class Executor:
         # First, so that the credit for the next tasks is sent ahead of the acks.
         self._fill_slots()
         self.completer.ack(
-            [each.job for each in succeeded],
+            [each.job for each in succeeded if each not in with_result],
             is_prefetching=self.prefetch.size > 0,
             may_wait=self.prefetch.may_hold_acks,
         )

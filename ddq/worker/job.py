@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 from ddq.client import Lease
+from ddq.client.codec.tasks import sendable_result
 
 
 class Retry(Exception):  # noqa: N818 - a request, not an error
@@ -145,12 +146,16 @@ class Job:
         lease: the task, and the token that lets this worker complete it.
         max_run: the time limit of this attempt, from its function, its worker or its topic.
         next_run: the next run that the handler has planned with ``run_again``, if any.
+        result: the bytes from ``set_result``; None if there are none, or they were dropped.
+        result_dropped: whether the result was too large, or ``drop_result`` was called.
         saw_stop: whether the handler has seen a stop request. If so, returning does not
             acknowledge the task.
     """
 
     # Class-level defaults: most jobs never change these.
     next_run: NextRun | None = None
+    result: bytes | None = None
+    result_dropped: bool = False
     _is_lost = False
     max_run: timedelta | None = None
     saw_stop = False
@@ -287,6 +292,22 @@ class Job:
         are those of ``Client.run_again``; invalid ones raise TypeError or ValueError.
         """
         self.next_run = NextRun(delay, due, payload, headers)
+
+    def set_result(self, data: bytes) -> None:
+        """Set the task's result, to be stored atomically with the ack; ``Client.wait`` returns it.
+
+        Nothing is stored if the attempt fails, snoozes or runs again. A result above 64 KiB is
+        dropped, and the task still succeeds. The last call wins, from any thread.
+
+        Raises:
+            TypeError: ``data`` is not bytes.
+        """
+        kept = sendable_result(data)
+        self.result, self.result_dropped = kept, kept is None
+
+    def drop_result(self) -> None:
+        """Tell readers that the task had a result which could not be encoded."""
+        self.result, self.result_dropped = None, True
 
     def can_succeed(self) -> bool:
         """Return whether an ack would be sent within the lease. Only the worker calls this."""

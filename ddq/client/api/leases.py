@@ -36,15 +36,30 @@ _ACK_ALL = AckAllRpc(methods.ACK, convert.acked)
 class LeaseCalls(Invoker):
     """Leases: ack, run again, nack, extend, release, snooze."""
 
-    async def ack(self, lease: LeaseRef, *, timeout_s: float | None = None) -> Acked:
+    async def ack(
+        self,
+        lease: LeaseRef,
+        *,
+        result: bytes | None = None,
+        result_dropped: bool = False,
+        timeout_s: float | None = None,
+    ) -> Acked:
         """Report that a leased task succeeded.
+
+        Args:
+            result: data for ``wait`` to return. The first accepted ack decides it. Above 64 KiB or
+                the server's budget it is dropped, and the task still succeeds.
+            result_dropped: tell readers that the task had a result which could not be sent.
 
         Raises:
             LeaseLost: the lease is no longer valid, for example because another worker has the
                 task.
             TaskNotFound, OutcomeUnknown
         """
-        return await self._settle(_ACK, lease, timeout_s)
+        if result is None and not result_dropped:
+            return await self._settle(_ACK, lease, timeout_s)
+        sent = None if result is None or result_dropped else convert.sendable_result(result)
+        return await self._settle(_ACK, lease, timeout_s, result=sent, result_dropped=sent is None)
 
     async def ack_batch(
         self,

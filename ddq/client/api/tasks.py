@@ -405,6 +405,9 @@ class TaskCalls(Invoker):
     ) -> Task:
         """Return the current state of a task.
 
+        Args:
+            with_payload: include the payload, or the result of a task that has succeeded.
+
         Raises:
             TaskNotFound, TopicNotFound, TransportError
         """

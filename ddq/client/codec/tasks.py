@@ -15,7 +15,7 @@ from ddq.client import types as values
 from ddq.client.codec.arguments import wrong_type
 from ddq.config import LIMITS
 from ddq.errors import FieldViolation, InvalidArgument, Unimplemented
-from ddq.task import Durability, TaskState
+from ddq.task import Durability, ResultStatus, TaskState
 from ddq.task_options import OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb
 from ddq.v1 import task_pb2
@@ -210,6 +210,20 @@ def _payload(given: bytes) -> bytes:
     return given
 
 
+def sendable_result(given: bytes) -> bytes | None:
+    """Return a task's result, or None if it is too large to be kept.
+
+    Raises:
+        TypeError: it is not bytes.
+    """
+    if not isinstance(given, bytes):
+        raise TypeError(
+            f"result is of type {type(given).__name__}; give bytes, such as "
+            "json.dumps(value).encode()"
+        )
+    return given if len(given) <= LIMITS.result_max_bytes else None
+
+
 def _headers(given: Mapping[str, str]) -> Mapping[str, str]:
     if not hasattr(given, "items"):
         raise wrong_type("headers", given, "a dict")
@@ -347,6 +361,8 @@ def task(message: task_pb2.Task) -> values.Task:
         snooze_reason=message.snooze_reason,
         deadline=time(message, "deadline"),
         has_successor=message.has_successor,
+        result_status=enum(ResultStatus, message.result_status or ResultStatus.NONE),
+        result=message.result if message.result_status and message.HasField("result") else None,
         **_options(message),
     )
 
@@ -452,7 +468,8 @@ def enqueued(result: queue_pb.EnqueueResult, given: task_pb2.Receipt) -> values.
 
 def acked(result: queue_pb.AckResult, given: task_pb2.Receipt) -> values.Acked:
     """Decode the result of Ack."""
-    return values.Acked(revision=result.revision, receipt=receipt(given))
+    status = enum(ResultStatus, result.result_status) if result.result_status else None
+    return values.Acked(revision=result.revision, receipt=receipt(given), result_status=status)
 
 
 def ran_again(result: queue_pb.RunAgainResult, given: task_pb2.Receipt) -> values.RanAgain:

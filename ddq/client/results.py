@@ -1,0 +1,82 @@
+"""The parts of waiting for a result: when to read the task, and what its state means."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable, Iterator
+
+from ddq.client.codec.arguments import seconds
+from ddq.client.types import Task
+from ddq.errors import ResultDropped, ResultMissing, TaskCancelled, TaskDead, TaskPending
+from ddq.task import ResultStatus, TaskState
+
+PAUSE_MIN_S = 0.02
+PAUSE_MAX_S = 1.0
+PAUSE_SHARE = 0.5
+"""A pause lasts this share of the time that the caller has already waited."""
+
+PENDING = frozenset({TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED})
+"""The states of a task that may still get a result."""
+
+# The shared generator belongs to the application, which may have seeded it.
+_JITTER = random.SystemRandom()
+
+
+class Polling:
+    """The schedule of one wait, which starts now. It does not sleep, so any caller can use it.
+
+    Args:
+        clock: returns monotonic seconds.
+
+    Raises:
+        TypeError, ValueError: ``timeout_s`` is not a finite number of at least 0.
+    """
+
+    def __init__(self, timeout_s: float, clock: Callable[[], float] | None = None) -> None:
+        span_s = seconds("timeout_s", timeout_s)
+        if span_s < 0:
+            raise ValueError(f"timeout_s is {span_s}; give a positive number, or 0 to read once")
+        self._clock = clock or time.monotonic
+        self._began_s = self._clock()
+        self._deadline_s = self._began_s + span_s
+
+    @property
+    def remaining_s(self) -> float:
+        """The time until the timeout, or 0 after it."""
+        return max(0.0, self._deadline_s - self._clock())
+
+    def pauses(self) -> Iterator[float]:
+        """Yield the seconds to sleep before each read. The last read is at the timeout."""
+        yield 0.0
+        while remaining_s := self.remaining_s:
+            grown_s = min(PAUSE_MAX_S, (self._clock() - self._began_s) * PAUSE_SHARE)
+            yield min(remaining_s, max(PAUSE_MIN_S, grown_s * _JITTER.uniform(0.8, 1)))
+
+
+def result_of(task: Task) -> bytes:
+    """Return the result of a task that was read with its payload.
+
+    Raises:
+        NoResult: the subclass says why the task has no result.
+    """
+    if task.result is not None:
+        return task.result
+    name, state = f"{task.topic}/{task.id}", task.state.name.lower()
+    if task.state in PENDING:
+        raise TaskPending(f"{name} is still pending ({state}); wait again later", task=task)
+    if task.state is TaskState.DEAD:
+        raise TaskDead(f"{name} is dead: {task.last_error or 'no error was given'}", task=task)
+    if task.state is not TaskState.SUCCEEDED:
+        raise TaskCancelled(f"{name} was {state}, so it has no result", task=task)
+    if task.result_status is ResultStatus.DROPPED:
+        raise ResultDropped(
+            f"{name} succeeded, but its result was dropped: it exceeded 64 KiB or the server's "
+            "--result-budget-bytes, or could not be encoded; see the worker's log",
+            task=task,
+        )
+    raise ResultMissing(
+        f"{name} succeeded without a result; check that its handler keeps one, and that all "
+        "workers and servers are newer than 0.7.0",
+        task=task,
+    )

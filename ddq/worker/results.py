@@ -1,0 +1,57 @@
+"""Sends the ack of a job that has a result, and warns if the result is not kept."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+
+from ddq.client import Client, ResultStatus
+from ddq.errors import InvalidArgument
+from ddq.worker.job import Job
+
+log = logging.getLogger("ddq.worker")
+
+WARNING_INTERVAL_S = 60.0
+"""Each cause is logged at most this often for a topic."""
+
+_IGNORED = "the server does not support results; upgrade the servers"
+_UNSENT = "it exceeds 64 KiB or could not be encoded; store it elsewhere and return a reference"
+_REJECTED = "the request was rejected; raise the proxy's limit for the size of a request"
+_OVER_BUDGET = (
+    "the budget for results is used up; raise the servers' --result-budget-bytes, or shorten the "
+    "topic's tombstone_retention"
+)
+
+
+class ResultSender:
+    """Sends each ack at once. The client merges concurrent acks into requests of up to 1 MB."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._quiet_until_s: dict[tuple[str, str], float] = {}
+
+    async def ack(self, job: Job, timeout_s: float) -> None:
+        """Ack a job with its result; the errors are those of ``Client.ack``."""
+        cause = _UNSENT if job.result_dropped else _OVER_BUDGET
+        try:
+            acked = await self._client.ack(
+                job.lease, result=job.result, result_dropped=job.result_dropped, timeout_s=timeout_s
+            )
+        except InvalidArgument:
+            # A proxy may reject the size of the request, and a result must not fail its task.
+            cause = _REJECTED
+            acked = await self._client.ack(job.lease, result_dropped=True, timeout_s=timeout_s)
+        if acked.result_status is None:
+            self._warn(job, _IGNORED)
+        elif acked.result_status is ResultStatus.DROPPED:
+            self._warn(job, cause)
+
+    def _warn(self, job: Job, cause: str) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._quiet_until_s.get((job.topic, cause), -math.inf):
+            self._quiet_until_s[job.topic, cause] = now_s + WARNING_INTERVAL_S
+            log.warning(
+                "%(topic)s/%(task)s succeeded, but its result was dropped: %(cause)s",
+                {"topic": job.topic, "task": job.id, "cause": cause},
+            )
