@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter, methodcaller
 from typing import Any, TypeVar, cast
 
 from google.protobuf.message import Message
@@ -27,6 +28,7 @@ from ddq.store.schema.types import (
     Continuation,
     Extension,
     NackItem,
+    ResultSettlement,
     Settlement,
     SnoozeItem,
 )
@@ -64,11 +66,11 @@ def many(request: Any, read: Read[T]) -> list[T]:
     return items
 
 
-def settlements(request: pb.BatchAckRequest | pb.BatchReleaseRequest) -> list[Settlement]:
-    """Decode the items of a batch that ends attempts; see one."""
+def settlements(request: pb.BatchAckRequest | pb.BatchReleaseRequest) -> list[Settlement] | None:
+    """Decode a batch that ends attempts, as ``many`` does; return None if ``many`` is needed."""
     plain = plain_settlements(request)
     if plain is None:
-        return many(request, settlement)
+        return None
     problems = Problems()
     check.topic_name(problems, request.topic)
     problems.raise_if_any()
@@ -80,6 +82,11 @@ def plain_settlements(
     request: pb.BatchAckRequest | pb.BatchReleaseRequest,
 ) -> list[Settlement] | None:
     """Decode valid items with printable ASCII ids; return None if the full decoder is needed."""
+    if isinstance(request, pb.BatchAckRequest) and (
+        any(map(methodcaller("HasField", "result"), request.items))
+        or any(map(attrgetter("result_dropped"), request.items))
+    ):
+        return None
     items = [Settlement(item.id, item.lease_token) for item in request.items]
     ids = {task_id for task_id, _ in items}
     if not 1 <= len(items) <= LIMITS.batch_max_items or len(ids) < len(items):
@@ -151,6 +158,16 @@ def settlement(problems: Problems, item: Any) -> Settlement:
     return Settlement(
         check.task_id(problems, item.id), check.lease_token(problems, item.lease_token)
     )
+
+
+def ack_item(
+    problems: Problems, item: pb.AckRequest | pb.BatchAckItem
+) -> Settlement | ResultSettlement:
+    """Decode an ack. A result is never invalid: the store drops a result that is too large."""
+    settled = settlement(problems, item)
+    if item.result_dropped:
+        return ResultSettlement(*settled, result_dropped=True)
+    return ResultSettlement(*settled, item.result) if item.HasField("result") else settled
 
 
 def extension(problems: Problems, item: pb.ExtendRequest | pb.BatchExtendItem) -> Extension:

@@ -11,6 +11,7 @@ import base64
 import functools
 import json
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import asdict
 from typing import Any, TypeVar
 
 from google.protobuf.duration_pb2 import Duration
@@ -152,6 +153,15 @@ def task(value: Task) -> task_pb2.Task:
     return message
 
 
+def task_with_result(value: Task) -> task_pb2.Task:
+    """Encode a task for GetTask. No other RPC shows results."""
+    message = task(value)
+    message.result_status = task_pb2.ResultStatus.ValueType(value.result_status)
+    if value.result is not None:
+        message.result = value.result
+    return message
+
+
 def put_leased_tasks(
     target: RepeatedCompositeFieldContainer[queue_pb2.LeasedTask], leases: Iterable[Leased]
 ) -> None:
@@ -232,6 +242,8 @@ def shard_stats(index: int, survey: Survey) -> admin_pb2.ShardStats:
         receipt=receipt(survey.receipt),
         deliveries_limited=survey.limited,
         events=admin_pb2.TaskEvents(**survey.events),
+        waiting_for_key=survey.waiting_for_key,
+        full_keys=[admin_pb2.FullKey(**asdict(key)) for key in survey.full_keys],
     )
     if survey.leader_id:
         message.leader_id = survey.leader_id
@@ -379,8 +391,15 @@ def put_enqueued(target: queue_pb2.EnqueueResult, value: Enqueued, _: Receipt | 
 def put_revision(
     target: queue_pb2.AckResult | queue_pb2.ReleaseResult, changed: Changed, _: Receipt | None
 ) -> None:
-    """Set the result of an ack or a release."""
+    """Set the result of a plain ack or a release."""
     target.revision = changed.revision
+
+
+def put_acked(target: queue_pb2.AckResult, changed: Changed, _: Receipt | None) -> None:
+    """Set the reply to an ack that may have carried a result."""
+    target.revision = changed.revision
+    if changed.result_status is not None:
+        target.result_status = task_pb2.ResultStatus.ValueType(changed.result_status)
 
 
 def put_nacked(target: queue_pb2.NackResult, changed: Changed, _: Receipt | None) -> None:
