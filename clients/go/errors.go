@@ -22,8 +22,8 @@ const (
 	// ErrOutcomeUnknown means that the call may have taken effect. With any other reason except
 	// ErrOptionIgnored, the call had no effect, apart from a successor that [Client.Cancel] removed.
 	ErrOutcomeUnknown Reason = "OUTCOME_UNKNOWN"
-	// ErrOptionIgnored means that an older server enqueued the task without its Key or ExpireAfter.
-	// Such an error also matches ErrOutcomeUnknown.
+	// ErrOptionIgnored means that an older server enqueued the task without its Key, KeyLimit or
+	// ExpireAfter. Such an error also matches ErrOutcomeUnknown.
 	ErrOptionIgnored Reason = "OPTION_IGNORED"
 
 	ErrNotConnected     Reason = "NOT_CONNECTED"
@@ -41,6 +41,7 @@ const (
 	ErrTaskFinished     Reason = "TASK_FINISHED"
 	ErrLeaseLost        Reason = "LEASE_LOST"
 	ErrSnoozeLimit      Reason = "SNOOZE_LIMIT"
+	ErrUpgradeRequired  Reason = "UPGRADE_REQUIRED"
 )
 
 // Error is the error of a call, after its retries. [status.Code] returns its Code, also if it is

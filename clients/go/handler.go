@@ -22,12 +22,15 @@ type Job struct {
 	DueTime        time.Time
 	Deadline       time.Time // the latest start that ExpireAfter allows, by the store's clock; zero without it
 	IsLastAttempt  bool      // the retry policy allows no further attempt, so a failure is final
+
+	KeyLimit int `json:",omitzero"` // 0 if the task has no limit
 }
 
 func newJob(task *ddqv1.Task) *Job {
 	job := &Job{
 		Topic: task.Topic, ID: task.Id, Key: task.GetKey(), Payload: task.Payload, Headers: task.Headers,
 		Attempt: int(task.Attempt), DueTime: task.DueTime.AsTime(), IsLastAttempt: isLastAttempt(task),
+		KeyLimit: int(task.GetKeyLimit()),
 	}
 	if task.Deadline != nil {
 		job.Deadline = task.Deadline.AsTime()

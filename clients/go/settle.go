@@ -34,7 +34,7 @@ func (w *worker) settle(l lease, r result) {
 	var err error
 	switch {
 	case r.stopped == nil && r.failed == nil:
-		w.acks <- &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken}, l.risk()}
+		w.queueAck(l)
 		return
 	case errors.Is(r.stopped, ErrLeaseLost):
 		w.log.Warn("stopped the handler", "topic", w.topic, "id", l.Task.Id, "error", r.stopped)
@@ -111,6 +111,16 @@ func (w *worker) nack(l lease, f *failure) error {
 	return err
 }
 
+func (w *worker) queueAck(l lease) {
+	w.acks <- &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken}, l.risk()}
+	if l.Task.KeyLimit != nil { // The key's next task waits for this ack.
+		select {
+		case w.hurry <- struct{}{}:
+		default:
+		}
+	}
+}
+
 // sendAcks batches the acks until their channel is closed.
 func (w *worker) sendAcks() {
 	var requests sync.WaitGroup
@@ -118,7 +128,10 @@ func (w *worker) sendAcks() {
 	inFlight := make(chan struct{}, acksInFlight)
 	pause := linger
 	for next := <-w.acks; next != nil; {
-		time.Sleep(pause)
+		select {
+		case <-time.After(pause):
+		case <-w.hurry:
+		}
 		inFlight <- struct{}{}
 		// A task that was leased again can finish twice, and the server rejects a batch with one id twice.
 		ids := map[string]bool{}
@@ -138,6 +151,8 @@ func (w *worker) sendAcks() {
 		})
 		if next == nil {
 			next = <-w.acks
+		} else {
+			pause = 0 // The acks that did not fit have waited already.
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"ddq/ddqv1"
@@ -20,6 +21,7 @@ import (
 const (
 	batchMaxItems = 1000
 	batchMaxBytes = 3 << 20
+	keyLimitMax   = 1000
 )
 
 // A Task is to be enqueued. All fields are optional; ddqv1.TaskSpec gives their limits.
@@ -34,6 +36,10 @@ type Task struct {
 	Retry         *ddqv1.RetryPolicy
 	OnConflict    ddqv1.OnConflict
 	DebounceLimit time.Duration // required with DEBOUNCE, and optional with DEBOUNCE_OR_FOLLOW
+
+	// KeyLimit is how many tasks with this Key may be leased at once, up to 1,000; 0 means no limit.
+	// It needs a topic with one shard, and is no lock: a handler whose lease is lost may still run.
+	KeyLimit int `json:",omitzero"`
 }
 
 // Enqueued is the result for one task.
@@ -121,6 +127,14 @@ func (t Task) item() (*ddqv1.BatchEnqueueItem, error) {
 		spec.Key = &t.Key
 	}
 	switch {
+	case t.KeyLimit < 0 || t.KeyLimit > keyLimitMax:
+		return item, invalid(fmt.Sprintf("KeyLimit is %d; give 1 to %d, or 0 for no limit", t.KeyLimit, keyLimitMax))
+	case t.KeyLimit > 0 && t.Key == "":
+		return item, invalid("KeyLimit is set without a Key; set Key to name the tasks that share the limit")
+	case t.KeyLimit > 0:
+		spec.KeyLimit = new(uint32(t.KeyLimit))
+	}
+	switch {
 	case t.Delay != 0 && !t.DueTime.IsZero():
 		return item, invalid("both Delay and DueTime are set; set only one")
 	case t.Delay != 0:
@@ -145,11 +159,25 @@ func enqueued(spec *ddqv1.TaskSpec, result *ddqv1.EnqueueResult, known []string,
 	if result == nil {
 		return Enqueued{ID: spec.Id, Err: err}
 	}
-	if (spec.Key != nil && !slices.Contains(known, "key")) || (spec.ExpireAfter != nil && !slices.Contains(known, "expire_after")) {
+	if ignored := ignoredOptions(spec, known); len(ignored) > 0 {
 		err = &Error{Reason: ErrOptionIgnored, Code: codes.Unknown, Message: "an older server enqueued " + spec.Id +
-			" without its Key or ExpireAfter; cancel the task if it needs them, and upgrade the servers"}
+			" without its " + strings.Join(ignored, " and ") + "; cancel the task if it must not run like that, and upgrade the servers"}
 	}
 	return Enqueued{spec.Id, result.Created, result.DueTime.AsTime(), err, result.IsSuccessor}
+}
+
+// ignoredOptions names the fields of a [Task] that are set, but unknown to the server.
+func ignoredOptions(spec *ddqv1.TaskSpec, known []string) (fields []string) {
+	if spec.Key != nil && !slices.Contains(known, "key") {
+		fields = append(fields, "Key")
+	}
+	if spec.KeyLimit != nil && !slices.Contains(known, "key_limit") {
+		fields = append(fields, "KeyLimit")
+	}
+	if spec.ExpireAfter != nil && !slices.Contains(known, "expire_after") {
+		fields = append(fields, "ExpireAfter")
+	}
+	return fields
 }
 
 // A CancelOption widens a cancel.

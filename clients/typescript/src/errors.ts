@@ -60,7 +60,7 @@ export class RejectedError extends DdqError {}
 /** The call may have taken effect, or still may. */
 export class OutcomeUnknownError extends DdqError {}
 
-/** An older server enqueued the task without its `key` or `expireAfterMs`. */
+/** An older server enqueued the task without its `key`, `keyLimit` or `expireAfterMs`. */
 export class OptionIgnoredError extends DdqError {}
 
 const NO_HANDLER = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented];

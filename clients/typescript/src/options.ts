@@ -8,7 +8,7 @@ export interface CallOptions {
 }
 
 export const TASK_FIELDS =
-  "id, payload, headers, delayMs, dueTime, key, expireAfterMs, retry, onConflict, debounceLimitMs";
+  "id, payload, headers, delayMs, dueTime, key, keyLimit, expireAfterMs, retry, onConflict, debounceLimitMs";
 export const CLIENT_OPTIONS =
   "address, tls, tlsCa, tlsCert, tlsKey, token, tokenFile, plainToken, timeoutMs, logger";
 const WORK_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal";
@@ -32,12 +32,13 @@ const OF_TASK = [
   ["delayMs", "dueTime", "delay", "runAt", "startAfter"],
   ["retry", "attempts", "maxAttempts", "backoff"],
   ["id", "jobId"],
+  ["keyLimit"],
   ...["payload", "headers", "key", "expireAfterMs", "onConflict", "debounceLimitMs"].map((name) => [
     name,
   ]),
 ];
 /** A request or a job of the application has such fields too, and they say nothing of the task. */
-const OF_CONTEXT = ["id", "payload", "headers", "key"];
+const OF_CONTEXT = ["id", "payload", "headers", "key", "keyLimit"];
 const NO_RECORD = /^(\w*Array|ArrayBuffer|Date|Map|Set|Promise|Headers|URL|AbortSignal)$/;
 
 /** Throw unless the value is an object that keeps its data in fields. */
@@ -143,7 +144,7 @@ function groupOf(name: string): string[] | undefined {
 
 /** Return whether the value asks for nothing else than a task does without the field. */
 function isDefault(name: string, value: unknown): boolean {
-  return value == null || (!value && !/retry|attempts|backoff|expire/i.test(name));
+  return value == null || (!value && !/retry|attempts|backoff|expire|keyLimit/i.test(name));
 }
 
 function isPlain(record: object): boolean {

@@ -28,9 +28,9 @@ export class Pacer {
   }
 
   /** Note how long a handler kept the event loop before it ended or first awaited I/O. */
-  started({ isLastAttempt }: Pick<Lease, "isLastAttempt">, ms: number): void {
-    // A last attempt ends the burst, because without its result the task would be dead.
-    this.#burstMs += isLastAttempt ? BURST_MS : ms;
+  started({ isUrgent }: Pick<Lease, "isUrgent">, ms: number): void {
+    // An urgent task ends the burst.
+    this.#burstMs += isUrgent ? BURST_MS : ms;
     this.#singleCount = ms > BLOCKED_MS ? BLOCKED_SINGLE_COUNT : Math.max(this.#singleCount - 1, 0);
   }
 }

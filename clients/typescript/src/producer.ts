@@ -137,7 +137,11 @@ function tooLarge(what: string, bytes: number): DdqError {
 }
 
 function ignoredOption({ task }: api.BatchEnqueueItem, known: string[]): DdqError | undefined {
-  const sent = Object.entries({ key: task?.key, expire_after: task?.expireAfter });
+  const sent = Object.entries({
+    key: task?.key,
+    key_limit: task?.keyLimit,
+    expire_after: task?.expireAfter,
+  });
   const ignored = sent.filter(([name, value]) => value !== undefined && !known.includes(name));
   if (!ignored.length) return undefined;
   const names = ignored.map(([name]) => name).join(" and ");

@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { inspect } from "node:util";
 import { isDate, isUint8Array } from "node:util/types";
 import { create } from "@bufbuild/protobuf";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
@@ -7,6 +8,8 @@ import { checkFields, checkRecord, checkText, TASK_FIELDS } from "./options.js";
 import { BatchEnqueueItemSchema, OnConflict } from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import type { TaskSpec } from "./stubs/ddq/v1/task_pb.js";
 import { duration } from "./time.js";
+
+const KEY_LIMIT_MAX = 1_000;
 
 /** When a task is due. Give at most one field; the default is now. */
 export interface Schedule {
@@ -31,6 +34,11 @@ export interface NewTask extends Schedule {
   headers?: Record<string, string>;
   /** Names a group of tasks for `cancelByKey`. */
   key?: string;
+  /**
+   * How many tasks with this `key` may be leased at once; 1 to 1,000. It needs a topic with one
+   * shard, and is no lock: a handler whose lease is lost may still run.
+   */
+  keyLimit?: number;
   /** How long after its due time the task may still start. */
   expireAfterMs?: number;
   retry?: RetryPolicy;
@@ -43,8 +51,8 @@ export interface NewTask extends Schedule {
  * Return a task that calls a Python task function. Enqueue it on the topic of the function's App.
  * The arguments go by name, and are encoded by {@link jsonPayload}. For a timedelta, give seconds.
  *
- * The `retry_policy` and `expire_after` of the function's `@app.task` do not apply to this call,
- * because only a Python caller reads them. Pass them in `options`:
+ * The `retry_policy`, `expire_after` and `key_limit` of the function's `@app.task` do not apply to
+ * this call, because only a Python caller reads them. Pass them in `options`:
  *
  * @example
  * functionCall("charge", { order_id: "7" }, { retry: { maxAttempts: 1 }, expireAfterMs: 60_000 })
@@ -95,12 +103,26 @@ export function itemOf(task: NewTask) {
       headers: headersOf(headers || {}),
       schedule: scheduleOf({ delayMs, dueTime }),
       key,
+      keyLimit: keyLimitOf(task),
       expireAfter: duration("expireAfterMs", expireAfterMs),
       retryPolicy: retry && policyOf(retry),
     },
     onConflict,
     debounceLimit: duration("debounceLimitMs", debounceLimitMs),
   });
+}
+
+function keyLimitOf({ key, keyLimit }: NewTask): number | undefined {
+  if (keyLimit === undefined) return undefined;
+  if (!Number.isInteger(keyLimit) || keyLimit < 1 || keyLimit > KEY_LIMIT_MAX) {
+    throw new RangeError(
+      `keyLimit is ${inspect(keyLimit)}; give a whole number from 1 to ${KEY_LIMIT_MAX}, or no keyLimit`,
+    );
+  }
+  if ((key ?? "") === "") {
+    throw new TypeError("keyLimit needs a key; set key to name the tasks that share the limit");
+  }
+  return keyLimit;
 }
 
 function headersOf(headers: Record<string, string>): Record<string, string> {
