@@ -44,6 +44,16 @@ const (
 	ErrUpgradeRequired  Reason = "UPGRADE_REQUIRED"
 )
 
+// The reasons why [Client.Wait] has no result for a task that exists. The error's Metadata has the
+// task's "state" and "last_error".
+const (
+	ErrTaskPending   Reason = "TASK_PENDING" // the wait ended before the task did
+	ErrTaskDead      Reason = "TASK_DEAD"
+	ErrTaskCancelled Reason = "TASK_CANCELLED" // or purged
+	ErrResultMissing Reason = "RESULT_MISSING" // the task succeeded without a result
+	ErrResultDropped Reason = "RESULT_DROPPED" // the result was not stored; also matches ErrResultMissing
+)
+
 // Error is the error of a call, after its retries. [status.Code] returns its Code, also if it is
 // wrapped. Code is that of the last try, so test for [ErrOutcomeUnknown] first.
 type Error struct {
@@ -63,7 +73,8 @@ func (e *Error) Error() string { return fmt.Sprintf("%s: %s", e.Reason, e.Messag
 
 // Is reports whether target is the error's [Reason].
 func (e *Error) Is(target error) bool {
-	return target == e.Reason || (target == ErrOutcomeUnknown && e.Reason == ErrOptionIgnored)
+	return target == e.Reason || (target == ErrOutcomeUnknown && e.Reason == ErrOptionIgnored) ||
+		(target == ErrResultMissing && e.Reason == ErrResultDropped)
 }
 
 // Unwrap returns the error of the call's context, if that ended the call. After Options.Timeout,

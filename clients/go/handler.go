@@ -23,8 +23,17 @@ type Job struct {
 	Deadline       time.Time // the latest start that ExpireAfter allows, by the store's clock; zero without it
 	IsLastAttempt  bool      // the retry policy allows no further attempt, so a failure is final
 
-	KeyLimit int `json:",omitzero"` // 0 if the task has no limit
+	KeyLimit int    `json:",omitzero"` // 0 if the task has no limit
+	Result   []byte `json:",omitzero"` // for a test of a handler to read; nil until SetResult
 }
+
+// SetResult sets the data that [Client.Wait] returns, which is stored with the ack. Call it before
+// the handler returns, on the job that the worker passed and not on a copy. The data is copied, and
+// the last call counts. SetResult is not safe for concurrent use.
+//
+// An attempt that does not succeed stores nothing. A result above 64 KiB or the server's budget is
+// dropped, and the task still succeeds.
+func (j *Job) SetResult(data []byte) { j.Result = append([]byte{}, data...) }
 
 func newJob(task *ddqv1.Task) *Job {
 	job := &Job{
@@ -45,7 +54,7 @@ func isLastAttempt(task *ddqv1.Task) bool {
 
 // A Handler runs a job. Returning nil acks the task. An error or a panic fails the attempt, and
 // the task's retry policy applies; see also [RetryAfter], [Snooze] and [DeadLetter]. A test
-// reads the result with [OutcomeOf].
+// reads the outcome with [OutcomeOf].
 //
 // The deadline of ctx is that of max_run. The handler must return when ctx ends; [context.Cause] is
 // then [ErrLeaseLost], [ErrMaxRun] or [ErrStopped], and the result is ignored. Only a handler that
@@ -94,10 +103,11 @@ func (f *failure) report() string {
 	return strings.ToValidUTF8(text[:min(len(text), 2048)], "?")
 }
 
-// A result is how a handler ended. Both fields are nil after a success.
+// A result is how a handler ended. After a success, stopped and failed are nil.
 type result struct {
 	stopped error
 	failed  *failure
+	data    []byte // of Job.SetResult
 }
 
 // invoke calls the handler and sends its result, even after a panic or runtime.Goexit.
@@ -116,7 +126,7 @@ func invoke(ctx context.Context, handler Handler, job *Job, done chan<- result) 
 		if failed == nil && !watched.seen.Load() {
 			stopped = nil
 		}
-		done <- result{stopped, failed}
+		done <- result{stopped, failed, job.Result}
 		close(done)
 	}()
 	failed = failureOf(handler(watched, job))

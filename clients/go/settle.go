@@ -34,7 +34,7 @@ func (w *worker) settle(l lease, r result) {
 	var err error
 	switch {
 	case r.stopped == nil && r.failed == nil:
-		w.queueAck(l)
+		w.queueAck(l, r.data)
 		return
 	case errors.Is(r.stopped, ErrLeaseLost):
 		w.log.Warn("stopped the handler", "topic", w.topic, "id", l.Task.Id, "error", r.stopped)
@@ -111,8 +111,12 @@ func (w *worker) nack(l lease, f *failure) error {
 	return err
 }
 
-func (w *worker) queueAck(l lease) {
-	w.acks <- &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken}, l.risk()}
+func (w *worker) queueAck(l lease, data []byte) {
+	ack := &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken, Result: data}, l.risk()}
+	if len(data) > resultMaxBytes {
+		ack.Result, ack.ResultDropped = nil, true
+	}
+	w.acks <- ack
 	if l.Task.KeyLimit != nil { // The key's next task waits for this ack.
 		select {
 		case w.hurry <- struct{}{}:
@@ -136,7 +140,9 @@ func (w *worker) sendAcks() {
 		// A task that was leased again can finish twice, and the server rejects a batch with one id twice.
 		ids := map[string]bool{}
 		var items []*pendingAck
-		for next != nil && !ids[next.Id] && len(items) < batchMaxItems {
+		room := batchResultsMaxBytes
+		for next != nil && !ids[next.Id] && len(items) < batchMaxItems && len(next.Result) <= room {
+			room -= len(next.Result)
 			ids[next.Id], items, next = true, append(items, next), nil
 			if len(w.acks) > 0 {
 				next = <-w.acks
@@ -166,7 +172,11 @@ func (w *worker) ack(items []*pendingAck) {
 			request.Items = append(request.Items, &items[i].BatchAckItem)
 		}
 		reply, err := w.stub.BatchAck(ctx, request)
-		for _, result := range reply.GetResults() {
+		if len(reply.GetResults()) != len(pending) {
+			return nil, err
+		}
+		for n, result := range reply.Results {
+			w.checkResult(request.Items[n], result)
 			statuses = append(statuses, status.FromProto(result.Status))
 		}
 		return statuses, err

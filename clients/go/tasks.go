@@ -239,11 +239,15 @@ func (c *Client) reschedule(ctx context.Context, request *ddqv1.RescheduleReques
 	return err
 }
 
-// Get returns a task, with its payload unless the task is finished.
+// Get returns a task, with its payload unless the task is finished, and with any stored result.
 func (c *Client) Get(ctx context.Context, topic, id string) (*ddqv1.Task, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	request := &ddqv1.GetTaskRequest{Topic: topic, Id: id, View: ddqv1.TaskView_TASK_VIEW_FULL}
+	return c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_FULL)
+}
+
+func (c *Client) get(ctx context.Context, topic, id string, view ddqv1.TaskView) (*ddqv1.Task, error) {
+	request := &ddqv1.GetTaskRequest{Topic: topic, Id: id, View: view}
 	reply, err := call(ctx, c, rpc{"GetTask", false}, c.stub.GetTask, request)
 	return reply.GetTask(), err
 }

@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import type { Transport } from "@connectrpc/connect";
 import { type ClientOptions, Connection } from "./connection.js";
 import { OptionIgnoredError, OutcomeUnknownError } from "./errors.js";
-import type { Handler, RunningJob } from "./job.js";
+import type { Handler, RunningJob, WorkerJob } from "./job.js";
 import { withToJson } from "./json.js";
 import {
   CALL_OPTIONS,
@@ -20,12 +20,16 @@ import { type BatchResult, Producer } from "./producer.js";
 import type * as api from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import { type Task, TaskView } from "./stubs/ddq/v1/task_pb.js";
 import { itemOf, type NewTask, type Schedule, scheduleOf } from "./task.js";
+import { type WaitOptions, wait } from "./wait.js";
 import { type WorkerOptions, work } from "./worker.js";
 
 export interface CancelOptions extends CallOptions {
   /** Also cancel a task that a worker is running. */
   revokeLease?: boolean;
 }
+
+/** With a plain function type, an override of `work` could not take a `Handler<RunningJob>`. */
+type WorkerHandler = Handler<WorkerJob> & object;
 
 const SCHEDULE_FIELDS = "delayMs, dueTime";
 /**
@@ -146,13 +150,21 @@ export class Client {
     return withToJson(await this.#connection.call(`Reschedule ${topic}/${id}`, send, limits));
   }
 
-  /** Return a task with its payload. An unknown id is rejected with TASK_NOT_FOUND. */
+  /** Return a task with its payload or result. An unknown id is rejected with TASK_NOT_FOUND. */
   async get(topic: string, id: string, options?: CallOptions): Promise<Task> {
-    const request = { topic, id, view: TaskView.FULL };
-    const send = (each: CallOptions) => this.#connection.stub.getTask(request, each);
-    const what = `GetTask ${topic}/${id}`;
-    const limits = { ...this.#checked(options, CALL_OPTIONS), readOnly: true };
-    return withToJson((await this.#connection.call(what, send, limits)).task as Task);
+    return this.#get(topic, id, TaskView.FULL, this.#checked(options, CALL_OPTIONS));
+  }
+
+  /**
+   * Wait for a task to succeed, and return the data that its handler gave to `job.setResult`.
+   *
+   * A task without a result throws a NoResultError, whose subclass says why. An unknown id is
+   * rejected at once with TASK_NOT_FOUND. Outages are retried; if the task could never be read, the
+   * last RejectedError is thrown.
+   */
+  async wait(topic: string, id: string, options: WaitOptions): Promise<Uint8Array> {
+    const limits = this.#checked(options, CALL_OPTIONS) as WaitOptions;
+    return wait((view, each) => this.#get(topic, id, view, each), limits, this.#connection.closed);
   }
 
   /**
@@ -164,8 +176,20 @@ export class Client {
    * lease. Tasks whose workers keep crashing or freezing are retried apart from the other tasks of
    * the process, so that the culprit does not use up the attempts of the others.
    */
-  work(topic: string, handler: Handler<RunningJob>, options: WorkerOptions = {}): Promise<void> {
+  work(topic: string, handler: WorkerHandler, options?: WorkerOptions): Promise<void>;
+  // These two let a fake of this method pass jobs without setResult; see test/types.ts.
+  // biome-ignore lint/suspicious/noExplicitAny: no call matches, and a fake infers this type
+  work(topic: never, handler: any, options?: WorkerOptions): Promise<void>;
+  work(topic: string, handler: Handler<RunningJob>, options?: WorkerOptions): Promise<void>;
+  work(topic: string, handler: Handler<WorkerJob>, options: WorkerOptions = {}): Promise<void> {
     return work(this.#connection, topic, handler, options);
+  }
+
+  async #get(topic: string, id: string, view: TaskView, options: CallOptions): Promise<Task> {
+    const send = (each: CallOptions) => this.#connection.stub.getTask({ topic, id, view }, each);
+    const what = `GetTask ${topic}/${id}`;
+    const limits = { ...options, readOnly: true };
+    return withToJson((await this.#connection.call(what, send, limits)).task as Task);
   }
 
   #enqueueOptions(options: CallOptions | undefined, tasks: NewTask[]): CallOptions {

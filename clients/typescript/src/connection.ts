@@ -134,7 +134,9 @@ export class Connection {
     this.#isFlushed = true;
     const deadline = performance.now() + FLUSH_MAX_MS;
     // The same steps as a call, so that all earlier calls have their streams afterwards.
-    if (await this.#calls.enter(FLUSH_MAX_MS, this.closed)) this.#calls.leave();
+    for (const gate of [this.#calls, this.#uploads]) {
+      if (await gate.enter(deadline - performance.now(), this.closed)) gate.leave();
+    }
     await this.#connect(deadline, this.closed);
     await nextTurn();
     await atMost(deadline - performance.now(), Promise.all(this.#writes));

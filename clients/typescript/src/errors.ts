@@ -1,5 +1,6 @@
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
+import type { Task } from "./stubs/ddq/v1/task_pb.js";
 import { ErrorInfoSchema, RetryInfoSchema } from "./stubs/error_details_pb.js";
 import type { Status } from "./stubs/google/rpc/status_pb.js";
 
@@ -62,6 +63,33 @@ export class OutcomeUnknownError extends DdqError {}
 
 /** An older server enqueued the task without its `key`, `keyLimit` or `expireAfterMs`. */
 export class OptionIgnoredError extends DdqError {}
+
+/** `wait` found the task, but no result. The subclass says why. */
+export abstract class NoResultError extends DdqError {
+  /** The task as it was last read. Use `get` for its payload. */
+  declare readonly task: Task;
+
+  constructor(task: Task, failure: Failure) {
+    super(`${task.topic}/${task.id} has no result`, failure);
+    // Not enumerable, so that a log of the error does not show the task's headers.
+    Object.defineProperty(this, "task", { value: task });
+  }
+}
+
+/** The wait ended before the task did. */
+export class TaskPendingError extends NoResultError {}
+
+/** The task is a dead letter; see `task.lastError`. */
+export class TaskDeadError extends NoResultError {}
+
+/** The task was cancelled or purged. */
+export class TaskCancelledError extends NoResultError {}
+
+/** The task succeeded without a result. */
+export class ResultMissingError extends NoResultError {}
+
+/** The task succeeded, but the worker or the server dropped its result. */
+export class ResultDroppedError extends ResultMissingError {}
 
 const NO_HANDLER = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented];
 const UNCERTAIN = [Code.Unknown, Code.Internal, Code.DataLoss, Code.DeadlineExceeded];

@@ -3,7 +3,7 @@ import { withToJson } from "./json.js";
 import type { Task } from "./stubs/ddq/v1/task_pb.js";
 import { checkMs } from "./time.js";
 
-/** One attempt to run a task. A test can make one; the worker passes a {@link RunningJob}. */
+/** One attempt to run a task. A test can make one; the worker passes a {@link WorkerJob}. */
 export interface Job {
   readonly id: string;
   /** Counts from 1. */
@@ -23,7 +23,7 @@ export interface Job {
   readonly signal: AbortSignal;
 }
 
-/** The job that the worker passes to a handler. */
+/** A job with its limits and a JSON reader. */
 export interface RunningJob extends Job {
   /** The task does not start after this time. Set if it was enqueued with `expireAfterMs`. */
   readonly deadline: Date | undefined;
@@ -33,6 +33,18 @@ export interface RunningJob extends Job {
   json<T = unknown>(): T;
 }
 
+/** The job that the worker passes to a handler. */
+export interface WorkerJob extends RunningJob {
+  /**
+   * Set the data that `client.wait` returns, which is stored with the ack. A string is stored as
+   * UTF-8, and bytes are copied. The last call before the handler returns counts.
+   *
+   * An attempt that does not succeed stores nothing. A result of another type, or above 64 KiB or
+   * the server's budget, is dropped, and the task still succeeds.
+   */
+  setResult(data: string | Uint8Array): void;
+}
+
 /**
  * Returning acks the task. Throwing fails the attempt, and the retry policy decides what follows.
  * A Retry, Snooze or DeadLetter that is returned counts as thrown.
@@ -40,7 +52,11 @@ export interface RunningJob extends Job {
 export type Handler<J extends Job = Job> = (job: J) => unknown;
 
 /** `readSignal` is called when the handler reads `job.signal`. */
-export function jobOf(task: Task, readSignal: () => AbortSignal): RunningJob {
+export function jobOf(
+  task: Task,
+  readSignal: () => AbortSignal,
+  setResult: WorkerJob["setResult"],
+): WorkerJob {
   const { id, attempt, payload } = task;
   return withToJson({
     id,
@@ -51,6 +67,7 @@ export function jobOf(task: Task, readSignal: () => AbortSignal): RunningJob {
     isLastAttempt: attempt >= (task.retryPolicy?.maxAttempts || Infinity),
     text: () => new TextDecoder("utf-8", { ignoreBOM: true }).decode(payload),
     json: () => JSON.parse(new TextDecoder().decode(payload)),
+    setResult,
     get signal() {
       return readSignal();
     },

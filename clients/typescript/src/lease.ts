@@ -6,6 +6,7 @@ import { ERROR_MAX_LENGTH, errorText } from "./error-text.js";
 import { DdqError, RejectedError } from "./errors.js";
 import { verdictOf } from "./job.js";
 import type { CallOptions } from "./options.js";
+import type { Result } from "./result.js";
 import type { LeasedTask } from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import type { Receipt, Task } from "./stubs/ddq/v1/task_pb.js";
 import { duration } from "./time.js";
@@ -35,6 +36,8 @@ export class Lease {
   lostAt = 0;
   /** Set after the handler has run. It "froze" if it outlasted the lease or blocked past max_run. */
   run?: "ended" | "froze";
+  /** Set by the handler, and sent only with an ack. */
+  result?: Result;
   readonly #connection: Connection;
   #refusal?: Error;
   #grantedAt = -Infinity;

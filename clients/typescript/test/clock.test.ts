@@ -21,7 +21,9 @@ for (const [when, setup] of Object.entries({ before: FAKE + IMPORT, after: IMPOR
       if (!count++) throw rejection(Code.Unavailable, "STORE_UNREACHABLE");
       return accept(request);
     };
-    const { address, ends } = await queue(t, ["a"], { methods: { batchEnqueue } });
+    const reads = [{}, {}, { result: Buffer.of(1) }];
+    const getTask = () => ({ task: reads.shift() });
+    const { address, ends } = await queue(t, ["a"], { methods: { batchEnqueue, getTask } });
     const hung = await serve(t, {});
     hung.server.removeAllListeners("request");
     const source = `import { mock } from "node:test";
@@ -30,6 +32,7 @@ for (const [when, setup] of Object.entries({ before: FAKE + IMPORT, after: IMPOR
       await Promise.all(Array.from({ length: 20 }, () => client.enqueue("jobs", {})));
       const stop = new AbortController();
       await client.work("jobs", () => stop.abort(), { signal: stop.signal });
+      await client.wait("jobs", "a", { timeoutMs: 60_000 });
       const hung = new Client({ address: "${hung.address}", timeoutMs: 500 });
       await hung.get("jobs", "a").catch((error) => console.log(error.name));`;
     const flags = ["--input-type=module", "-e", source];

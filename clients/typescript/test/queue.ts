@@ -7,7 +7,7 @@ import {
   type ClientOptions,
   Code,
   type Handler,
-  type RunningJob,
+  type WorkerJob,
   type WorkerOptions,
 } from "../src/index.js";
 import type { TaskSchema } from "../src/stubs/ddq/v1/task_pb.js";
@@ -92,7 +92,7 @@ export async function queue(t: TestContext, tasks: Queued[], setup: Setup = {}) 
 export async function start(
   t: TestContext,
   tasks: Queued[],
-  handler: Handler<RunningJob>,
+  handler: Handler<WorkerJob>,
   setup: Setup = {},
 ) {
   const { methods, grantMs, isOld, client, topic = "jobs", ...options } = setup;

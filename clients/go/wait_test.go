@@ -1,0 +1,107 @@
+package ddq
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ddq/ddqv1"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+)
+
+var (
+	readyTask = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_READY}
+	keptTask  = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_SUCCEEDED, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_KEPT, Result: []byte("data")}
+)
+
+func TestWaitSaysAtOnceWhyThereIsNoResult(t *testing.T) {
+	dropped := &ddqv1.Task{State: keptTask.State, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_DROPPED}
+	for _, c := range []struct {
+		task *ddqv1.Task
+		want Reason
+		text string
+	}{
+		{&ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_DEAD, LastError: "boom"}, ErrTaskDead, "boom"},
+		{&ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_CANCELLED}, ErrTaskCancelled, "is CANCELLED"},
+		{&ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_PURGED}, ErrTaskCancelled, "is PURGED"},
+		{&ddqv1.Task{State: keptTask.State}, ErrResultMissing, "without a result"},
+		{dropped, ErrResultDropped, "dropped"},
+		{dropped, ErrResultMissing, "dropped"},
+		{nil, ErrTaskNotFound, ""},
+	} {
+		client, server := serve(t, Options{}, func(context.Context, any, int) (any, error) {
+			if c.task == nil {
+				return nil, rejection(codes.NotFound, ErrTaskNotFound).Err()
+			}
+			return &ddqv1.GetTaskResponse{Task: c.task}, nil
+		})
+		_, err := client.Wait(t.Context(), "jobs", "a")
+		failsWith(t, err, c.want, c.text)
+		equal(t, "reads", len(sent[*ddqv1.GetTaskRequest](server, "GetTask")), 1)
+	}
+}
+
+// A timeline is a stub whose task changes once. A nil task stands for an outage.
+type timeline struct {
+	ddqv1.DelayQueueServiceClient
+	before, after *ddqv1.Task
+	change        time.Time
+	reads         int
+}
+
+func (s *timeline) GetTask(ctx context.Context, request *ddqv1.GetTaskRequest, _ ...grpc.CallOption) (*ddqv1.GetTaskResponse, error) {
+	s.reads++
+	task := s.before
+	if time.Now().After(s.change) {
+		task = s.after
+	}
+	if task == nil || ctx.Err() != nil {
+		return nil, fromStatus(rejection(codes.Unavailable, "STORE_UNREACHABLE"))
+	}
+	if request.View != ddqv1.TaskView_TASK_VIEW_FULL {
+		task = &ddqv1.Task{State: task.State, ResultStatus: task.ResultStatus}
+	}
+	return &ddqv1.GetTaskResponse{Task: task}, nil
+}
+
+func TestWaitPollsUntilItsDeadline(t *testing.T) {
+	const ms, second, minute, unset = time.Millisecond, time.Second, time.Minute, -1
+	for name, c := range map[string]struct {
+		before, after            *ddqv1.Task
+		change, timeout, longest time.Duration
+		reads                    int
+		want                     error
+	}{
+		"a quick task":      {readyTask, keptTask, ms, minute, 25 * ms, 3, nil},
+		"the last moment":   {readyTask, keptTask, minute - 60*ms, minute, minute, 90, nil},
+		"a long outage":     {nil, keptTask, 2 * minute, 3 * minute, 122 * second, 130, nil},
+		"no time":           {readyTask, readyTask, 0, 0, 0, 1, ErrTaskPending},
+		"no deadline":       {readyTask, readyTask, 0, unset, minute, 90, ErrTaskPending},
+		"an outage at last": {readyTask, nil, ms, second, second, 9, ErrTaskPending},
+		"no answer":         {nil, nil, 0, second, second, 9, Reason("STORE_UNREACHABLE")},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			stub := &timeline{before: c.before, after: c.after, change: began.Add(c.change)}
+			client := &Client{stub: stub, shared: &shared{timeout: minute, log: slog.New(slog.DiscardHandler)}}
+			ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
+			defer cancel()
+			if c.timeout == unset {
+				ctx = t.Context()
+			}
+			data, err := client.Wait(ctx, "jobs", "a")
+			if failsWith(t, err, c.want, ""); c.want == nil {
+				equal(t, name, string(data), "data")
+			} else {
+				failsWith(t, err, context.DeadlineExceeded, "")
+			}
+			if time.Since(began) > c.longest || stub.reads > c.reads {
+				t.Errorf("%s: took %v and %d reads", name, time.Since(began), stub.reads)
+			}
+		})
+	}
+}

@@ -1,0 +1,101 @@
+import { Code } from "@connectrpc/connect";
+import { afterFakeClock, performance } from "./clock.js";
+import {
+  DdqError,
+  isTransient,
+  type NoResultError,
+  ResultDroppedError,
+  ResultMissingError,
+  TaskCancelledError,
+  TaskDeadError,
+  TaskPendingError,
+} from "./errors.js";
+import type { CallOptions } from "./options.js";
+import { ResultStatus, type Task, TaskState, TaskView } from "./stubs/ddq/v1/task_pb.js";
+import { checkMs, sleep, within } from "./time.js";
+
+export interface WaitOptions {
+  /** How long to wait. With 0, the task is read once, for up to a second. */
+  timeoutMs: number;
+  /** Ends the wait early. Its reason becomes the error's `cause`. */
+  signal?: AbortSignal;
+}
+
+type Read = (view: TaskView, options: CallOptions) => Promise<Task>;
+
+const PAUSE_MIN_MS = 20;
+const PAUSE_MAX_MS = 1_000;
+/** A long pause ends this long before the timeout. */
+const LAST_READ_MS = 50;
+const SINGLE_READ_MS = 1_000;
+
+/** Return the result of the task that `read` returns. `closed` aborts with the client. */
+export function wait(read: Read, options: WaitOptions, closed: AbortSignal): Promise<Uint8Array> {
+  const timeoutMs = checkMs("timeoutMs", options.timeoutMs);
+  return within([options.signal, closed], (signal, end) => {
+    const fakeLimit = afterFakeClock(timeoutMs, () => end(new Error("the wait timed out")));
+    return poll(read, timeoutMs, signal).finally(() => fakeLimit?.cancel());
+  });
+}
+
+async function poll(read: Read, timeoutMs: number, signal: AbortSignal): Promise<Uint8Array> {
+  const beganAt = performance.now();
+  const leftMs = () => Math.max(beganAt + (timeoutMs || SINGLE_READ_MS) - performance.now(), 0);
+  let pending: Task | undefined;
+  let outage: DdqError | undefined;
+  do {
+    try {
+      // The full view of a pending task would carry its payload in every poll.
+      let task = await read(TaskView.BASIC, { timeoutMs: leftMs(), signal });
+      if (task.resultStatus === ResultStatus.KEPT) {
+        task = await read(TaskView.FULL, { timeoutMs: leftMs(), signal });
+      }
+      if (task.result) return task.result;
+      if (task.state >= TaskState.SUCCEEDED) throw endedWithoutResult(task);
+      [pending, outage] = [task, undefined];
+    } catch (error) {
+      if (!(error instanceof DdqError && isTransient(error))) throw error;
+      // A later read has little time left, and its timeout would hide the cause.
+      outage ??= error;
+    }
+    if (timeoutMs) await sleep(pauseMs(performance.now() - beganAt, leftMs()), signal);
+  } while (timeoutMs && leftMs() && !signal.aborted);
+  if (!pending)
+    throw signal.aborted ? Object.assign(outage as Error, { cause: signal.reason }) : outage;
+  const note = outage ? `; the last read failed: ${outage.message}` : "";
+  throw new TaskPendingError(pending, {
+    code: signal.aborted ? Code.Canceled : Code.DeadlineExceeded,
+    reason: "TASK_PENDING",
+    message: `the task was still ${TaskState[pending.state]}; wait again, or check the topic's workers${note}`,
+    cause: signal.reason ?? outage,
+  });
+}
+
+/** The pause grows with the time waited, so that polling delays a result by at most a half. */
+export function pauseMs(waitedMs: number, leftMs: number): number {
+  const longestMs = Math.min(waitedMs / 2, PAUSE_MAX_MS, leftMs - LAST_READ_MS);
+  const ms = Math.max(longestMs, PAUSE_MIN_MS * 1.25) * (1 - Math.random() / 5);
+  // A timer can fire 2 ms early, which would start a read that cannot finish.
+  return ms + PAUSE_MIN_MS / 2 < leftMs ? ms : leftMs + 2;
+}
+
+function endedWithoutResult(task: Task): NoResultError {
+  const because = (reason: string, message: string) => ({
+    code: Code.FailedPrecondition,
+    reason,
+    message,
+  });
+  if (task.state === TaskState.DEAD) {
+    return new TaskDeadError(task, because("TASK_DEAD", `the task is dead: ${task.lastError}`));
+  }
+  if (task.state !== TaskState.SUCCEEDED) {
+    const message = `the task is ${TaskState[task.state]}`;
+    return new TaskCancelledError(task, because("TASK_CANCELLED", message));
+  }
+  if (task.resultStatus === ResultStatus.DROPPED) {
+    const message = "the task succeeded, but its result was dropped; the worker's log says why";
+    return new ResultDroppedError(task, because("RESULT_DROPPED", message));
+  }
+  const message = "the task succeeded; set a result in the handler, and upgrade any older servers";
+  return new ResultMissingError(task, because("RESULT_MISSING", message));
+}
