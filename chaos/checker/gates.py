@@ -23,6 +23,7 @@ from chaos.checker.gate_counts import USES
 from chaos.checker.inference.resolve import Resolution
 from chaos.checker.promises.g06_bounded_lateness import waits_in_calm
 from chaos.checker.race_counts import STORM_GATES, count_races
+from chaos.checker.tenant_counts import TENANT_GATES, count_tenant_cases
 from chaos.checker.view import RunView
 from chaos.history.notes import WRITE_PROBE
 from chaos.history.operations import (
@@ -67,6 +68,11 @@ class Material:
     def races(self) -> Counter[str]:
         """Return the counts of the requests that raced with a change of state."""
         return count_races(self.view)
+
+    @cached_property
+    def tenant_cases(self) -> Counter[str]:
+        """Return the counts of the cases that test key limits and results."""
+        return count_tenant_cases(self.view)
 
 
 def _failovers(given: Material) -> float:
@@ -170,6 +176,10 @@ def _of_races(name: str) -> Callable[[Material], float]:
     return lambda given: given.races[name]
 
 
+def _of_tenants(name: str) -> Callable[[Material], float]:
+    return lambda given: given.tenant_cases[name]
+
+
 def _of_application(name: str) -> Callable[[Material], float]:
     return lambda given: given.view.application.counts[name] if given.view.application else 0
 
@@ -213,6 +223,7 @@ GATES: dict[str, Callable[[Material], float]] = {
     "reschedules that beat the promotion": lambda given: _won(given, "reschedule"),
     "reschedules that the promotion beat": lambda given: _lost(given, "reschedule"),
     **{name: _of_races(name) for name in STORM_GATES},
+    **{name: _of_tenants(name) for name in TENANT_GATES},
     "late acks accepted": lambda given: sum(_expired_acks(given)),
     "late acks refused": lambda given: sum(not accepted for accepted in _expired_acks(given)),
     "stale tokens refused": _stale_tokens,

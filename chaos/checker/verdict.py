@@ -29,7 +29,7 @@ class Anomaly:
     """One violation of a promise.
 
     Attributes:
-        promise: G1 to G15.
+        promise: G1 to G17.
         summary: what happened, in one line, with times and the indexes of events.
         topic, task: the affected task; ``task`` is "" if a whole shard or topic is affected.
         events: sorted indexes of the history events that prove the violation.

@@ -23,6 +23,7 @@ from chaos.history.operations import (
     OnConflict,
     RanAgain,
     Rescheduled,
+    ResultStatus,
     RetrySettings,
     Seen,
     Settled,
@@ -113,6 +114,7 @@ def new_task(topic: str, task: ddq.NewTask) -> Enqueue:
         ms(task.debounce_limit),
         ms(task.expire_after) or 0,
         task.key or "",
+        task.key_limit or 0,
     )
 
 
@@ -147,6 +149,10 @@ _ON_CONFLICT = {
     ddq.OnConflict.DEBOUNCE: "debounce",
     ddq.OnConflict.DEBOUNCE_OR_FOLLOW: "debounce_or_follow",
 }
+_RESULT_STATUS: Mapping[ddq.ResultStatus | None, ResultStatus] = {
+    ddq.ResultStatus.KEPT: "kept",
+    ddq.ResultStatus.DROPPED: "dropped",
+}
 
 
 def lease_value(lease: ddq.Lease) -> Lease:
@@ -167,6 +173,7 @@ def lease_value(lease: ddq.Lease) -> Lease:
         policy=policy(task.retry_policy),
         deadline_ms=ms(task.deadline) or 0,
         key=task.key or "",
+        key_limit=task.key_limit or 0,
     )
 
 
@@ -185,6 +192,8 @@ def seen_value(task: ddq.Task) -> Seen:
         deadline_ms=ms(task.deadline) or 0,
         key=task.key or "",
         has_successor=task.has_successor,
+        result_status=_RESULT_STATUS.get(task.result_status, ""),
+        result=None if task.result is None else digest(task.result),
     )
 
 
@@ -239,8 +248,14 @@ def rescheduled(done: ddq.Rescheduled) -> Rescheduled:
     return Rescheduled(**stamp(done.revision, done.receipt), due_ms=ms(done.due_time) or 0)
 
 
-def settled(done: ddq.Acked | ddq.Released | ddq.DeadDeleted) -> Settled:
-    """The reply to an ack, a release, or a deletion of a dead task."""
+def acked(done: ddq.Acked) -> Settled:
+    """The reply to an ack."""
+    status = _RESULT_STATUS.get(done.result_status, "")
+    return Settled(**stamp(done.revision, done.receipt), result_status=status)
+
+
+def settled(done: ddq.Released | ddq.DeadDeleted) -> Settled:
+    """The reply to a release, or to a deletion of a dead task."""
     return Settled(**stamp(done.revision, done.receipt))
 
 

@@ -15,6 +15,7 @@ OnConflict = Literal[
     "fail", "existing", "replace_scheduled", "replace_finished", "debounce", "debounce_or_follow"
 ]
 State = Literal["scheduled", "ready", "leased", "succeeded", "dead", "cancelled", "purged"]
+ResultStatus = Literal["", "kept", "dropped"]
 
 HELD: tuple[State, ...] = ("scheduled", "ready", "leased", "dead")
 ENDED: tuple[State, ...] = ("succeeded", "cancelled", "purged")
@@ -68,6 +69,7 @@ class Enqueue(Value):
     debounce_limit_ms: int | None = None
     expire_after_ms: int = 0
     key: str = ""
+    key_limit: int = 0
 
     @property
     def replaces(self) -> bool:
@@ -114,6 +116,7 @@ class Lease(Stamp):
     policy: RetrySettings | None = None
     deadline_ms: int = 0
     key: str = ""
+    key_limit: int = 0
 
 
 class Retrieved(Value):
@@ -128,6 +131,18 @@ class Settle(Value):
     topic: str
     id: str
     token: str
+
+
+class Ack(Settle):
+    """An ack, which may carry a result or report that the worker dropped the result."""
+
+    result: str | None = None
+    result_dropped: bool = False
+
+    @property
+    def has_result(self) -> bool:
+        """Return whether the ack asks the store to record a result's status."""
+        return self.result is not None or self.result_dropped
 
 
 class RunAgain(Settle):
@@ -159,6 +174,8 @@ class Extend(Settle):
 
 class Settled(Stamp):
     """Ack and release."""
+
+    result_status: ResultStatus = ""
 
 
 class RanAgain(Stamp):
@@ -240,6 +257,7 @@ class Get(Value):
 
     topic: str
     id: str
+    with_payload: bool = True
 
 
 class Seen(Stamp):
@@ -256,6 +274,8 @@ class Seen(Stamp):
     deadline_ms: int = 0
     key: str = ""
     has_successor: bool = False
+    result_status: ResultStatus = ""
+    result: str | None = None
 
 
 class List(Value):
@@ -376,7 +396,7 @@ class Failed(Value):
 OPERATIONS: dict[str, tuple[type[Value], type[Value]]] = {
     "enqueue": (Enqueue, Enqueued),
     "retrieve": (Retrieve, Retrieved),
-    "ack": (Settle, Settled),
+    "ack": (Ack, Settled),
     "run_again": (RunAgain, RanAgain),
     "nack": (Nack, Nacked),
     "extend": (Extend, Extended),

@@ -27,6 +27,7 @@ from chaos.history.operations import (
     LEASE_LOST_ON_RETRY,
     READS,
     SUCCESSOR_REMOVED,
+    Ack,
     Cancel,
     CancelByKey,
     Counted,
@@ -251,7 +252,7 @@ class Recorder:
     get_task = _recorded(
         Client.get_task,
         "get",
-        lambda given: Get(given.topic, given.task_id),
+        lambda given: Get(given.topic, given.task_id, given.with_payload),
         convert.seen_value,
     )
 
@@ -301,12 +302,22 @@ class Recorder:
         lambda leases: Retrieved([convert.lease_value(lease) for lease in leases]),
         request_id=lambda: secrets.token_hex(8),
     )
-    ack = _recorded(Client.ack, "ack", lambda given: _lease(Settle, given.lease), convert.settled)
+    ack = _recorded(
+        Client.ack,
+        "ack",
+        lambda given: _lease(
+            Ack,
+            given.lease,
+            None if given.result is None else digest(given.result),
+            given.result_dropped,
+        ),
+        convert.acked,
+    )
     ack_batch = _recorded_batch(
         Client.ack_batch,
         "ack",
-        lambda given: [_lease(Settle, lease) for lease in given.leases],
-        convert.settled,
+        lambda given: [_lease(Ack, lease) for lease in given.leases],
+        convert.acked,
     )
     run_again = _recorded(
         Client.run_again,

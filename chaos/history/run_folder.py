@@ -22,11 +22,13 @@ class FinalTopic(Value):
         shards: what each shard counts.
         held: the tasks that are still there: state → id → incarnation.
         trimmed: how many entries the journal of each shard has dropped; None: not known.
+        slots: the slots and waiting tasks in the key index; None: not inspected.
     """
 
     shards: list[Counts]
     held: dict[State, dict[str, int]] = msgspec.field(default_factory=dict)
     trimmed: list[int] | None = None
+    slots: list[str] | None = None
 
 
 class Loss(Value):
@@ -57,12 +59,15 @@ class Final(Value):
         drained: False: the drain did not finish; G2 and G11 stay UNKNOWN.
         differing: keys that some node of the store holds in another form; None: not known.
         loss: None: the run destroyed no data afterwards.
+        damaged_slots: each damage that the run did to a slot's task afterwards → whether ddq freed
+            the slot.
     """
 
     topics: dict[str, FinalTopic]
     drained: bool = True
     differing: list[str] | None = None
     loss: Loss | None = None
+    damaged_slots: dict[str, bool] = msgspec.field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

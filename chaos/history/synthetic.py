@@ -14,6 +14,7 @@ import msgspec
 from chaos.history.notes import FaultNote, RunNote
 from chaos.history.operations import (
     SUCCESSOR_REMOVED,
+    Ack,
     Cancel,
     CancelByKey,
     Cancelled,
@@ -131,6 +132,7 @@ class SyntheticHistory(SyntheticStore):
         limit_ms: int | None = None,
         expire_after_ms: int = 0,
         key: str = "",
+        key_limit: int = 0,
         lost: bool = False,
         arrives: bool = True,
     ) -> Enqueued | None:
@@ -138,6 +140,7 @@ class SyntheticHistory(SyntheticStore):
         payload = payload or f"payload of {task_id}"
         used = policy or self.policy
         options = f"/{expire_after_ms}/{key}" if expire_after_ms or key else ""
+        options += f"/{key_limit}" if key_limit else ""
         call = spec.Enqueue(
             task_id,
             f"{payload} {delay_ms}{options}".encode(),
@@ -154,10 +157,11 @@ class SyntheticHistory(SyntheticStore):
             limit_ms or 0,
             expire_after_ms,
             key,
+            key_limit=key_limit,
         )
         request = Enqueue(
             self.topic, task_id, payload, delay_ms, None, on_conflict, None, policy, limit_ms,
-            expire_after_ms, key,
+            expire_after_ms, key, key_limit,
         )  # fmt: skip
         reply: Enqueued | None = self.op(
             process, "enqueue", request, call,
@@ -203,14 +207,18 @@ class SyntheticHistory(SyntheticStore):
             payload=task.content.decode().rsplit(" ", 1)[0], incarnation=task.incarnation,
             promotion=task.promotion, attempt=task.attempt, run=task.run, due_ms=task.due_ms,
             expire_ms=expire_ms, deadline_ms=task.deadline_ms, key=task.key,
+            key_limit=task.key_limit,
         )  # fmt: skip
 
-    def ack(self, lease: Lease, *, process: str = "w", **how: Any) -> Settled | None:
+    def ack(
+        self, lease: Lease, *, result: str | None = None, process: str = "w", **how: Any
+    ) -> Settled | None:
         """Finishes it."""
+        data = None if result is None else result.encode()
         reply: Settled | None = self.op(
-            process, "ack", Settle(self.topic, lease.id, lease.token),
-            spec.Ack(lease.id, bytes.fromhex(lease.token)),
-            lambda r: Settled(**self._stamp(r[1])), **how,
+            process, "ack", Ack(self.topic, lease.id, lease.token, result),
+            spec.Ack(lease.id, bytes.fromhex(lease.token), result=data),
+            lambda r: Settled(**self._stamp(r[1]), **_result_fields(*r[2:])), **how,
         )  # fmt: skip
         return reply
 
@@ -321,6 +329,7 @@ class SyntheticHistory(SyntheticStore):
                 revision=r[1][2], state=r[1][1].name.lower(), incarnation=r[1][3],
                 promotion=r[1][4], attempt=r[1][5], run=r[1][6], due_ms=r[1][7],
                 deadline_ms=r[1][9], key=self.shard.tasks[task_id].key, has_successor=r[1][10],
+                **_result_fields(*r[2:]),
             ),
         )  # fmt: skip
         return reply
@@ -353,6 +362,12 @@ class SyntheticHistory(SyntheticStore):
             if task.state in spec.HELD:
                 held.setdefault(task.state.name.lower(), {})[task.id] = task.incarnation
         return FinalTopic([counts], held, [self.trimmed])
+
+
+def _result_fields(status: str = "NONE", result: bytes | None = None) -> dict[str, Any]:
+    """Convert the end of the specification's reply to an ack or a get."""
+    fields = {} if status == "NONE" else {"result_status": status.lower()}
+    return fields | ({"result": result.decode()} if status == "KEPT" and result is not None else {})
 
 
 def write_run(

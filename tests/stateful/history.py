@@ -317,7 +317,7 @@ def _seen(_: Any, reply: pb.GetTaskResponse) -> kept.Seen:
 _CONVERSIONS: Mapping[str, tuple[str, Callable[..., Any], Callable[..., Any]]] = {
     "Enqueue": ("enqueue", _enqueue, _enqueued),
     "Retrieve": ("retrieve", _retrieve, _retrieved),
-    "Ack": ("ack", lambda request: kept.Settle(*_lease_proof(request)), _settled),
+    "Ack": ("ack", lambda request: kept.Ack(*_lease_proof(request)), _settled),
     "RunAgain": ("run_again", _run_again, _ran_again),
     "Nack": ("nack", _nack, _nacked),
     "Release": ("release", lambda request: kept.Settle(*_lease_proof(request)), _settled),

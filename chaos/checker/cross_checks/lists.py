@@ -2,6 +2,8 @@
 
 A list by state may miss or repeat a task that changes its state during the call. A list by key is
 ordered by id, so a task that was stored with that key throughout the call must appear exactly once.
+
+A ready task moves forward in the list by state when it gets a slot of its key, and may be missed.
 """
 
 from __future__ import annotations
@@ -9,10 +11,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from chaos.checker.facts.cases import Case
 from chaos.checker.inference.options import lives
 from chaos.checker.inference.states import are_known, entries_during, may_be_purged
+from chaos.checker.inference.timing import follows, precedes
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
+from chaos.history.journal import Entry
 from chaos.history.operations import HELD
 from chaos.history.reader import Op
 
@@ -71,10 +76,21 @@ def _miscounted(view: RunView, op: Op) -> Iterator[Anomaly]:
         entry, *moved = entries_during(view, case, op)
         if entry is None or moved or entry.after != state:
             continue
+        if not counts[case.id] and _may_get_slot(view, case, entry, op):
+            continue
         if not may_be_purged(view, case, entry.incarnation, op.end_ns):
             times = _TIMES.get(counts[case.id], "often")
             summary = f"was {state} all the time, and is {times} on the list at {view.at(op)}"
             yield view.anomaly("G2", summary, case, op)
+
+
+def _may_get_slot(view: RunView, case: Case, entry: Entry, op: Op) -> bool:
+    """Return whether the task's key was full, and a slot may have been freed during the call."""
+    position = next(position for position, each in case.entries if each is entry)
+    return any(
+        not precedes(view, each, op.begin_ns) and not follows(view, each, op.end_ns)
+        for each in view.slots.handovers.get(position, ())
+    )
 
 
 __all__ = ["false_lists"]

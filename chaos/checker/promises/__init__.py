@@ -31,6 +31,8 @@ from chaos.checker.promises import (
     g13_idempotent,
     g14_prompt_delivery,
     g15_never_stale,
+    g16_key_limit,
+    g17_one_result,
 )
 from chaos.checker.verdict import Found
 from chaos.checker.view import RunView
@@ -78,6 +80,8 @@ CHECKERS: tuple[Checker, ...] = (
     Checker("G13", g13_idempotent.check),
     Checker("G14", g14_prompt_delivery.check, frozenset({_REPLIES, _JOURNAL}), reads_journal=False),
     Checker("G15", g15_never_stale.check),
+    Checker("G16", g16_key_limit.check, reads_journal=False),
+    Checker("G17", g17_one_result.check, reads_journal=False),
 )
 
 __all__ = ["CHECKERS", "Checker", "Need"]

@@ -6,6 +6,9 @@ there was no outage, pause or delivery limit (chaos/checker/excuses/). The time 
 Retrieves: one empty reply proves little, but a task that several calls in a row missed has been
 forgotten. CPU waits of the server and the store in that time are subtracted.
 
+A task with a key limit is also excused while other tasks take its key's slots
+(chaos/checker/inference/slots.py).
+
 Retrieves with little or no wait time add almost nothing to that sum, so they have a rule of their
 own: an empty reply is wrong if a task had been ready for longer than the limit before the request,
 and was still ready after the reply.
@@ -169,6 +172,11 @@ def _waits(view: RunView) -> Iterator[Wait]:
                     view.excuses.delivery_excuses(*shard, ALL_CAUSES - {Cause.FULL_WORKERS}),
                 )
             excused, no_worker, hindered = by_shard[shard]
+            if full := view.key_waits(witness[0]).intervals:
+                excused = Spans([*excused.intervals, *full])
+                # For an empty Retrieve, the limit counts from when the task got its slot.
+                limit_ns = view.bounds.lateness_ms * MS
+                hindered = Spans([*hindered.intervals, *((at, to + limit_ns) for at, to in full)])
             witnesses = tuple(case.entries[position : position + 2])
             begin_ns = view.store_span_ns(entry.at_ms)[1]
             end_ns = view.history.end_ns

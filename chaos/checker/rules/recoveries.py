@@ -126,14 +126,21 @@ def _is_late(view: RunView, each: Round, stall: _Stall) -> bool:
 
 
 def _overdue(view: RunView) -> Iterator[Interval]:
-    """Yield each long wait from a due time to a lease, in the topics that are never paused."""
+    """Yield each long wait from a due time to a lease, in the topics that are never paused.
+
+    The time in which other tasks took the slots of a task's key is left out.
+    """
     for case in view.cases if view.clock.known else ():
-        entries = [entry for _, entry in case.entries if case.topic not in view.grouped.pauses]
-        for before, promote, lease in zip(entries, entries[1:], entries[2:], strict=False):
+        entries = [] if case.topic in view.grouped.pauses else case.entries
+        for (_, before), (position, promote), (_, lease) in zip(
+            entries, entries[1:], entries[2:], strict=False
+        ):
             due_ms = max(before.at_ms, promote.due_ms)
             is_long = (lease.at_ms - due_ms) * MS > LONG_NS
             if is_long and (promote.op, lease.op) == ("promote", "lease"):
-                yield view.store_ns(due_ms), view.store_ns(lease.at_ms)
+                wait = Spans([(view.store_ns(due_ms), view.store_ns(lease.at_ms))])
+                parts = wait.without(view.key_waits(position)).intervals
+                yield from (part for part in parts if part[1] - part[0] > LONG_NS)
 
 
 def _until_over_s(each: Round, waits: list[Interval]) -> float | None:

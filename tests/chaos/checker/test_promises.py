@@ -300,6 +300,37 @@ def g14(history: SyntheticHistory) -> None:
     history.events.sort(key=lambda event: event["time_ns"])
 
 
+def two_of_a_key() -> SyntheticHistory:
+    history = SyntheticHistory()
+    for task_id in "ab":
+        history.enqueue(task_id, key="k", key_limit=2)
+    history.promote()
+    for lease in [history.lease(), history.lease()]:
+        history.ack(lease)
+    return history
+
+
+def g16(history: SyntheticHistory) -> None:
+    for nth in range(2):
+        found(history, "enqueue", "invoke", nth)["request"]["key_limit"] = 1
+        found(history, "retrieve", nth=nth)["reply"]["leases"][0]["key_limit"] = 1
+
+
+def acked_with_two_results() -> SyntheticHistory:
+    history = SyntheticHistory()
+    history.enqueue("a")
+    history.promote()
+    lease = history.lease()
+    history.ack(lease, result="first")
+    history.ack(lease, result="retry")
+    history.get("a")
+    return history
+
+
+def g17(history: SyntheticHistory) -> None:
+    found(history, "get")["reply"]["result"] = "retry"
+
+
 @dataclass(frozen=True)
 class Break:
     promise: str
@@ -328,6 +359,8 @@ BREAKS = [
     Break("G13", repeated, g13_retrieve, "by a repeat of request r"),
     Break("G14", ready_for_a_second, g14, "for 900 ms of that a worker waited"),
     Break("G15", once, g15, "was leased at .* 1 ms after its deadline"),
+    Break("G16", two_of_a_key, g16, "b was leased together with a .* a limit of 1"),
+    Break("G17", acked_with_two_results, g17, "had the result 'retry' .* unlike any ack"),
 ]
 IDS = [f"{one.promise}-{one.edit.__name__}" for one in BREAKS]
 

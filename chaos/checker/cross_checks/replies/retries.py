@@ -1,7 +1,8 @@
 """Compares the reply to a retry with the first reply (G13).
 
 A retry has a receipt of its own. It may also have the task's current revision, and with that the
-expiry of an extend or the due time of a reschedule. Every other field must be the same.
+expiry of an extend or the due time of a reschedule. Every other field must be the same, except
+the status of a result, which G17 compares.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def false_retries(view: RunView, case: Case) -> Iterator[FalseReply]:
 def _differences(first: Stamp, retry: Stamp, ignored: str) -> Iterator[str]:
     for name in first.__struct_fields__:
         before, after = getattr(first, name), getattr(retry, name)
-        if before != after and name != ignored and name not in Stamp.__struct_fields__:
+        if before != after and name not in {ignored, "result_status", *Stamp.__struct_fields__}:
             yield f"with {name} {after!r}, where the first reply had {before!r}"
 
 
