@@ -159,10 +159,10 @@ def reset_clock(
 def upgrade(settings: Settings, store: StoreLocation, yes: Yes = False) -> None:
     """Upgrade the store's data format, after all servers and schedulers are upgraded.
 
-    Task options such as --expire-after need format 3, and successors of leased tasks need format 4.
-    Schedulers convert tasks of format 1 in the background. Afterwards, older versions of ddq can no
-    longer use the store. Running the command again is harmless. If the store has replicas, use the
-    same --data-nodes as the servers.
+    Task options such as --expire-after need format 3, successors of leased tasks format 4, and
+    --key-limit format 5. Schedulers convert tasks of format 1 in the background. Afterwards, older
+    versions of ddq can no longer use the store. Running the command again is harmless. If the store
+    has replicas, use the same --data-nodes as the servers.
     """
     sure(
         "Older servers and schedulers will be unable to use the store. Are all of them upgraded?",

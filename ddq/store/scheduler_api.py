@@ -11,7 +11,7 @@ from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, text
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.schema.keys import ShardId
-from ddq.store.schema.records import pack_topic_policy
+from ddq.store.schema.records import pack_topic_policy, printable
 from ddq.task import FullKey, Receipt, Topic
 
 NONCE_BYTES = 16
@@ -273,9 +273,10 @@ class SchedulerApi:
     async def survey(self, topic: Topic, shard: ShardId, call: Call) -> Survey:
         """Return a shard's counters, leader and next wake-up."""
         reply = await self._scripts.run(topic, shard.index, "survey", [], call)
-        counts, tombstones, oldest_ms, epoch, leader_id, until_ms, form, limited, events, *times = (
+        counts, tombstones, oldest_ms, epoch, leader_id, until_ms, form, limited, events, *rest = (
             reply.body[0]
         )
+        waiting_for_key, full_keys, *times = rest
         return Survey(
             _by_name(counts),
             tombstones,
@@ -288,6 +289,8 @@ class SchedulerApi:
             until_ms,
             bool(limited),
             _by_name(events),
+            waiting_for_key,
+            tuple(FullKey(printable(key), *numbers) for key, *numbers in full_keys),
         )
 
 

@@ -63,6 +63,6 @@ if tonumber(ARGV[ARGS + 12]) ~= control.dead_retention_ms then
 end
 if resumed or other_limits then
   hint('due', first_score(K.tasks) or now)
-  hint('ready', run('ZCARD', K.ready))
+  hint('ready', count_deliverable())
 end
 return finish({ 'OK' })

@@ -27,6 +27,8 @@
 -- returns:   FULL_BYTES   the task would take the shard over max_bytes; `revision` as for FULL
 -- returns:   OVERSIZED    the task alone exceeds the shard's max_bytes
 -- returns:   OLD_FORMAT   the task has options, which the shard's storage format cannot hold
+-- returns:   CANNOT_LIMIT  the task has a key limit, which the shard's storage format cannot hold
+-- returns:   SHARDED      the task has a key limit, and the topic has several shards
 -- returns:   CANNOT_FOLLOW  the task is leased, and the shard's storage format cannot hold a successor
 -- returns:   MALFORMED    a stored record of the task or of the request is damaged
 local refusal = begin({ writes_at_end = true })
@@ -92,6 +94,11 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     local options, mode_at = unpack_bytes('>I2c0', terms, #head + 1)
     mode, expected, limit_ms, old_digest = terms:match('^([%l_]+) (%d*) (%d+) ?(.*)$', mode_at)
     if options ~= '' then
+      if control.has_key_limits == 0 and option(options, KEY_LIMIT) then
+        if control.shards > 1 then return 'SHARDED', 0, 0, 0, 0 end
+        if control.format < KEY_LIMIT_FORMAT then return 'CANNOT_LIMIT', 0, 0, 0, 0 end
+        set_control('has_key_limits', 1)
+      end
       if control.format < OPTIONS_FORMAT then return 'OLD_FORMAT', 0, 0, 0, 0 end
       extra = { options = options }
     end

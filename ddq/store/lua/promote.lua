@@ -24,6 +24,7 @@ set_control('leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 -- K.tasks is the sorted set of SCHEDULED ids, scored by due time. transition() removes an id from that set as it
 -- makes the task READY, so no later call finds the id there. examine() skips purged and damaged tasks.
 local moved, taken, late_ms = 0, 0, -1
+local waiting = 0   -- moved tasks with a key limit; finish() sends the hint for those that get a slot
 if control.paused == 0 then
   local due = packed_ids(run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
     'WITHSCORES', 'LIMIT', 0, tonumber(ARGV[ARGS + 4])), 2)
@@ -38,8 +39,9 @@ if control.paused == 0 then
       -- Lateness counts from the score, because a task that replaces another can start out overdue.
       if moved == 0 then late_ms = math.max(0, now - as_ms(due[at + 1])) end
       moved = moved + 1
+      if control.has_key_limits == 1 and option(t.options, KEY_LIMIT) then waiting = waiting + 1 end
     end
   end
 end
-if moved > 0 then hint('ready', moved) end
+if moved > waiting then hint('ready', moved - waiting) end
 return finish({ 'OK', moved, late_ms, next_wake_up(taken) })

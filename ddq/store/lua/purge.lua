@@ -27,12 +27,17 @@ end
 -- The order in which the states are scanned: SCHEDULED, READY, LEASED, DEAD. 0 means that the purge is
 -- complete.
 local NEXT = { READY, LEASED, DEAD, nil, 0 }
+-- READY is scanned in two passes, of which the first covers the tasks that wait for their key. In a single pass, a
+-- task that gets a slot between two calls could move to a place that the scan has left.
+local has_two_passes = control.has_key_limits == 1
 local was_done = walk.state == 0
 while limit > 0 and walk.state ~= 0 do
   local index = INDEX[walk.state]
   local from = rank_behind(index, walk.score, walk.id)
   local page = packed_ids(run('ZRANGE', index, from, from + limit - 1, 'WITHSCORES'), 2)
+  local pass = has_two_passes and walk.state == READY and (as_ms(walk.score) >= WAITING and 1 or 2)
   for at = 1, #page, 2 do
+    if pass == 2 and as_ms(page[at + 1]) >= WAITING then break end
     if not read_ahead(page, at, 2) then
       limit = 0
       break
@@ -44,7 +49,12 @@ while limit > 0 and walk.state ~= 0 do
     -- after them.
     if t then walk.id, walk.score = page[at], page[at + 1] end
   end
-  if limit > 0 then walk.state, walk.score, walk.id = NEXT[walk.state], '', '' end
+  if limit > 0 and pass == 1 then
+    walk.score, walk.id = '', ''
+  elseif limit > 0 then
+    walk.state, walk.score, walk.id = NEXT[walk.state], '', ''
+    if has_two_passes and walk.state == READY then walk.score = string.format('%.0f', WAITING) end
+  end
 end
 remember_walk('purge', request_id, walk)
 -- A late retry of a complete request must not take the count of a later purge.

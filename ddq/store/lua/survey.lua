@@ -3,24 +3,27 @@
 -- prelude: all fields of the control hash are read, so that damage to any of them is reported
 -- flags: allow-oom
 -- argv: none
--- returns: {{counter, value ...}, number of tombstones, due time of the oldest ready task, leader's epoch,
--- returns:   leader's id as in the journal, leader_until_ms, format, limited, {event, count ...}, next_due_ms,
--- returns:   next_expiry_ms, next_collect_ms, next_deadline_ms}; a due time or next_* time is -1 if there is
--- returns:   none
+-- returns: {{counter, value ...}, number of tombstones, score of the first deliverable task, leader's epoch,
+-- returns:   leader's id as in the journal, leader_until_ms, format, limited, {event, count ...}, number of
+-- returns:   tasks that wait for their key, {{key, limit, slots taken, tasks waiting} ...}, next_due_ms,
+-- returns:   next_expiry_ms, next_collect_ms, next_deadline_ms}; a score or next_* time is -1 if there is none
 -- returns:   format       the shard's storage format; the old format while an upgrade is in progress
 -- returns:   limited      1 if the topic's concurrency limit or rate limit holds ready tasks back, else 0
 local refusal = begin()
 if refusal then return refusal end
 
+local FULL_KEYS_MAX = 10
 local figures = {}
 for _, name in ipairs(COUNTERS) do
   figures[#figures + 1] = name
   figures[#figures + 1] = control['n:' .. name]
 end
-local ready = run('ZCARD', K.ready)
+local ready = count_deliverable()
+local waiting = control.has_key_limits == 1 and run('ZCOUNT', K.ready, WAITING, '+inf') or 0
+local oldest = waiting > 0 and load(run('ZRANGEBYSCORE', K.ready, WAITING, '+inf', 'LIMIT', 0, 1)[1])
 local limited = control.limits ~= '' and ready > 0 and lease_room() <= 0
 return finish({
-  figures, run('ZCARD', K.finished), first_score(K.ready) or -1, control.epoch,
+  figures, run('ZCARD', K.finished), ready > 0 and first_score(K.ready) or -1, control.epoch,
   control.nonce and leader_id(control.nonce) or '', control.leader_until_ms,
   control.moving and COMPACT - 1 or control.format,
   limited and 1 or 0,
@@ -28,5 +31,6 @@ return finish({
     'failed_attempts', control.failed_attempts, 'dead_lettered', control.dead_lettered,
     'expired_tasks', control.expired_tasks, 'retention_purged', control.retention_purged,
   },
+  waiting, waiting > 0 and key_slots().full_keys(oldest, FULL_KEYS_MAX) or {},
   next_wake_up(),
 })

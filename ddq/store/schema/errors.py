@@ -10,6 +10,8 @@ from ddq.errors import (
     OVERSIZED,
     SUCCESSOR_REMOVED,
     DdqError,
+    FieldViolation,
+    InvalidArgument,
     LeaseLost,
     NotEnoughReplicas,
     RevisionMismatch,
@@ -136,6 +138,10 @@ _REFUSALS: dict[str, tuple[type[DdqError], str]] = {
         UpgradeRequired,
         "{name} has options that the store's data format does not support; " + UPGRADE_ADVICE,
     ),
+    "CANNOT_LIMIT": (
+        UpgradeRequired,
+        "{name} has a key_limit, which the store's data format does not support; " + UPGRADE_ADVICE,
+    ),
     "CANNOT_FOLLOW": (
         UpgradeRequired,
         "{name} is leased by a worker, and the store's data format does not support successors; "
@@ -163,6 +169,13 @@ def refused(topic: Topic, task_id: str, status: str, revision: int) -> DdqError:
     """Return the error that a script's status for one task stands for."""
     name = f"task {task_id!r} in topic {topic.name!r}"
     metadata = {"topic": topic.name, "id": task_id}
+    if status == "SHARDED":
+        problem = (
+            f"needs a topic with one shard, and topic {topic.name!r} has {topic.shards}; enqueue "
+            "to a topic with one shard, or leave out key_limit"
+        )
+        violations = (FieldViolation("key_limit", problem),)
+        return InvalidArgument(f"key_limit: {problem}", metadata=metadata, violations=violations)
     kind, message = _REFUSALS[status]
     if revision and kind is TopicFull:
         # The script gives the number of dead tasks instead of a revision.

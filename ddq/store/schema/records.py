@@ -53,7 +53,7 @@ from ddq.task import (
     TopicSettings,
 )
 
-FORMAT = 4
+FORMAT = 5
 """The latest form of a shard's keys and records; earlier ones are read and written too."""
 REJECTIONS_FORMAT = 2
 """From this format on, every server records the cancels and reschedules that it rejects."""
@@ -61,6 +61,8 @@ OPTIONS_FORMAT = 3
 """The first format in which tasks may have options."""
 SUCCESSORS_FORMAT = 4
 """The first format in which leased tasks may have successors."""
+KEY_LIMIT_FORMAT = 5
+"""The first format in which tasks may have a key limit."""
 DIGEST_BYTES = 16
 
 _POLICY = struct.Struct(">IQQII")

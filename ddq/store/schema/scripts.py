@@ -18,6 +18,7 @@ PRELUDE = (
     "prelude/ids",
     "prelude/records",
     "prelude/options",
+    "prelude/key_slots",
     "prelude/transitions",
     "prelude/walks",
     "prelude/hints",

@@ -12,6 +12,7 @@
 --   tombstone        The state record that remains of a succeeded, cancelled or purged task.
 --   run              A task's attempts until it is dead. A redrive starts a new run.
 --   successor        An enqueue that is kept until the lease of the task with its id ends.
+--   deliverable task A ready task that does not wait for a slot of its key.
 --   confirmed write  A write that has reached all the replicas that durability QUORUM or ALL requires.
 --   call counter     The number of calls that one ddq process has made to the shard. It reveals lost writes.
 --   recovery number  A number that grows each time an operator accepts a loss of confirmed writes.
@@ -41,11 +42,15 @@ local ARGS = 10
 local PROCESS_KEPT_MS = 7200000   -- a process's call counter may be deleted after this long without a call
 local NAMES_STEP = 64             -- hash fields scanned for unused call counters when a new process appears
 
-local FORMAT = 4                  -- the newest storage format that these scripts can read and write
+local FORMAT = 5                  -- the newest storage format that these scripts can read and write
 local COMPACT = 2                 -- the first storage format with compact payload records and binary UUIDs
 local OPTIONS_FORMAT = 3          -- the first storage format that can hold task options
 local SUCCESSORS_FORMAT = 4       -- the first storage format that can hold successors
+local KEY_LIMIT_FORMAT = 5        -- the first storage format that can hold tasks with a key limit
 local MAX_MS = 9007199254740991   -- 2^53 - 1: the largest integer that a Lua number holds exactly
+-- 2^52, added to the score of a ready task that waits for a slot of its key (see key_slots.lua). Lua's own
+-- conversion to text would round such a score; pass it to a command as a number, or format it with '%.0f'.
+local WAITING = 4503599627370496
 
 local SCHEDULED, READY, LEASED, SUCCEEDED, DEAD, CANCELLED, PURGED = 1, 2, 3, 4, 5, 6, 7
 local NAME = { 'scheduled', 'ready', 'leased', 'succeeded', 'dead', 'cancelled', 'purged' }
@@ -102,6 +107,7 @@ local control = {
   dead_retention_ms = 0,    -- how long dead tasks are kept; 0 for no limit
   has_options = 0,          -- 1 once a task with options was enqueued; until then no task has a deadline
   has_successors = 0,       -- 1 once a successor was stored; until then no script looks for its records
+  has_key_limits = 0,       -- 1 once a task with a key limit was enqueued; until then no task waits for a slot
   -- Event counters for statistics, incremented by count_event().
   failed_attempts = 0,
   dead_lettered = 0,
@@ -154,6 +160,12 @@ end
 local function score_behind(key, count)
   local entry = read('ZRANGE', key, count, count, 'WITHSCORES')
   return entry[2] and as_ms(entry[2])
+end
+
+-- Returns the number of deliverable tasks, which come first in the ready index. Ignores buffered writes.
+local function count_deliverable()
+  if control.has_key_limits == 0 then return read('ZCARD', K.ready) end
+  return read('ZCOUNT', K.ready, '-inf', WAITING - 1)
 end
 
 local function process_field(name) return 'p:' .. name end
@@ -312,7 +324,7 @@ end
 local function announce_room()
   local ended = -(counts.leased or 0)
   if control.limits == '' or ended <= 0 then return end
-  local ready = control['n:ready'] + (counts.ready or 0)
+  local ready = control.has_key_limits == 1 and count_deliverable() or control['n:ready'] + (counts.ready or 0)
   if ready > 0 and control.paused == 0 then hint('ready', math.min(ended, ready)) end
 end
 
@@ -331,10 +343,13 @@ end
 
 -- Set if this script scheduled a successor or added the shard's earliest task deadline; finish() tells schedulers.
 local due_hint_ms
+-- Set to fill_slots() of key_slots.lua if this script may have left a key with a free slot.
+local before_finish
 
 -- Ends a shard script: flushes the buffered writes, updates the control hash and builds the reply. The reply is
 -- {'OK', now, sequence, lineage, the script's results ..., {process's call count, recovery}}.
 local function finish(...)
+  if before_finish then before_finish() end
   write_changes()
   announce_room()
   if due_hint_ms then hint('due', due_hint_ms) end

@@ -2,7 +2,7 @@
 -- ddq/store/schema/options.py packs the options: for each a 1-byte tag from ddq/task_options.py, a 2-byte
 -- length and the value.
 
-local EXPIRE_AFTER, KEY = 1, 2
+local EXPIRE_AFTER, KEY, KEY_LIMIT = 1, 2, 3
 
 -- Returns the packed value of the task option with this tag, or nil if the task does not have that option.
 local function option(options, tag)

@@ -68,6 +68,7 @@ local function transition(op, t, to, score, in_bulk)
     count('bytes', -counted_bytes(t.id, t.incarnation))
   end
   if t.options ~= '' then index_options(t.id, t.options, t.deadline_ms, from, to) end
+  if control.has_key_limits == 1 and t.options ~= '' then score = key_slots().update(t, from, to, score) end
   control.sequence = control.sequence + 1
   t.state, t.cut_from = to, false
   t.revision = control.sequence
@@ -195,6 +196,7 @@ end
 -- - The payload record is damaged: the entry is removed, and the records stay for repair (counted as
 --   set_aside).
 -- - There is no such task, or it is in another state: the entry is removed (counted as stray).
+-- A task that can no longer be delivered or acked also loses its key's slot.
 local function examine(id, expected)
   local t = load(id)
   if t and t.cut_from == expected then
@@ -219,6 +221,7 @@ local function examine(id, expected)
       return nil
     end
     if state and state.state == expected then
+      if control.has_key_limits == 1 then key_slots().free(id) end
       set_score(INDEX[expected], id, false)
       count(NAME[expected], -1)
       count('set_aside', 1)
@@ -230,6 +233,9 @@ local function examine(id, expected)
   end
   set_score(INDEX[expected], id, false)
   count('stray', 1)
+  if control.has_key_limits == 1 and not get_score(K.ready, id) and not get_score(K.leases, id) then
+    key_slots().free(id)
+  end
   return nil
 end
 

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 
 from ddq.store.connection import Command, Reply
 from ddq.store.runtime.backup.commands import Send, checked
+from ddq.store.runtime.backup.key_slots import LimitedTask, assign_slots
 from ddq.store.schema.keys import SUCCESSOR_PREFIX, ShardId
 from ddq.store.schema.records import (
     counted_bytes,
@@ -19,7 +20,7 @@ from ddq.store.schema.records import (
     state_and_times,
 )
 from ddq.task import TaskState
-from ddq.task_options import KEY
+from ddq.task_options import KEY, KEY_LIMIT
 
 HELD_INDEXES = {
     "tasks": "n:scheduled",
@@ -89,13 +90,17 @@ async def reindex(
         root: {task_id: score for task_id, (index, score) in places.items() if index == root}
         for root in (*HELD_INDEXES, "finished")
     }
+    indexes |= await _option_indexes(staged, places)
+    slot_members, slot_scores = await _slots(staged, places)
+    indexes["by_key"] |= dict.fromkeys(slot_members, 0)
     added = 0
-    for root, scores in (indexes | await _option_indexes(staged, places)).items():
+    for root, scores in indexes.items():
         present = {member async for member, _ in staged.scan("ZSCAN", root)}
         missing = scores.keys() - present
         await staged.write("ZREM", root, [(member,) for member in present - scores.keys()])
         await staged.write("ZADD", root, [(scores[member], member) for member in missing])
         added += len(missing)
+    await staged.write("ZADD", "ready", [(score, member) for member, score in slot_scores.items()])
     held = Counter(index for index, _ in places.values() if index in HELD_INDEXES)
     await staged.write("HSET", "control", [(n, held[root]) for root, n in HELD_INDEXES.items()])
     incomplete = counted - held.total()
@@ -176,3 +181,18 @@ async def _option_indexes(staged: _Keys, places: Places) -> dict[str, dict[bytes
         if deadline_ms and task_id in places and places[task_id][0] in {"tasks", "ready"}:
             indexes["deadlines"][task_id] = deadline_ms
     return indexes
+
+
+async def _slots(staged: _Keys, places: Places) -> tuple[list[bytes], dict[bytes, int]]:
+    """Return the result of assign_slots for the shard's tasks."""
+    if not await staged.run("HGET", "control", "has_key_limits"):
+        return [], {}
+    tasks = set()  # A scan may return an entry twice.
+    async for task_id, record in staged.scan("HSCAN", "payloads"):
+        root, due_ms = places.get(task_id, ("", 0))
+        options, _ = options_and_deadline(record, None)
+        if root in {"ready", "leases"} and KEY in options and KEY_LIMIT in options:
+            key, limit = str(options[KEY]).encode(), max(1, int(options[KEY_LIMIT]))
+            tasks.add(LimitedTask(due_ms, limit, task_id, key, is_leased=root == "leases"))
+    saved = {task_id: float(score) async for task_id, score in staged.scan("ZSCAN", "ready")}
+    return assign_slots(tasks, saved)
