@@ -1,6 +1,6 @@
 -- get: reads tasks by id.
 -- flags: allow-oom
--- argv: full              '1' to include the payloads
+-- argv: full              '1' to include the payloads, and the values of results
 -- argv: 1 per task: id
 -- returns: {status, payload record, state record, lease expiry_ms, full size of the payload record} per task,
 -- returns:   then the shard's table of retry policies; if there are fewer results than tasks, send the rest
@@ -21,5 +21,6 @@ return finish(each_item(ARGS + 2, 1, function(id)
     record = record:sub(1, head_bytes(record) + headers_bytes(record))
   end
   local expiry_ms = t.state == LEASED and as_ms(get_score(K.leases, t.id)) or 0
-  return 'OK', record, pack_state(t), expiry_ms, #t.record
+  local result = full and stored_result(t) or stored_result(t):sub(1, 1)
+  return 'OK', record, pack_with_result(t, result), expiry_ms, #t.record
 end), control.policies)

@@ -96,12 +96,14 @@ def open_store(
     hints.listen(topics.on_hint)
     shard_scripts = topics.scripts
     directory = topics.directory
+    jobs = JobStore(topics, shard_scripts, entropy, metrics)
+    jobs.result_budget_bytes = settings.result_budget_bytes
     return Store(
         topics=topics,
         shard_settings=shard_settings,
         scripts=shard_scripts,
         directory=directory,
-        jobs=JobStore(topics, shard_scripts, entropy, metrics),
+        jobs=jobs,
         scheduler_api=SchedulerApi(shard_scripts, entropy, settings),
         operator_api=OperatorApi(topics, shard_scripts, settings),
         recovery_api=RecoveryApi(topics, shard_scripts, directory, clock),

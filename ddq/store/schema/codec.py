@@ -13,12 +13,16 @@ from ddq.store.schema.records import (
     pack_headers_length,
     pack_new_task,
     pack_policy,
+    pack_result,
     pack_topic_policy,
+    result_status,
 )
 from ddq.store.schema.types import (
     Changed,
     Enqueued,
     Leased,
+    ResultSettled,
+    ResultSettlement,
     Settlement,
     content_bytes,
     envelope_bytes,
@@ -210,3 +214,25 @@ def settled_outcomes(
         else:
             outcomes.append(refuse(item, result))
     return outcomes
+
+
+def result_arguments(items: Sequence[Settlement | ResultSettlement]) -> Args:
+    """Return the arguments of the script ``ack_result`` for each task."""
+    return [part for item in items for part in (pack_id(item.id), item.token, _result_of(item))]
+
+
+def _result_of(item: Settlement | ResultSettlement) -> bytes:
+    if isinstance(item, Settlement):
+        return b""
+    return pack_result(item.result, is_dropped=item.result_dropped)
+
+
+def result_settled(
+    item: Settlement | ResultSettlement, revision: int, stored: bytes, is_retry: int
+) -> Changed:
+    """Return a task's change from the values that ``ack_result`` returns with the status OK."""
+    if not _result_of(item):
+        return Changed(TaskState.SUCCEEDED, revision)
+    changed = ResultSettled(TaskState.SUCCEEDED, revision)
+    changed.result_status, changed.is_retry = result_status(stored), bool(is_retry)
+    return changed

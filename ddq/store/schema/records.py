@@ -24,6 +24,8 @@ states[id], written by each transition:
     token, digest (tombstones only), request_id of the cancel; with a length u16: last error;
     then how often the run was snoozed u32; then the deadline ms u64 and the snooze reason. The
     last two parts are left out from the end where they are 0 or empty.
+    In place of the snooze reason, a succeeded task may have a result: 1 u8 and the value, or 2 u8 if
+    the value was dropped.
 
 payloads[SUCCESSOR_PREFIX + id], from format 4 on, while the task's verdict is FOLLOWED:
     the payload record of the task's successor. Its incarnation is the revision that the leased task
@@ -39,6 +41,7 @@ import struct
 from collections.abc import Mapping
 from dataclasses import asdict, fields
 
+from ddq.config import LIMITS
 from ddq.errors import StoreMalformed
 from ddq.store.schema.options import Values, unpack_options
 from ddq.task import (
@@ -46,6 +49,7 @@ from ddq.task import (
     STATES,
     Durability,
     NewTask,
+    ResultStatus,
     RetryPolicy,
     Task,
     TaskState,
@@ -81,6 +85,8 @@ _UNCOUNTED_VERDICTS = (4, 5)
 _FOLLOWED = 6
 """The verdict of a leased task that has a successor."""
 _THOUSANDTHS = 1_000
+_KEPT, _DROPPED = b"\1", b"\2"
+_RESULT_STATUSES = {_KEPT: ResultStatus.KEPT, _DROPPED: ResultStatus.DROPPED}
 
 
 def pack_headers(headers: Mapping[str, str]) -> bytes:
@@ -189,8 +195,29 @@ def has_successor(state: bytes) -> bool:
     return len(state) >= _STATE_HEAD.size and state[_STATE_HEAD.size - 1] == _FOLLOWED
 
 
-def _state_tail(state: bytes) -> tuple[str, int, int, str]:
-    """Return the last error, the number of snoozes, the deadline in ms, and the snooze reason."""
+def pack_result(value: bytes | None, *, is_dropped: bool) -> bytes:
+    """Pack the result of an ack; empty if it has none. A value that is too large is dropped."""
+    if is_dropped or len(value or b"") > LIMITS.result_max_bytes:
+        return _DROPPED
+    return b"" if value is None else _KEPT + value
+
+
+def result_status(packed: bytes) -> ResultStatus:
+    """Return the status of a packed result."""
+    return _RESULT_STATUSES.get(packed[:1], ResultStatus.NONE)
+
+
+def with_result(task: Task, state: bytes, *, full: bool) -> Task:
+    """Add the status of a task's result from its state record, and with ``full`` the value."""
+    packed = _state_tail(state)[3] if task.state is TaskState.SUCCEEDED else b""
+    if not packed:
+        return task
+    value = packed[1:] if full and packed.startswith(_KEPT) else None
+    return task._replace(result_status=result_status(packed), result=value)
+
+
+def _state_tail(state: bytes) -> tuple[str, int, int, bytes]:
+    """Return the last error, the snoozes, the deadline in ms, and the snooze reason or result."""
     at = _STATE_HEAD.size
     for _ in range(4):
         at += 1 + state[at]
@@ -199,9 +226,9 @@ def _state_tail(state: bytes) -> tuple[str, int, int, str]:
     last_error = state[at + 2 : end].decode(errors="replace")
     snoozes = int.from_bytes(state[end : end + 4], "big") if len(state) >= end + 4 else 0
     if len(state) < end + 12:
-        return last_error, snoozes, 0, ""
+        return last_error, snoozes, 0, b""
     deadline_ms = int.from_bytes(state[end + 4 : end + 12], "big")
-    return last_error, snoozes, deadline_ms, state[end + 12 :].decode(errors="replace")
+    return last_error, snoozes, deadline_ms, state[end + 12 :]
 
 
 def _options(record: bytes) -> bytes:
@@ -313,7 +340,7 @@ def unpack_task(
         payload_size_bytes=(len(payload_record) if whole else record_size_bytes or 0) - head,
         options=options,
         deadline_ms=deadline_ms,
-        snooze_reason=snooze_reason,
+        snooze_reason=snooze_reason.decode(errors="replace"),
         has_successor=has_successor(state_record),
     )
 

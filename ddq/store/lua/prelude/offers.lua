@@ -37,12 +37,18 @@ local function unpack_leases(record)
   return leases
 end
 
+local has_met_result = false   -- true once peek_state() has read a tombstone with a result
+
 -- Returns a task's unpacked state record without reading its payload. The id may have been reused for a much
--- larger task since the lease was granted.
+-- larger task since the lease was granted. May return nil for a finished task: the results of one offer's tasks
+-- can add up to 64 MiB.
 local function peek_state(id)
+  if has_met_result and get_score(K.finished, id) then return nil end
   local state = get_field(K.states, id)
   if not state and control.moving then state = get_field(K.states, id_text(id)) end
-  return state and unpack_state({}, state)
+  state = state and unpack_state({}, state)
+  if state and stored_result(state) ~= '' then has_met_result = true end
+  return state
 end
 
 -- Returns two counts of the replies that contained a lease and were not withdrawn as unsent: the original reply

@@ -188,6 +188,19 @@ local function unpack_state(t, record)
   return t
 end
 
+-- A task's result is the byte 1 and the value, the byte 2 if the value was dropped, or '' for none. It takes the
+-- place of the snooze reason, which older releases ignore in a tombstone. pack_state() leaves the result out.
+local function stored_result(t)
+  return t.state == SUCCEEDED and t.snooze_reason or ''
+end
+
+-- Packs a task's state record with a result. Only a succeeded task may have a result other than ''.
+local function pack_with_result(t, result)
+  if result == '' then return pack_state(t) end
+  local snoozes = t.snoozes == 0 and pack_bytes('>I4', 0) or ''
+  return pack_state(t) .. snoozes .. pack_bytes('>I8', 0) .. result
+end
+
 -- Limit on the bytes of task records that one script reads. Redis cannot read part of a hash field, so loading
 -- a task reads its whole payload. At the limit a script replies for the tasks that it has processed, and the
 -- caller sends the rest again.
