@@ -33,6 +33,7 @@ class Alert:
         fires: series, in the notation of promtool, of which it is true.
         quiet: series of which it is not, as close to it as they come.
         labels: of the alert that fires, beside its severity.
+        also_fires: further examples like ``fires``, by their descriptions.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Alert:
     fires: Mapping[str, str]
     quiet: Mapping[str, str]
     labels: Mapping[str, str] = field(default_factory=dict)
+    also_fires: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 def constant(value: float) -> str:
@@ -77,6 +79,14 @@ def _errors(*reasons: str) -> str:
 
 def _error(reason: str) -> dict[str, str]:
     return {f'ddq_store_errors_total{{reason="{reason}"}}': once()}
+
+
+def _ready(topic: str, *, ready: int, waiting: int, without_worker: int) -> dict[str, str]:
+    return {
+        f'ddq_topic_tasks{{topic="{topic}", state="ready"}}': constant(ready),
+        f'ddq_topic_tasks_waiting_for_key{{topic="{topic}"}}': constant(waiting),
+        f'ddq_topic_ready_tasks_without_worker{{topic="{topic}"}}': constant(without_worker),
+    }
 
 
 def _recent(outcome: str) -> str:
@@ -312,20 +322,33 @@ ALERTS = (
     ),
     Alert(
         "DdqNoWorker", "warning", 3,
-        "max by (topic) (ddq_topic_ready_tasks_without_worker) > 0",
-        "this topic has ready tasks and no live worker, and is not paused",
+        # A subtraction would fail for schedulers up to 0.7.0, which lack the second gauge. Under the
+        # label "other", it would also let one topic's waiting tasks hide another topic.
+        "max by (topic) (ddq_topic_ready_tasks_without_worker unless "
+        '(ddq_topic_tasks_waiting_for_key == ignoring (state) ddq_topic_tasks{state="ready"})) > 0',
+        "this topic has ready tasks and no live worker, and is not paused. Tasks that wait for "
+        "their key do not count",
         "start a worker; `ddq workers` shows those that are gone, and the topic if the label is "
         "`other`. Workers that are connected to servers of older releases are not counted",
         fires={
             'ddq_topic_ready_tasks_without_worker{topic="mail", instance="a"}': constant(1),
+            'ddq_topic_tasks{topic="mail", instance="a", state="ready"}': constant(1),
             'ddq_topic_ready_tasks_without_worker{topic="fast", instance="a"}': constant(0),
         },
         quiet={
             'ddq_topic_ready_tasks_without_worker{topic="paused"}': constant(0),
             'ddq_topic_tasks{topic="paused", state="ready"}': constant(5),
             'ddq_topic_workers{topic="paused"}': constant(0),
-        },
+        } | _ready("limited", ready=9, waiting=9, without_worker=9),
         labels={"topic": "mail"},
+        also_fires={
+            "for a task that has its key's slot": _ready(
+                "mail", ready=9, waiting=8, without_worker=9
+            ),
+            "beside another topic's full key under one label": _ready(
+                "mail", ready=9, waiting=8, without_worker=1
+            ),
+        },
     ),
     Alert(
         "DdqTooFewWorkers", "warning", 5,
@@ -337,7 +360,8 @@ ALERTS = (
             'ddq_topic_oldest_ready_age_seconds{topic="mail", instance="a"}': constant(61),
             'ddq_topic_oldest_ready_age_seconds{topic="fast", instance="a"}': constant(1),
         },
-        quiet={'ddq_topic_oldest_ready_age_seconds{topic="mail"}': constant(60)},
+        quiet={'ddq_topic_oldest_ready_age_seconds{topic="mail"}': constant(60)}
+        | _ready("mail", ready=9_999, waiting=9_998, without_worker=0),
         labels={"topic": "mail"},
     ),
     Alert(
@@ -444,6 +468,11 @@ def rule_tests() -> str:
         _test(alert, series, expected)
         for alert in ALERTS
         for series, expected in ((alert.fires, [_expected(alert)]), (alert.quiet, []))
+    ]
+    tests += [
+        _test(alert, series, [_expected(alert)]) | {"name": f"{alert.name} fires {description}"}
+        for alert in ALERTS
+        for description, series in alert.also_fires.items()
     ]
     return _yaml(
         {

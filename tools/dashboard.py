@@ -106,8 +106,8 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
         ),
         Chart(
             "Oldest ready task",
-            "How long the oldest ready task has been due. It grows when there are too few "
-            "workers.",
+            "How long the oldest ready task has been due, not counting a wait for its key. It "
+            "grows when there are too few workers.",
             {"": "max(ddq_oldest_ready_age_seconds)"}, "s", 4, bad_from=60,
         ),
         Chart(
@@ -151,9 +151,15 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
         ),
         Chart(
             "Ready by topic",
-            "The 10 topics with the most ready tasks. Topics beyond metrics_topics_max_count "
-            "appear as other.",
+            "The 10 topics with the most ready tasks, including those that wait for their key. "
+            "Topics beyond metrics_topics_max_count appear as other.",
             {"{{topic}}": 'topk(10, max by (topic) (ddq_topic_tasks{state="ready"}))'},
+        ),
+        Chart(
+            "Waiting for a key by topic",
+            "The 10 topics with the most ready tasks that wait for a slot of their key. ddq stats "
+            "names the keys.",
+            {"{{topic}}": "topk(10, max by (topic) (ddq_topic_tasks_waiting_for_key))"},
         ),
         Chart(
             "Age of the oldest ready task by topic",
@@ -195,7 +201,7 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
         Chart(
             "Delivery delay",
             "Time from a task's due time until its delivery, including the wait for a free "
-            "worker.",
+            "worker and for a slot of its key.",
             quantiles("ddq_delivery_lateness_seconds"), "s",
         ),
         Chart(

@@ -35,7 +35,7 @@ from ddq.cli.sources import Source, from_file, from_folder, from_lines
 from ddq.client import Access, NewTask, OnConflict, RetryPolicy
 from ddq.config import DEFAULT_ADDRESS, LIMITS
 from ddq.errors import DdqError
-from ddq.task_options import EXPIRE_AFTER, KEY
+from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 
 _REPLACING = "Replacing a task"
 
@@ -141,6 +141,10 @@ def enqueue(
         timedelta | None, span_option("--expire-after", help=EXPIRE_AFTER.help)
     ] = None,
     key: Annotated[str | None, typer.Option("--key", help=KEY.help)] = None,
+    key_limit: Annotated[
+        int | None,
+        typer.Option(min=1, max=KEY_LIMIT.maximum, metavar="COUNT", help=KEY_LIMIT.help),
+    ] = None,
     max_attempts: MaxAttempts = None,
     initial_backoff: InitialBackoff = None,
     max_backoff: MaxBackoff = None,
@@ -163,6 +167,8 @@ def enqueue(
     """
     if skip_blank_lines and not lines:
         raise UsageError("--skip-blank-lines requires --lines")
+    if key_limit is not None and key is None:
+        raise UsageError("--key-limit requires --key, which names the tasks that share the limit")
     sources = _sources(
         payload, file or [], folder or [], lines or [], skip_blank_lines=skip_blank_lines
     )
@@ -181,6 +187,7 @@ def enqueue(
         debounce_limit=debounce_limit,
         expire_after=expire_after,
         key=key,
+        key_limit=key_limit,
     )
     report = Report(topic, as_json=as_json, single=single)
 

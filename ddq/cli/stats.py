@@ -14,6 +14,7 @@ from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, plain, table, when
 from ddq.client import Client, TopicStats
 from ddq.diagnosis.diagnosis import diagnose, diagnose_failure, read_topic
+from ddq.diagnosis.full_keys import full_key_text
 from ddq.diagnosis.late_causes import Explanation, Reading
 from ddq.errors import DdqError, TopicNotFound
 
@@ -38,6 +39,9 @@ async def stats(
     For each topic that is at least 5 s late, or held back by a limit, one line on stderr says why,
     and what to do if the evidence is clear. With --json, see late_s, late_cause and late_message.
 
+    Ready includes the tasks that wait for their key limit. Their number and up to 10 full keys are
+    also on stderr. With --json, see waiting_for_key and full_keys.
+
     A topic that cannot be read is named on stderr. The other topics are still shown, and the exit
     status is that of the first failure.
     """
@@ -52,12 +56,16 @@ async def stats(
             # The only requested topic, or the list of topics, has failed.
             raise each.error
         if as_json:
-            fields = plain(each.reading.stats) if each.reading else {"error": str(each.error)}
+            fields = _document(each.reading.stats) if each.reading else {"error": str(each.error)}
             emit({"topic": each.name, **fields, **_late_fields(each.reading, each.why)})
         if each.error or (each.why and not as_json):
             text = each.why.sentence if each.why else f"could not be read: {each.error}"
             # Not on stdout, where a script would take the sentence for a row of the table.
             complain(text if each.name is None else f"{each.name}: {text}")
+        if each.reading and not as_json:
+            # The explanation has named the first key.
+            for full in each.reading.stats.full_keys[1:]:
+                complain(f"{each.name}: {full_key_text(full)}")
     if errors:
         raise typer.Exit(exit_code(errors[0]))
 
@@ -93,6 +101,11 @@ async def _read_all(client: Client) -> list[_Result]:
     found = await asyncio.gather(*map(read, names))
     # A listed topic may be in the middle of its deletion.
     return [each for each in found if not isinstance(each.error, TopicNotFound)]
+
+
+def _document(figures: TopicStats) -> dict[str, object]:
+    keys = {"waiting_for_key": figures.waiting_for_key, "full_keys": plain(figures.full_keys)}
+    return {**plain(figures), **keys}
 
 
 def _late_fields(reading: Reading | None, why: Explanation | None) -> dict[str, object]:

@@ -178,8 +178,8 @@ async def get(
         _show(task)
 
 
-def _option_text(value: timedelta | str | None) -> str:
-    return setting_text(value) if isinstance(value, timedelta) else value or ""
+def _option_text(value: timedelta | str | int | None) -> str:
+    return setting_text(value) if isinstance(value, timedelta) else str(value or "")
 
 
 def _show(task: Task) -> None:
@@ -232,7 +232,7 @@ async def list_tasks(
     """List a topic's tasks by state or by key. Scheduled tasks come soonest first.
 
     Ready tasks are also ordered by due time, leased tasks by lease expiry, and the others by when
-    they reached their state.
+    they reached their state. Without --key, ready tasks that wait for their key come last.
     """
     if state is None and key is None:
         state = State.SCHEDULED

@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from ddq.client import ShardStats, StoreStatus, Topic, TopicStats, WorkerList
+from ddq.diagnosis.full_keys import deliverable_count, waiting_text
 from ddq.diagnosis.late_evidence import ShardUse, SlotUse, is_at_rate_limit
 from ddq.durations import span_text
 from ddq.errors import (
@@ -35,6 +36,7 @@ class Cause(StrEnum):
     SCHEDULER_BEHIND = "scheduler_behind"
     LEASE_LIMIT = "lease_limit"
     RATE_LIMIT = "rate_limit"
+    KEY_LIMIT = "key_limit"
     NO_WORKER = "no_worker"
     SLOTS_BUSY = "slots_busy"
     UNKNOWN = "unknown"
@@ -66,7 +68,7 @@ class Reading:
 
     @property
     def late(self) -> timedelta:
-        """For how long the most overdue task has been waiting."""
+        """For how long the most overdue task has been waiting. A wait for a key does not count."""
         paused = (_overdue(shard, self.paused_due_time) for shard in self.stats.shards[:1])
         return max([lateness(self.stats), *paused])
 
@@ -78,7 +80,9 @@ class Reading:
     @property
     def needs_explanation(self) -> bool:
         """Whether the topic is late, or the store says that a limit holds due tasks back."""
-        return self.is_late or any(shard.deliveries_limited for shard in self.stats.shards)
+        return self.is_late or any(
+            shard.deliveries_limited or shard.waiting_for_key for shard in self.stats.shards
+        )
 
 
 def lateness(stats: TopicStats) -> timedelta:
@@ -132,10 +136,14 @@ def explain(
         cause, text = _cause(_Evidence(topic, earlier or reading, reading), workers)
     else:
         cause, text = Cause.UNKNOWN, f"the topic's settings could not be read{_detail(topic)}"
+    keys = waiting_text(reading.stats) if reading.stats.waiting_for_key else ""
+    if keys and (cause is Cause.KEY_LIMIT or not reading.is_late):
+        return Explanation(cause, f"{keys}. {text[0].upper()}{text[1:]}.")
     if not reading.is_late and cause not in {Cause.LEASE_LIMIT, Cause.RATE_LIMIT, Cause.PAUSED}:
         return None
     link = "for an unknown reason:" if cause is Cause.UNKNOWN else "because"
-    return Explanation(cause, f"Late by {_span(reading.late)} {link} {text}.")
+    also = f" Also, {keys}." if keys else ""
+    return Explanation(cause, f"Late by {_span(reading.late)} {link} {text}.{also}")
 
 
 def _store_failure(error: DdqError, store: StoreStatus | None) -> Explanation | None:
@@ -196,6 +204,19 @@ class _Evidence:
         return [shard for shard in ready if _worker_wait(shard.after) >= LATE_MIN] or ready
 
     @property
+    def has_deliverable_tasks(self) -> bool:
+        """Whether both readings of a shard had a task that a worker could take."""
+        return any(
+            deliverable_count(shard.before) and deliverable_count(shard.after)
+            for shard in self.shards
+        )
+
+    def slot_use(self, workers: WorkerList) -> SlotUse:
+        """Return the workers' reports beside the counts of the readings."""
+        leased = max(each.stats.counts.leased for each in (self.earlier, self.latest))
+        return SlotUse(workers, leased, sum(shard.delivered for shard in self.shards))
+
+    @property
     def is_moving(self) -> bool:
         """Whether a task was delivered between the readings."""
         return any(shard.delivered for shard in self.shards)
@@ -208,7 +229,7 @@ class _Evidence:
 
 def _cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> tuple[Cause, str]:
     if seen.topic.paused:
-        return Cause.PAUSED, f"the topic is paused; run {_command('resume', seen.topic)}"
+        return Cause.PAUSED, f"the topic is paused; run {_command('topics resume', seen.topic)}"
     # Just after a topic is resumed, one reading shows overdue tasks beside a healthy scheduler.
     overdue = [
         shard.after
@@ -222,12 +243,42 @@ def _cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> tuple[Caus
             "no scheduler is serving the topic; start `ddq scheduler`, or read its log if it is "
             "running"
         )
-    if overdue and max(map(_worker_wait, seen.latest.stats.shards)) < LATE_MIN:
+    is_delivery_late = max(map(_worker_wait, seen.latest.stats.shards)) >= LATE_MIN
+    if overdue and not is_delivery_late:
         return Cause.SCHEDULER_BEHIND, (
             "the scheduler is behind or has just stopped; if this lasts, read its log and check "
             "its CPU and the store's"
         )
+    if seen.latest.stats.waiting_for_key and not is_delivery_late:
+        return _key_cause(seen, workers)
     return _delivery_cause(seen, workers)
+
+
+def _key_cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> tuple[Cause, str]:
+    """Return why tasks wait for their key, when no task has waited long for a worker.
+
+    Workers can be short all the same, since a task's wait for them begins only with its key's slot.
+    """
+    cause, text = _delivery_cause(seen, workers)
+    if cause is Cause.NO_WORKER:
+        return cause, text + ("" if seen.is_at_lease_limit else _leases(seen))
+    use = seen.slot_use(workers) if isinstance(workers, WorkerList) else None
+    stats = seen.latest.stats
+    runnable = stats.counts.leased + sum(map(deliverable_count, stats.shards))
+    # Both readings can fall between two short tasks, although the workers have a slot for each.
+    has_slots = use is not None and runnable <= (use.slots or 0) - use.elsewhere
+    if seen.has_deliverable_tasks and not (cause is Cause.SLOTS_BUSY and has_slots):
+        return Cause.KEY_LIMIT if cause is Cause.UNKNOWN else cause, text
+    if use and use.has_silent_worker and use.may_have_abandoned_leases and not seen.is_moving:
+        return Cause.KEY_LIMIT, (
+            "a worker that no longer reports may hold the key's slots until its leases expire"
+            f"{_leases(seen)}"
+        )
+    command = _command("list", seen.topic, " --state leased")
+    return Cause.KEY_LIMIT, (
+        f"more workers would not help; look for slow or stuck tasks with {command}. A higher key "
+        "limit applies only to the tasks that are enqueued with it"
+    )
 
 
 def _delivery_cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> tuple[Cause, str]:
@@ -238,8 +289,7 @@ def _delivery_cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> t
         return _facts(seen, f"the workers could not be listed{_detail(workers)}")
     if all(worker.draining for worker in workers.live):
         return _absent_workers(seen, workers)
-    leased = max(each.stats.counts.leased for each in (seen.earlier, seen.latest))
-    use = SlotUse(workers, leased, sum(shard.delivered for shard in seen.shards))
+    use = seen.slot_use(workers)
     if not use.active:
         running = tuple(worker for worker in workers.live if not worker.draining)
         silence = _silence(replace(workers, workers=running))
@@ -255,7 +305,7 @@ def _bottleneck(seen: _Evidence, use: SlotUse) -> tuple[Cause, str] | None:
     topic, waiting = seen.topic, seen.waiting
     lease_room = [shard for shard in waiting if shard.has_lease_room]
     if use.has_room and lease_room and is_at_rate_limit(waiting):
-        command = _command("update", topic, " --max-leases-per-second N")
+        command = _command("topics update", topic, " --max-leases-per-second N")
         return Cause.RATE_LIMIT, f"{_rate_limit(topic)} holds tasks back; raise it with {command}"
     if (
         use.has_room
@@ -263,7 +313,7 @@ def _bottleneck(seen: _Evidence, use: SlotUse) -> tuple[Cause, str] | None:
         and any(shard.has_rate_room for shard in waiting)
         and (use.slots is None or use.slots > sum(shard.max_leased for shard in waiting))
     ):
-        command = _command("update", topic, " --max-leased N")
+        command = _command("topics update", topic, " --max-leased N")
         return Cause.LEASE_LIMIT, f"{_lease_limit(topic)} holds tasks back; raise it with {command}"
     if (use.is_full or use.has_filled_up) and any(shard.has_rate_room for shard in lease_room):
         total = f"{_counted(use.slots, 'slot')} on " if use.slots else ""
@@ -345,10 +395,10 @@ def _split(topic: Topic) -> str:
     return f" (divided among {topic.shards} shards)" if topic.shards > 1 else ""
 
 
-def _command(verb: str, topic: Topic, flags: str = "") -> str:
+def _command(name: str, topic: Topic, flags: str = "") -> str:
     is_like_flag = topic.name.startswith("-")
     arguments = f"{flags} -- {topic.name}" if is_like_flag else f" {topic.name}{flags}"
-    return f"`ddq topics {verb}{arguments}`"
+    return f"`ddq {name}{arguments}`"
 
 
 def _silence(workers: WorkerList) -> str:

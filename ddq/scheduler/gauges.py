@@ -118,6 +118,7 @@ class ShardGauges:
             # totals forever.
             return
         group, counts = self._group(shard), survey.counts | survey.events
+        counts["waiting_for_key"] = survey.waiting_for_key
         for sums in (self._sums, group.counts):
             sums.subtract(shard.counts)
             sums.update(counts)
@@ -178,6 +179,9 @@ class ShardGauges:
             self._metrics.topic_tasks.labels(group.label, state).set_function(
                 partial(group.counts.__getitem__, state)
             )
+        self._metrics.topic_waiting_for_key.labels(group.label).set_function(
+            partial(group.counts.__getitem__, "waiting_for_key")
+        )
         self._metrics.topic_oldest_ready.labels(group.label).set_function(group.oldest_ready_s)
         self._metrics.topic_promoted.labels(group.label)
         for outcome in OUTCOMES:
@@ -186,6 +190,7 @@ class ShardGauges:
     def _hide(self, group: TopicGroup) -> None:
         for state in TASK_STATES:
             self._metrics.topic_tasks.remove(group.label, state)
+        self._metrics.topic_waiting_for_key.remove(group.label)
         self._metrics.topic_oldest_ready.remove(group.label)
         self._metrics.topic_promoted.remove(group.label)
         for outcome in OUTCOMES:

@@ -130,8 +130,8 @@ class Metrics:
     )  # fmt: skip
     delivery_lateness: Histogram = metric(
         "ddq_delivery_lateness_seconds",
-        "time from a task's due time to its delivery, including the wait for a free worker; "
-        "measured for the first task of each batch",
+        "time from a task's due time to its delivery, including the wait for a free worker and for "
+        "a slot of its key; measured for the first task of each batch",
         "server", (), LATENESS_BUCKETS_S,
     )  # fmt: skip
 
@@ -299,8 +299,8 @@ class Metrics:
     )  # fmt: skip
     oldest_ready: Gauge = metric(
         "ddq_oldest_ready_age_seconds",
-        "how long the oldest ready task of any topic has been due; updated every "
-        "sweep_interval_ms",
+        "how long the oldest ready task of any topic has been due, not counting a wait for its "
+        "key; updated every sweep_interval_ms",
         "scheduler", several="max",
     )  # fmt: skip
     counted: Gauge = metric(
@@ -353,8 +353,9 @@ class Metrics:
     )  # fmt: skip
     topic_oldest_ready: Gauge = metric(
         "ddq_topic_oldest_ready_age_seconds",
-        "how long the oldest ready task of each topic has been due; updated every "
-        "sweep_interval_ms. Topics beyond metrics_topics_max_count share the label other",
+        "how long the oldest ready task of each topic has been due, not counting a wait for its "
+        "key; updated every sweep_interval_ms. Topics beyond metrics_topics_max_count share the "
+        "label other",
         "scheduler", ("topic",), several="max",
     )  # fmt: skip
     topic_outcomes: Counter = metric(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from ddq.scheduler.gauges import ShardGauges
@@ -51,6 +52,19 @@ def test_a_shard_that_is_gone_counts_no_more_even_if_a_reply_is_late() -> None:
     gauges.forget(shard)
     gauges.note(shard, survey(ready=3))
     assert value(metrics, "ddq_tasks", state="ready") == 0
+
+
+def test_tasks_that_wait_for_a_key_have_a_gauge_and_still_count_as_ready() -> None:
+    metrics, shard = Metrics(), Shard(ShardId("jobs", 0), 0)
+    gauges = ShardGauges(metrics, {}, 50)
+    gauges.serve()
+    for waiting in (7, 2, 0):
+        gauges.note(shard, replace(survey(enqueued=8, ready=8), waiting_for_key=waiting))
+        assert value(metrics, "ddq_topic_tasks_waiting_for_key", topic="jobs") == waiting
+        assert value(metrics, "ddq_topic_tasks", topic="jobs", state="ready") == 8
+        assert value(metrics, "ddq_conservation_difference_tasks") == 0
+    gauges.forget(shard)
+    assert not labels(metrics)
 
 
 COUNTS = ("enqueued", "scheduled", "ready", "leased", "dead", "succeeded", "cancelled", "purged")

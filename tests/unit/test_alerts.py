@@ -103,7 +103,8 @@ def test_every_alert_has_a_test_in_which_it_fires_and_one_in_which_it_does_not()
         (each["alert_rule_test"][0]["alertname"], bool(each["alert_rule_test"][0]["exp_alerts"]))
         for each in tests
     ]
-    assert found == [(name, fires) for name in names for fires in (True, False)]
+    further = [(alert.name, True) for alert in ALERTS for _ in alert.also_fires]
+    assert found == [(name, fires) for name in names for fires in (True, False)] + further
 
 
 def test_the_dashboard_has_no_two_panels_of_one_id_and_asks_the_chosen_source() -> None:
