@@ -322,8 +322,8 @@ ALERTS = (
     ),
     Alert(
         "DdqNoWorker", "warning", 3,
-        # A subtraction would fail for schedulers up to 0.7.0, which lack the second gauge. Under the
-        # label "other", it would also let one topic's waiting tasks hide another topic.
+        # A subtraction would fail for schedulers up to 0.7.0, which lack the second gauge. Under
+        # the label "other", it would also let one topic's waiting tasks hide another topic.
         "max by (topic) (ddq_topic_ready_tasks_without_worker unless "
         '(ddq_topic_tasks_waiting_for_key == ignoring (state) ddq_topic_tasks{state="ready"})) > 0',
         "this topic has ready tasks and no live worker, and is not paused. Tasks that wait for "
@@ -362,6 +362,16 @@ ALERTS = (
         },
         quiet={'ddq_topic_oldest_ready_age_seconds{topic="mail"}': constant(60)}
         | _ready("mail", ready=9_999, waiting=9_998, without_worker=0),
+        labels={"topic": "mail"},
+    ),
+    Alert(
+        "DdqResultsDropped", "warning", 0,
+        "sum by (topic) (increase(ddq_results_dropped_total[5m])) > 0",
+        "tasks of this topic succeed, but their results are not stored, so readers get an error",
+        "return smaller values, or raise `result_budget_bytes`; see A result was dropped in "
+        "docs/TROUBLESHOOTING.md",
+        fires={'ddq_results_dropped_total{topic="mail"}': once()},
+        quiet={'ddq_results_dropped_total{topic="mail"}': constant(5)},
         labels={"topic": "mail"},
     ),
     Alert(

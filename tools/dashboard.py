@@ -182,6 +182,12 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
                 '(rate(ddq_topic_outcomes_total{outcome!="succeeded"}[5m])))'
             }, "reqps",
         ),
+        Chart(
+            "Dropped results by topic",
+            "Tasks per second that succeeded, but whose result was too large, exceeded the budget "
+            "or could not be encoded.",
+            {"{{topic}}": f"topk(10, {rate('ddq_results_dropped_total', 'topic')})"}, "reqps",
+        ),
     ),
     "Promises": (
         Chart(

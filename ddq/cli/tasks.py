@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from datetime import timedelta
 from enum import StrEnum
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -12,10 +13,12 @@ import typer
 from ddq.cli.common.connect import Connect, Result, on_server
 from ddq.cli.common.durations import attempts_text
 from ddq.cli.common.exits import CommandError, ExitCode, UsageError, complain, exit_code
-from ddq.cli.common.options import At, Delay, Json, Utf8
+from ddq.cli.common.options import At, Delay, Json, Utf8, span_option
 from ddq.cli.common.output import (
     emit,
     facts,
+    payload_fields,
+    payload_text,
     plain,
     preview,
     say,
@@ -26,8 +29,10 @@ from ddq.cli.common.output import (
 )
 from ddq.cli.common.progress import status_line
 from ddq.cli.listing import MORE, View, first_by_time
-from ddq.client import Client, Task, TaskState
+from ddq.client import Client, ResultStatus, Task, TaskState
+from ddq.client.results import result_of
 from ddq.client.rpc.steps import after_steps
+from ddq.errors import NoResult
 from ddq.task_options import OPTION_NAMES
 
 Topic = Annotated[str, typer.Argument(help="Name of the topic.", show_default=False)]
@@ -155,27 +160,73 @@ async def get(
     topic: Topic,
     task_id: Id,
     raw: Annotated[
-        bool, typer.Option("--raw", help="Print only the payload, byte for byte.")
+        bool,
+        typer.Option(
+            "--raw", help="Print only the payload, or with --wait the result, byte for byte."
+        ),
     ] = False,
     as_json: Json = False,
     utf8: Utf8 = False,
+    wait: Annotated[
+        timedelta | None,
+        span_option("--wait", help="Wait at most this long for the task to end; 0s reads it once."),
+    ] = None,
 ) -> None:
-    """Show a task's state, attempts, times and payload."""
+    """Show a task's state, attempts, times, and payload or result.
+
+    With --wait, the exit status is 0 if the task succeeded, 3 if it is unknown, 9 if it is still
+    pending, 10 if it is dead, 11 if it was cancelled or purged, and 12 if its result was dropped.
+    With --raw as well, a task that succeeded without a result gives 13. A wait may leave out
+    a payload above 4 KiB.
+
+        ddq get exports order-7 --wait 30s --raw > result.json
+    """
+    show = partial(_emit, utf8=utf8) if as_json else _show
     async with connect() as client:
+        if raw:
+            sys.stdout.buffer.write(await _raw(client, topic, task_id, wait))
+            sys.stdout.buffer.flush()
+            return
+        if wait is not None:
+            try:
+                await client.wait(topic, task_id, timeout_s=wait.total_seconds())
+            except NoResult as error:
+                if error.task is not None:
+                    show(error.task)
+                if exit_code(error) is ExitCode.RESULT_MISSING:
+                    return
+                raise
         task = await client.get_task(topic, task_id)
-    if raw:
-        if task.payload is None:
-            raise CommandError(
-                f"{topic}/{task_id} is {task.state.name}; the payload of a finished task is not "
-                "kept",
-                ExitCode.NOT_FOUND,
-            )
-        sys.stdout.buffer.write(task.payload)
-        sys.stdout.buffer.flush()
-    elif as_json:
-        emit(task_document(task, utf8=utf8))
-    else:
-        _show(task)
+    show(task)
+    if wait is not None:
+        # The id may have been reused since the wait ended. Status 0 must not accompany that task.
+        result_of(task)
+
+
+async def _raw(client: Client, topic: str, task_id: str, wait: timedelta | None) -> bytes:
+    """Return a task's payload, or after a wait its result."""
+    if wait is not None:
+        return await client.wait(topic, task_id, timeout_s=wait.total_seconds())
+    task = await client.get_task(topic, task_id)
+    if task.payload is None:
+        advice = "" if task.result is None else "; add --wait 0s to print its result"
+        raise CommandError(
+            f"{topic}/{task_id} is {task.state.name}; the payload of a finished task is not "
+            f"kept{advice}",
+            ExitCode.NOT_FOUND,
+        )
+    return task.payload
+
+
+def _emit(task: Task, *, utf8: bool) -> None:
+    result = payload_fields(task.result, utf8=utf8, name="result")
+    emit({**task_document(task, utf8=utf8), "result_status": task.result_status.name, **result})
+
+
+def _result_text(task: Task) -> str:
+    if task.result_status is ResultStatus.DROPPED:
+        return "dropped: above 64 KiB or the result budget, or the worker could not encode it"
+    return "" if task.result is None else f"{len(task.result)} bytes: {payload_text(task.result)}"
 
 
 def _option_text(value: timedelta | str | int | None) -> str:
@@ -206,6 +257,7 @@ def _show(task: Task) -> None:
         ("headers", headers),
         ("revision", task.revision),
         ("payload", f"{task.payload_size_bytes} bytes: {preview(task.payload)}"),
+        ("result", _result_text(task)),
     ]
     facts(pair for pair in pairs if pair[1] not in {"", "-"})
 

@@ -56,6 +56,7 @@ class Console:
             Route("/task", self._signed_in(pages.task)),
             Route("/task/history", self._signed_in(pages.history)),
             Route("/task/payload", self._signed_in(pages.download)),
+            Route("/task/result", self._signed_in(pages.download_result)),
             Route("/search", self._signed_in(pages.search)),
             Route("/workers", self._signed_in(pages.workers)),
             Route("/store", self._signed_in(pages.store)),

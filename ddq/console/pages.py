@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from ddq.client import Client, Page, Task, TaskState, Topic
+from ddq.client import Client, Page, ResultStatus, Task, TaskState, Topic
 from ddq.console.overview import Overview
 from ddq.console.presentation import payload
 from ddq.console.queries import dead_page, find_key, find_task, key_page
@@ -143,10 +143,10 @@ class Pages:
         return self._views.render(request, "topic.html", values)
 
     async def task(self, request: Request, client: Client) -> Response:
-        """One task with its payload and its history.
+        """One task with its payload or result, and its history.
 
         The page updates itself with ``seen``, the task's incarnation and revision as it shows them:
-        history and payload are read again only when they have changed.
+        history, payload and result are read again only when they have changed.
         """
         query = request.query_params
         name, task_id = query.get("topic", "").strip(), query.get("id", "")
@@ -167,6 +167,11 @@ class Pages:
             full = await client.get_task(name, task_id)
             if full.payload is not None:
                 content, summary = payload(full.payload), summarize(full.payload)
+        result = None
+        if revision != str(task.revision) and task.result_status is ResultStatus.KEPT:
+            full = await client.get_task(name, task_id)
+            if full.result is not None and full.incarnation == task.incarnation:
+                result = payload(full.result)
         values = {
             "title": task_id,
             "topic": topic,
@@ -174,6 +179,7 @@ class Pages:
             "history": history,
             "no_history": no_history,
             "payload": content,
+            "result": result,
             "summary": summary,
             "notice": _notice(request),
             "live": path(
@@ -213,9 +219,15 @@ class Pages:
         if task.payload is None:
             message = "The task has finished, and its payload was removed."
             return self._views.refusal(request, "Not found", message, 404)
-        name = re.sub(r"[^A-Za-z0-9_-]", "_", task.id)[:100]
-        headers = {"Content-Disposition": f'attachment; filename="{name}.bin"'}
-        return Response(task.payload, headers=headers, media_type="application/octet-stream")
+        return _attachment(task.id, task.payload)
+
+    async def download_result(self, request: Request, client: Client) -> Response:
+        """Send the whole result of a task as a file, byte for byte."""
+        query = request.query_params
+        task = await client.get_task(query.get("topic", ""), query.get("id", ""))
+        if task.result is None:
+            return self._views.refusal(request, "Not found", "The task has no result.", 404)
+        return _attachment(f"{task.id}-result", task.result)
 
     async def history(self, request: Request, client: Client) -> Response:
         """Earlier entries of a task's history."""
@@ -249,6 +261,12 @@ class _Awaited(NamedTuple):
 
 
 _Listed = TypeVar("_Listed", bound=Topic | _Awaited)
+
+
+def _attachment(name: str, data: bytes) -> Response:
+    name = re.sub(r"[^A-Za-z0-9_-]", "_", name)[:100]
+    headers = {"Content-Disposition": f'attachment; filename="{name}.bin"'}
+    return Response(data, headers=headers, media_type="application/octet-stream")
 
 
 async def _all_topics(client: Client) -> list[Topic]:

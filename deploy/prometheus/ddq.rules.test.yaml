@@ -600,6 +600,8 @@ tests:
   input_series:
   - series: ddq_topic_ready_tasks_without_worker{topic="mail", instance="a"}
     values: 1x60
+  - series: ddq_topic_tasks{topic="mail", instance="a", state="ready"}
+    values: 1x60
   - series: ddq_topic_ready_tasks_without_worker{topic="fast", instance="a"}
     values: '0x60'
   alert_rule_test:
@@ -610,7 +612,8 @@ tests:
         topic: mail
         severity: warning
       exp_annotations:
-        summary: This topic has ready tasks and no live worker, and is not paused.
+        summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for
+          their key do not count.
         action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is
           `other`. Workers that are connected to servers of older releases are not counted.
         runbook: docs/OPERATIONS.md#what-to-alert-on
@@ -623,6 +626,12 @@ tests:
     values: 5x60
   - series: ddq_topic_workers{topic="paused"}
     values: '0x60'
+  - series: ddq_topic_tasks{topic="limited", state="ready"}
+    values: 9x60
+  - series: ddq_topic_tasks_waiting_for_key{topic="limited"}
+    values: 9x60
+  - series: ddq_topic_ready_tasks_without_worker{topic="limited"}
+    values: 9x60
   alert_rule_test:
   - eval_time: 15m
     alertname: DdqNoWorker
@@ -651,9 +660,40 @@ tests:
   input_series:
   - series: ddq_topic_oldest_ready_age_seconds{topic="mail"}
     values: 60x60
+  - series: ddq_topic_tasks{topic="mail", state="ready"}
+    values: 9999x60
+  - series: ddq_topic_tasks_waiting_for_key{topic="mail"}
+    values: 9998x60
+  - series: ddq_topic_ready_tasks_without_worker{topic="mail"}
+    values: '0x60'
   alert_rule_test:
   - eval_time: 15m
     alertname: DdqTooFewWorkers
+    exp_alerts: []
+- name: DdqResultsDropped fires
+  interval: 15s
+  input_series:
+  - series: ddq_results_dropped_total{topic="mail"}
+    values: 0x52 1x8
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqResultsDropped
+    exp_alerts:
+    - exp_labels:
+        topic: mail
+        severity: warning
+      exp_annotations:
+        summary: Tasks of this topic succeed, but their results are not stored, so readers get an error.
+        action: Return smaller values, or raise `result_budget_bytes`; see A result was dropped in docs/TROUBLESHOOTING.md.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqResultsDropped does not fire
+  interval: 15s
+  input_series:
+  - series: ddq_results_dropped_total{topic="mail"}
+    values: 5x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqResultsDropped
     exp_alerts: []
 - name: DdqOutcomesUnknown fires
   interval: 15s
@@ -896,3 +936,47 @@ tests:
   - eval_time: 15m
     alertname: DdqBugs
     exp_alerts: []
+- name: DdqNoWorker fires for a task that has its key's slot
+  interval: 15s
+  input_series:
+  - series: ddq_topic_tasks{topic="mail", state="ready"}
+    values: 9x60
+  - series: ddq_topic_tasks_waiting_for_key{topic="mail"}
+    values: 8x60
+  - series: ddq_topic_ready_tasks_without_worker{topic="mail"}
+    values: 9x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqNoWorker
+    exp_alerts:
+    - exp_labels:
+        topic: mail
+        severity: warning
+      exp_annotations:
+        summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for
+          their key do not count.
+        action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is
+          `other`. Workers that are connected to servers of older releases are not counted.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqNoWorker fires beside another topic's full key under one label
+  interval: 15s
+  input_series:
+  - series: ddq_topic_tasks{topic="mail", state="ready"}
+    values: 9x60
+  - series: ddq_topic_tasks_waiting_for_key{topic="mail"}
+    values: 8x60
+  - series: ddq_topic_ready_tasks_without_worker{topic="mail"}
+    values: 1x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqNoWorker
+    exp_alerts:
+    - exp_labels:
+        topic: mail
+        severity: warning
+      exp_annotations:
+        summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for
+          their key do not count.
+        action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is
+          `other`. Workers that are connected to servers of older releases are not counted.
+        runbook: docs/OPERATIONS.md#what-to-alert-on

@@ -200,12 +200,14 @@ groups:
       action: Start a worker. A shorter lease makes the next recovery faster.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqNoWorker
-    expr: max by (topic) (ddq_topic_ready_tasks_without_worker) > 0
+    expr: max by (topic) (ddq_topic_ready_tasks_without_worker unless (ddq_topic_tasks_waiting_for_key
+      == ignoring (state) ddq_topic_tasks{state="ready"})) > 0
     for: 3m
     labels:
       severity: warning
     annotations:
-      summary: This topic has ready tasks and no live worker, and is not paused.
+      summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for their
+        key do not count.
       action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is `other`.
         Workers that are connected to servers of older releases are not counted.
       runbook: docs/OPERATIONS.md#what-to-alert-on
@@ -218,6 +220,14 @@ groups:
       summary: A task of this topic has been waiting for a worker for more than a minute.
       action: Run `ddq stats`, which says whether busy slots, a delivery limit or a pause holds the tasks
         back, and names the topic if the label is `other`.
+      runbook: docs/OPERATIONS.md#what-to-alert-on
+  - alert: DdqResultsDropped
+    expr: sum by (topic) (increase(ddq_results_dropped_total[5m])) > 0
+    labels:
+      severity: warning
+    annotations:
+      summary: Tasks of this topic succeed, but their results are not stored, so readers get an error.
+      action: Return smaller values, or raise `result_budget_bytes`; see A result was dropped in docs/TROUBLESHOOTING.md.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqOutcomesUnknown
     expr: sum(rate(ddq_store_errors_total{reason="WRITE_OUTCOME_UNKNOWN"}[5m])) > 1

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from ddq.errors import all_errors
-from ddq.telemetry.metrics import Metrics, ParentMetrics, Spec, specs
+from ddq.telemetry.metrics import RESULT_TOPICS_MAX_COUNT, Metrics, ParentMetrics, Spec, specs
 from tools.alerts import ALERTS, EVAL_MINUTES, Alert
 from tools.dashboard import queries
 from tools.repo import ROOT
@@ -79,6 +79,20 @@ def test_the_reasons_that_are_named_are_counted_before_they_happen() -> None:
             assert registry.get_sample_value(metric, {"reason": reason}) == 0, (
                 f"{metric}: {reason} does not exist before it happens"
             )
+
+
+def test_dropped_results_start_at_zero_and_have_a_limited_number_of_labels() -> None:
+    metrics = Metrics()
+    metrics.expose("server")
+    for number in range(RESULT_TOPICS_MAX_COUNT):
+        metrics.count_results(f"t{number}", 0)
+    for topic in ("t0", "late", "later"):
+        metrics.count_results(topic, 2)
+    found = [
+        metrics.registry.get_sample_value("ddq_results_dropped_total", {"topic": topic})
+        for topic in ("t0", "t1", "late", "other")
+    ]
+    assert found == [2, 0, None, 4]
 
 
 def test_every_metric_is_on_the_dashboard_or_in_an_alert() -> None:

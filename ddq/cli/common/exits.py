@@ -29,6 +29,11 @@ class ExitCode(IntEnum):
     UNKNOWN = 6
     FULL = 7
     DENIED = 8
+    PENDING = 9
+    DEAD = 10
+    CANCELLED = 11
+    RESULT_DROPPED = 12
+    RESULT_MISSING = 13
     INTERRUPTED = 130
     BROKEN_PIPE = 141
     TERMINATED = 143
@@ -48,6 +53,11 @@ MEANINGS = {
     ),
     ExitCode.FULL: "the topic or the store is full",
     ExitCode.DENIED: "authentication failed, or permission denied",
+    ExitCode.PENDING: "get --wait: the task has not ended yet",
+    ExitCode.DEAD: "get --wait: the task is dead",
+    ExitCode.CANCELLED: "get --wait: the task was cancelled or purged",
+    ExitCode.RESULT_DROPPED: "get --wait: the task succeeded, but its result was dropped",
+    ExitCode.RESULT_MISSING: "get --wait --raw: the task succeeded without a result",
     ExitCode.INTERRUPTED: "interrupted by Ctrl-C",
     ExitCode.BROKEN_PIPE: "the output pipe was closed",
     ExitCode.TERMINATED: "interrupted by SIGTERM",
@@ -55,6 +65,11 @@ MEANINGS = {
 
 _CODES: tuple[tuple[type[DdqError], ExitCode], ...] = (
     (errors.OutcomeUnknown, ExitCode.UNKNOWN),
+    (errors.TaskPending, ExitCode.PENDING),
+    (errors.TaskDead, ExitCode.DEAD),
+    (errors.TaskCancelled, ExitCode.CANCELLED),
+    (errors.ResultDropped, ExitCode.RESULT_DROPPED),
+    (errors.ResultMissing, ExitCode.RESULT_MISSING),
     (errors.InvalidArgument, ExitCode.USAGE),
     (errors.NotFound, ExitCode.NOT_FOUND),
     (errors.AlreadyExists, ExitCode.CONFLICT),

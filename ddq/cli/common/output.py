@@ -101,22 +101,23 @@ def _key(name: str, value: Any) -> str:
     return f"{name}_s" if isinstance(value, timedelta) else name
 
 
-def payload_fields(payload: bytes | None, *, utf8: bool) -> dict[str, str]:
-    """A payload as part of a JSON object: ``payload_base64``, or ``payload`` where it is text."""
+def payload_fields(payload: bytes | None, *, utf8: bool, name: str = "payload") -> dict[str, str]:
+    """A payload or result in a JSON object: ``NAME_base64``, or ``NAME`` where it is text."""
     if payload is None:
         return {}
     if utf8:
         try:
-            return {"payload": payload.decode()}
+            return {name: payload.decode()}
         except UnicodeDecodeError:
             pass
-    return {"payload_base64": base64.b64encode(payload).decode()}
+    return {f"{name}_base64": base64.b64encode(payload).decode()}
 
 
 def task_document(task: Task, *, utf8: bool) -> dict[str, Any]:
-    """A task as JSON."""
+    """A task as JSON, without the fields of its result, which lists do not have."""
     document: dict[str, Any] = plain(task)
-    document.pop("payload", None)
+    for name in ("payload", "result", "result_status"):
+        document.pop(name, None)
     return document | payload_fields(task.payload, utf8=utf8)
 
 
