@@ -21,6 +21,8 @@ TURN_MAX_S = 0.1
 """A slower read no longer counts, so that a hung shard does not block the other waiters."""
 LAST_READ_S = 0.25
 """The time for the read at the timeout."""
+ONLY_READ_S = 2.0
+"""The time for the read of a wait with a timeout of 0, which may have to connect first."""
 POLLED_PAYLOAD_MAX_BYTES = 4 * KIB
 """A larger payload is left out of further reads, and the result costs one more request."""
 
@@ -35,8 +37,8 @@ class ResultCalls(TaskCalls):
         and outages of the server. It needs the scope ``read``.
 
         Args:
-            timeout_s: how long to wait; the last read may take another 0.25 s. 0 reads once, with
-                the client's default timeout.
+            timeout_s: how long to wait; the last read may take another 0.25 s. 0 reads once, for
+                at most 2 s.
 
         Raises:
             TaskPending: the task had not finished at the last successful read.
@@ -47,7 +49,8 @@ class ResultCalls(TaskCalls):
         """
         polling = Polling(timeout_s, self._timing.monotonic_s)
         if not self._span_s(timeout_s):
-            return result_of(await self.get_task(topic, task_id))
+            span_s = min(ONLY_READ_S, self._timeout_s)
+            return result_of(await self.get_task(topic, task_id, timeout_s=span_s))
         task: Task | None = None
         outage: DdqError | None = None
         for pause_s in polling.pauses():
@@ -74,13 +77,18 @@ class ResultCalls(TaskCalls):
     async def _poll(self, topic: str, task_id: str, last: Task | None, remaining_s: float) -> Task:
         """Read a task, with its result if it has one."""
         span_s = max(LAST_READ_S, min(remaining_s, self._timeout_s))
-        left_s = functools.partial(self._retrier.remaining_s, self._deadline(span_s))
+        deadline_s = self._deadline(span_s)
         is_full = last is None or last.payload_size_bytes <= POLLED_PAYLOAD_MAX_BYTES
+
+        async def read(*, with_payload: bool) -> Task:
+            left_s = deadline_s - self._timing.monotonic_s()
+            return await self.get_task(topic, task_id, with_payload=with_payload, timeout_s=left_s)
+
         # A read that starts with no time left would make the connection look stuck.
         async with self._turn(span_s - LAST_READ_S / 2):
-            task = await self.get_task(topic, task_id, with_payload=is_full, timeout_s=left_s())
+            task = await read(with_payload=is_full)
             if task.result_status is ResultStatus.KEPT and not is_full:
-                task = await self.get_task(topic, task_id, timeout_s=left_s())
+                task = await read(with_payload=True)
             return task
 
     @functools.cached_property
