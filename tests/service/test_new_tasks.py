@@ -144,6 +144,15 @@ def test_valid_options_headers_and_policies_take_the_short_path() -> None:
         assert full("mail", given_item) == (plain("mail", given_item), 0)
 
 
+def test_only_a_valid_key_limit_with_a_key_takes_the_short_path() -> None:
+    for key, limit in itertools.product([None, "k"], [0, 1, 256, 1_000, 1_001, 65_537, 2**32 - 1]):
+        given_item = item(id="a", key=key, key_limit=limit, expire_after={"nanos": 1})
+        if key and 1 <= limit <= 1_000:
+            assert full("mail", given_item) == (plain("mail", given_item), 0)
+        else:
+            assert plain("mail", given_item) is None
+
+
 def test_invalid_values_are_left_to_the_full_path() -> None:
     for name, values in INVALID.items():
         for value in values:

@@ -41,6 +41,7 @@ FIELDS = {
         lambda task: task.expire_after == task.deadline - task.due_time == HOUR,
     ),
     "key": ("заказ 7", "заказ 7", lambda task: task.key == "заказ 7"),
+    "key_limit": (1_000, 1_000, lambda task: task.key_limit == 1_000),
 }
 """By field of TaskSpec: a value for the client, the same for the proto, and how a task shows it."""
 
@@ -69,8 +70,9 @@ def test_every_field_has_a_case_and_every_option_is_declared_everywhere():
 @pytest.mark.parametrize("name", FIELDS)
 async def test_each_field_alone_arrives_by_every_route(server, client, name):
     value, message, is_shown = FIELDS[name]
-    argument = {"id": "a", {"due_time": "due"}.get(name, name): value}
-    spec = task_pb2.TaskSpec(**{"id": "a", name: message})
+    required = {"id": "a", "key": "k" if name == "key_limit" else None}
+    argument = {**required, {"due_time": "due"}.get(name, name): value}
+    spec = task_pb2.TaskSpec(**{**required, name: message})
     items = [pb.BatchEnqueueItem(task=spec)]
     await client.enqueue_batch("batch", [NewTask(**argument)])
     await client.enqueue("single", task_id=argument.pop("id"), **argument)

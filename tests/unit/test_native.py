@@ -38,6 +38,7 @@ from ddq.task import (
     Schedule,
     TopicSettings,
 )
+from ddq.task_options import OPTION_NAMES
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.service.test_new_tasks import NOW_MS, Deviation, deviations, item
 
@@ -285,7 +286,7 @@ def short_items(task: ClientTask) -> list[bytes | None]:
     """Encode a task as a part of a batch, and with each implementation of a single call."""
     (first,) = client_tasks.plain_items("t", [task], NOW_MS, bytes(10))
     found = [first and first.message]
-    options = {"key": task.key, "expire_after": task.expire_after}
+    options = {name: getattr(task, name) for name in OPTION_NAMES}
     for at in range(2 if TWINS else 0):
         optional = TWINS["optional_fields"][at](task.headers, task.retry_policy, options)
         found.append(TWINS["plain_item"][at](task.id, task.payload, task.delay, None, optional))
@@ -304,6 +305,7 @@ def full_item(task: ClientTask) -> bytes:
         headers=st.dictionaries(TEXTS, TEXTS | st.just(""), max_size=3),
         retry_policy=st.none() | st.builds(RetryPolicy, **POLICY_FIELDS),
         expire_after=SPANS,
+        key_limit=st.none() | st.integers(0, 2**32 - 1),
         key=st.none() | st.just("") | IDS,
     )
 )
@@ -321,7 +323,7 @@ def test_the_short_encoder_accepts_only_values_that_the_full_one_encodes_alike()
     for value in [None, 0, 1, 1.0, True, -1, 2**32, 10**400, "1", "\ud800", b"k", (), *others]:
         cases: list[Any] = [{"headers": {"k": value}}, {"headers": {value: "v"}}]
         cases += [{"retry_policy": RetryPolicy(**{name: value})} for name in POLICY_FIELDS]
-        cases += [{name: value} for name in ("headers", "retry_policy", "key", "expire_after")]
+        cases += [{name: value} for name in ("headers", "retry_policy", *OPTION_NAMES)]
         for fields in [*cases, {"delay": value}, {"payload": value}]:
             task = ClientTask(id="a", **{"key": "k"} | fields)
             assert all(data is None or data == full_item(task) for data in short_items(task))

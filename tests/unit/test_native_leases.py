@@ -25,7 +25,7 @@ from ddq.store.schema.options import pack_options
 from ddq.store.schema.records import lease_token, pack_headers, pack_policy, unpack_task
 from ddq.store.schema.types import Changed, Leased, Settlement
 from ddq.task import Outcome, RetryPolicy, Task, TaskState
-from ddq.task_options import EXPIRE_AFTER, KEY
+from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 from tests.unit.test_native import RECEIPTS, both
@@ -66,6 +66,7 @@ class Draw(random.Random):
 
     def options(self) -> bytes:
         values = {EXPIRE_AFTER: self.number(EXPIRE_AFTER.maximum), KEY: self.id()}
+        values[KEY_LIMIT] = self.randint(1, KEY_LIMIT.maximum)
         block = pack_options({each: values[each] for each in values if self.random() < 0.6})
         return block + self.choice([b"", b"", b"", b"\x63\0\5later"])
 
@@ -170,7 +171,7 @@ def any_lease(row: Any) -> Leased | None:
 
 
 SHARD = ("mail", PACKED_POLICIES, GIVEN[0], (7, True))
-OPTIONS = pack_options({EXPIRE_AFTER: 1_500, KEY: "ключ"})
+OPTIONS = pack_options({EXPIRE_AFTER: 1_500, KEY: "ключ", KEY_LIMIT: 300})
 RECORDS = [
     with_options(POLICIES[1], OPTIONS, pack_headers({"a": "1", "b": ""}), 9) + b"payload",
     bytes([128 + 63, *range(32)]) + pack_policy(POLICIES[1]) + b"payload",
@@ -243,6 +244,15 @@ def test_items_of_an_ack_are_read_alike(draw: Draw) -> None:
     both("plain_settlements", request)
 
 
+def test_an_ack_with_a_result_is_left_to_the_full_decoder() -> None:
+    for fields in ({"result": b""}, {"result": b"r"}, {"result_dropped": True}):
+        request = pb.BatchAckRequest(topic="mail")
+        request.items.add(id="a", lease_token=bytes(16))
+        assert both("plain_settlements", request)
+        request.items.add(id="b", lease_token=bytes(16), **fields)
+        assert both("plain_settlements", request) is None
+
+
 @given(draws)
 def test_results_of_an_ack_are_written_alike(draw: Draw) -> None:
     outcomes: list[Outcome[Changed]] = []
@@ -276,6 +286,7 @@ def test_leases_of_a_reply_are_read_alike(draw: Draw) -> None:
         for name in ("payload", "due_time", "early", "headers", "attempt", "receipt", "max_run"):
             assert getattr(lease, name) == getattr(same, name)
         assert lease.deadline == same.deadline
+        assert lease.key_limit == same.key_limit == same.task.key_limit
         assert lease.has_delivery_limits == same.has_delivery_limits
         policy = same.task.retry_policy
         is_last = policy is not None and 0 < (policy.max_attempts or 0) <= same.attempt

@@ -175,3 +175,14 @@ def test_the_acks_of_a_steady_flow_wait_briefly(world, limits, attempts, options
     waits_s = [each.acked_s - each.ended_s for each in invariants.deliveries(world)]
     assert len(waits_s) == 120
     assert (0.01 < max(waits_s) < 0.035) if waits else (max(waits_s) < 0.005)
+
+
+def test_the_acks_of_tasks_with_a_key_limit_do_not_wait(world):
+    world.create_topic("flow", TopicSettings())
+    start(world, "flow", concurrency=20)
+    for number in range(40):
+        world.enqueue("flow", 3, attempts=3, delay_s=1 + 0.006 * number, key="k", key_limit=100)
+    world.clock.run(2)
+    waits_s = [each.acked_s - each.ended_s for each in invariants.deliveries(world)]
+    assert len(waits_s) == 120
+    assert max(waits_s) < 0.005

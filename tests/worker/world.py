@@ -198,7 +198,16 @@ class World(contextlib.ExitStack):
         self._wait(self._operator.create_topic(name, shards=1, settings=settings))
 
     def enqueue(
-        self, topic, count, duration_s=0, outcome="ok", *, attempts=1, delay_s=0, expire_s=None
+        self,
+        topic,
+        count,
+        duration_s=0,
+        outcome="ok",
+        *,
+        attempts=1,
+        delay_s=0,
+        expire_s=None,
+        **more,
     ):
         ids = [f"task-{len(self.tasks) + number}" for number in range(count)]
         self.tasks |= {(topic, each): self.clock.now_s + delay_s for each in ids}
@@ -207,6 +216,7 @@ class World(contextlib.ExitStack):
             "retry_policy": RetryPolicy(max_attempts=attempts),
             "delay": span(delay_s),
             "expire_after": span(expire_s),
+            **more,
         }
         results = self._wait(
             self._operator.enqueue_batch(topic, [NewTask(id=each, **options) for each in ids])
