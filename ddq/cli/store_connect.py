@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple[Store, Call]]:
     """The store, and a call that waits for no replica: an operator's way out must work when the
     barrier does not."""
+    from ddq.store.runtime.embedded import StoreStartError, socket_path_of  # noqa: PLC0415
     from ddq.store.runtime.lifecycle import (  # noqa: PLC0415 - with the rest that is loaded when used
         check_options,
         store_call,
@@ -30,7 +32,11 @@ async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple
 
     try:
         url = check_options(settings, url_text)
-    except StartupError as error:
+        if url.kind == "unix" and url.path and url.path.name == "valkey.sock":
+            # The socket of an embedded store is elsewhere if its folder has a long path.
+            is_there = os.access(url.path, os.F_OK)
+            url = url if is_there else replace(url, path=socket_path_of(url.path.parent))
+    except (StartupError, StoreStartError) as error:
         raise CommandError(str(error), ExitCode.USAGE) from None
     if url.kind == "embedded":
         raise CommandError(

@@ -36,6 +36,24 @@ STOP_TIMEOUT_S = 4.0
 _SOCKET_PATH_MAX_BYTES = 100
 
 
+def socket_path_of(folder: Path) -> Path:
+    """Return a data folder's socket; it is in a temporary folder if its path would be too long."""
+    path = folder / "valkey.sock"
+    if len(os.fsencode(path)) <= _SOCKET_PATH_MAX_BYTES:
+        return path
+    name = hashlib.sha256(os.fsencode(folder)).hexdigest()[:16]
+    private = Path(tempfile.gettempdir()) / f"ddq-{os.getuid()}"
+    if len(os.fsencode(private / f"{name}.sock")) > _SOCKET_PATH_MAX_BYTES:
+        private = Path("/tmp") / private.name  # noqa: S108 - its owner and mode are checked
+    private.mkdir(mode=0o700, exist_ok=True)
+    if private.stat().st_uid != os.getuid() or private.stat().st_mode & 0o077:
+        raise StoreStartError(
+            f"{private}, the folder for the embedded store's socket, can be written by "
+            "others; remove it, or use a data folder with a shorter path"
+        )
+    return private / f"{name}.sock"
+
+
 class EmbeddedStore:
     """A Valkey server of this process's own.
 
@@ -68,24 +86,7 @@ class EmbeddedStore:
         self._ready_timeout_s = ready_timeout_s
         self._lock: IO[str] | None = None
         self._process: asyncio.subprocess.Process | None = None
-        self.socket_path = self._choose_socket_path()
-
-    def _choose_socket_path(self) -> Path:
-        """Use the data folder, or a temporary one if that path is too long for a socket."""
-        path = self.folder / "valkey.sock"
-        if len(os.fsencode(path)) <= _SOCKET_PATH_MAX_BYTES:
-            return path
-        name = hashlib.sha256(os.fsencode(self.folder)).hexdigest()[:16]
-        private = Path(tempfile.gettempdir()) / f"ddq-{os.getuid()}"
-        if len(os.fsencode(private / f"{name}.sock")) > _SOCKET_PATH_MAX_BYTES:
-            private = Path("/tmp") / private.name  # noqa: S108 - its owner and mode are checked
-        private.mkdir(mode=0o700, exist_ok=True)
-        if private.stat().st_uid != os.getuid() or private.stat().st_mode & 0o077:
-            raise StoreStartError(
-                f"{private}, the folder for the embedded store's socket, can be written by "
-                "others; remove it, or use a data folder with a shorter path"
-            )
-        return private / f"{name}.sock"
+        self.socket_path = socket_path_of(self.folder)
 
     @property
     def pid(self) -> int:

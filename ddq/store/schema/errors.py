@@ -97,7 +97,10 @@ def store_error(script: Script, error: redis.exceptions.RedisError) -> DdqError:
     return StoreMalformed(f"script {script.name} failed in the store: {text or kind}")
 
 
-UPGRADE_ADVICE = "upgrade every server and scheduler, then run `ddq store upgrade`"
+UPGRADE_ADVICE = (
+    "upgrade every server and scheduler, then run `ddq store upgrade` (for a running `ddq dev`, "
+    "with the socket in its data folder: `--store unix://$PWD/ddq-data/valkey.sock`)"
+)
 
 _REFUSALS: dict[str, tuple[type[DdqError], str]] = {
     "CONFLICT": (

@@ -24,8 +24,8 @@ states[id], written by each transition:
     token, digest (tombstones only), request_id of the cancel; with a length u16: last error;
     then how often the run was snoozed u32; then the deadline ms u64 and the snooze reason. The
     last two parts are left out from the end where they are 0 or empty.
-    In place of the snooze reason, a succeeded task may have a result: 1 u8 and the value, or 2 u8 if
-    the value was dropped.
+    In place of the snooze reason, a succeeded task may have a result: 1 u8 and the value, or 2 u8
+    if the value was dropped.
 
 payloads[SUCCESSOR_PREFIX + id], from format 4 on, while the task's verdict is FOLLOWED:
     the payload record of the task's successor. Its incarnation is the revision that the leased task

@@ -12,7 +12,7 @@ WAITING = 2**52
 
 
 class LimitedTask(NamedTuple):
-    """A ready or leased task with a key limit. Waiting tasks get slots in the order of this tuple."""
+    """A ready or leased task with a key limit. Waiting tasks get slots in sorted order."""
 
     due_ms: int
     limit: int
