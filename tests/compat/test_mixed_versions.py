@@ -29,6 +29,7 @@ from ddq.client import (
 from ddq.config import Settings
 from ddq.errors import DdqError, InvalidArgument, OptionIgnored, Unimplemented
 from ddq.store.schema.keys import TOPICS_CONFIRMED, ShardId
+from ddq.store.schema.records import FORMAT
 from ddq.task import TaskState
 from tests.support.conservation import assert_all_conserved
 from tests.support.server import RunningServer, scheduling
@@ -184,7 +185,7 @@ async def test_0_1_is_refused_where_the_store_is_upgraded_and_nothing_happens(
     assert await asyncio.to_thread(main, command) == 0
     async with scheduling(store_server, Settings(sweep_interval_ms=200)):
         # It does so by itself at its next look.
-        while store_server.sync.hmget(control, "format", "moving") != [b"4", None]:  # noqa: ASYNC110
+        while store_server.sync.hmget(control, "format", "moving") != [b"%d" % FORMAT, None]:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     async with Client(old.address, backoff=Backoff(3_600, 3_600)) as without_retries:
         for request in (

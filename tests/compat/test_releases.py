@@ -20,6 +20,7 @@ from chaos.eventually import eventually
 from ddq.cli import main
 from ddq.client import Client, OnConflict, TaskState
 from ddq.errors import InvalidArgument, OutcomeUnknown, UpgradeRequired
+from ddq.store.schema.records import FORMAT
 from tests.compat.differences import lost
 from tests.compat.probes import cli_surface
 from tests.compat.version import CLI, Version, metrics
@@ -188,7 +189,9 @@ async def test_old_processes_cannot_drop_a_successor(old, tmp_path_factory):
             await new.enqueue("jobs", b"next", task_id="a", on_conflict=mode)
             raw.zadd("ddq:leases:{jobs}", {"a": 0})  # the lease has expired
             log = data.with_suffix(".log")
-            await eventually(lambda: "format 4" in log.read_text(), 60, "no sweep was rejected")
+            await eventually(
+                lambda: f"format {FORMAT}" in log.read_text(), 60, "no sweep was rejected"
+            )
             for settle in (stale.ack, stale.nack, stale.release, stale.run_again):
                 with pytest.raises(OutcomeUnknown, match="use a newer ddq"):
                     await settle(lease)

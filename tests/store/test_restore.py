@@ -19,6 +19,7 @@ from ddq.store.runtime.backup.commands import PERMISSIONS
 from ddq.store.schema.keys import KEY_TYPES, ROOTS, TOPICS, TOPICS_CONFIRMED, ShardId
 from ddq.store.schema.scripts import script_texts
 from ddq.task import TaskState
+from tests.store.test_key_limit import add_due, drain, slot_members
 from tests.store.test_upgrade import WRITTEN, put_back
 from tests.support.conservation import assert_all_conserved
 from tests.support.queue import Queue, call, error_of
@@ -155,6 +156,31 @@ async def test_a_successor_is_restored_even_if_the_backup_lacks_a_key(
     assert queue.server.sync.hget(queue.key("control"), "n:bytes") == b"4"
 
 
+@pytest.mark.parametrize("lost", ["", "dead", "by_key", "ready", "by_key ready leases"])
+async def test_slots_are_restored_even_if_the_backup_lacks_a_key(queue, ddq, file, lost):
+    await add_due(queue, "abcde", limit=2)
+    await add_due(queue, "f", limit=3)
+    lease, before = await queue.lease("a"), slot_members(queue)
+    if lost:
+        save_without(queue, file, *lost.split())
+    else:
+        await ddq("backup")
+    assert (await queue.delete_topic()).done
+    assert (await ddq("restore")).status == 0
+    assert slot_members(queue) == before
+    await queue.ack(lease)
+    assert await drain(queue) == [[*"bc"], [*"def"]]
+
+
+async def test_the_slot_of_a_skipped_task_goes_to_the_next_task(queue, ddq):
+    await add_due(queue, "abc")
+    queue.server.sync.hdel(queue.key("payloads"), "a")
+    await ddq("backup")
+    assert (await queue.delete_topic()).done
+    assert (await ddq("restore", "--skip-incomplete-tasks")).status == 0
+    assert await drain(queue) == [["b"], ["c"]]
+
+
 @pytest.mark.parametrize("version", WRITTEN)
 async def test_format_1_is_restored_and_stays_format_1(store_server, open_store_here, ddq, version):
     put_back(store_server, version)
@@ -167,10 +193,12 @@ async def test_format_1_is_restored_and_stays_format_1(store_server, open_store_
     assert (await queue.survey()).format == queue.store.topics.store_format == 1
 
 
-async def test_format_2_needs_an_upgraded_store(full, ddq):
+@pytest.mark.parametrize("form", [1, 4])
+async def test_a_newer_format_needs_an_upgraded_store(full, ddq, form):
+    await add_due(full, "ab")
     await ddq("backup")
     await full.delete_topic()
-    full.server.sync.hset(TOPICS_CONFIRMED, "format", 1)
+    full.server.sync.hset(TOPICS_CONFIRMED, "format", form)
     assert "ddq store upgrade" in (await ddq("restore")).said
     await full.store.recovery_api.upgrade(call())
     assert (await ddq("restore")).status == 0

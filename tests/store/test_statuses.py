@@ -20,10 +20,12 @@ from ddq.store.schema.types import (
     Continuation,
     Extension,
     NackItem,
+    ResultSettlement,
     Settlement,
     SnoozeItem,
 )
 from ddq.task import OnConflict, Schedule, TaskState
+from tests.store.test_key_limit import limited
 from tests.support.queue import Queue, call, error_of, errors
 
 Case = Callable[[Queue], Awaitable[None]]
@@ -315,6 +317,11 @@ async def _(queue: Queue) -> None:
     await queue.ack(await queue.add_leased("a"))
 
 
+@reaches("ack_result", "OK")
+async def _(queue: Queue) -> None:
+    assert await settle(queue, "ack_result", "a", (await queue.add_leased("a")).token) == ["OK"]
+
+
 @reaches("run_again", "OK")
 async def _(queue: Queue) -> None:
     await queue.run_again(await queue.add_leased("a"))
@@ -377,6 +384,8 @@ async def settle(queue: Queue, script: str, task_id: str, token: bytes = TOKEN) 
     jobs, name = queue.store.jobs, queue.name
     if script == "ack":
         return errors(await jobs.ack(name, [Settlement(task_id, token)], call()))
+    if script == "ack_result":
+        return errors(await jobs.ack(name, [ResultSettlement(task_id, token, b"x")], call()))
     if script == "run_again":
         item = Continuation(task_id, token, Schedule())
         return errors([await jobs.run_again(name, item, call())])
@@ -408,7 +417,7 @@ def settling(script: str) -> None:
         assert await settle(queue, script, "junk") == ["STORE_MALFORMED"]
 
 
-for name in ("ack", "run_again", "nack", "release", "snooze", "extend"):
+for name in ("ack", "ack_result", "run_again", "nack", "release", "snooze", "extend"):
     settling(name)
 
 
@@ -522,6 +531,21 @@ async def _(queue: Queue) -> None:
         queue.server.sync.hset(key, "format", 2)
     await queue.topic()
     assert (await error_of(queue.add("a", key="k"))).reason == "UPGRADE_REQUIRED"
+
+
+@reaches("enqueue", "CANNOT_LIMIT")
+async def _(queue: Queue) -> None:
+    for key in (TOPICS_CONFIRMED, queue.key("control")):
+        queue.server.sync.hset(key, "format", 4)
+    await queue.topic()
+    assert (await error_of(queue.enqueue(limited("a")))).reason == "UPGRADE_REQUIRED"
+
+
+@reaches("enqueue", "SHARDED")
+async def _(queue: Queue) -> None:
+    wide = Queue(queue.controlled_store, "wide")
+    await wide.create(shards=2)
+    assert (await error_of(wide.enqueue(limited("a")))).reason == "INVALID_ARGUMENT"
 
 
 @reaches("enqueue", "CANNOT_FOLLOW")
