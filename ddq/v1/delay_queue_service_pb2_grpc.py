@@ -335,6 +335,9 @@ class DelayQueueServiceServicer(object):
         the others by when they reached their state; the call fails if a shard is
         unreachable. For the order with a key, see `key`. A task that changes while
         you page may appear twice or not at all.
+
+        Ready tasks with a key_limit are ordered by when they got a slot, which
+        counts as a change. Those that still wait come last, by due time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -138,6 +138,9 @@ class DelayQueueServiceStub:
     the others by when they reached their state; the call fails if a shard is
     unreachable. For the order with a key, see `key`. A task that changes while
     you page may appear twice or not at all.
+
+    Ready tasks with a key_limit are ordered by when they got a slot, which
+    counts as a change. Those that still wait come last, by due time.
     """
     StreamCalls: _grpc.StreamStreamMultiCallable[_delay_queue_service_pb2.StreamCallsRequest, _delay_queue_service_pb2.StreamCallsResponse]
     """Multiplexes this service's unary RPCs, except Retrieve, over one stream,
@@ -235,6 +238,9 @@ class DelayQueueServiceAsyncStub(DelayQueueServiceStub):
     the others by when they reached their state; the call fails if a shard is
     unreachable. For the order with a key, see `key`. A task that changes while
     you page may appear twice or not at all.
+
+    Ready tasks with a key_limit are ordered by when they got a slot, which
+    counts as a change. Those that still wait come last, by due time.
     """
     StreamCalls: _aio.StreamStreamMultiCallable[_delay_queue_service_pb2.StreamCallsRequest, _delay_queue_service_pb2.StreamCallsResponse]  # type: ignore[assignment]
     """Multiplexes this service's unary RPCs, except Retrieve, over one stream,
@@ -461,6 +467,9 @@ class DelayQueueServiceServicer(metaclass=_abc_1.ABCMeta):
         the others by when they reached their state; the call fails if a shard is
         unreachable. For the order with a key, see `key`. A task that changes while
         you page may appear twice or not at all.
+
+        Ready tasks with a key_limit are ordered by when they got a slot, which
+        counts as a change. Those that still wait come last, by due time.
         """
 
     @_abc_1.abstractmethod

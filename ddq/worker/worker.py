@@ -91,7 +91,8 @@ class Worker:
             tenth of the time to their deadline, but 0.1 s on a topic with limits, and a worker
             whose topics all have limits does not prefetch. A task that waits longer, or at a stop,
             is released without using an attempt. A task on its last attempt is never prefetched,
-            and pauses the prefetch for the next 1,000 tasks.
+            and pauses the prefetch for the next 1,000 tasks. A prefetched task counts against its
+            ``key_limit``.
         lease: the lease duration; None uses the topic's. The worker extends a lease after a third
             of this time, and that is also when it notices a revoked lease.
         max_run: the time limit of a handler, after which its attempt fails. If the topic has a

@@ -142,6 +142,9 @@ type DelayQueueServiceClient interface {
 	// the others by when they reached their state; the call fails if a shard is
 	// unreachable. For the order with a key, see `key`. A task that changes while
 	// you page may appear twice or not at all.
+	//
+	// Ready tasks with a key_limit are ordered by when they got a slot, which
+	// counts as a change. Those that still wait come last, by due time.
 	ListTasks(ctx context.Context, in *ListTasksRequest, opts ...grpc.CallOption) (*ListTasksResponse, error)
 	// Multiplexes this service's unary RPCs, except Retrieve, over one stream,
 	// which costs less per call. Each request has the same effect, errors and
@@ -470,6 +473,9 @@ type DelayQueueServiceServer interface {
 	// the others by when they reached their state; the call fails if a shard is
 	// unreachable. For the order with a key, see `key`. A task that changes while
 	// you page may appear twice or not at all.
+	//
+	// Ready tasks with a key_limit are ordered by when they got a slot, which
+	// counts as a change. Those that still wait come last, by due time.
 	ListTasks(context.Context, *ListTasksRequest) (*ListTasksResponse, error)
 	// Multiplexes this service's unary RPCs, except Retrieve, over one stream,
 	// which costs less per call. Each request has the same effect, errors and

@@ -440,7 +440,8 @@ class TaskCalls(Invoker):
 
         Scheduled and ready tasks are ordered by due time, leased tasks by lease expiry, and the
         others by when they reached their state. A task that changes during the listing may be
-        missed or yielded twice.
+        missed or yielded twice. Ready tasks with a ``key_limit`` are ordered by when they got a
+        slot, and those that still wait come last.
 
         Args:
             state: required unless ``key`` is given. Without it, the scheduled, ready, leased and

@@ -3020,6 +3020,9 @@ export const DelayQueueService: GenService<{
    * unreachable. For the order with a key, see `key`. A task that changes while
    * you page may appear twice or not at all.
    *
+   * Ready tasks with a key_limit are ordered by when they got a slot, which
+   * counts as a change. Those that still wait come last, by due time.
+   *
    * @generated from rpc ddq.v1.DelayQueueService.ListTasks
    */
   listTasks: {
