@@ -32,7 +32,7 @@ def test_every_source_of_payloads_gets_the_limit(live, topic, three, tmp_path):
 
 @pytest.mark.parametrize(
     ("flags", "message"),
-    [(["1"], "requires --key"), (["0", "--key", "k"], "1000"), (["1001", "--key", "k"], "1000")],
+    [(["1"], "requires --key"), (["0", "--key", "k"], "to 1"), (["1001", "--key", "k"], "1000")],
 )
 def test_a_bad_limit_is_a_usage_error(live, topic, flags, message):
     ran = live("enqueue", topic, "x", "--key-limit", *flags)

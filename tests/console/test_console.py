@@ -33,6 +33,7 @@ PAGES = (
     "/task?topic=jobs&id=a",
     "/task/history?topic=jobs&id=a",
     "/task/payload?topic=jobs&id=a",
+    "/task/result?topic=jobs&id=a",
     "/search?id=a",
     "/dead/summary?topic=jobs",
     "/store",
