@@ -15,7 +15,7 @@ def full_key_text(full: FullKey) -> str:
     # In an explanation, backticks mark a command that the reader should run.
     name = repr(full.key).replace("`", r"\x60")
     return (
-        f"the key {name} is full (limit {full.key_limit:,}, {full.slots_taken:,} leased or ready "
+        f"the key {name} is full (limit {full.key_limit:,}; {full.slots_taken:,} leased or ready "
         f"for a worker, {full.waiting:,} waiting)"
     )
 
