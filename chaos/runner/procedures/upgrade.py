@@ -18,6 +18,7 @@ from ddq.errors import UpgradeRequired
 _OPTIONS_TOPIC = "options"
 _OPTIONS_FORMAT = 3
 _SUCCESSORS_FORMAT = 4
+_KEY_LIMIT_FORMAT = 5
 _START_TIMEOUT_S = 60.0
 _DELIVERY_WAIT = timedelta(seconds=20)
 
@@ -25,7 +26,7 @@ _DELIVERY_WAIT = timedelta(seconds=20)
 async def upgrade(session: RecordedSession, *, store_format: int) -> None:
     """Upgrade each server and each scheduler in turn, then upgrade the store's data format.
 
-    Terms are enabled last, or after the first server if the old release has the current format.
+    Terms are enabled last, or after the first server if the old release has format 4 or later.
     """
     system = session.ddq
     has_successors = store_format >= _SUCCESSORS_FORMAT
@@ -46,11 +47,14 @@ async def upgrade(session: RecordedSession, *, store_format: int) -> None:
         if await _keeps_successor(session.client, "before") != has_successors:
             did = "rejected" if has_successors else "kept"
             raise ClusterError(f"a store of format {store_format} {did} a successor")
+        if store_format < _KEY_LIMIT_FORMAT and await _enqueue_limited(session.client):
+            raise ClusterError(f"a store of format {store_format} took a key limit")
         await system.run_command("store", "upgrade", "--yes")
         if not await _takes_options(session.client):
             raise ClusterError("the store rejects task options after `ddq store upgrade`")
         if not await _keeps_successor(session.client, "after"):
             raise ClusterError("the store keeps no successor after `ddq store upgrade`")
+        await _use_key_limit(session.client)
     if not has_successors:
         await _enable_terms(session)
 
@@ -91,6 +95,36 @@ async def _keeps_successor(client: Client, task_id: str) -> bool:
         return False
     finally:
         await client.cancel(_OPTIONS_TOPIC, task_id, revoke_lease=True)
+
+
+async def _enqueue_limited(client: Client) -> bool:
+    """Enqueue a task with a key limit of 1, and return whether the store accepts it."""
+    try:
+        await client.enqueue(_OPTIONS_TOPIC, key="limited", key_limit=1)
+    except UpgradeRequired:
+        return False
+    return True
+
+
+async def _use_key_limit(client: Client) -> None:
+    """Check that two tasks of a key run one after the other, and keep their results."""
+    if not (await _enqueue_limited(client) and await _enqueue_limited(client)):
+        raise ClusterError("the store rejects a key limit after `ddq store upgrade`")
+
+    async def one_waits() -> bool:
+        return (await client.stats(_OPTIONS_TOPIC)).waiting_for_key == 1
+
+    problem = "no task waits for its key after `ddq store upgrade`"
+    await eventually(one_waits, _DELIVERY_WAIT.total_seconds(), problem, error=ClusterError)
+    for result in (b"first", b"second"):
+        leases = await client.retrieve(_OPTIONS_TOPIC, max_tasks=2, wait=_DELIVERY_WAIT)
+        if len(leases) != 1:
+            raise ClusterError(
+                f"a key with a limit of 1 got {len(leases)} leases after the upgrade"
+            )
+        await client.ack(leases[0], result=result)
+        if (await client.get_task(_OPTIONS_TOPIC, leases[0].id)).result != result:
+            raise ClusterError("the store keeps no result after the upgrade")
 
 
 UPGRADES = {
