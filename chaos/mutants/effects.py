@@ -99,8 +99,8 @@ EFFECTS: Mapping[str, tuple[str, str, str, str, Patch]] = {
         "operators",
         partial(
             edited,
-            "local moved, taken, late_ms = 0, 0, -1\nif control.paused == 0 then",
-            "local moved, taken, late_ms = 0, 0, -1\nif true then",
+            "if control.paused == 0 then\n  local due =",
+            "if true then\n  local due =",
         ),
     ),
     "extend-is-ignored": (

@@ -20,6 +20,7 @@ from chaos.mutants.options import OPTIONS
 from chaos.mutants.progress import PROGRESS
 from chaos.mutants.stalls import STALLS
 from chaos.mutants.successors import SUCCESSORS
+from chaos.mutants.tenants import TENANTS
 from ddq.client.codec import batch
 from ddq.client.codec import tasks as convert
 from ddq.errors import OutcomeUnknown
@@ -385,6 +386,10 @@ MUTATIONS: Mapping[str, SeededMutation] = {
         *(
             SeededMutation(name, doc, breaks, "reminders-master-killed", Durability.QUORUM, patch)
             for name, (doc, breaks, patch) in SUCCESSORS.items()
+        ),
+        *(
+            SeededMutation(name, doc, breaks, "tenants-master-killed", Durability.QUORUM, patch)
+            for name, (doc, breaks, patch) in TENANTS.items()
         ),
         *(
             SeededMutation(

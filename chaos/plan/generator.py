@@ -32,7 +32,7 @@ from chaos.plan.preflight import can_inject
 from chaos.plan.scenarios.catalogue import EXPLORATORY, STORM, scenario
 from chaos.plan.scenarios.scenario import Possible, works_despite
 from chaos.plan.variants import PLAIN, with_rule, with_variant
-from chaos.workloads import OPERATORS, REMINDERS, RETRIES, WORKLOADS
+from chaos.workloads import OPERATORS, REMINDERS, RETRIES, TENANTS, WORKLOADS
 
 ROUND = 6
 HOLD_MAX = 3.0
@@ -119,7 +119,7 @@ def deal(number: int) -> list[Hand]:
         Hand(Topology.ENDPOINT, Mode.ALL),
     ]
     defaults = [*[WEAKER_DEFAULT] * 3, STRONGER_DEFAULT, "", ""]
-    drawn = WORKLOADS.keys() - {REMINDERS.name, RETRIES.name, STORM.workload}
+    drawn = WORKLOADS.keys() - {REMINDERS.name, RETRIES.name, TENANTS.name, STORM.workload}
     workloads = rng.sample(sorted(drawn), ROUND - 1)
     # Only the reminders workload uses task deadlines and keys. To test those across a failover,
     # give it to one of the first two runs, which always have a failover. In the other of the two,

@@ -30,7 +30,7 @@ from chaos.faults.nemesis import Schedule
 from chaos.faults.targets import NEXT_WORKER, NEXT_WORKER_TIMEOUT_S
 from chaos.history.final import collect_final
 from chaos.history.notes import PhaseNote, RunNote, TopicSettings
-from chaos.history.run_folder import Run
+from chaos.history.run_folder import Final, Run
 from chaos.history.writer import HistoryWriter
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan, save_plan
@@ -55,12 +55,14 @@ from chaos.runner.monitors.usable import is_usable
 from chaos.runner.progress import Progress, shown
 from chaos.runner.topics import RETRY, create_topic, topic_settings
 from chaos.runner.versions import checkout_commit, store_version
+from chaos.systems.ddq.journal import open_store
 from chaos.systems.ddq.processes import ProcessSystem
+from chaos.systems.ddq.slots import damage_slot_holders, slot_members
 from chaos.workloads import Workload
 from chaos.workloads.client_pool import ClientPool
 from ddq import __version__
 from ddq.client import Client
-from ddq.errors import RollbackDetected
+from ddq.errors import DdqError, RollbackDetected
 
 DRAIN_TIMEOUT_S = 90.0
 DRAIN_AFTER_LOSS_S = 35.0
@@ -148,7 +150,6 @@ class RecordedSession:
         self._run = Run(deployment.folder)
         self.writer = writer
         self._progress = progress
-        self._workload = experiment.workload
         self._drained = False
         self._limited_topics: dict[str, int] = {}
         self._pool = ClientPool(
@@ -189,11 +190,11 @@ class RecordedSession:
         """Wait until the deployment is healthy, create the topics, and record their settings."""
         await self.check_health()
         topics: dict[str, TopicSettings] = {}
-        for topic in self.topics:
+        for topic, shards in self._pool.shards.items():
             retention_ms = self._pool.dead_retention_ms(topic)
             topics[topic] = topic_settings(
                 self.plan.mode,
-                shards=self._workload.shards,
+                shards=shards,
                 journal=True,
                 dead_retention_ms=retention_ms,
             )
@@ -201,7 +202,7 @@ class RecordedSession:
                 self.client,
                 topic,
                 self.plan.mode,
-                shards=self._workload.shards,
+                shards=shards,
                 retry=RETRY,
                 journal=True,
                 dead_retention_ms=retention_ms,
@@ -247,7 +248,7 @@ class RecordedSession:
                 self._progress,
                 self.faults,
                 self.plan.mode,
-                shards=dict.fromkeys(self.topics, self._workload.shards),
+                shards=self._pool.shards,
             ),
             self._pool.at_work(),
             self.staying,
@@ -377,7 +378,7 @@ class RecordedSession:
         """Save the elected master's journal and tasks, then play any fault that destroys data."""
         self.writer.close()
         self._progress.phase = "collect"
-        shards = dict.fromkeys(self.topics, self._workload.shards)
+        shards = self._pool.shards
         trimmed = await self.deployment.system.write_journal(self._run.journal, shards)
         if limited := self._limited_topics:
             await self.deployment.system.write_journal(self._run.limited_journal, limited)
@@ -389,10 +390,22 @@ class RecordedSession:
         except (RedisError, OSError) as error:
             self.problems.append(f"the nodes of the store could not be compared: {error}")
         self._run.write_final(final)
+        if self._pool.load.key_topic and self._drained:
+            await self._collect_slots(final)
+            self._run.write_final(final)
         for schedule in () if self.has_lost_writes else filter(is_last, self.played):
             self._progress.phase = "data loss"
             final.loss = await play_last(schedule, self.deployment.context, self.problems)
             self._run.write_final(final)
+
+    async def _collect_slots(self, final: Final) -> None:
+        topic = self._pool.load.key_topic
+        try:
+            async with open_store(self.deployment.cluster) as store:
+                final.topics[topic].slots = await slot_members(store, topic)
+                final.damaged_slots = await damage_slot_holders(store, self._pool.served_client)
+        except (ClusterError, DdqError, RedisError, OSError) as error:
+            self.problems.append(f"the slots of key limits could not be checked: {error}")
 
     # For drivers -----------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from chaos.workloads.operators import OPERATORS
 from chaos.workloads.reminders import REMINDERS
 from chaos.workloads.retries import RETRIES
 from chaos.workloads.storm import STORM
+from chaos.workloads.tenants import TENANTS
 
 WORKLOADS = {
     each.name: each
@@ -33,6 +34,7 @@ WORKLOADS = {
         REMINDERS,
         RETRIES,
         STORM,
+        TENANTS,
     )
 }
 RETIRED_NAMES = {"patient": LONG_TIMEOUTS.name}
@@ -51,6 +53,7 @@ __all__ = [
     "RETIRED_NAMES",
     "RETRIES",
     "STORM",
+    "TENANTS",
     "WORKLOADS",
     "Actor",
     "Load",

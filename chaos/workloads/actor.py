@@ -41,6 +41,9 @@ class Load:
         crew_topic: a further topic that only the workload's crews use; empty without crews.
         awaited: task id in ``crew_topic`` → the future in which an actor awaits the task's lease.
         round_trip_s: how long the latest confirmed enqueue of an aimed task took.
+        key_topic: the topic of the crews with key limits, which has one shard; empty without them.
+        polled: the ids in ``key_topic`` that were leased last.
+        stale: task id in ``key_topic`` → an earlier lease, whose holder has yet to ack.
     """
 
     topics: Sequence[str]
@@ -53,6 +56,9 @@ class Load:
     crew_topic: str = ""
     awaited: dict[str, asyncio.Future[Lease]] = field(default_factory=dict)
     round_trip_s: float = 0.0
+    key_topic: str = ""
+    polled: deque[str] = field(default_factory=lambda: deque(maxlen=100))
+    stale: dict[str, Lease] = field(default_factory=dict)
 
 
 @dataclass(eq=False, slots=True)
@@ -154,6 +160,8 @@ class Crew:
         share: the fraction of the load's rate that the crew takes from the producers.
         drains: the actors stay until the drain is over, like workers.
         pinned: an actor's ``recorder`` never switches to another server.
+        has_key_limits: the actors use the load's ``key_topic`` instead of its ``crew_topic``.
+            Their share comes on top of the load's rate.
     """
 
     name: str
@@ -162,6 +170,7 @@ class Crew:
     share: float = 0.0
     drains: bool = False
     pinned: bool = False
+    has_key_limits: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +187,7 @@ class Workload:
         dead_retention_ms: of its last topic; the others keep their dead tasks.
         calm_rate_min: the lowest rate to which the calm phase slows the producers. It must leave
             enough tasks for the gate "waits judged in the calm".
-        crews: further actors, which share one further topic.
+        crews: further actors, on topics of their own.
     """
 
     name: str

@@ -52,8 +52,15 @@ class ClientPool:
         all_retry: bool = True,
     ) -> None:
         topics = [f"{workload.name}{n + 1}" for n in range(workload.topics)]
-        self.load = Load(topics, rate, crew_topic=f"{workload.name}0" if workload.crews else "")
-        self.topics = [self.load.crew_topic, *topics] if workload.crews else topics
+        self.load = load = Load(topics, rate)
+        if any(not crew.has_key_limits for crew in workload.crews):
+            load.crew_topic = f"{workload.name}0"
+        if any(crew.has_key_limits for crew in workload.crews):
+            load.key_topic = f"{workload.name}-keys"
+        self.topics = [name for name in (load.crew_topic, load.key_topic, *topics) if name]
+        self.shards = {
+            name: 1 if name == load.key_topic else workload.shards for name in self.topics
+        }
         self._workload = workload
         self._numbers = itertools.count(1)
         self._blocking = [BlockingClient(each, access) for each in clients if workload.blocking]
@@ -105,7 +112,7 @@ class ClientPool:
     ) -> Actor:
         client = (self._pinned if crew and crew.pinned else clients)[number % len(clients)]
         if crew is None:
-            taken = sum(each.share for each in self._workload.crews)
+            taken = sum(each.share for each in self._workload.crews if not each.has_key_limits)
             share = (1 - taken) / self._workload.producers
         else:
             share = crew.share / (crew.count * len(clients))

@@ -11,6 +11,7 @@ from chaos.workloads import (
     operators,
     reminders,
     retries,
+    tenants,
 )
 from chaos.workloads.actor import Actor, Workload, refused
 from chaos.workloads.aiming import AIMING
@@ -64,5 +65,5 @@ STORM = Workload(
     operate=operate,
     dead_retention_ms=reminders.REMINDERS.dead_retention_ms,
     calm_rate_min=20.0,  # Many tasks are cancelled or expire before a worker gets them.
-    crews=(AIMING, BATCHES, REVIVALS, STEADY, TICKS),
+    crews=(AIMING, BATCHES, REVIVALS, STEADY, TICKS, *tenants.CREWS),
 )

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from chaos.checker.gates import DEPOSED, RECOVERIES
 from chaos.checker.race_counts import STORM_GATES
+from chaos.checker.tenant_counts import FULL_AT_FAILOVER, TENANT_GATES
 from chaos.clusters import NotAvailableError
 from chaos.plan.scenarios.connections import CONNECTIONS
 from chaos.plan.scenarios.generated import GeneratedScenario
@@ -59,6 +60,16 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
             "successors replaced": 1,
             "successors cancelled": 1,
         },
+    ),
+    ScriptedScenario(
+        "tenants-master-killed",
+        "key limits hold and results stay the same when the master is killed",
+        lambda rng: [[step("kill", "master", rng.uniform(2.0, 3.0), wait=5.0)]],
+        workload="tenants",
+        duration_s=15.0,
+        failovers=1,
+        # A single failover can fall between two bursts.
+        gates={name: 1 for name in TENANT_GATES if name != FULL_AT_FAILOVER},
     ),
     ScriptedScenario(
         "workers-killed",
@@ -487,6 +498,7 @@ STORM = StormScenario(
         RECOVERIES: 6,
         "batches with mixed results": 30,
         **STORM_GATES,
+        **TENANT_GATES,
     },
 )
 

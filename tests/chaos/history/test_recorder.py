@@ -257,7 +257,7 @@ def test_times_are_rounded_up_as_the_server_does_it() -> None:
 
 
 class _Deaf:
-    async def ack(self, *_: object, timeout_s: float | None = None) -> None:
+    async def ack(self, *_: object, **__: object) -> None:
         raise OutcomeUnknown("no answer")
 
 
