@@ -19,8 +19,8 @@ from ddq.worker import DeadLetter, Job, Retry, Snooze, Worker
 
 TOPIC = os.environ.get("TOPIC", "application")
 FEATURES = [
-    "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "lease",
-    "name-server", "report", "second-signal", "tls",
+    "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
+    "name-server", "report", "results", "second-signal", "tls",
 ]  # fmt: skip
 HOUR_MS = 3_600_000
 
@@ -35,7 +35,10 @@ class RequestError(Exception):
 
 def begin(job: Job) -> dict[str, Any]:
     emit("start", id=job.id, crc=zlib.crc32(job.payload))
-    return json.loads(job.payload)
+    orders = json.loads(job.payload)
+    if "result" in orders and job.attempt == 1:
+        job.set_result(orders["result"].encode() * orders.get("repeat", 1))
+    return orders
 
 
 def finish(job: Job, orders: dict[str, Any]) -> None:
@@ -114,21 +117,30 @@ async def work(client: Client) -> None:
 
 async def answer(client: Client, request: dict[str, Any]) -> None:
     line = {"op": request["type"], "id": request["id"]}
+    options = request.get("options", {})
     try:
         if request["type"] == "cancel":
             await client.cancel(TOPIC, request["id"])
+        elif request["type"] == "call":
+            data = await client.wait(TOPIC, request["id"], timeout_s=options["timeout_ms"] / 1_000)
+            if data != options["expected"].encode():
+                emit("result", **line, outcome="failed", error=f"the result is {data!r}")
+                return
         else:
-            options = request.get("options", {})
             await client.enqueue(
                 TOPIC,
                 request["payload"].encode(),
                 task_id=None if options.get("generate_id") else request["id"],
                 delay=timedelta(milliseconds=request["delay_ms"]),
                 headers=options.get("headers"),
+                key=request.get("key"),
+                key_limit=options.get("key_limit"),
             )
     except DdqError as error:
         outcome = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
         emit("result", **line, outcome=outcome, error=f"{error.reason}: {error}")
+    except ValueError as error:
+        emit("result", **line, outcome="failed", error=str(error))
     else:
         emit("result", **line, outcome="ok")
 

@@ -43,6 +43,7 @@ class Relay(grpc.GenericRpcHandler):
         rejected: the methods that fail without reaching the server, with their codes.
         on_request: may change a Retrieve before it is rejected or forwarded.
         on_reply: may change or delay the reply to a Retrieve.
+        rewrite: changes the encoded replies of the other methods.
     """
 
     def __init__(self, address: str, channel: grpc.aio.Channel) -> None:
@@ -52,6 +53,7 @@ class Relay(grpc.GenericRpcHandler):
         self.rejected: dict[str, grpc.StatusCode] = {}
         self.on_request: Callable[[RetrieveRequest], None] | None = None
         self.on_reply: Callable[[Poll], Awaitable[None]] | None = None
+        self.rewrite: Callable[[bytes], bytes] = lambda reply: reply
         self._channel = channel
 
     def service(self, handler_call_details: Any) -> Any:
@@ -79,7 +81,7 @@ class Relay(grpc.GenericRpcHandler):
             try:
                 await context.send_initial_metadata(tuple(await call.initial_metadata()))
                 async for reply in call:
-                    await context.write(reply)
+                    await context.write(self.rewrite(reply))
             finally:
                 call.cancel()
 

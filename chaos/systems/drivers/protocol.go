@@ -17,11 +17,14 @@ const concurrency = 10
 type fields map[string]any
 
 type request struct {
-	Type, ID, Payload string
-	DelayMs           int `json:"delay_ms"`
-	Options           struct {
+	Type, ID, Payload, Key string
+	DelayMs                int `json:"delay_ms"`
+	Options                struct {
 		GenerateID bool `json:"generate_id"`
 		Headers    map[string]string
+		KeyLimit   int `json:"key_limit"`
+		TimeoutMs  int `json:"timeout_ms"`
+		Expected   string
 	}
 }
 

@@ -7,11 +7,13 @@ from tests.conformance.situations import (
     connections,
     crashes,
     handlers,
+    key_limits,
     leases,
     load,
     prefetch,
     presence,
     proxies,
+    results,
     stopping,
 )
 
@@ -28,6 +30,8 @@ SITUATIONS = {
         access,
         presence,
         prefetch,
+        results,
+        key_limits,
         load,
     )
     for name, function in vars(module).items()

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"os/signal"
@@ -20,8 +21,8 @@ import (
 var topic = cmp.Or(os.Getenv("TOPIC"), "application")
 
 var features = []string{
-	"block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "lease",
-	"name-server", "prefetch", "report", "second-signal", "tls",
+	"block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
+	"name-server", "prefetch", "report", "results", "second-signal", "tls",
 }
 
 func main() {
@@ -41,6 +42,7 @@ func main() {
 		switch r.Type {
 		case "enqueue":
 			task := ddq.Task{ID: r.ID, Payload: []byte(r.Payload), Delay: r.delay(), Headers: r.Options.Headers}
+			task.Key, task.KeyLimit = r.Key, r.Options.KeyLimit
 			if r.Options.GenerateID {
 				task.ID = ""
 			}
@@ -49,6 +51,14 @@ func main() {
 		case "cancel":
 			err := client.Cancel(ctx, topic, r.ID)
 			result(r, err, !errors.Is(err, ddq.ErrOutcomeUnknown))
+		case "call":
+			ctx, cancel := context.WithTimeout(ctx, time.Duration(r.Options.TimeoutMs)*time.Millisecond)
+			defer cancel()
+			data, err := client.Wait(ctx, topic, r.ID)
+			if err == nil && string(data) != r.Options.Expected {
+				err = fmt.Errorf("the result is %q", data)
+			}
+			result(r, err, true)
 		case "inspect":
 			ctx, cancel := context.WithTimeout(ctx, time.Minute)
 			defer cancel()

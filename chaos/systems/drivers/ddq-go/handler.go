@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -31,8 +32,13 @@ func handle(ctx context.Context, job *ddq.Job) error {
 	var orders struct {
 		Mode, Error, Secret, Header string
 		DelayMs                     int64 `json:"delay_ms"`
+		Result                      *string
+		Repeat                      int
 	}
 	must(json.Unmarshal(job.Payload, &orders))
+	if orders.Result != nil && job.Attempt == 1 {
+		job.SetResult(bytes.Repeat([]byte(*orders.Result), cmp.Or(orders.Repeat, 1)))
+	}
 	if orders.Mode == "hang" || orders.Mode == "block" {
 		ctx = context.WithoutCancel(ctx)
 	}

@@ -8,8 +8,8 @@ import { Client, DeadLetter, RejectedError, Retry, Snooze, TaskState } from "ddq
 import { DelayQueueService } from "ddq/v1/delay_queue_service_pb";
 
 const FEATURES = [
-  "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "lease",
-  "name-server", "prefetch", "report", "second-signal", "tls",
+  "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
+  "name-server", "prefetch", "report", "results", "second-signal", "tls",
 ];
 const HOUR_MS = 3_600_000;
 
@@ -53,7 +53,8 @@ async function handle(job) {
   const { id } = job;
   emit("start", { id, crc: crc32(job.payload) });
   const orders = JSON.parse(job.text());
-  const { failures = 0, sleep_ms = 0, mode, error } = orders;
+  const { failures = 0, sleep_ms = 0, mode, error, result, repeat = 1 } = orders;
+  if (result !== undefined && job.attempt === 1) job.setResult(result.repeat(repeat));
   const signal = mode === "hang" ? undefined : job.signal;
   if (mode === "block") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, sleep_ms);
   else if (await sleep(sleep_ms, false, { signal }).catch(() => true)) {
@@ -90,15 +91,23 @@ async function inspect() {
   }
 }
 
-async function answer({ type: op, id, payload, delay_ms: delayMs, options }) {
+async function wait(id, { timeout_ms: timeoutMs, expected }) {
+  const text = new TextDecoder().decode(await client.wait(topic, id, { timeoutMs }));
+  if (text !== expected) throw new Error(`the result is ${text}`);
+}
+
+async function answer({ type: op, id, payload, key, delay_ms: delayMs, options }) {
   if (op === "inspect") return inspect();
-  const { generate_id, headers } = options ?? {};
+  const { generate_id, headers, key_limit: keyLimit } = options ?? {};
+  const task = { id: generate_id ? undefined : id, payload, delayMs, headers, key, keyLimit };
   try {
     if (op === "cancel") await client.cancel(topic, id);
-    else await client.enqueue(topic, { id: generate_id ? undefined : id, payload, delayMs, headers });
+    else if (op === "call") await wait(id, options);
+    else await client.enqueue(topic, task);
     emit("result", { op, id, outcome: "ok" });
   } catch (error) {
-    const outcome = error instanceof RejectedError ? "failed" : "unknown";
+    const isDefinite = [RejectedError, TypeError, RangeError].some((kind) => error instanceof kind);
+    const outcome = isDefinite || op === "call" ? "failed" : "unknown";
     emit("result", { op, id, outcome, error: String(error) });
   }
 }
