@@ -105,8 +105,8 @@ class Task(NamedTuple):
 
     ``at_ms`` is the task's score in the sorted set of its state: the due time while it waits, the
     lease expiry while it is leased, and otherwise the time at which it finished or died. A task
-    that a debounce creates overdue has the time of that debounce until it is promoted. key_limits.py
-    defines the score of a READY task with a key limit.
+    that a debounce creates overdue has the time of that debounce until it is promoted.
+    key_limits.py defines the score of a READY task with a key limit.
     """
 
     id: str
