@@ -21,7 +21,7 @@ from rich.table import Table
 
 from ddq.store.runtime.embedded import EmbeddedStore
 from tests.bugs.registry import BUGS, Bug, Search, texts_of
-from tests.bugs.scenarios import ONE_NODE, ROLLBACK, scenario_of
+from tests.bugs.scenarios import MACHINES, ONE_NODE, ROLLBACK, scenario_of
 from tests.stateful.directed import ask_a_deposed_master
 from tests.stateful.find import Catch, find_by_simulations, find_by_steps
 from tests.stateful.simulate import Scenario
@@ -34,10 +34,9 @@ def catch(socket: str, bug: Bug, examples: int, *, shrink: bool) -> Catch | None
         for search in bug.searches:
             if search is Search.DIRECTED:
                 found = _run_directed(socket, bug)
-            elif search in {Search.STEPS, Search.SHARDS}:
-                sharded = search is Search.SHARDS
+            elif search in MACHINES:
                 found = find_by_steps(
-                    socket, texts, examples, shrink=shrink, sharded=sharded, wanted=bug.breaks
+                    socket, texts, examples, shrink=shrink, kind=MACHINES[search], wanted=bug.breaks
                 )
             else:
                 scenario = scenario_of(bug, search)
@@ -121,7 +120,9 @@ def _accuse(socket: str) -> Catch | None:
     """The same on the store as it is; it must not be accused."""
     return (
         find_by_steps(socket, None, 200, shrink=True)
-        or find_by_steps(socket, None, 50, shrink=True, sharded=True)
+        or find_by_steps(socket, None, 50, shrink=True, kind=MACHINES[Search.SHARDS])
+        or find_by_steps(socket, None, 50, shrink=True, kind=MACHINES[Search.KEY_LIMITS])
+        or find_by_steps(socket, None, 50, shrink=True, kind=MACHINES[Search.RESULTS])
         or find_by_simulations(socket, None, ONE_NODE, 200, shrink=True)
         or find_by_simulations(
             socket, None, Scenario("all", failovers_max_count=2), 200, shrink=True

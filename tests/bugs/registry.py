@@ -47,6 +47,8 @@ class Search(Enum):
 
     STEPS = "2"
     SHARDS = "2 with several shards"
+    KEY_LIMITS = "2 with key limits"
+    RESULTS = "2 with results"
     ONE_NODE = "3"
     FAILOVERS = "3 with failovers"
     LOST_TAIL = "3 with a lost tail"

@@ -1,10 +1,20 @@
-"""The scenarios of level 3 in which a mutation is looked for."""
+"""The machines of level 2 and the scenarios of level 3 in which a mutation is looked for."""
 
 from __future__ import annotations
 
 from tests.bugs.registry import Bug, Search
+from tests.stateful.key_limit_machine import KeyLimitMachine
+from tests.stateful.machine import QueueMachine
+from tests.stateful.result_machine import ResultMachine
+from tests.stateful.sharded_machine import ShardedMachine
 from tests.stateful.simulate import Scenario
 
+MACHINES = {
+    Search.STEPS: QueueMachine,
+    Search.SHARDS: ShardedMachine,
+    Search.KEY_LIMITS: KeyLimitMachine,
+    Search.RESULTS: ResultMachine,
+}
 ONE_NODE = Scenario()
 ROLLBACK = Scenario("all", failovers_max_count=1, rollback=True)
 

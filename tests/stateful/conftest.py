@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -31,3 +33,34 @@ def stateful_socket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             yield str(store.socket_path)
         finally:
             runner.run(store.stop())
+
+
+@pytest.fixture
+def connect_machine(stateful_socket: str, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
+    """Return a function that points a kind of QueueMachine at the store."""
+    # The machine sets the store's clock, but a server times its replies by the real clock.
+    monkeypatch.setattr("ddq.server.delivery.offers.LAPSE_MIN_S", 600)
+
+    def connect(kind: type) -> type:
+        monkeypatch.setattr(kind, "socket", stateful_socket, raising=False)
+        return kind
+
+    return connect
+
+
+@pytest.fixture
+def start_machine(
+    connect_machine: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Callable[..., Any]]:
+    """Yield a function that starts a machine whose rules the test calls, without Hypothesis."""
+    monkeypatch.setattr("tests.stateful.machine.event", lambda _: None)
+    with ExitStack() as stack:
+
+        def start(kind: type, *format_args: Any) -> Any:
+            machine = connect_machine(kind)()
+            stack.callback(machine.teardown)
+            machine.first_format(*format_args)
+            machine.first_leader()
+            return machine
+
+        yield start

@@ -7,6 +7,7 @@ from operator import attrgetter
 from typing import Any
 
 from models import operations as ops
+from models.key_limits import is_waiting
 from models.queue import Shard, is_overdue
 
 _PROMISES: dict[type, str] = {
@@ -64,6 +65,8 @@ def promise_of_answer(op: ops.Operation, *answers: ops.Response) -> str:
         return "G13 idempotent"
     if is_time_only:
         return "G5 never early"
+    if isinstance(op, ops.Ack | ops.Get) and len(answers) > 1 and _same_but_for(2, answers):
+        return "G17 one result"
     if isinstance(op, ops.Ack) and len(answers) > 1 and _same_but_for(1, answers):
         # The same statuses with another revision: a repeat had an effect of its own.
         return "G13 idempotent"
@@ -147,6 +150,9 @@ def difference_of(expected: Shard, kept: Shard) -> str:
     if expected.taken_until_us != kept.taken_until_us:
         have, want = kept.taken_until_us, expected.taken_until_us
         return f"G14 prompt delivery: the pace of leases is at {have}, not {want}"
+    if expected.results_until_us != kept.results_until_us:
+        have, want = kept.results_until_us, expected.results_until_us
+        return f"G17 one result: the budget is used until {have}, not {want}"
     if expected.counts != kept.counts:
         return f"G11 conservation: counters are {kept.counts}, not {expected.counts}"
     if expected.mark_ms != kept.mark_ms:
@@ -166,6 +172,8 @@ def _task_promise(want: Any, have: Any) -> str:
         return "G15 never stale"
     if (want.successor is None) != (have.successor is None):
         return "G2 no loss" if want.successor else "G4 cancel is final"
+    if want.state == have.state and is_waiting(want) != is_waiting(have):
+        return "G16 key limit" if is_waiting(want) else "G14 prompt delivery"
     checks = (
         ("incarnation", "G13 idempotent"),
         ("deadline_ms", "G15 never stale"),
@@ -182,6 +190,9 @@ def _task_promise(want: Any, have: Any) -> str:
             ops.State.DEAD: "G10 retry bound",
         }),
         ("content", "G1 no phantom"),
+        ("key_limit", "G16 key limit"),
+        ("result_status", "G17 one result"),
+        ("result", "G17 one result"),
         ("token", "G8 fenced"),
         ("settled", "G13 idempotent"),
         ("policy", "G10 retry bound"),
@@ -203,6 +214,7 @@ def _successor_promise(want: Any, have: Any) -> str:
         ("due_ms", "G5 never early"),
         ("since_ms", "G6 bounded lateness"),
         ("op.content", "G1 no phantom"),
+        ("op.key_limit", "G16 key limit"),
         ("op.policy", "G10 retry bound"),
     )
     for name, promise in checks if want else ():

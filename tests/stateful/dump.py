@@ -14,6 +14,7 @@ from typing import Any
 import redis
 
 from ddq.store.schema.keys import ShardId
+from models.key_limits import WAITING_MS, fill_slots, has_slot, is_waiting, within_limits
 from models.operations import HELD, Configure, Enqueue, Policy, State
 from models.queue import Shard, Successor, Task
 
@@ -26,6 +27,7 @@ _WITH_OPTIONS = struct.Struct(">BQQQ28s16sQQH")
 _EVENTS = ("failed_attempts", "dead_lettered", "expired_tasks", "retention_purged")
 _VERDICTS = {0: "", 1: "acked", 2: "retried", 3: "dead", 4: "released", 5: "snoozed", 6: ""}
 _FOLLOWED = 6
+_RESULT_STATUSES = {1: "KEPT", 2: "DROPPED"}
 _SUCCESSOR = b"\1>"
 _INDEXES = {
     State.SCHEDULED: "tasks",
@@ -97,7 +99,9 @@ def read_shard(client: redis.Redis, shard: ShardId) -> Shard:
     orphans = keys["successors"].keys() - followed
     _require(not orphans, "G2 no loss", f"the successors of {orphans} wait for no lease")
     _check_indexes(keys, tasks)
-    _check_option_indexes(keys["deadlines"], by_key, tasks)
+    of_limits = {member for member in by_key if member < b" "}
+    _check_option_indexes(keys["deadlines"], set(by_key) - of_limits, tasks)
+    _check_slots(of_limits, tasks, {_name(name).decode(): name for name in names["payloads"]})
     counts = {name[2:]: value for name, value in number.items() if name.startswith("n:") and value}
     _check_counters(counts, tasks)
     _check_bytes(number, tasks, counts.pop("bytes", 0))
@@ -123,6 +127,7 @@ def read_shard(client: redis.Redis, shard: ShardId) -> Shard:
         leader_rank=number.get("leader_rank", 0),
         bytes_from=number.get("bytes_from", 0),
         taken_until_us=number.get("taken_until_us", 0),
+        results_until_us=number.get("results_until_us", 0),
         events={name: number[name] for name in _EVENTS if name in number},
     )
 
@@ -175,6 +180,13 @@ def _read_task(task_id: bytes, keys: dict[str, Any]) -> Task:
     _require(score is not None, "G2 no loss", f"task {name} is {state.name} but not in its index")
     held = state in HELD
     _require(held == (record is not None), "G2 no loss", f"payload of {name} in {state.name}")
+    tail = state_record[at + 12 :]
+    if state == State.SUCCEEDED and tail:
+        status = _RESULT_STATUSES.get(tail[0], "unreadable")
+        result = tail[1:] if status == "KEPT" else tail[1:] or None
+        options |= {"result_status": status, "result": result}
+    else:
+        options["snooze_reason"] = tail.decode()
     return Task(
         id=name,
         content=content if held else digest.rstrip(b"\0"),
@@ -193,7 +205,6 @@ def _read_task(task_id: bytes, keys: dict[str, Any]) -> Task:
         cancelled_by=cancelled_by.decode(),
         last_error=last_error.decode(),
         snoozes=snoozes,
-        snooze_reason=state_record[at + 12 :].decode(),
         successor=_read_successor(task_id, keys) if verdict == _FOLLOWED else None,
         **options,
     )
@@ -208,6 +219,7 @@ def _read_successor(task_id: bytes, keys: dict[str, Any]) -> Successor:
     op = Enqueue(
         task_id.decode(), content, policy=policy,
         expire_after_ms=options.get("expire_after_ms", 0), key=options.get("key", ""),
+        key_limit=options.get("key_limit", 0),
     )  # fmt: skip
     return Successor(op, revision, since_ms, due_ms, options.get("deadline_ms", 0))
 
@@ -224,6 +236,8 @@ def _without_options(record: bytes) -> tuple[bytes, dict[str, Any]]:
         value, at = record[at + 3 : at + 3 + length], at + 3 + length
         if tag == 1:
             options["expire_after_ms"] = int.from_bytes(value, "big")
+        elif tag == 3:
+            options["key_limit"] = int.from_bytes(value, "big")
         else:
             options |= {"key": value.decode(), "origin": origin}
     return record[: _WIDE.size - 4] + record[end:], options
@@ -270,7 +284,7 @@ def _check_indexes(keys: dict[str, Any], tasks: dict[str, Task]) -> None:
 
 
 def _check_option_indexes(
-    deadlines: dict[bytes, int], by_key: list[bytes], tasks: dict[str, Task]
+    deadlines: dict[bytes, int], by_key: set[bytes], tasks: dict[str, Task]
 ) -> None:
     waiting = [task for task in tasks.values() if task.state <= State.READY]
     expected = {task.id.encode(): task.deadline_ms for task in waiting if task.deadline_ms}
@@ -281,6 +295,28 @@ def _check_option_indexes(
     keyed = {(task.key, task.id) for task in tasks.values() if task.key}
     keyed |= {(op.key, op.id) for op in successors if op.key}
     _require(indexed == keyed, "G4 cancel is final", f"by_key holds {indexed}, not {keyed}")
+
+
+def _check_slots(members: set[bytes], tasks: dict[str, Task], names: dict[str, bytes]) -> None:
+    """Check the members of by_key that limits add. ``names`` has the stored name of each id."""
+    expected = set()
+    for task in tasks.values():
+        key, name = task.key.encode(), names.get(task.id, b"")
+        if has_slot(task):
+            expected.add(b"\2" + key + b"\0" + name)
+            expected.add(b"\3" + struct.pack(">H", len(name)) + name + key)
+        elif is_waiting(task):
+            order = struct.pack(">QH", task.at_ms - WAITING_MS, task.key_limit)
+            expected.add(b"\1" + key + b"\0" + order + name)
+    summary = f"by_key lacks {expected - members}, and has {members - expected} in excess"
+    _require(members == expected, "G16 key limit", summary)
+    slots = [(task.key, task.id, task.key_limit) for task in tasks.values() if has_slot(task)]
+    _require(within_limits(tasks.values()), "G16 key limit", f"too many slots are taken: {slots}")
+    _require(
+        fill_slots(Shard(tasks), 0).tasks == tasks,
+        "G14 prompt delivery",
+        f"a task waits although its key has room beside {slots}",
+    )
 
 
 def _check_counters(counts: dict[str, int], tasks: dict[str, Task]) -> None:
@@ -370,8 +406,9 @@ def _kept_successor(successor: Successor) -> Successor:
     """Return a successor without the parts of its request that the store does not keep."""
     op = successor.op
     kept = Enqueue(
-        op.id, op.content, policy=op.policy, expire_after_ms=op.expire_after_ms, key=op.key
-    )
+        op.id, op.content, policy=op.policy, expire_after_ms=op.expire_after_ms, key=op.key,
+        key_limit=op.key_limit,
+    )  # fmt: skip
     return successor._replace(op=kept)
 
 

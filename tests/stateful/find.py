@@ -9,10 +9,11 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 from random import Random
+from typing import Any
 
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import seed as with_seed
-from hypothesis.stateful import run_state_machine_as_test
+from hypothesis.stateful import RuleBasedStateMachine, run_state_machine_as_test
 
 from tests.stateful.judging import PromiseBrokenError
 from tests.stateful.machine import QueueMachine
@@ -54,7 +55,7 @@ def find_by_steps(
     examples: int,
     *,
     shrink: bool,
-    sharded: bool = False,
+    kind: type[RuleBasedStateMachine] = QueueMachine,
     wanted: Collection[str] | None = None,
 ) -> Catch | None:
     """Level 2 until something breaks, or until one of the ``wanted`` promises does.
@@ -65,7 +66,7 @@ def find_by_steps(
     Raises:
         Exception: what names no promise.
     """
-    search = partial(_search_steps, socket, replace, sharded=sharded)
+    search = partial(_search_steps, socket, replace, kind=kind)
     if wanted is None:
         return search(examples, 0, shrink=shrink)
     started_s, used, other = time.monotonic(), 0, None
@@ -89,12 +90,12 @@ def _search_steps(
     number: int,
     *,
     shrink: bool,
-    sharded: bool,
+    kind: Any,
 ) -> Catch | None:
     """Return the first broken promise. The examples depend only on the search's ``number``."""
     runs = Counter[str]()
 
-    class Machine(ShardedMachine if sharded else QueueMachine):
+    class Machine(kind):
         def __init__(self) -> None:
             runs["examples"] += not runs["caught"]
             super().__init__()
@@ -103,7 +104,7 @@ def _search_steps(
     started_s = time.monotonic()
     options = settings(
         max_examples=examples,
-        stateful_step_count=STEPS_COUNT if sharded else 50,
+        stateful_step_count=STEPS_COUNT if kind is ShardedMachine else 50,
         deadline=None,
         derandomize=True,
         database=None,

@@ -19,6 +19,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from ddq.config import UNLIMITED_ATTEMPTS
 from ddq.store.schema.records import FORMAT
 from models import operations as ops
+from models.key_limits import is_waiting
 from models.queue import Shard, conserved, effective, step
 from tests.stateful import batches
 from tests.stateful.backlogs import BACKLOGS, Backlog
@@ -197,7 +198,7 @@ class QueueMachine(RuleBasedStateMachine):
     @rule(data=st.data(), off_ms=st.sampled_from([-1, 0, 1]))
     def moment_comes(self, data: st.DataObject, off_ms: int) -> None:
         """The moment at which something is due or over, or the one before or behind it."""
-        moments_ms = {task.at_ms for task in self.spec.tasks.values()}
+        moments_ms = {task.at_ms for task in self.spec.tasks.values() if not is_waiting(task)}
         moments_ms.add(self.spec.leader_until_ms)
         moments_ms |= {task.deadline_ms for task in self.spec.tasks.values()}
         ahead_ms = sorted(moment for moment in moments_ms if moment > self.now_ms)

@@ -32,6 +32,7 @@ from ddq.task import (
     NewTask,
     OnConflict,
     Outcome,
+    ResultStatus,
     RetryOverrides,
     Schedule,
     Task,
@@ -39,7 +40,7 @@ from ddq.task import (
     Topic,
     TopicSettings,
 )
-from ddq.task_options import EXPIRE_AFTER, KEY
+from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from models import operations as ops
 
 T = TypeVar("T")
@@ -146,6 +147,7 @@ class RealShard:
         # As in a store that 0.2.0 wrote: what comes later is up to upgrade().
         self.redis.hset(TOPICS_CONFIRMED, "format", 1)
         self.has_options = False
+        self.last_survey: Any = None
         self.id = ShardId(TOPIC, 0)
         self.topic: Topic = self.wait(self._create())
 
@@ -153,6 +155,12 @@ class RealShard:
         call = Call(asyncio.get_running_loop().time() + _FAR_S)
         topic, _ = await self.store.topics.create(TOPIC, 1, TopicSettings(), call)
         return topic
+
+    def recreate(self) -> None:
+        """Delete the topic, and create it again."""
+        call = Call(self.runner.get_loop().time() + _FAR_S, request_id="delete")
+        self.wait(self.store.topics.delete(TOPIC, call))
+        self.topic = self.wait(self._create())
 
     def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs one coroutine to its end."""
@@ -253,7 +261,7 @@ def _schedule(when: ops.When) -> Schedule:
 def new_task(op: ops.Enqueue) -> NewTask:
     """A task for JobStore: its content is the payload, and the digest is made of it."""
     policy = op.policy
-    options = {EXPIRE_AFTER: op.expire_after_ms, KEY: op.key}
+    options = {EXPIRE_AFTER: op.expire_after_ms, KEY: op.key, KEY_LIMIT: op.key_limit}
     return NewTask(
         id=op.id,
         payload=op.content,
@@ -316,9 +324,26 @@ async def _withdraw(real: RealShard, items: Sequence[ops.Withdraw], call: Call) 
 
 
 async def _ack(real: RealShard, items: Sequence[ops.Ack], call: Call) -> Handled:
-    settlements = [job_values.Settlement(item.id, item.token) for item in items]
-    outcomes = await real.store.jobs.ack(TOPIC, settlements, call)
-    return _results(outcomes, lambda value: ("OK", value.revision))
+    real.store.jobs.result_budget_bytes = items[0].budget_bytes
+    settlements = [
+        job_values.ResultSettlement(item.id, item.token, item.result, item.result_dropped)
+        if item.reports_result
+        else job_values.Settlement(item.id, item.token)
+        for item in items
+    ]
+    return _results(await real.store.jobs.ack(TOPIC, settlements, call), acked)
+
+
+def acked(value: Any) -> tuple[Any, ...]:
+    """Return the store's or the service's reply to an ack as the specification states it."""
+    status = (ResultStatus(value.result_status).name,) if value.result_status else ()
+    return ("OK", value.revision, *status)
+
+
+def result_view(status: int, result: bytes | None) -> tuple[Any, ...]:
+    """Return the elements that a task's result adds to the specification's reply to a Get."""
+    has_result = status > ResultStatus.NONE or result is not None
+    return (ResultStatus(status).name, result) if has_result else ()
 
 
 async def _run_again(real: RealShard, items: Sequence[ops.RunAgain], call: Call) -> Handled:
@@ -402,7 +427,7 @@ def _view(task: Task) -> tuple[Any, ...]:
 async def _get(real: RealShard, items: Sequence[ops.Get], call: Call) -> Handled:
     (op,) = items
     outcome = await real.store.jobs.get(TOPIC, op.id, full=True, call=call)
-    return _results([outcome], lambda value: ("OK", _view(value)))
+    return _results([outcome], lambda task: ("OK", _view(task), *result_view(task.result_status, task.result)))
 
 
 async def _list(real: RealShard, items: Sequence[ops.List], call: Call) -> Handled:
@@ -414,6 +439,7 @@ async def _list(real: RealShard, items: Sequence[ops.List], call: Call) -> Handl
     tasks, _ = await real.store.jobs.list_tasks(
         TOPIC, TaskState(op.state), full=False, limit=op.limit, cursor=cursor, call=call, key=op.key
     )
+    assert all(task.result is None for task in tasks), "a list contains a result"
     return (("OK", tuple(_view(task) for task in tasks)),), 0
 
 
@@ -478,7 +504,7 @@ async def _configure(real: RealShard, items: Sequence[ops.Configure], call: Call
 
 
 async def _survey(real: RealShard, items: Sequence[ops.Survey], call: Call) -> Handled:
-    survey = await real.store.scheduler_api.survey(real.topic, real.id, call)
+    survey = real.last_survey = await real.store.scheduler_api.survey(real.topic, real.id, call)
     counts = {name: value for name, value in (survey.counts | survey.events).items() if value}
     return (("OK", counts),), survey.receipt.store_ms
 

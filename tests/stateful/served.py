@@ -23,7 +23,7 @@ from ddq.store.schema.records import content_digest
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc, task_pb2
 from models import operations as ops
-from tests.stateful.real import _STATUS, TOPIC, Handled, RealShard
+from tests.stateful.real import _STATUS, TOPIC, Handled, RealShard, acked, result_view
 
 _CONFLICTS = {
     "fail": pb.ON_CONFLICT_FAIL,
@@ -156,6 +156,8 @@ def task_spec(op: ops.Enqueue) -> task_pb2.TaskSpec:
         spec.expire_after.FromMilliseconds(op.expire_after_ms)
     if op.key:
         spec.key = op.key
+    if op.key_limit:
+        spec.key_limit = op.key_limit
     if op.when.absolute:
         spec.due_time.FromMilliseconds(op.when.value_ms)
     else:
@@ -240,6 +242,12 @@ def _simple(kind: str, single: Any, item: Any, describe: Callable[[Any], tuple[A
     return handle
 
 
+def _ack_fields(real: ServedShard, op: ops.Ack) -> dict[str, Any]:
+    real.store.jobs.result_budget_bytes = op.budget_bytes
+    result = {"result": op.result, "result_dropped": op.result_dropped}
+    return {"id": op.id, "lease_token": op.token, **result}
+
+
 def _verdict(op: ops.Nack) -> pb.NackVerdict:
     verdict = pb.NackVerdict(error=op.error, dead_letter=op.dead)
     if op.delay_ms is not None and not op.dead:
@@ -306,8 +314,14 @@ def _view(task: task_pb2.Task) -> tuple[Any, ...]:
 
 async def _get(real: ServedShard, items: Sequence[ops.Get], request: ops.Request) -> Handled:
     (op,) = items
-    reply = await _call(real.stub.GetTask, pb.GetTaskRequest(topic=TOPIC, id=op.id), request)
-    return _single(reply, lambda answer: ("OK", _view(answer.task)))
+    message = pb.GetTaskRequest(topic=TOPIC, id=op.id, view=task_pb2.TASK_VIEW_FULL)
+    return _single(await _call(real.stub.GetTask, message, request), _got)
+
+
+def _got(reply: pb.GetTaskResponse) -> tuple[Any, ...]:
+    task = reply.task
+    result = task.result if task.HasField("result") else None
+    return ("OK", _view(task), *result_view(task.result_status, result))
 
 
 NEXT_DIGEST = content_digest(TOPIC.encode(), b"next", b"")
@@ -336,9 +350,9 @@ _SERVED: dict[type, Any] = {
     ops.Retrieve: _retrieve,
     ops.Ack: _simple(
         "Ack",
-        lambda _, op: pb.AckRequest(topic=TOPIC, id=op.id, lease_token=op.token),
-        lambda _, op: pb.BatchAckItem(id=op.id, lease_token=op.token),
-        lambda result: ("OK", result.revision),
+        lambda real, op: pb.AckRequest(topic=TOPIC, **_ack_fields(real, op)),
+        lambda real, op: pb.BatchAckItem(**_ack_fields(real, op)),
+        acked,
     ),
     ops.Release: _simple(
         "Release",

@@ -15,12 +15,13 @@ from unittest import mock
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
+from ddq.errors import DdqError, InvalidArgument, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server.delivery.liveness import Liveness
 from ddq.store.schema.keys import shard_of
-from ddq.store.schema.types import Cursor, NackItem, Settlement, SnoozeItem
-from ddq.task import TaskState
+from ddq.store.schema.types import Cursor, NackItem, ResultSettlement, Settlement, SnoozeItem
+from ddq.task import ResultStatus, TaskState
 from ddq.v1 import delay_queue_service_pb2 as pb
+from models.key_limits import is_waiting
 from models.operations import HELD, State
 from tests.stateful.sharded import NAME, ShardedTopic, SteppedCalls
 from tests.support.queue import new_task
@@ -100,6 +101,9 @@ class ShardedMachine(RuleBasedStateMachine):
         self.wide = ShardedTopic(self.socket, shards, self.replace)
         self.jobs, self.shards = self.wide.store.jobs, range(shards)
         self.tasks = [{} for _ in self.shards]
+        if shards > 1:
+            (outcome,) = self.wide.run(self.jobs.enqueue, NAME, [new_task("x", key="k", key_limit=1)])
+            assert isinstance(outcome.error, InvalidArgument), "G16 key limit: accepted on shards"
         self.tasks_arrive(count, "k", State.DEAD)
         self.worker_answers_or_freezes(worker)
         self.tasks_arrive(count, "k", State.READY)
@@ -139,11 +143,15 @@ class ShardedMachine(RuleBasedStateMachine):
 
     @rule(count=st.integers(1, 2), key=KEYS, state=st.sampled_from(sorted(HELD - {State.LEASED})))
     def tasks_arrive(self, count, key, state):
-        """Every shard gets tasks. The dead ones expire without an attempt."""
+        """Every shard gets tasks. The dead ones expire without an attempt.
+
+        On a topic of one shard, the other tasks have a key limit.
+        """
         ids = [self.new_id(index) for index in self.shards for _ in range(count)]
         expiry = {"expire_after_ms": 1} if state is State.DEAD else {}
+        options = expiry or ({"key_limit": count} if len(self.shards) == 1 else {})
         if ids:
-            self.wide.run(self.jobs.enqueue, NAME, [new_task(i, key=key, **expiry) for i in ids])
+            self.wide.run(self.jobs.enqueue, NAME, [new_task(i, key=key, **options) for i in ids])
         self.wide.advance(1)
         for index in self.shards if state is not State.SCHEDULED else ():
             self.wide.schedule(index, "expire" if expiry else "promote")
@@ -157,8 +165,8 @@ class ShardedMachine(RuleBasedStateMachine):
             self.wide.schedule(index, "reap", "collect")
         self.read()
 
-    @rule(most=st.sampled_from([1, 3, 100]), dies=st.booleans())
-    def retrieve(self, most, dies):
+    @rule(most=st.sampled_from([1, 3, 100]), end=st.sampled_from([None, "dead", "ack"]))
+    def retrieve(self, most, end):
         """A Retrieve leases ready tasks of any shard, and its retry returns the same leases."""
         request = pb.RetrieveRequest(topics=[NAME], max_tasks=most)
         request.request_id = f"r{next(self.numbers)}"
@@ -179,13 +187,32 @@ class ShardedMachine(RuleBasedStateMachine):
         assert leased == leases.keys(), "G10 retry bound: a lease is in no reply"
         # A task that a purge has yet to collect takes the place of a lease.
         if not any(each.method == "purge" for each in self.requests):
-            assert len(leases) == min(most, len(ready)), (
+            deliverable = [name for name in ready if not is_waiting(before[name])]
+            assert len(leases) == min(most, len(deliverable)), (
                 "G14 delivery: a ready task was left behind"
             )
-        if dies and leases:
+        if end == "dead" and leases:
             items = [NackItem(name, token, dead=True) for name, token in leases.items()]
             self.wide.run(self.jobs.nack, NAME, items)
             self.read()
+        elif end == "ack" and leases:
+            self._ack_with_results(leases)
+
+    def _ack_with_results(self, leases):
+        """In a batch over several shards, every second task gets a result, which a retry keeps."""
+        results = {name: name.encode() for name in sorted(leases)[::2]}
+        for sent in (results, dict.fromkeys(leases, b"retry")):
+            items = [
+                ResultSettlement(name, token, sent[name]) if name in sent else Settlement(name, token)
+                for name, token in leases.items()
+            ]
+            outcomes = self.wide.run(self.jobs.ack, NAME, items)
+            kept = [each.value.result_status is ResultStatus.KEPT for each in outcomes]
+            assert kept == [name in results for name in leases], "G17 one result: a wrong status"
+        self.read()
+        for name in leases:
+            stored = self.all_tasks()[name].result
+            assert stored == results.get(name), f"G17 one result: {name} has {stored}"
 
     def _leases(self, request):
         reply = self.wide.run(self.wide.service.retrieve, request, request_id=request.request_id)

@@ -56,6 +56,11 @@ class ServedMachine(QueueMachine):
         return sent, request_id or (self._new_token().hex() if replaces else "")
 
     def _within_bounds(self, op: Any) -> Any:
+        if isinstance(op, ops.Enqueue) and op.key_limit:
+            # MESSAGES would need too many combinations, so derive the content from the request.
+            op = replace(op, content=digest_of(op)[:6])
+            _DIGESTS[op.content] = digest_of(op).rstrip(b"\0")
+            return op
         if isinstance(op, ops.Enqueue):
             content = (
                 b"key" if op.key or op.expire_after_ms else op.content[:3].replace(b"key", b"one")
