@@ -12,6 +12,8 @@ import math
 from models.operations import Ack
 
 RESULT_MAX_BYTES = 64 * 1024
+PERIOD_MIN_MS = 1_000
+"""A shorter retention counts as this long. With a retention of 0, results would cost nothing."""
 
 
 def charge(op: Ack, until_us: int, now_ms: int, retention_ms: int) -> tuple[bytes | None, int]:
@@ -20,7 +22,7 @@ def charge(op: Ack, until_us: int, now_ms: int, retention_ms: int) -> tuple[byte
     ``until_us`` is the time up to which results have used up the budget. It is capped, so that a
     wrong clock or an earlier, longer retention cannot block results.
     """
-    now_us, retention_us = now_ms * 1_000, retention_ms * 1_000
+    now_us, retention_us = now_ms * 1_000, max(retention_ms, PERIOD_MIN_MS) * 1_000
     until_us = min(max(until_us, now_us), now_us + retention_us)
     result = None if op.result_dropped else op.result
     if result is None or len(result) > RESULT_MAX_BYTES or not op.budget_bytes:
