@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 from importlib.resources import files
 from typing import Any
 from unittest import mock
@@ -128,6 +129,50 @@ WAITING_BUGS = tuple(
 """Mistakes in the rule for which tasks may wait for a slot."""
 
 
+KEY_LIMIT_BUGS = tuple(
+    Bug(name, _set(promise), source, (edit,), searches=(Search.KEY_LIMITS,))
+    for name, promise, source, edit in (
+        (
+            "a key gets one slot too many", "G16", "a bound that is off by one",
+            ("prelude/key_slots", "taken < math.max", "taken <= math.max"),
+        ),
+        (
+            "a key's freed slot is not filled", "G14", "a waiting task needs another enqueue to run",
+            ("prelude/key_slots", "id, false)\n  fill_at_finish(key)", "id, false)"),
+        ),
+        (
+            "a damaged task keeps its key's slot", "G16", "BullMQ #3929",
+            ("prelude/transitions", "if control.has_key_limits == 1 then free_slot(id) end", ""),
+        ),
+    )
+)  # fmt: skip
+
+RESULT_BUGS = tuple(
+    Bug(name, _set("G17"), source, (("ack_result", text, other),), searches=(Search.RESULTS,))
+    for name, source, text, other in (
+        (
+            "a retried ack replaces the result", "a result store in which the last write wins",
+            "t.verdict == ACKED then",
+            "t.verdict == ACKED then set_field(K.states, id, pack_with_result(t, result))",
+        ),
+        (
+            "a superseded ack replaces the result", "a result store that knows no leases",
+            "  local status, revision =",
+            "  if t and t.state == SUCCEEDED then "
+            "set_field(K.states, id, pack_with_result(t, result)) end\n  local status, revision =",
+        ),
+        (
+            "an ack confirms the result without storing it", "Celery #8588",
+            "set_field(K.states, id, pack_with_result(t, result))", "",
+        ),
+        (
+            "an ack ignores the result budget", "Celery #7801",
+            "fits and result or DROPPED", "result",
+        ),
+    )
+)  # fmt: skip
+
+
 def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> Bug:
     """Return a mutation in which a condition, once true, stays true for the rest of a batch."""
     start = "if refusal then return refusal end\n"
@@ -180,12 +225,12 @@ def _lost_at(simulation: Callable[[str], tuple[Exchange, bool]]) -> Callable[[st
 
 
 @contextmanager
-def _room_not_announced() -> Iterator[None]:
-    """The end of a lease of a topic with max_leased wakes no Retrieve."""
-    text = script_texts()["prelude/control"]
-    without = text.replace("  announce_room()\n", "")
+def _without_hint(script: str, call: str) -> Iterator[None]:
+    """Remove the call with which a script wakes Retrieves."""
+    text = script_texts()[script]
+    without = text.replace(call, "")
     assert without != text
-    scripts = simulated_scripts({"prelude/control": without})
+    scripts = simulated_scripts({script: without})
     with mock.patch("tests.stateful.quiet.simulated_scripts", return_value=scripts):
         yield
 
@@ -1135,10 +1180,20 @@ BUGS: tuple[Bug, ...] = (
         "a lease that ended makes no room known",
         _set("G14"),
         "a worker waits beside a ready task until the next safety scan",
-        patch=_room_not_announced,
+        patch=partial(_without_hint, "prelude/control", "  announce_room()\n"),
         searches=(Search.DIRECTED,),
         directed=_first_of_many(lambda socket, seed: late_deliveries(socket, seed, (1, 0))),
     ),
+    *KEY_LIMIT_BUGS,
+    Bug(
+        "a key's filled slot wakes no worker",
+        _set("G14"),
+        "a worker waits beside a deliverable task until the next safety scan",
+        patch=partial(_without_hint, "prelude/key_slots", "hint('ready', filled)"),
+        searches=(Search.DIRECTED,),
+        directed=_first_of_many(partial(late_deliveries, key_limit=1)),
+    ),
+    *RESULT_BUGS,
     Bug(
         "WAIT left out",
         _set("G2", "G3", "G4", "G9", "G13", "G7"),

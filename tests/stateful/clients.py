@@ -85,9 +85,15 @@ class Client:
         simulation.record(f"{self.name}: {rpc.name} {getattr(request, 'id', '')} -> {outcome}")
         return exchange
 
+    def _spec(self, task_id: str, payload: str) -> task_pb2.TaskSpec:
+        spec = task_pb2.TaskSpec(id=task_id, payload=payload.encode())
+        if self.simulation.key_limit:
+            spec.key, spec.key_limit = "k", self.simulation.key_limit
+        return spec
+
     async def enqueue(self, task_id: str, delay_ms: int, max_attempts: int = 3) -> None:
         """Adds a task whose payload says its id."""
-        spec = task_pb2.TaskSpec(id=task_id, payload=f"payload of {task_id}".encode())
+        spec = self._spec(task_id, f"payload of {task_id}")
         spec.delay.FromMilliseconds(delay_ms)
         spec.retry_policy.max_attempts = max_attempts
         spec.retry_policy.initial_backoff.FromMilliseconds(20)
@@ -98,7 +104,7 @@ class Client:
         self, task_id: str, delay_ms: int, limit_ms: int, *, follow: bool = False
     ) -> None:
         """An event for a task that may wait already, or with ``follow`` may be leased."""
-        spec = task_pb2.TaskSpec(id=task_id, payload=f"another payload of {task_id}".encode())
+        spec = self._spec(task_id, f"another payload of {task_id}")
         spec.delay.FromMilliseconds(delay_ms)
         spec.retry_policy.max_attempts = 3
         spec.retry_policy.initial_backoff.FromMilliseconds(20)
@@ -119,7 +125,8 @@ class Client:
 
     async def look(self, task_id: str) -> None:
         """Reads a task."""
-        await self.ask(methods.GET_TASK, "get_task", pb.GetTaskRequest(topic=TOPIC, id=task_id))
+        request = pb.GetTaskRequest(topic=TOPIC, id=task_id, view=task_pb2.TASK_VIEW_FULL)
+        await self.ask(methods.GET_TASK, "get_task", request)
 
     async def reschedule(self, task_id: str, delay_ms: int) -> None:
         """Gives a task another due time."""
@@ -140,7 +147,11 @@ class Client:
         task_id, token = lease.task.id, lease.lease_token
         if how == "ack":
             request = pb.AckRequest(topic=TOPIC, id=task_id, lease_token=token)
+            if self.simulation.key_limit:
+                request.result = b"result of " + token
             await self.ask(methods.ACK, "ack", request)
+            if request.result:
+                await self.look(task_id)
         elif how == "nack":
             nack = pb.NackRequest(topic=TOPIC, id=task_id, lease_token=token)
             nack.verdict.error = "failed"

@@ -27,12 +27,13 @@ BOUNDS = Bounds(clock_error_ms=1, lateness_ms=LATE_MAX_MS, recovery_ms=0, takeov
 
 
 def late_deliveries(
-    socket: str, seed: int, limits: tuple[int, int] = (0, 0)
+    socket: str, seed: int, limits: tuple[int, int] = (0, 0), key_limit: int = 0
 ) -> tuple[list[str], int]:
     """Producers, and workers that wait most of the time, in an order that the seed draws.
 
     Args:
         limits: max_leased and max_leases_per_second of the topic.
+        key_limit: if not 0, all tasks share a key with this limit.
 
     Returns:
         What G14 finds, and what the limits did not allow (G5); and how many Retrieves waited and
@@ -40,10 +41,11 @@ def late_deliveries(
     """
     random = Random(seed)
     with quiet(socket, seed, limits=limits) as it:
+        it.simulation.key_limit = key_limit
         it.simulation.start_schedulers()
         for number in range(WORKERS_COUNT):
             it.simulation.spawn(
-                _work(it, f"worker{number}", random, HOLD_S if any(limits) else (0.0,)),
+                _work(it, f"worker{number}", random, HOLD_S if any(limits) or key_limit else (0.0,)),
                 f"worker{number}",
             )
         it.simulation.spawn(_produce(it, random), "producer")

@@ -39,12 +39,14 @@ class Scenario:
         rollback: whether all nodes may come back without the end of what they had confirmed: a
             fault that no durability claims to survive, and that must not go unnoticed.
         faults: whether replies are lost, commands broken, hints dropped and scripts flushed.
+        key_limit: if not 0, all tasks share a key with this limit, and all acks carry a result.
     """
 
     durability: str = "quorum"
     failovers_max_count: int = 0
     faults: bool = True
     rollback: bool = False
+    key_limit: int = 0
 
 
 @dataclass(frozen=True)
@@ -75,7 +77,7 @@ def simulate(
     simulation = Simulation(
         socket, scripts, choose, scenario.durability, scenario.faults,
         scenario.failovers_max_count, apis=1 if scenario.rollback else 2,
-        rollback=scenario.rollback,
+        rollback=scenario.rollback, key_limit=scenario.key_limit,
     )  # fmt: skip
     exchanges = Exchanges(simulation.loop.time)
     try:

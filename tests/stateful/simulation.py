@@ -120,6 +120,7 @@ class Simulation:
 
     Args:
         durability: of the topic; schedulers wait for nothing.
+        key_limit: if not 0, all tasks share a key with this limit, and all acks carry a result.
     """
 
     socket: str
@@ -131,6 +132,7 @@ class Simulation:
     apis: int = 2
     rollback: bool = False
     schedulers: int = 2
+    key_limit: int = 0
     stops: list[Stop] = field(default_factory=list)
     hints: list[tuple[str, bytes]] = field(default_factory=list)
     log: list[str] = field(default_factory=list)

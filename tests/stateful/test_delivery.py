@@ -33,6 +33,14 @@ def test_a_limited_topic_delivers_as_soon_as_it_may(
     assert waited_count >= 5, "the workers did not wait"
 
 
+@pytest.mark.parametrize("key_limit", [1, 2])
+@pytest.mark.parametrize("seed", range(2))
+def test_a_task_is_delivered_as_soon_as_its_key_has_room(stateful_socket, seed, key_limit):
+    found, waited_count = late_deliveries(stateful_socket, seed, key_limit=key_limit)
+    assert not found, found
+    assert waited_count >= 5, "the workers did not wait"
+
+
 @pytest.mark.parametrize(
     ("limits", "says"),
     [((1, 0), "its share of max_leased 1"), ((0, 2), "sooner than the rate limit")],

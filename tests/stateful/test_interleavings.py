@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -80,6 +81,13 @@ def test_promises_hold_through_failovers(stateful_socket: str, scenario: Scenari
     nothing can have happened behind its back: nothing breaks either."""
     races = simulations(stateful_socket, scenario, 1.0)
     assert races["failover"] > races["simulations"] / 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", [ANY_FAILOVERS, HOST_FAILOVERS], ids=lambda p: p.durability)
+def test_key_limits_and_results_hold_through_failovers(stateful_socket, scenario):
+    races = simulations(stateful_socket, replace(scenario, key_limit=1), 0.3)
+    assert races["failover"] >= RACES_MIN_COUNT
 
 
 @pytest.mark.slow
