@@ -30,15 +30,18 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.scripts import PRELUDE, script_texts
+from models import key_limits, queue, results
 from models import operations as ops
-from models import queue
 from tests import profiles
-from tests.stateful import machine
+from tests.stateful import dump, machine
+from tests.stateful.key_limit_machine import KeyLimitMachine
 from tests.stateful.machine import QueueMachine
 from tests.stateful.real import RealShard
+from tests.stateful.result_machine import ResultMachine
 from tests.stateful.simulate import Scenario, simulate, simulated_scripts
 
 HITS_KEY = "test:hits"
+MODEL_FILES = frozenset(inspect.getfile(module) for module in (queue, key_limits, results))
 SCENARIOS = (
     Scenario(),
     Scenario("all", failovers_max_count=2),
@@ -262,9 +265,9 @@ def read_hits(client: redis.Redis) -> Counter[str]:
 # The specification -------------------------------------------------------------------------
 
 
-def executable_lines() -> dict[int, Site]:
-    """Each line of the specification that is inside a function and runs."""
-    source = inspect.getsource(queue)
+def executable_lines(file: str) -> dict[int, Site]:
+    """Each line of a file of the specification that is inside a function and runs."""
+    source = Path(file).read_text(encoding="utf-8")
     lines = source.splitlines()
 
     def walk(code: CodeType) -> Iterator[int]:
@@ -277,21 +280,21 @@ def executable_lines() -> dict[int, Site]:
             if isinstance(inner, CodeType):
                 yield from walk(inner)
 
-    code = compile(source, queue.__file__, "exec")
-    return {line: Site("queue.py", line, lines[line - 1].strip()) for line in walk(code)}
+    code = compile(source, file, "exec")
+    return {line: Site(Path(file).name, line, lines[line - 1].strip()) for line in walk(code)}
 
 
 class Watch:
     """Notes the lines of the specification that run while one of its functions is called."""
 
     def __init__(self) -> None:
-        self.lines: set[int] = set()
+        self.lines: set[tuple[str, int]] = set()
 
     def _note(self, frame: FrameType, event: str, _: Any) -> Any:
-        if frame.f_code.co_filename != queue.__file__:
+        if frame.f_code.co_filename not in MODEL_FILES:
             return None
         if event == "line":
-            self.lines.add(frame.f_lineno)
+            self.lines.add((frame.f_code.co_filename, frame.f_lineno))
         return self._note
 
     def watching(self, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -326,7 +329,7 @@ class Visits:
 
     hits: Counter[str]
     pairs: Counter[tuple[str, str]]
-    lines: set[int]
+    lines: set[tuple[str, int]]
 
 
 def run_machine(socket: str, texts: Mapping[str, str], visits: Visits, examples: int) -> None:
@@ -351,14 +354,17 @@ def run_machine(socket: str, texts: Mapping[str, str], visits: Visits, examples:
         for target, name, value in (
             (machine, "step", watch.watching(queue.step)),
             (machine, "conserved", watch.watching(queue.conserved)),
+            (dump, "within_limits", watch.watching(key_limits.within_limits)),
             (RealShard, "close", closed),
             (QueueMachine, "ask", asked),
             (QueueMachine, "replace", texts),
         ):
             patches.enter_context(mock.patch.object(target, name, value))
         QueueMachine.socket = socket
-        options = settings(settings.get_profile("ci"), max_examples=examples, database=None)
-        run_state_machine_as_test(QueueMachine, settings=options)
+        options = settings(settings.get_profile("ci"), database=None)
+        for kind, share in ((QueueMachine, 1), (KeyLimitMachine, 4), (ResultMachine, 6)):
+            fewer = settings(options, max_examples=max(1, examples // share))
+            run_state_machine_as_test(kind, settings=fewer)
     visits.lines |= watch.lines
 
 
@@ -387,8 +393,9 @@ def places(visits: Visits, sites: Mapping[str, Site]) -> dict[Site, int]:
             counts[site] = visits.pairs.pop((kind.__name__, status), 0)
     for name, status in visits.pairs:
         raise AssertionError(f"{name} answered {status}, which STATUSES does not list")
-    for line, site in executable_lines().items():
-        counts[site] = int(line in visits.lines)
+    for file in MODEL_FILES:
+        for line, site in executable_lines(file).items():
+            counts[site] = int((file, line) in visits.lines)
     return counts
 
 

@@ -45,7 +45,9 @@ def late_deliveries(
         it.simulation.start_schedulers()
         for number in range(WORKERS_COUNT):
             it.simulation.spawn(
-                _work(it, f"worker{number}", random, HOLD_S if any(limits) or key_limit else (0.0,)),
+                _work(
+                    it, f"worker{number}", random, HOLD_S if any(limits) or key_limit else (0.0,)
+                ),
                 f"worker{number}",
             )
         it.simulation.spawn(_produce(it, random), "producer")

@@ -427,7 +427,9 @@ def _view(task: Task) -> tuple[Any, ...]:
 async def _get(real: RealShard, items: Sequence[ops.Get], call: Call) -> Handled:
     (op,) = items
     outcome = await real.store.jobs.get(TOPIC, op.id, full=True, call=call)
-    return _results([outcome], lambda task: ("OK", _view(task), *result_view(task.result_status, task.result)))
+    return _results(
+        [outcome], lambda task: ("OK", _view(task), *result_view(task.result_status, task.result))
+    )
 
 
 async def _list(real: RealShard, items: Sequence[ops.List], call: Call) -> Handled:

@@ -18,8 +18,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from ddq.errors import DdqError, InvalidArgument, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server.delivery.liveness import Liveness
 from ddq.store.schema.keys import shard_of
+from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import Cursor, NackItem, ResultSettlement, Settlement, SnoozeItem
 from ddq.task import ResultStatus, TaskState
+from ddq.task_options import KEY, KEY_LIMIT
 from ddq.v1 import delay_queue_service_pb2 as pb
 from models.key_limits import is_waiting
 from models.operations import HELD, State
@@ -49,6 +51,10 @@ WORKER_OPTIONS = st.tuples(
     st.sampled_from([True, True, False]),
 )
 """The worker's answer, the error of its nack, and whether the task then misses its deadline."""
+
+
+def limited_task(name, key, limit):
+    return new_task(name)._replace(options=pack_options({KEY: key, KEY_LIMIT: limit}))
 
 
 @dataclass
@@ -102,7 +108,7 @@ class ShardedMachine(RuleBasedStateMachine):
         self.jobs, self.shards = self.wide.store.jobs, range(shards)
         self.tasks = [{} for _ in self.shards]
         if shards > 1:
-            (outcome,) = self.wide.run(self.jobs.enqueue, NAME, [new_task("x", key="k", key_limit=1)])
+            (outcome,) = self.wide.run(self.jobs.enqueue, NAME, [limited_task("x", "k", 1)])
             assert isinstance(outcome.error, InvalidArgument), "G16 key limit: accepted on shards"
         self.tasks_arrive(count, "k", State.DEAD)
         self.worker_answers_or_freezes(worker)
@@ -149,9 +155,10 @@ class ShardedMachine(RuleBasedStateMachine):
         """
         ids = [self.new_id(index) for index in self.shards for _ in range(count)]
         expiry = {"expire_after_ms": 1} if state is State.DEAD else {}
-        options = expiry or ({"key_limit": count} if len(self.shards) == 1 else {})
-        if ids:
-            self.wide.run(self.jobs.enqueue, NAME, [new_task(i, key=key, **options) for i in ids])
+        tasks = [new_task(name, key=key, **expiry) for name in ids]
+        if len(self.shards) == 1 and not expiry:
+            tasks = [limited_task(name, key, count) for name in ids]
+        self.wide.run(self.jobs.enqueue, NAME, tasks)
         self.wide.advance(1)
         for index in self.shards if state is not State.SCHEDULED else ():
             self.wide.schedule(index, "expire" if expiry else "promote")
@@ -203,7 +210,9 @@ class ShardedMachine(RuleBasedStateMachine):
         results = {name: name.encode() for name in sorted(leases)[::2]}
         for sent in (results, dict.fromkeys(leases, b"retry")):
             items = [
-                ResultSettlement(name, token, sent[name]) if name in sent else Settlement(name, token)
+                ResultSettlement(name, token, sent[name])
+                if name in sent
+                else Settlement(name, token)
                 for name, token in leases.items()
             ]
             outcomes = self.wide.run(self.jobs.ack, NAME, items)
