@@ -130,45 +130,38 @@ WAITING_BUGS = tuple(
 
 
 KEY_LIMIT_BUGS = tuple(
-    Bug(name, _set(promise), source, (edit,), searches=(Search.KEY_LIMITS,))
-    for name, promise, source, edit in (
+    Bug(name, _set(promise), source, tuple(edits), searches=(Search.KEY_LIMITS,))
+    for name, promise, source, *edits in (
         (
             "a key gets one slot too many", "G16", "a bound that is off by one",
             ("prelude/key_slots", "taken < math.max", "taken <= math.max"),
         ),
         (
-            "a key's freed slot is not filled", "G14", "a waiting task needs another enqueue to run",
-            ("prelude/key_slots", "id, false)\n  fill_at_finish(key)", "id, false)"),
+            "a key's freed slot is not filled", "G14", "a task waits for another enqueue",
+            ("prelude/key_slots", "id, false)\n    fill_at_finish(key)", "id, false)"),
         ),
         (
             "a damaged task keeps its key's slot", "G16", "BullMQ #3929",
-            ("prelude/transitions", "if control.has_key_limits == 1 then free_slot(id) end", ""),
+            ("prelude/transitions", "then key_slots().free(id) end", "then end"),
+            ("prelude/transitions", "key_slots().free(id)", ""),
         ),
     )
 )  # fmt: skip
 
+_STORE = "set_field(K.states, id, pack_with_result(t, result))"
 RESULT_BUGS = tuple(
     Bug(name, _set("G17"), source, (("ack_result", text, other),), searches=(Search.RESULTS,))
     for name, source, text, other in (
         (
             "a retried ack replaces the result", "a result store in which the last write wins",
-            "t.verdict == ACKED then",
-            "t.verdict == ACKED then set_field(K.states, id, pack_with_result(t, result))",
+            "t.verdict == ACKED then", f"t.verdict == ACKED then {_STORE}",
         ),
         (
             "a superseded ack replaces the result", "a result store that knows no leases",
-            "  local status, revision =",
-            "  if t and t.state == SUCCEEDED then "
-            "set_field(K.states, id, pack_with_result(t, result)) end\n  local status, revision =",
+            "local status,", f"if t and t.state == SUCCEEDED then {_STORE} end local status,",
         ),
-        (
-            "an ack confirms the result without storing it", "Celery #8588",
-            "set_field(K.states, id, pack_with_result(t, result))", "",
-        ),
-        (
-            "an ack ignores the result budget", "Celery #7801",
-            "fits and result or DROPPED", "result",
-        ),
+        ("an ack confirms the result without storing it", "Celery #8588", _STORE, ""),
+        ("an ack ignores the result budget", "Celery #7801", "fits and result or", "result or"),
     )
 )  # fmt: skip
 

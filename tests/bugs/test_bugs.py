@@ -13,6 +13,7 @@ from tests.bugs.short import is_found
 from tests.profiles import LONG
 from tests.stateful import short_search
 from tests.stateful.find import find_by_simulations, find_by_steps
+from tests.stateful.simulate import Scenario
 
 pytestmark = LONG
 
@@ -48,6 +49,17 @@ def test_the_interleavings_are_not_blind(stateful_socket: str, name: str) -> Non
         found = find_by_simulations(stateful_socket, texts_of(bug), scenario, 2_000, shrink=False)
     assert found is not None
     assert found.promise in bug.breaks
+
+
+@pytest.mark.parametrize(
+    "name", ["a key gets one slot too many", "an ack confirms the result without storing it"]
+)
+def test_the_interleavings_judge_key_limits_and_results(stateful_socket: str, name: str) -> None:
+    bug = next(bug for bug in BUGS if bug.name == name)
+    scenario = Scenario("all", failovers_max_count=2, key_limit=1)
+    assert find_by_simulations(
+        stateful_socket, texts_of(bug), scenario, 200, shrink=False, wanted=bug.breaks
+    )
 
 
 @pytest.mark.parametrize(

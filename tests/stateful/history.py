@@ -165,6 +165,8 @@ def _enqueue(request: pb.EnqueueRequest) -> kept.Enqueue:
         request.expected_revision if request.HasField("expected_revision") else None,
         _policy(task.retry_policy) if task.HasField("retry_policy") else None,
         _span_ms(request, "debounce_limit"),
+        key=task.key,
+        key_limit=task.key_limit,
     )
 
 
@@ -243,7 +245,24 @@ def _lease(topic: str, leased: pb.LeasedTask) -> kept.Lease:
         due_ms=task.due_time.ToMilliseconds(),
         expire_ms=leased.lease_expire_time.ToMilliseconds(),
         policy=_policy(task.retry_policy) if task.HasField("retry_policy") else None,
+        key=task.key,
+        key_limit=task.key_limit,
     )
+
+
+_RESULT_STATUSES: Mapping[int, kept.ResultStatus] = {
+    task_pb2.RESULT_STATUS_KEPT: "kept",
+    task_pb2.RESULT_STATUS_DROPPED: "dropped",
+}
+
+
+def _result(message: pb.AckRequest | task_pb2.Task) -> str | None:
+    return kept.digest(message.result) if message.HasField("result") else None
+
+
+def _acked(_: Any, reply: pb.AckResponse) -> kept.Settled:
+    status = _RESULT_STATUSES.get(reply.result.result_status, "")
+    return kept.Settled(**_stamp(reply.result.revision, reply.receipt), result_status=status)
 
 
 def _settled(_: Any, reply: Any) -> kept.Settled:
@@ -311,13 +330,16 @@ def _seen(_: Any, reply: pb.GetTaskResponse) -> kept.Seen:
         due_ms=task.due_time.ToMilliseconds(),
         expire_ms=task.lease_expire_time.ToMilliseconds(),
         has_successor=task.has_successor,
+        key=task.key,
+        result_status=_RESULT_STATUSES.get(task.result_status, ""),
+        result=_result(task),
     )
 
 
 _CONVERSIONS: Mapping[str, tuple[str, Callable[..., Any], Callable[..., Any]]] = {
     "Enqueue": ("enqueue", _enqueue, _enqueued),
     "Retrieve": ("retrieve", _retrieve, _retrieved),
-    "Ack": ("ack", lambda request: kept.Ack(*_lease_proof(request)), _settled),
+    "Ack": ("ack", lambda request: kept.Ack(*_lease_proof(request), _result(request)), _acked),
     "RunAgain": ("run_again", _run_again, _ran_again),
     "Nack": ("nack", _nack, _nacked),
     "Release": ("release", lambda request: kept.Settle(*_lease_proof(request)), _settled),
@@ -402,9 +424,12 @@ def _read(topic: str, task_id: str, task: Task | None, index: int, end_ns: int) 
         op.error = "TASK_NOT_FOUND"
         return op
     op.outcome = "ok"
+    status = task_pb2.ResultStatus.Value(f"RESULT_STATUS_{task.result_status}")
     op.reply = kept.Seen(
         revision=task.revision, state=_state(task.state), incarnation=task.incarnation,
         promotion=task.promotion, attempt=task.attempt, run=task.run, due_ms=task.due_ms,
-        has_successor=task.successor is not None,
+        has_successor=task.successor is not None, key=task.key,
+        result_status=_RESULT_STATUSES.get(status, ""),
+        result=None if task.result is None else kept.digest(task.result),
     )  # fmt: skip
     return op

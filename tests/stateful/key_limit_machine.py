@@ -53,6 +53,13 @@ class KeyLimitMachine(QueueMachine):
         )
         return super().as_sent(*limited, request_id=request_id)
 
+    def alike(self, op: Any, answer: ops.Response, expected: ops.Response) -> bool:
+        """After a wrong reply, check the slots first, because a wrong slot is the likely cause."""
+        is_alike = super().alike(op, answer, expected)
+        if not is_alike:
+            read_shard(self.real.redis, self.real.id)
+        return is_alike
+
     @initialize(pattern=st.lists(st.sampled_from([1, 2, 0, 3]), min_size=1, max_size=3))
     def first_format(self, pattern: list[int]) -> None:
         """Only the latest format has key limits."""

@@ -158,8 +158,9 @@ class RealShard:
 
     def recreate(self) -> None:
         """Delete the topic, and create it again."""
-        call = Call(self.runner.get_loop().time() + _FAR_S, request_id="delete")
-        self.wait(self.store.topics.delete(TOPIC, call))
+        call = Call(self.runner.get_loop().time() + _FAR_S)
+        progress = self.wait(self.store.operator_api.delete_topic(self.topic, call))
+        assert progress.done, "G4 cancel is final: the deletion of a topic does not end"
         self.topic = self.wait(self._create())
 
     def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
