@@ -15,14 +15,14 @@ from ddq.app.bulk import PreparedCall, enqueue_all, requests_of
 from ddq.app.connection import Connection
 from ddq.app.function import TaskFunction, cancel_key
 from ddq.app.hooks import LifeHook, LifeHooks, check_hook
+from ddq.app.limits import check_declared
 from ddq.app.payload import ArgumentError, problems, read_envelope
 from ddq.app.recurring import RecurringWorker, Series, skip
 from ddq.app.schedule import Cron, Interval
 from ddq.app.signature import name_of
 from ddq.app.transactions import Transactions, key_cancel
-from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, NewTask, RetryPolicy
+from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, RetryPolicy
 from ddq.client.codec.arguments import check_spans, wrong_type
-from ddq.client.codec.batch import full_item
 from ddq.config import DEFAULT_ADDRESS
 from ddq.outbox import Outbox
 from ddq.outbox.background import relaying
@@ -143,7 +143,8 @@ class App:
                 longer. If the topic has a smaller limit, that limit applies.
             variadic: accept a function with ``*args`` or ``**kwargs``. By default these parameters
                 are an error, since they often belong to a decorator without ``functools.wraps``.
-            options: task options for every call, such as ``expire_after``; see NewTask.
+            options: task options for every call, such as ``expire_after``; see NewTask. With
+                ``key_limit``, each call needs a ``key``, from here or from ``options``.
 
         Raises:
             TypeError: the function is a generator or a method, or a parameter's type cannot be
@@ -152,8 +153,7 @@ class App:
                 positive.
         """
         check_option_names("task", options)
-        # A value of the wrong type fails here, and not at the first enqueue.
-        full_item(NewTask(**options), "")
+        check_declared(options)
         check_spans({"max_run": max_run}, optional=True)
         if max_run is not None and max_run <= timedelta(0):
             raise ValueError(f"max_run is {max_run}; give a positive duration or None")
@@ -220,6 +220,8 @@ class App:
                 function's signature.
         """
         check_option_names("recurring", options)
+        if options.get("key_limit") is not None and options.get("key") is None:
+            raise ValueError('key_limit needs a key; give recurring() one, such as key="report"')
         schedule: Cron | Interval
         if cron is not None and every is None:
             schedule = Cron(cron, timezone)

@@ -13,7 +13,7 @@ from ddq.app.limits import check_name, check_task
 from ddq.app.payload import ArgumentError, Codec, Encoded
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.client import Client, Enqueued, KeyCancelled, NewTask, OnConflict, RetryPolicy
-from ddq.client.codec.tasks import given_id
+from ddq.client.codec.tasks import given_id, refused
 from ddq.config import LIMITS
 from ddq.deferred.ids import ordered_id
 from ddq.deferred.outcomes import warn_if_ignored
@@ -165,7 +165,7 @@ class TaskFunction(Generic[P, R]):
             if "keyword argument 'using'" not in str(error):
                 raise
             raise ArgumentError(f"{error}; choose the database with options(using=...)") from None
-        fields: dict[str, Any] = dict(self._with_debounce_limit())
+        fields: dict[str, Any] = dict(self._enqueue_options())
         timeout_s = fields.pop("timeout_s", None)
         fields["headers"] = dict(fields.get("headers") or {})
         task_id = given_id("task.id", fields.pop("task_id", None)) or ordered_id()
@@ -270,8 +270,14 @@ class TaskFunction(Generic[P, R]):
     def _send(self, call: Encoded) -> Enqueued:
         return self._warn_if_ignored(self._connect().call(functools.partial(self._enqueue, call)))
 
-    def _with_debounce_limit(self) -> Options:
+    def _enqueue_options(self) -> Options:
         options = self._options
+        if options.get("key_limit") is not None and options.get("key") is None:
+            raise refused(
+                "task.key_limit",
+                f"needs a key; give this call one with {self.name}.options(key=...), or give "
+                "key= next to key_limit= to limit all calls together",
+            )
         if (
             options.get("on_conflict") == OnConflict.DEBOUNCE
             and options.get("debounce_limit") is None
@@ -280,7 +286,7 @@ class TaskFunction(Generic[P, R]):
         return options
 
     async def _enqueue(self, call: Encoded, client: Client) -> Enqueued:
-        options = self._with_debounce_limit()
+        options = self._enqueue_options()
         try:
             return await client.enqueue(self.topic, call.payload, **options)
         except TaskIdConflict:

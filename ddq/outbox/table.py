@@ -9,7 +9,7 @@ from typing import Any, Self, TypeAlias
 from google.protobuf.message import DecodeError
 
 from ddq.outbox.database import TABLE, Database, Execute, now_ms_sql
-from ddq.outbox.rows import Claimed, OutboxRow, OutboxStatus, RowState, Waiting, task_of
+from ddq.outbox.rows import RESERVED, Claimed, OutboxRow, OutboxStatus, RowState, Waiting, task_of
 
 _Statement: TypeAlias = tuple[str, Mapping[str, object]]
 
@@ -27,6 +27,8 @@ _ENQUEUES = "'enqueue', 'debounce', 'replace'"
 _KEY_CANCELS = "'cancel_key', 'revoke_key'"
 # `|| ''` keeps the planner from an index by which it would read the whole backlog.
 _IS_WAITING = "state || '' = 'waiting'"
+_CLAIM_END_MS = f"(COALESCE(claimed_until_ms, 0) & {RESERVED - 1})"
+_RESERVED_BIT = f"(COALESCE(claimed_until_ms, 0) & {RESERVED})"
 
 
 def _has_later(dialect: str, column: str, kinds: str) -> str:
@@ -140,7 +142,7 @@ class OutboxTable(_Table):
 
     def retry(self, ids: Iterable[int] | None = None) -> list[int]:
         """Make these rejected rows, or all, wait again. Return the ids of the rows that changed."""
-        sql = f"""UPDATE {TABLE} SET state = 'waiting', claimed_until_ms = NULL
+        sql = f"""UPDATE {TABLE} SET state = 'waiting', claimed_until_ms = NULLIF({_RESERVED_BIT}, 0)
             WHERE topic = :topic AND state = 'rejected' AND {_has_id(ids)} RETURNING id"""
         return sorted(row[0] for row in self._run(self._supersede, (sql, {})))
 
@@ -160,7 +162,7 @@ class RelayTable(_Table):
         The query always starts at the first row. A cursor would miss a row that commits late.
         """
         sql = f"""SELECT id, kind, task_id, task_key, COALESCE(LENGTH(task), 0),
-                {self._now_ms} - created_ms, COALESCE(claimed_until_ms, 0) > {self._now_ms},
+                {self._now_ms} - created_ms, {_CLAIM_END_MS} > {self._now_ms},
                 {_obsolete_sql(self.database.dialect)}
             FROM {TABLE} WHERE topic = :topic AND state = 'waiting' ORDER BY id LIMIT {limit:d}"""
         return [Waiting(*row) for row in self._run((sql, {}))]
@@ -184,7 +186,7 @@ class RelayTable(_Table):
                 ) AS place FROM oldest
             )
             SELECT id, kind, task_id, task_key, size_bytes, {self._now_ms} - created_ms,
-                place > {turn_count:d} OR COALESCE(claimed_until_ms, 0) > {self._now_ms},
+                place > {turn_count:d} OR {_CLAIM_END_MS} > {self._now_ms},
                 {_obsolete_sql(self.database.dialect)}
             FROM (
                 SELECT * FROM numbered WHERE place <= {turn_count + 1:d} ORDER BY id LIMIT {limit:d}
@@ -203,11 +205,12 @@ class RelayTable(_Table):
 
     def claim(self, ids: Sequence[int], request_id: str, duration_ms: int) -> dict[int, Claimed]:
         """Claim the rows that no relay holds. A row keeps the request id of its first claim."""
-        sql = f"""UPDATE {TABLE} SET claimed_until_ms = {self._now_ms} + {duration_ms:d},
+        sql = f"""UPDATE {TABLE}
+            SET claimed_until_ms = {_RESERVED_BIT} + {self._now_ms} + {duration_ms:d},
                 request_id = COALESCE(request_id, :request_id)
             WHERE {_has_id(ids)} AND {_IS_WAITING}
-                AND COALESCE(claimed_until_ms, 0) <= {self._now_ms}
-            RETURNING id, task, created_ms, request_id, claimed_until_ms, error"""
+                AND {_CLAIM_END_MS} <= {self._now_ms}
+            RETURNING id, task, created_ms, request_id, {_CLAIM_END_MS}, error"""
         return {row[0]: Claimed(*row) for row in self._run((sql, {"request_id": request_id}))}
 
     def settle(self, done: Sequence[int], failed: Sequence[tuple[Claimed, RowState, str]]) -> None:
@@ -215,7 +218,7 @@ class RelayTable(_Table):
         statements: list[_Statement] = [(f"DELETE FROM {TABLE} WHERE {_has_id(done)}", {})]
         # A relay whose claim has passed to another relay must not reject the row.
         sql = f"""UPDATE {TABLE} SET state = :state, error = :error
-            WHERE id = :id AND claimed_until_ms = :until_ms"""
+            WHERE id = :id AND {_CLAIM_END_MS} = :until_ms"""
         for row, state, error in failed:
             values = {"id": row.id, "until_ms": row.until_ms, "state": state.value, "error": error}
             statements.append((sql, values))

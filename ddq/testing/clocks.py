@@ -9,7 +9,7 @@ import dataclasses
 import functools
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -18,7 +18,7 @@ import grpc
 import grpc.aio
 
 from ddq.client import Client, Enqueued, SyncClient, Task, TaskState
-from ddq.errors import TaskFinished, TopicNotFound
+from ddq.errors import RevisionMismatch, TaskFinished, TaskLeased, TopicNotFound
 from ddq.testing.patches import Patcher
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -183,6 +183,29 @@ class DueTimes:
         if deadline := self._deadlines.get((task.topic, task.id, task.deadline)):
             moved = client.get_task(task.topic, task.id)
             self._deadlines[task.topic, task.id, moved.deadline] = deadline
+
+    @contextlib.contextmanager
+    def set_aside(self, client: SyncClient, task: Task) -> Iterator[None]:
+        """Keep a ready task from workers during a block, unless the block changes the task."""
+        shown = self.shown(task)
+
+        def move(due: datetime | None, revision: int) -> int:
+            with contextlib.suppress(RevisionMismatch, TaskFinished, TaskLeased):
+                client.reschedule(task.topic, task.id, due=due, expected_revision=revision)
+                moved = client.get_task(task.topic, task.id)
+                if shown.create_time and shown.due_time:
+                    times = shown.create_time, shown.due_time
+                    self._shown[task.topic, task.id, moved.due_time] = times
+                if shown.deadline:
+                    self._deadlines[task.topic, task.id, moved.deadline] = shown.deadline
+                return moved.revision
+            return revision
+
+        revision = move(_real_now() + timedelta(days=1), task.revision)
+        try:
+            yield
+        finally:
+            move(task.due_time, revision)
 
 
 def _real_now() -> datetime:

@@ -170,25 +170,49 @@ class Queue:
                 await call_hook(functools.partial(hook, job, error), None)
 
         tasks = [task for task in self._tasks(topic) if _is_due(task) or _delay(task) <= within]
-        if not tasks or not await self._make_ready(topic, tasks):
-            return verdicts
-        await Worker(
+        worker = functools.partial(
+            Worker,
             self.client.client,
             topic,
             thread.adopt(handler) if thread else handler,
             concurrency=1,
             prefetch=0,  # a task may cancel or replace the next task
-            max_jobs=len(tasks),
             stop_when_idle=timedelta(seconds=2),  # one task may cancel another
             handle_signals=False,
             on_settled=lambda job, verdict: verdicts.update({job.id: verdict}),
             on_error=failed,
-            lifespan=lifespan,
-        ).run()
+        )
+        if any(task.key_limit for task in tasks):
+            async with lifespan():
+                await self._run_singly(topic, tasks, worker)
+        elif tasks and await self._make_ready(topic, tasks):
+            await worker(max_jobs=len(tasks), lifespan=lifespan).run()
         if errors and raise_errors:
             raise errors[0]
         # Acks may be confirmed in another order than that in which the tasks ran.
         return {task.id: verdicts[task.id] for task in tasks if task.id in verdicts} | verdicts
+
+    async def _run_singly(
+        self, topic: str, tasks: list[Task], worker: Callable[..., Worker]
+    ) -> None:
+        """Run tasks in this order, each while no other task is ready.
+
+        A task that has waited for its key would otherwise follow those that the run has enqueued.
+        """
+        with contextlib.ExitStack() as stack:
+            for task in tasks:
+                found = self.client.get_task(topic, task.id)
+                is_pending = found.state in (TaskState.SCHEDULED, TaskState.READY)
+                if not is_pending or found.incarnation != task.incarnation:
+                    continue  # an earlier task has cancelled or replaced it
+                if self.client.get_topic(topic).paused or not await self._make_ready(topic, [task]):
+                    return
+                for other in list(self.client.list_tasks(topic, TaskState.READY)):
+                    if other.id != task.id:
+                        stack.enter_context(self._due_times.set_aside(self.client, other))
+                # The test itself may hold a lease of the key.
+                if not self.client.stats(topic).waiting_for_key:
+                    await worker(max_jobs=1).run()
 
     async def _make_ready(self, topic: str, tasks: list[Task]) -> bool:
         """Make the tasks ready in this order; return False if the topic is paused."""

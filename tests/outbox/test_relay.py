@@ -26,7 +26,7 @@ def shop(engine, ddq_queue):
 def test_a_row_keeps_every_field_of_its_task():
     task = NewTask(
         b"\0\xff", "ü", {"h": "v"}, None, datetime.now(UTC), RetryPolicy(3, jitter=0.5),
-        OnConflict.DEBOUNCE, 7, HOUR, 2 * HOUR, "k",
+        OnConflict.DEBOUNCE, 7, HOUR, 2 * HOUR, "k", key_limit=3,
     )  # fmt: skip
     unset = {each.name for each in dataclasses.fields(task) if getattr(task, each.name) is None}
     assert unset == {"delay", "requested_delay"}
