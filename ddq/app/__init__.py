@@ -5,6 +5,7 @@ from ddq.app.bulk import PreparedCall
 from ddq.app.function import CancelResult, TaskFunction
 from ddq.app.group import AppGroup
 from ddq.app.payload import ArgumentError
+from ddq.app.results import ResultMismatch
 
 __all__ = [
     "App",
@@ -12,6 +13,7 @@ __all__ = [
     "ArgumentError",
     "CancelResult",
     "PreparedCall",
+    "ResultMismatch",
     "TaskFunction",
     "current_job",
 ]

@@ -18,6 +18,7 @@ from ddq.app.hooks import LifeHook, LifeHooks, check_hook
 from ddq.app.limits import check_declared
 from ddq.app.payload import ArgumentError, problems, read_envelope
 from ddq.app.recurring import RecurringWorker, Series, skip
+from ddq.app.results import ResultCodec
 from ddq.app.schedule import Cron, Interval
 from ddq.app.signature import name_of
 from ddq.app.transactions import Transactions, key_cancel
@@ -109,6 +110,7 @@ class App:
         retry_policy: RetryPolicy | None = None,
         max_run: timedelta | None = None,
         variadic: bool = False,
+        keep_result: bool = False,
         **options: Unpack[TaskOptions],
     ) -> TaskFunction[P, R]: ...
 
@@ -120,6 +122,7 @@ class App:
         retry_policy: RetryPolicy | None = None,
         max_run: timedelta | None = None,
         variadic: bool = False,
+        keep_result: bool = False,
         **options: Unpack[TaskOptions],
     ) -> Callable[[Callable[P, R]], TaskFunction[P, R]]: ...
 
@@ -131,6 +134,7 @@ class App:
         retry_policy: RetryPolicy | None = None,
         max_run: timedelta | None = None,
         variadic: bool = False,
+        keep_result: bool = False,
         **options: Unpack[TaskOptions],
     ) -> Any:
         """Decorate a sync or async function so that its calls can be enqueued.
@@ -143,12 +147,13 @@ class App:
                 longer. If the topic has a smaller limit, that limit applies.
             variadic: accept a function with ``*args`` or ``**kwargs``. By default these parameters
                 are an error, since they often belong to a decorator without ``functools.wraps``.
+            keep_result: store the return value with the task's ack, for ``TaskFunction.result``.
             options: task options for every call, such as ``expire_after``; see NewTask. With
                 ``key_limit``, each call needs a ``key``, from here or from ``options``.
 
         Raises:
-            TypeError: the function is a generator or a method, or a parameter's type cannot be
-                stored as JSON.
+            TypeError: the function is a generator or a method, or the type of a parameter or of a
+                kept result cannot be stored as JSON.
             ValueError: the app already has a function with this name, or ``max_run`` is not
                 positive.
         """
@@ -164,6 +169,7 @@ class App:
                 retry_policy=retry_policy,
                 max_run=max_run,
                 variadic=variadic,
+                keep_result=keep_result,
                 **options,
             )
         if isinstance(function, TaskFunction):  # stacked decorators
@@ -173,6 +179,7 @@ class App:
             raise ValueError(
                 f"the App {self.topic} already has a task {name!r}; give another name="
             )
+        is_own = functools.partial(self._is_name_of, function)
         self._functions[name] = TaskFunction(
             function,
             name,
@@ -182,6 +189,7 @@ class App:
             transactions=self._transactions,
             max_run=max_run,
             variadic=variadic,
+            result_codec=ResultCodec(name, function, is_own) if keep_result else None,
             **options,
         )
         self._has_time_limits |= max_run is not None
@@ -219,6 +227,11 @@ class App:
             TypeError, ValueError: the schedule is invalid, or the arguments do not match the
                 function's signature.
         """
+        if "keep_result" in options:
+            raise TypeError(
+                "a recurring task cannot keep a result; remove keep_result, and store the value "
+                "in your database or cache"
+            )
         check_option_names("recurring", options)
         if options.get("key_limit") is not None and options.get("key") is None:
             raise ValueError('key_limit needs a key; give recurring() one, such as key="report"')
@@ -470,6 +483,9 @@ class App:
                 )
             return self._connection
 
+    def _is_name_of(self, function: Callable[..., Any], name: str) -> bool:
+        return name in self._functions and self._functions[name].function == function
+
     def _max_run_of(self, job: Job) -> timedelta | None:
         if not self._has_time_limits:
             return None  # saves parsing the payload
@@ -509,11 +525,14 @@ class App:
             raise DeadLetter(
                 f"cannot decode the payload as a function call: {problems(error)}"
             ) from None
-        if not middleware:
+        results = task.result_codec
+        if not middleware and results is None:
             return task.function(*args, **kwargs)
 
         def call(_: Job) -> Any:
-            return task.function(*args, **kwargs)
+            # Encoded inside the middleware, since the value may need its database session.
+            returned = task.function(*args, **kwargs)
+            return returned if results is None else results.keep(job, returned)
 
         async def call_async(job: Job) -> None:
             await call(job)

@@ -1,17 +1,19 @@
-"""Enqueue and cancel calls of a decorated function."""
+"""Enqueue and cancel calls of a decorated function, and read their results."""
 
 import contextlib
 import enum
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from ddq.app.bulk import PreparedCall
 from ddq.app.connection import Connection
 from ddq.app.limits import check_name, check_task
 from ddq.app.payload import ArgumentError, Codec, Encoded
+from ddq.app.results import ResultCodec
 from ddq.app.transactions import Transactions, key_cancel
+from ddq.app.waiting import Wait
 from ddq.client import Client, Enqueued, KeyCancelled, NewTask, OnConflict, RetryPolicy
 from ddq.client.codec.tasks import given_id, refused
 from ddq.config import LIMITS
@@ -25,7 +27,8 @@ from ddq.telemetry.logs import escaping_logger
 log = escaping_logger(__name__)
 
 P = ParamSpec("P")
-R = TypeVar("R")
+R = TypeVar("R", covariant=True)  # noqa: PLC0105 - the name appears in the reference
+T = TypeVar("T")
 
 _NO_LIMIT = timedelta(milliseconds=LIMITS.delay_max_ms)
 
@@ -93,6 +96,7 @@ class TaskFunction(Generic[P, R]):
         transactions: Transactions | None = None,
         max_run: timedelta | None = None,
         variadic: bool = False,
+        result_codec: ResultCodec | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         functools.update_wrapper(self, function)
@@ -101,6 +105,7 @@ class TaskFunction(Generic[P, R]):
         self.topic = topic
         self.max_run = max_run
         self.codec = Codec(name, function, variadic=variadic)
+        self.result_codec = result_codec
         self._connect = connect
         self._transactions = transactions or Transactions(connect)
         self._options = cast("Options", {"retry_policy": retry_policy, **options})
@@ -176,6 +181,7 @@ class TaskFunction(Generic[P, R]):
         request = Request(
             self.topic, kind_of(task), task_id, task.key, task, self.name, equivalents, timeout_s
         )
+        request.keeps_result = self.result_codec is not None
         return PreparedCall(task_id, request)
 
     def enqueue_on_commit(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -209,6 +215,56 @@ class TaskFunction(Generic[P, R]):
         call = self._prepare(args, kwargs)
         await self._transactions.add_async(call.request, self._using)
         return call.id
+
+    @overload
+    def result(self: "TaskFunction[..., Awaitable[T]]", task_id: str, *, timeout_s: float) -> T: ...
+
+    @overload
+    def result(self, task_id: str, *, timeout_s: float) -> R: ...
+
+    def result(self, task_id: str, *, timeout_s: float) -> Any:
+        """Wait until a call has succeeded, and return its value as the return annotation's type.
+
+        The function needs ``keep_result=True``. If the App has an outbox, this first queries the
+        database, whose own timeouts and errors apply.
+
+        Args:
+            timeout_s: how long to wait; 0 reads once. See ``Client.wait``.
+
+        Raises:
+            TaskPending: the task has not finished, or is still in the outbox.
+            TaskDead: the task is dead, or its outbox row was rejected.
+            TaskCancelled: the task was cancelled or purged.
+            ResultMissing, ResultDropped: the task succeeded, but has no result.
+            TaskNotFound: the id is unknown, or the topic's ``tombstone_retention`` has passed.
+            ResultMismatch: the task calls another function, or its value has another type.
+            RuntimeError: the caller is a task of the same topic, and ``timeout_s`` is not 0.
+        """
+        codec, wait = self._begin_wait(task_id, timeout_s)
+        with codec.hiding_others(wait.label):
+            return codec.decode(wait.label, wait.run())
+
+    @overload
+    async def result_async(
+        self: "TaskFunction[..., Awaitable[T]]", task_id: str, *, timeout_s: float
+    ) -> T: ...
+
+    @overload
+    async def result_async(self, task_id: str, *, timeout_s: float) -> R: ...
+
+    async def result_async(self, task_id: str, *, timeout_s: float) -> Any:
+        """Wait until a call has succeeded, and return its value; the async form of ``result``."""
+        codec, wait = self._begin_wait(task_id, timeout_s)
+        with codec.hiding_others(wait.label):
+            return codec.decode(wait.label, await wait.run_async())
+
+    def _begin_wait(self, task_id: str, timeout_s: float) -> tuple[ResultCodec, Wait]:
+        if self.result_codec is None:
+            raise TypeError(
+                f"{self.name} keeps no result; declare it with @app.task(keep_result=True)"
+            )
+        check_name("id", task_id)
+        return self.result_codec, Wait(self._transactions, self.topic, task_id, timeout_s)
 
     def cancel(self, task_id: str) -> CancelResult:
         """Cancel the task with this id if it is still pending."""

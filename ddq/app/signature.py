@@ -87,12 +87,15 @@ class Parameters:
         return tuple(dict.fromkeys([*declared, *keywords])), positional > len(self.by_position)
 
     def annotation(self, parameter: str) -> Any:
-        """Evaluate one annotation. Others, such as the result's, may exist for type checkers only.
+        """Evaluate the annotation of one parameter, or "return". Others may not exist at run time.
 
         Raises:
             Exception: whatever the evaluation raises, usually NameError.
         """
-        written = self.signature.parameters[parameter].annotation
+        if parameter == "return":
+            written = self.signature.return_annotation
+        else:
+            written = self.signature.parameters[parameter].annotation
         if written is inspect.Parameter.empty:
             return Any
         module = sys.modules.get(getattr(self._inner, "__module__", ""))

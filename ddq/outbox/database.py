@@ -57,6 +57,12 @@ class Database(Protocol):
         In a test, the transaction may be that of the test.
         """
 
+    def read(self, query: Callable[[Execute], R]) -> R:
+        """Run a query that changes nothing, on the application's own connections."""
+
+    async def read_async(self, query: Callable[[Execute], R]) -> R:
+        """Run a query that changes nothing; the async form of ``read``."""
+
     def dedicated(self) -> AbstractContextManager[None]:
         """Give the calling thread, which runs only a relay, a connection of its own for a block.
 

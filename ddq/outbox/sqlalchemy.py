@@ -4,17 +4,19 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, scoped_session
 
-from ddq.deferred.requests import Request
+from ddq.deferred.requests import Kind, Request
 from ddq.outbox.base import Outbox
 from ddq.outbox.database import INDEXES, TABLE, Database, Execute, now_ms_sql
-from ddq.outbox.rows import columns_of
+from ddq.outbox.rows import OutboxRow, RowState, columns_of
 from ddq.worker.hooks import HookThreads
 
 __all__ = ["SQLAlchemyOutbox", "outbox_table"]
@@ -64,6 +66,8 @@ class SQLAlchemyOutbox(Outbox):
 
     def __init__(self, engine: Any = ...) -> None:
         self._bound: sa.Engine | None = None
+        # By topic and task id. A reader of a result has no session in which to see these rows.
+        self._writers = weakref.WeakValueDictionary[tuple[str, str | None], sa.RootTransaction]()
         if engine is not ...:
             self.bind(engine)
 
@@ -134,6 +138,7 @@ class SQLAlchemyOutbox(Outbox):
             using = using.connection(bind_arguments={"bind": bind})
         if Outbox.observer is None:
             using.execute(self._insert, columns_of(request))
+            self._note_writer(request, using)
             return
         # A test may bind its sessions to another database than the App's.
         if bind is None:
@@ -141,6 +146,22 @@ class SQLAlchemyOutbox(Outbox):
         insert = self._insert.values(created_ms=sa.literal_column(now_ms_sql(bind.dialect.name)))
         result = using.execute(insert.returning(insert.table.c.id), columns_of(request))
         Outbox.observer(_Database(bind), request, result.scalar_one(), caller.get_transaction())
+        if isinstance(bind, sa.Engine):  # the test queue reads through a Connection itself
+            self._note_writer(request, using)
+
+    def _note_writer(self, request: Request, using: Session | sa.Connection) -> None:
+        if not request.keeps_result:
+            return
+        if isinstance(using, Session):
+            using = using.connection(bind_arguments={"clause": self._insert})
+        if (transaction := using.get_transaction()) is not None:
+            self._writers[request.topic, request.task_id] = transaction
+
+    def _uncommitted(self, topic: str, task_id: str) -> OutboxRow | None:
+        transaction = self._writers.get((topic, task_id))
+        if transaction is None or not transaction.is_active:
+            return None
+        return OutboxRow(0, RowState.WAITING, Kind.ENQUEUE, task_id, None, timedelta(0), None, None)
 
     async def add_async(self, request: Request, using: Any) -> None:
         """Insert a row in the transaction of an AsyncSession or an AsyncConnection."""
@@ -213,6 +234,24 @@ class _Database:
             connection.begin(),
         ):
             return run(connection)
+
+    def read(self, query: Callable[[Execute], R]) -> R:
+        with contextlib.closing(_Database(self.bind)) as database:
+            return database.transaction(lambda execute, _: query(execute))
+
+    async def read_async(self, query: Callable[[Execute], R]) -> R:
+        bind = self.bind
+        if not bind.dialect.is_async:
+            needs_this_thread = isinstance(bind, sa.Connection) or _is_in_memory(bind)
+            return (
+                self.read(query) if needs_this_thread else await asyncio.to_thread(self.read, query)
+            )
+        from sqlalchemy.ext import asyncio as aio  # noqa: PLC0415 - needs greenlet
+
+        if self.needs_run_sync():
+            return await aio.AsyncSession().run_sync(lambda _: self.read(query))
+        async with aio.AsyncEngine(bind.engine).connect() as connection:
+            return await connection.run_sync(lambda sync: query(functools.partial(_execute, sync)))
 
     @contextlib.contextmanager
     def dedicated(self) -> Iterator[None]:

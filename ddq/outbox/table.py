@@ -76,6 +76,27 @@ def _has_id(ids: Iterable[int] | None) -> str:
     return "TRUE" if ids is None else f"id IN ({', '.join(f'{each:d}' for each in ids) or 'NULL'})"
 
 
+def _select_rows(dialect: str) -> str:
+    age_ms = f"{now_ms_sql(dialect)} - created_ms"
+    return f"SELECT id, state, kind, task_id, task_key, {age_ms}, error, task FROM {TABLE}"
+
+
+def _outbox_row(columns: Sequence[Any]) -> OutboxRow:
+    row_id, state, kind, task_id, key, age_ms, error, task = columns
+    age, payload = timedelta(milliseconds=max(0, age_ms)), None
+    with contextlib.suppress(ValueError, OverflowError, DecodeError):
+        payload = task_of(task or b"", 0).payload
+    return OutboxRow(row_id, RowState(state), kind, task_id, key, age, error, payload)
+
+
+def newest_enqueue(dialect: str, topic: str, task_id: str, execute: Execute) -> list[OutboxRow]:
+    """Return the newest row that enqueues an id, if there is one."""
+    sql = f"""{_select_rows(dialect)}
+        WHERE task_id = :task_id AND kind IN ({_ENQUEUES}) AND topic || '' = :topic
+        ORDER BY id + 0 DESC LIMIT 1"""  # `+ 0` keeps the planner from the primary key
+    return [*map(_outbox_row, execute(sql, {"topic": topic, "task_id": task_id}))]
+
+
 class _Table:
     def __init__(self, database: Database, topic: str) -> None:
         self.database = database
@@ -129,20 +150,14 @@ class OutboxTable(_Table):
 
     def rows(self, state: RowState, limit: int = 100) -> list[OutboxRow]:
         """Return the oldest rows in a state."""
-        sql = f"""SELECT id, kind, task_id, task_key, {self._now_ms} - created_ms, error, task
-            FROM {TABLE} WHERE topic = :topic AND state = :state ORDER BY id LIMIT {limit:d}"""
-        state, rows = RowState(state), []
-        found = self._run((sql, {"state": state.value}))
-        for row_id, kind, task_id, key, age_ms, error, task in found:
-            age, payload = timedelta(milliseconds=max(0, age_ms)), None
-            with contextlib.suppress(ValueError, OverflowError, DecodeError):
-                payload = task_of(task or b"", 0).payload
-            rows.append(OutboxRow(row_id, state, kind, task_id, key, age, error, payload))
-        return rows
+        sql = f"""{_select_rows(self.database.dialect)}
+            WHERE topic = :topic AND state = :state ORDER BY id LIMIT {limit:d}"""
+        return [*map(_outbox_row, self._run((sql, {"state": RowState(state).value})))]
 
     def retry(self, ids: Iterable[int] | None = None) -> list[int]:
         """Make these rejected rows, or all, wait again. Return the ids of the rows that changed."""
-        sql = f"""UPDATE {TABLE} SET state = 'waiting', claimed_until_ms = NULLIF({_RESERVED_BIT}, 0)
+        sql = f"""UPDATE {TABLE}
+            SET state = 'waiting', claimed_until_ms = NULLIF({_RESERVED_BIT}, 0)
             WHERE topic = :topic AND state = 'rejected' AND {_has_id(ids)} RETURNING id"""
         return sorted(row[0] for row in self._run(self._supersede, (sql, {})))
 

@@ -104,6 +104,7 @@ def emptied_queue(address: str, patches: Patcher) -> Iterator[Queue]:
     patches.setattr(commit, "UNBATCHED_COUNT", sys.maxsize)
     rows = OutboxRows()
     patches.setattr(Outbox, "observer", rows.observe)
+    patches.setattr(Outbox, "databases_of_test", rows.databases)
     with connection.client as client, rows.watching():
         for topic in list(client.list_topics()):
             client.delete_topic(topic.name)

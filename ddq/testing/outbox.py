@@ -152,6 +152,10 @@ class OutboxRows:
             datetime.now(UTC), transaction
         )
 
+    def databases(self, topic: str) -> list[Database]:
+        """Return the databases to which the test has written rows of a topic."""
+        return [database for database, each in list(self._tables) if each == topic]
+
     def relay(self, client: SyncClient) -> None:
         """Send all rows that the calling thread can see."""
         for database, topic in list(self._tables):

@@ -80,6 +80,8 @@ def test_a_taken_id_is_only_logged(app, ddq_queue, kind, caplog):
         ([errors.TopicNotFound], Verdict.NACKED),
         ([TaskIdConflict, errors.TopicFull], Verdict.NACKED),
         ([errors.PermissionDenied], Verdict.DEAD),
+        ([errors.UpgradeRequired], Verdict.DEAD),
+        ([errors.OptionIgnored], Verdict.DEAD),
         ([OversizedError], Verdict.DEAD),
         ([errors.TopicFull, errors.PayloadTooLarge], Verdict.DEAD),
     ],
@@ -142,6 +144,15 @@ def test_a_debounce_follows_only_where_the_caller_cannot_see_the_lease(ddq_queue
         note.enqueue_on_commit("outside")
     ddq_queue.client.ack(lease)
     assert texts(ddq_queue) == ["new"]
+
+
+def test_single_and_batched_requests_keep_their_key_limit(ddq_queue):
+    note = note_of().options(key="k", key_limit=2)
+    with transaction.atomic():
+        for number in range(2 * UNBATCHED_COUNT):
+            note.enqueue_on_commit(number)
+    limits = [task.key_limit for task in ddq_queue.tasks("notes", key="k")]
+    assert limits == [2] * 2 * UNBATCHED_COUNT
 
 
 def test_a_large_commit_is_batched_in_order(ddq_queue, batches):

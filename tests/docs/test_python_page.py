@@ -60,6 +60,36 @@ async def test_the_options(server: RunningServer, monkeypatch: pytest.MonkeyPatc
         assert await line_of(process) == "1 0"
 
 
+async def test_the_key_limit(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DDQ_ADDRESS", server.address)
+    async with program(example("key limit", server)) as process:
+        assert await rest_of(process) == ""
+    async with Client(server.address) as client:
+        leases = [await client.retrieve("repos", wait=timedelta(seconds=s)) for s in (30, 30, 0)]
+    assert [each.task.key for found in leases for each in found] == ["repo:7", "repo:8"]
+
+
+DOWNLOAD = """
+import asyncio, os
+from ddq.client import Client
+
+async def main():
+    async with Client(os.environ["DDQ_ADDRESS"]) as client:
+        worker = app.worker(client, max_jobs=2)
+        url, _ = await asyncio.gather(asyncio.to_thread(download, 7), worker.run())
+    print(url)
+
+asyncio.run(main())
+"""
+
+
+async def test_the_results(server: RunningServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DDQ_ADDRESS", server.address)
+    async with program(example("results", server) + DOWNLOAD) as process:
+        assert await line_of(process) == "ready: /exports/7.pdf"
+        assert await line_of(process) == "/exports/7.pdf"
+
+
 async def test_the_plain_handler(server: RunningServer) -> None:
     text = example("plain handler", server)
     async with Client(server.address) as client:

@@ -42,6 +42,16 @@ with transaction.atomic():
 asyncio.run(note.enqueue_on_commit_async("async"))
 with pytest.raises(ValueError, match="DjangoOutbox.'default', 'other', 'third'"):
     note.options(using="third").enqueue_on_commit("")
+
+from ddq.errors import TaskPending
+from tasks import app
+kept = app.task(note, name="kept", keep_result=True)
+with transaction.atomic("other"):
+    with pytest.raises(TaskPending):
+        kept.result(kept.options(using="other").enqueue_on_commit(""), timeout_s=0)
+    transaction.set_rollback(True, "other")
+with pytest.raises(TaskPending):
+    asyncio.run(kept.result_async("100% :taken", timeout_s=0))
 """
 
 TESTS = """

@@ -93,6 +93,13 @@ class _Database:
                 connections[self.name].close()
             raise
 
+    def read(self, query: Callable[[Execute], R]) -> R:
+        # Not in atomic(), which may take SQLite's write lock.
+        return query(functools.partial(_execute, self.name))
+
+    async def read_async(self, query: Callable[[Execute], R]) -> R:
+        return await sync_to_async(self.read)(query)
+
     @contextlib.contextmanager
     def dedicated(self) -> Iterator[None]:
         connection = connections[self.name]

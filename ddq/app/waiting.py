@@ -1,0 +1,96 @@
+"""Wait for the result of a task that may still be a row in an outbox.
+
+A relay deletes a row only after the server has its task. So a reader that looks for the row first,
+and then asks the server, cannot miss both.
+"""
+
+import asyncio
+import time
+
+from ddq.app.transactions import Transactions
+from ddq.client import Client
+from ddq.client.results import PAUSE_MIN_S, Polling
+from ddq.errors import NotFound, TaskCancelled, TaskDead, TaskNotFound, TaskPending, TopicNotFound
+from ddq.outbox import OutboxRow, RowState
+from ddq.worker.job import current_job
+
+
+class Wait:
+    """One wait for the bytes of a result; see ``TaskFunction.result``."""
+
+    def __init__(
+        self, transactions: Transactions, topic: str, task_id: str, timeout_s: float
+    ) -> None:
+        self.label = f"{topic}/{task_id}"
+        self._connect, self._outbox = transactions.connect, transactions.outbox
+        self._topic, self._id = topic, task_id
+        self._polling = Polling(timeout_s)
+        # A timeout of 0 would give the read the client's default timeout.
+        self._least_s = min(timeout_s, PAUSE_MIN_S)
+        self._row: OutboxRow | None = None
+        self._was_waiting = False
+        if timeout_s and (job := current_job.get()) is not None and job.topic == topic:
+            raise RuntimeError(
+                f"a task of {topic} cannot wait for {self.label}, because waiting tasks could "
+                "fill every slot; let that task enqueue the next step, move it to another App "
+                "with its own workers, or read once with timeout_s=0"
+            )
+
+    def run(self) -> bytes:
+        """Block until the task has a result."""
+        if self._outbox is not None:
+            for pause_s in self._polling.pauses():
+                time.sleep(pause_s)
+                if not self._waits(self._outbox.find(self._topic, self._id)):
+                    break
+            self._check_row()
+        return self._connect().call(self._ask)
+
+    async def run_async(self) -> bytes:
+        """Wait until the task has a result; the async form of ``run``."""
+        if self._outbox is not None:
+            for pause_s in self._polling.pauses():
+                await asyncio.sleep(pause_s)
+                if not self._waits(await self._outbox.find_async(self._topic, self._id)):
+                    break
+            self._check_row()
+        return await self._connect().call_async(self._ask)
+
+    def _waits(self, row: OutboxRow | None) -> bool:
+        self._row = row
+        waits = row is not None and row.state is RowState.WAITING
+        self._was_waiting |= waits
+        return waits
+
+    def _check_row(self) -> None:
+        """Raise if the row decides the outcome. After a superseded row, the id may have a task."""
+        if (row := self._row) is None:
+            return
+        if row.state is RowState.WAITING:
+            why = row.error or "a worker sends it after its transaction has committed"
+            raise TaskPending(f"{self.label} is still pending in the outbox: {why}")
+        if row.state is RowState.REJECTED:
+            raise rejection(self._topic, row)
+
+    async def _ask(self, client: Client) -> bytes:
+        timeout_s = max(self._polling.remaining_s, self._least_s)
+        try:
+            return await client.wait(self._topic, self._id, timeout_s=timeout_s)
+        except NotFound as error:
+            if self._row is not None:
+                raise rejection(self._topic, self._row) from None
+            if self._was_waiting:
+                raise TaskCancelled(
+                    f"{self.label} was cancelled or rolled back while it was in the outbox"
+                ) from None
+            if isinstance(error, TopicNotFound):
+                raise TaskNotFound(f"{self.label} is unknown: {error.message}") from None
+            raise
+
+
+def rejection(topic: str, row: OutboxRow) -> TaskDead:
+    """Return the error for a task whose row the queue has rejected."""
+    return TaskDead(
+        f"{topic}/{row.task_id} has failed, because row {row.id} of the outbox was rejected; see "
+        f"`ddq outbox list`: {row.error}"
+    )

@@ -1,0 +1,127 @@
+"""The result of a task that is, or was, a row."""
+
+import asyncio
+
+import freezegun
+import pytest
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
+
+from ddq import errors
+from ddq.app import App
+from ddq.outbox import Outbox
+from ddq.outbox.sqlalchemy import SQLAlchemyOutbox
+from tests.outbox.shop import DEBOUNCE, Shop
+from tests.outbox.test_sqlalchemy import async_engine
+
+__all__ = ["async_engine"]
+
+
+def upper(text: str) -> str:
+    return text.upper()
+
+
+def upper_of(engine):
+    app = App("shop", outbox=SQLAlchemyOutbox(engine))
+    return app, app.task(upper, keep_result=True).options(task_id="a")
+
+
+def pending():
+    return pytest.raises(errors.TaskPending, match="in the outbox")
+
+
+@pytest.fixture
+def shop(engine, ddq_queue, monkeypatch):
+    """A shop whose outbox works as it does outside tests."""
+    monkeypatch.setattr(Outbox, "observer", None)
+    monkeypatch.setattr(Outbox, "databases_of_test", None)
+    shop = Shop(engine, ddq_queue.client)
+    shop.note = shop.app.task(upper, keep_result=True)
+    return shop
+
+
+def test_a_row_is_pending_before_and_after_its_commit(shop, ddq_queue):
+    with Session(shop.engine) as session:
+        note = shop.note.options(using=session)
+        rolled_back = note.enqueue_on_commit("")
+        session.rollback()
+        task_id = note.enqueue_on_commit("x")
+        with pending():
+            shop.note.result(task_id, timeout_s=0)
+        session.commit()
+    with pending(), freezegun.freeze_time():
+        note.result(task_id, timeout_s=0.05)
+    with pending():
+        asyncio.run(note.result_async(task_id, timeout_s=0.05))
+    shop.relay()
+    ddq_queue.run(shop.app)
+    assert note.result(task_id, timeout_s=0) == "X"
+    with pytest.raises(errors.TaskNotFound):
+        note.result(rolled_back, timeout_s=60)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_row_that_leaves_during_a_wait_is_not_unknown(shop, ddq_queue, monkeypatch, is_cancelled):
+    def find_then_relay(*args, find=shop.app.outbox.find):
+        row = find(*args)
+        shop.relay()
+        ddq_queue.run(shop.app)
+        return row
+
+    monkeypatch.setattr(shop.app.outbox, "find", find_then_relay)
+    shop.enqueue("a", "x")
+    if is_cancelled:
+        shop.cancel("a")
+        with pytest.raises(errors.TaskCancelled):
+            shop.note.result("a", timeout_s=60)
+    else:
+        assert shop.note.result("a", timeout_s=60) == "X"
+
+
+def test_the_newest_call_of_an_id_decides(shop, ddq_queue):
+    shop.enqueue("a", "first")
+    shop.enqueue("a", "conflict")
+    shop.relay()
+    ddq_queue.run(shop.app)
+    with pytest.raises(errors.TaskDead, match=r"rejected.*to reuse an id"):
+        shop.note.result("a", timeout_s=60)
+    shop.enqueue("a", "last", **DEBOUNCE)
+    with pending():
+        shop.note.result("a", timeout_s=0)
+    shop.relay()
+    ddq_queue.run(shop.app)
+    assert shop.note.result("a", timeout_s=0) == "LAST"
+
+
+async def test_an_async_session(shop, async_engine, ddq_queue):
+    app, note = upper_of(async_engine)
+    async with AsyncSession(async_engine) as session, session.begin():
+        await note.options(using=session).enqueue_on_commit_async("x")
+        with pending():
+            await note.result_async("a", timeout_s=0)
+    with pending():
+        await note.result_async("a", timeout_s=0)
+    with pending():
+        note.result("a", timeout_s=0)
+    worker = app.worker(ddq_queue.client.client, max_jobs=1, handle_signals=False)
+    assert await asyncio.gather(note.result_async("a", timeout_s=60), worker.run()) == ["X", None]
+
+
+def test_the_transaction_of_a_test(engine, ddq_queue):
+    app, note = upper_of(engine)
+    with engine.begin() as connection:
+        note.options(using=Session(connection)).enqueue_on_commit("x")
+        with pending():
+            note.result("a", timeout_s=0)
+        ddq_queue.run(app)
+        assert note.result("a", timeout_s=0) == "X"
+
+
+async def test_the_transaction_of_an_async_test(async_engine, ddq_queue):
+    app, note = upper_of(async_engine)
+    async with async_engine.begin() as connection:
+        await note.options(using=connection).enqueue_on_commit_async("x")
+        with pending():
+            await note.result_async("a", timeout_s=0)
+        await ddq_queue.run_async(app)
+        assert await note.result_async("a", timeout_s=0) == "X"
