@@ -17,6 +17,9 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from ddq.app import current_job
+from ddq.app.results import keep
+from ddq.django_tasks import ids
+from ddq.django_tasks.results import KeptResult, class_path, encode, note_class
 from ddq.worker import DeadLetter, Retry, Snooze
 
 
@@ -35,12 +38,16 @@ class _SuccessfulResult(TaskResult):  # type: ignore[misc]
 class Attempt:
     """The current job as a call of a Django task."""
 
-    def __init__(self, task: Task, args: list[Any], kwargs: dict[str, Any]) -> None:
+    def __init__(
+        self, task: Task, args: list[Any], kwargs: dict[str, Any], *, keeps_result: bool = False
+    ) -> None:
+        self._keeps_result = keeps_result
         self._job = job = current_job()
         self._task = task
         self._sender = type(task.get_backend())
-        now, created = timezone.now(), job.lease.task.create_time
-        self._running = TaskResult(
+        now, created = timezone.now(), ids.time_of(job.id) or job.lease.task.create_time
+        self._result_class = KeptResult if keeps_result else TaskResult
+        self._running = self._result_class(
             task=task,
             id=job.id,
             status=TaskResultStatus.RUNNING,
@@ -94,24 +101,31 @@ class Attempt:
             raise self._job.failure
         if not self._job.can_succeed():
             return None
-        return _SuccessfulResult(**self._finished(TaskResultStatus.SUCCESSFUL), returned=value)
+        result = _SuccessfulResult(**self._finished(TaskResultStatus.SUCCESSFUL), returned=value)
+        if self._keeps_result:
+            keep(self._job, lambda: encode(result))
+        return result
 
     def _final_failure(self, error: BaseException) -> TaskResult | None:
         """Return the result of a function that has raised, or None if the task may run again."""
         if isinstance(error, Snooze):
             return None
+        if self._keeps_result:
+            note_class(error)
         # A stopped attempt may be released, and then it does not count.
         is_last = self._job.is_last_attempt and (isinstance(error, Retry) or not self._job.is_lost)
         if not (is_last or isinstance(error, DeadLetter)):
             return None
         reported = TaskError(
-            exception_class_path=f"{type(error).__module__}.{type(error).__qualname__}",
+            exception_class_path=class_path(type(error)),
             traceback="".join(traceback.format_exception(error)),
         )
-        return TaskResult(**self._finished(TaskResultStatus.FAILED) | {"errors": [reported]})
+        return self._result_class(
+            **self._finished(TaskResultStatus.FAILED) | {"errors": [reported]}
+        )
 
     def _finished(self, status: TaskResultStatus) -> dict[str, Any]:
-        names = (each.name for each in dataclasses.fields(self._running) if each.init)
+        names = (each.name for each in dataclasses.fields(TaskResult) if each.init)
         fields = {name: getattr(self._running, name) for name in names}
         return fields | {"status": status, "finished_at": timezone.now()}
 

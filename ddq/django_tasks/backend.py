@@ -5,7 +5,7 @@ import inspect
 import json
 import threading
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from django.core import checks
@@ -18,10 +18,12 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from ddq.app import App
-from ddq.django_tasks import declared
+from ddq.django_tasks import declared, ids
 from ddq.django_tasks.checks import check_backend
+from ddq.django_tasks.lookup import find_result
 from ddq.django_tasks.options import read_options
 from ddq.django_tasks.queues import Queues
+from ddq.django_tasks.results import KeptResult, django_time, utc_time
 from ddq.telemetry.logs import escaping_logger
 
 log = escaping_logger(__name__)
@@ -31,7 +33,7 @@ _shared_lock = threading.Lock()
 
 
 class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
-    """Enqueues each task in the topic of its queue. It keeps no results and has no priorities."""
+    """Enqueues each task in the topic of its queue. It has no priorities."""
 
     supports_defer = True
     supports_async_task = True
@@ -41,6 +43,8 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         self.shared = _shared_queues(alias, params)
         super().__init__(alias, params)
+        if self.shared.options.results:
+            self.supports_get_result = True
 
     def validate_task(self, task: Task) -> None:
         """Raise InvalidTask, or record the task as declared. Django calls this for every Task."""
@@ -70,21 +74,23 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         declared.check_path(task)
         # Django promises a round trip through JSON, while an App would keep or reject other types.
         args, kwargs = json.loads(json.dumps(normalize_json([args, kwargs]), allow_nan=False))
-        due = _due_time(task.run_after)
+        due = utc_time(task.run_after)
         parts = {"args": args, "kwargs": kwargs, "run_after": due}
         call = {name: value for name, value in parts.items() if value}
-        function = self.shared.sender(task.queue_name, task.module_path).options(due=due)
+        own_id = ids.new_id(task.module_path) if self.shared.options.results else None
+        sender = self.shared.sender(task.queue_name, task.module_path)
+        function = sender.options(due=due, task_id=own_id)
         if self.shared.options.outbox is not None:
             task_id = function.enqueue_on_commit(**call)
         elif (database := self.shared.options.on_commit) is not None:
             task_id = function.options(using=database).enqueue_on_commit(**call)
         else:
             task_id = function.enqueue(**call).id
-        result = TaskResult(
+        result = (KeptResult if own_id else TaskResult)(
             task=task,
             id=task_id,
             status=TaskResultStatus.READY,
-            enqueued_at=timezone.now(),
+            enqueued_at=django_time(ids.time_of(own_id)) if own_id else timezone.now(),
             started_at=None,
             last_attempted_at=None,
             finished_at=None,
@@ -96,6 +102,21 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         )
         task_enqueued.send(type(self), task_result=result)
         return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Return the current state of a task, also while the task is in the outbox.
+
+        Raises:
+            NotImplementedError: the backend lacks the option ``results``.
+            TaskResultDoesNotExist: no queue knows the id, or its task is not declared.
+            DdqError: the server could not be asked.
+        """
+        if not self.shared.options.results:
+            raise NotImplementedError(
+                "This backend does not support retrieving or refreshing results. Add "
+                f'"results": True to the OPTIONS of TASKS[{self.alias!r}].'
+            )
+        return find_result(self.shared, self.queues, result_id)
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
         """Return the problems that ``manage.py check`` reports."""
@@ -167,13 +188,3 @@ def _shared_queues(alias: str, params: Mapping[str, Any]) -> Queues:
         queues = Queues(alias, read_options(alias, params))
         _shared.append((alias, params, queues))
         return queues
-
-
-def _due_time(run_after: datetime | timedelta | None) -> datetime | None:
-    if run_after is None:
-        return None
-    if isinstance(run_after, timedelta):
-        return datetime.now(UTC) + run_after
-    # Without USE_TZ, times are naive and in TIME_ZONE.
-    zone = run_after.tzinfo or timezone.get_default_timezone()
-    return run_after.replace(tzinfo=zone).astimezone(UTC)

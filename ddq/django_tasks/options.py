@@ -28,6 +28,7 @@ OPTIONS: dict[str, tuple[Any, str]] = {
     "topic_prefix": (str, "a str"),
     "outbox": (str | None, 'the alias of a database, such as "default"'),
     "on_commit": (str | None, 'the alias of a database, such as "default"'),
+    "results": (bool, "True or False"),
     "imports": (_NAMES, "a list of module names"),
     **_TASK_OPTIONS,
     "tasks": (Mapping, "a dict from the dotted path of a task to its options"),
@@ -49,6 +50,7 @@ class Options:
     expire_after: timedelta | None = None
     tasks: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     on_commit: str | None = None
+    results: bool = False
 
     def of_task(self, path: str) -> dict[str, Any]:
         """Return the keyword arguments of ``App.task`` for the task with this dotted path."""

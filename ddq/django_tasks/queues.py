@@ -17,9 +17,11 @@ from pydantic import AwareDatetime
 from ddq.app import App, TaskFunction
 from ddq.app.connection import Connection
 from ddq.app.payload import Codec
+from ddq.client import Task
 from ddq.django_tasks import declared
 from ddq.django_tasks.attempt import Attempt
 from ddq.django_tasks.options import Options
+from ddq.errors import NotFound
 from ddq.outbox.django import DjangoOutbox
 
 
@@ -56,6 +58,12 @@ class Queues:
                 self._senders[queue, path] = sender
             return self._senders[queue, path]
 
+    def used_queues(self) -> set[str]:
+        """Return the queues that this process or the server knows, for an empty ``QUEUES``."""
+        prefix = self.options.topic_prefix
+        topics = (each for each in self.app("default").topic_names() if each.startswith(prefix))
+        return {*self._apps, *(each.removeprefix(prefix) for each in topics)}
+
     def for_worker(self, queues: Sequence[str]) -> list[App]:
         """Return Apps that have every declared task, since ``using`` can choose any queue."""
         with self._lock:
@@ -81,7 +89,7 @@ class _QueueApp(App):
         The copies share a codec, which decodes any task's calls but encodes only the first name.
         With a codec each, 400 tasks in 8 queues would cost a starting worker 12 s and 110 MB.
         """
-        call = _caller(self._queues.alias, self._queue, path)
+        call = _caller(self._queues, self._queue, path)
         self._first = self._first or self.task(call, name=path)
         options = self._queues.options.of_task(path)
         max_run = options.pop("max_run")
@@ -91,20 +99,35 @@ class _QueueApp(App):
         self._has_time_limits |= max_run is not None
         return function
 
+    def find_task(self, task_id: str) -> Task | None:
+        """Read a task of this queue from the server."""
+        timeout_s = self._queues.options.timeout_s
+        try:
+            return self._connect().call(
+                lambda client: client.get_task(self.topic, task_id, timeout_s=timeout_s)
+            )
+        except NotFound:
+            return None
+
+    def topic_names(self) -> list[str]:
+        """List the server's topics."""
+        topics = self._connect().client.list_topics(timeout_s=self._queues.options.timeout_s)
+        return [topic.name for topic in topics]
+
     def _connect(self) -> Connection:
         return App._connect(self._queues.main_app or self)  # noqa: SLF001 - the base class's
 
 
-def _caller(alias: str, queue: str, path: str) -> Callable[..., Any]:
+def _caller(queues: Queues, queue: str, path: str) -> Callable[..., Any]:
     """Return the function that an App calls for a task. Its parameters define the payload."""
 
     def attempt(args: Any, kwargs: Any, run_after: datetime | None) -> Attempt:
         if run_after is not None and not settings.USE_TZ:
             run_after = timezone.make_naive(run_after)
         task = declared.tasks[path].using(
-            backend=alias, queue_name=queue, priority=0, run_after=run_after
+            backend=queues.alias, queue_name=queue, priority=0, run_after=run_after
         )
-        return Attempt(task, args or [], kwargs or {})
+        return Attempt(task, args or [], kwargs or {}, keeps_result=queues.options.results)
 
     def call(
         args: list[Any] | None = None,
