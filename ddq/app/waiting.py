@@ -25,7 +25,7 @@ class Wait:
         self._connect, self._outbox = transactions.connect, transactions.outbox
         self._topic, self._id = topic, task_id
         self._polling = Polling(timeout_s)
-        # A timeout of 0 would give the read the client's default timeout.
+        # With a timeout of 0, the single read could last long past the caller's timeout.
         self._least_s = min(timeout_s, PAUSE_MIN_S)
         self._row: OutboxRow | None = None
         self._was_waiting = False

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from ddq.client import OnConflict, RetryPolicy, TaskState
+from ddq.client import Client, OnConflict, RetryPolicy, TaskState
 from ddq.errors import InvalidArgument
 from ddq.worker import Verdict
 
@@ -59,7 +59,8 @@ async def test_occurrences_have_the_limit(app, ddq_queue):
     with pytest.raises(ValueError, match="needs a key"):
         app.recurring(every=HOUR, key_limit=1)
     app.recurring(every=timedelta(seconds=1), key="report", key_limit=1)(lambda: None)
-    await app.worker(ddq_queue.client.client, max_jobs=1, handle_signals=False).run()
+    async with Client(ddq_queue.address) as client:
+        await app.worker(client, max_jobs=1, handle_signals=False).run()
     assert {(task.key, task.key_limit) for task in ddq_queue.tasks("shop")} == {("report", 1)}
 
 
