@@ -81,13 +81,18 @@ def enqueue(
     lines: Annotated[
         list[Path] | None,
         typer.Option(
-            "--lines", metavar="PATH", help="Enqueue one task per line of this file; - reads stdin."
+            "--lines",
+            metavar="PATH",
+            help="Enqueue one task per line of this file; - reads stdin. See also "
+            "--skip-blank-lines.",
         ),
     ] = None,
     skip_blank_lines: Annotated[
         bool,
         typer.Option(
-            "--skip-blank-lines", help="With --lines: skip empty and whitespace-only lines."
+            "--skip-blank-lines",
+            help="With --lines: skip empty and whitespace-only lines.",
+            rich_help_panel="Input",
         ),
     ] = False,
     delay: Delay = None,

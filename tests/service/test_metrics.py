@@ -111,14 +111,16 @@ async def test_the_figures_of_a_server_and_a_scheduler(store_server: StoreServer
         assert figures["ddq_scheduler_acquired_total"] == 2
         text = "\n".join({**served, **figures})
         absent = {spec.name for spec in specs().values() if spec.name not in text}
-        # This metric has a series for each member of a term; tests/node/terms reads it.
-        assert absent == {"ddq_store_node_awaited"}
+        # The first metric has a series for each member of a term; tests/node/terms reads it. The
+        # second has a series for each topic with results.
+        assert absent == {"ddq_store_node_awaited", "ddq_results_dropped_total"}
         # The sweep after the last task may have come by now.
         assert figures['ddq_topic_tasks{state="leased",topic="jobs"}'] == figures[LEASED] >= 2
         named = {name for name in {**served, **figures} if "jobs" in name}
         assert named == {
             'ddq_topic_oldest_ready_age_seconds{topic="jobs"}',
             'ddq_topic_workers{topic="jobs"}',
+            'ddq_topic_tasks_waiting_for_key{topic="jobs"}',
             *(f'ddq_topic_promoted_{end}{{topic="jobs"}}' for end in ("total", "created")),
             *(
                 f'ddq_topic_outcomes_{end}{{outcome="{outcome}",topic="jobs"}}'
