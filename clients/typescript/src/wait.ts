@@ -62,9 +62,11 @@ async function poll(read: Read, timeoutMs: number, signal: AbortSignal): Promise
   } while (timeoutMs && leftMs() && !signal.aborted);
   if (!pending)
     throw signal.aborted ? Object.assign(outage as Error, { cause: signal.reason }) : outage;
-  const note = outage ? `; the last read failed: ${outage.message}` : "";
+  const code = signal.aborted ? Code.Canceled : Code.DeadlineExceeded;
+  // A read with the same code was merely cut short by the end of the wait.
+  const note = outage && outage.code !== code ? `; the last read failed: ${outage.message}` : "";
   throw new TaskPendingError(pending, {
-    code: signal.aborted ? Code.Canceled : Code.DeadlineExceeded,
+    code,
     reason: "TASK_PENDING",
     message: `the task was still ${TaskState[pending.state]}; wait again, or check the topic's workers${note}`,
     cause: signal.reason ?? outage,
