@@ -42,4 +42,12 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
-CHANGES: tuple[Change, ...] = ()
+_OPTIONS = "tests/service/test_task_options.py"
+
+CHANGES: tuple[Change, ...] = (
+    Change(
+        f"{_OPTIONS}::test_every_field_has_a_case_and_every_option_is_declared_everywhere",
+        "The test lists the fields of TaskSpec, which has gained the optional key_limit.",
+        ((_OPTIONS, "assert FIELDS.keys() == ", "assert {*FIELDS, 'key_limit'} == "),),
+    ),
+)
