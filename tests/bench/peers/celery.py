@@ -21,7 +21,7 @@ import redis
 from celery import Celery
 from celery.signals import worker_ready
 
-from tests.bench.peers.driver import DUPLICATES_S, Job, Task, current, produce, say
+from tests.bench.peers.driver import DUPLICATES_S, Job, Task, current, fetch_results, produce, say
 
 FUNCTION = "bench"
 CALLERS_MAX = 50
@@ -31,10 +31,11 @@ POLL_S = 0.05
 
 
 def application(job: Job) -> Any:
-    app = Celery("bench", broker=f"redis://{job.address}/0")
+    url = f"redis://{job.address}/0"
+    app = Celery("bench", broker=url, backend=url if job.results else None)
     app.conf.update(
         task_acks_late=True,
-        task_ignore_result=True,
+        task_ignore_result=not job.results,
         broker_pool_limit=CALLERS_MAX,
         broker_connection_retry_on_startup=True,
         worker_enable_remote_control=False,
@@ -60,7 +61,10 @@ async def enqueue(job: Job) -> None:
         else:
             await loop.run_in_executor(threads, call, task)
 
-    await produce(job, one)
+    async def result(text: str) -> str:
+        return app.send_task(FUNCTION, (text,)).get(timeout=job.timeout_s)
+
+    await (fetch_results(job, result) if job.results else produce(job, one))
     threads.shutdown()
 
 
@@ -70,11 +74,12 @@ def work(job: Job) -> None:
     file = os.open(out, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o644)
     started_cpu_s = 0.0
 
-    def handle(payload: str) -> None:
+    def handle(payload: str) -> str | None:
         line = f"{int(payload[:10])} {int(payload[10:23])} {time.time_ns() / 1e6:.3f}\n"
         os.write(file, line.encode())
         if job.handler_ms:
             time.sleep(job.handler_ms / 1_000)
+        return payload if job.results else None
 
     def ready(**_: Any) -> None:
         nonlocal started_cpu_s

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from ddq.app import App
 from ddq.client import Client, RetryPolicy
 from tests.bench.peers.ddq import TOPIC, drain
-from tests.bench.peers.driver import Deliveries, Job, Task, current, produce
+from tests.bench.peers.driver import Deliveries, Job, Task, current, fetch_results, produce
 
 OPTIONS = {"expire_after": timedelta(hours=1), "retry_policy": RetryPolicy(max_attempts=7)}
 
@@ -27,6 +27,16 @@ async def main(job: Job) -> None:
             deliveries.record(text)
         if job.handler_ms:
             time.sleep(job.handler_ms / 1_000)
+
+    if job.results:  # The App of a baseline may not have this argument.
+
+        @app.task(keep_result=True)
+        def echo(text: str) -> str:
+            blocking(text)
+            return text
+
+    async def call(text: str) -> str:
+        return echo.result(echo.enqueue(text).id, timeout_s=job.timeout_s)
 
     function = blocking if job.plain_def else record
 
@@ -49,6 +59,8 @@ async def main(job: Job) -> None:
     if job.do == "work":
         async with Client(job.address) as client:
             await drain(app.worker(client, concurrency=job.concurrency), deliveries)
+    elif job.do == "result":
+        await fetch_results(job, call)
     else:
         await produce(job, one, many)
     app.close()

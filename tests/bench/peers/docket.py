@@ -1,4 +1,4 @@
-"""The driver of Docket. Like the other queues here, it keeps no results."""
+"""The driver of Docket. Like the other queues here, it keeps results only on request."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from typing import Any
 
 from docket import Docket, Worker
 
-from tests.bench.peers.driver import Deliveries, Job, Task, current, produce
+from tests.bench.peers.driver import Deliveries, Job, Task, current, fetch_results, produce
 
 
 def connected(job: Job) -> Any:
-    return Docket(name="bench", url=f"redis://{job.address}/0", execution_ttl=timedelta(0))
+    kept = timedelta(hours=1 if job.results else 0)
+    return Docket(name="bench", url=f"redis://{job.address}/0", execution_ttl=kept)
 
 
 def due(task: Task) -> datetime:
@@ -33,14 +34,18 @@ async def enqueue(job: Job) -> None:
                 docket.call(bench, when=due(task))(task.payload.decode()) for task in tasks
             )
 
-        await produce(job, one, many)
+        async def call(text: str) -> str:
+            return await (await docket.add(bench)(text)).get_result()
+
+        await (fetch_results(job, call) if job.results else produce(job, one, many))
 
 
 async def work(job: Job) -> None:
     deliveries = Deliveries(job)
 
-    async def bench(payload: str) -> None:
+    async def bench(payload: str) -> str | None:
         await deliveries.handle(payload)
+        return payload if job.results else None
 
     poll = timedelta(milliseconds=job.poll_ms)
     polls = {"scheduling_resolution": poll, "minimum_check_interval": poll} if poll else {}

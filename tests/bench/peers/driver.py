@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import statistics
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -37,7 +38,7 @@ class Job:
     """What a driver is started for.
 
     Attributes:
-        do: enqueue, steady or work.
+        do: enqueue, steady, result or work.
         address: HOST:PORT of what the peer's client connects to.
         first: the number of the first task.
         count: tasks to enqueue, or deliveries to expect.
@@ -53,6 +54,7 @@ class Job:
         prefetch: of ddq's worker. In Go and TypeScript, any number but 0 turns prefetch on.
         plain_def: the task of ddq's App is a plain function, not a coroutine function.
         keyed: each task of ddq's App has a key and a deadline.
+        results: the worker stores each task's payload as its result.
         topics: how many of ddq's topics share the batches of tasks.
         poll_ms: the poll intervals of asynq's or Docket's worker; 0 keeps the defaults.
         limit_s: when a worker ends although deliveries are missing.
@@ -88,6 +90,7 @@ class Job:
     keyed: bool = False
     topics: int = 1
     poll_ms: int = 0
+    results: bool = False
 
     @property
     def host(self) -> str:
@@ -195,6 +198,20 @@ async def produce(
         refused=len(calls.refused),
         behind_ms=calls.behind_s * 1_000,
     )
+
+
+async def fetch_results(job: Job, call: Callable[[str], Awaitable[str]]) -> None:
+    """Print the median time of ``call``, which enqueues a payload and returns the task's result."""
+    rng, times_ms = random.Random(job.seed), []
+    for number in range(job.count):
+        # A random pause lets the queue become idle, and keeps the calls out of step with any poll.
+        await asyncio.sleep(rng.uniform(0.05, 0.15))
+        text = job.task(number, int(time.time() * 1_000)).payload.decode()
+        began_s = time.perf_counter()
+        result = await call(text)
+        times_ms.append((time.perf_counter() - began_s) * 1_000)
+        assert result == text, result
+    say(p50_ms=statistics.median(times_ms))
 
 
 async def _closed(

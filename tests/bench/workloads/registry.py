@@ -8,6 +8,7 @@ from tests.bench.workloads.enqueue import BULK, BULK_HEADER, MEMORY, SINGLE_50, 
 from tests.bench.workloads.one_caller import ENQUEUE_CANCEL, ONE_CALLER
 from tests.bench.workloads.overload import overload
 from tests.bench.workloads.pending import beside
+from tests.bench.workloads.results import RESULT, WAITERS
 from tests.bench.workloads.steady import steady
 from tests.bench.workloads.unary_overload import OVERLOAD_UNARY
 
@@ -31,6 +32,8 @@ WORKLOADS: dict[str, Workload] = {
         steady(20, handlers=10),
         steady(100, handlers=10),
         steady(500, handlers=10),
+        RESULT,
+        WAITERS,
         steady(2_000, alone=True),
         steady(5_000, alone=True),
         overload(bounded=False),
@@ -50,6 +53,7 @@ ALONE: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("drain", ("ddq", "ddq-2-shards", "ddq-4-shards", *WIDE, *THREE_NODES)),
     ("drain-10", ("ddq", *WIDE, "ddq-go-worker-64-shards")),
     *((f"steady-{rate}", ("ddq",)) for rate in (500, 2_000, 5_000)),
+    ("waiters", ("ddq",)),
     *((name, ("ddq",)) for name in ("overload-3", "overload-3-bounded", "overload-3-unary")),
     *((f"pending-{pending}", ("ddq",)) for pending in (10_000, 100_000, 1_000_000)),
 )

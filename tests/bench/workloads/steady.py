@@ -2,25 +2,37 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import asdict
 from functools import partial
 
 from tests.bench import driving
 from tests.bench.peers.driver import Job
 from tests.bench.processes import BenchError
-from tests.bench.systems import HANDLERS
+from tests.bench.systems import HANDLERS, Running
 from tests.bench.workloads import Figures, Setting, Workload
 
 SHARES = {"p50_ms": 0.5, "p99_ms": 0.99, "p99_9_ms": 0.999, "max_ms": 1.0}
 LIMIT_S = 60.0
 
 
-async def measure(setting: Setting, *, rate: float, handlers: int) -> Figures:
-    """Percentiles of the lateness, the CPU time per task, and whether the rate was kept."""
+async def measure(
+    setting: Setting,
+    *,
+    rate: float,
+    handlers: int,
+    beside: Callable[[Running], AbstractAsyncContextManager[object]] = nullcontext,
+) -> Figures:
+    """Percentiles of the lateness, the CPU time per task, and whether the rate was kept.
+
+    Args:
+        beside: another load, which runs during the measurement.
+    """
     sizes = setting.sizes
     count = int(rate * sizes.steady_s)
     low_ms, high_ms = sizes.steady_delay_ms
-    async with setting.system.start(setting.folder) as running:
+    async with setting.system.start(setting.folder) as running, beside(running):
         work = Job(
             "work", running.address, count,
             concurrency=handlers,
