@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import time
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from ddq.client import SyncClient
 from tests.e2e.conftest import TIMEOUT_S, Dev, ddq
 from tests.support.prometheus import asked, program, prometheus
 from tools.alerts import ALERTS
@@ -68,6 +70,10 @@ def results(url: str, query: str) -> list[Any]:
 def test_a_running_ddq_fills_the_dashboard_and_fires_no_alert(dev: Dev, tmp_path: Path) -> None:
     dev.stop()
     dev.start("--metrics-listen", "127.0.0.1:0", "--sweep-interval-ms", "500")
+    with SyncClient(dev.address) as client:
+        client.enqueue("mail", key="k", key_limit=1)
+        (lease,) = client.retrieve("mail", wait=timedelta(seconds=30))
+        client.ack(lease, result=b"kept")
     wanted = {
         query: chart.title
         for row in ROWS.values()
