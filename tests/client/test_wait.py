@@ -97,18 +97,19 @@ async def test_a_large_payload_is_read_only_once(server, client):
 
 async def test_waiters_share_a_few_reads(server, client, monkeypatch):
     monkeypatch.setattr(results, "TURN_MAX_S", 60)
-    reading, counts = set(), []
+    server.script["GetTask"] = [KEPT]
+    reading, counts, get_task = set(), [], client.get_task
 
-    async def read(request):
-        reading.add(request.id)
+    async def counted(topic, task_id, **options):
+        reading.add(task_id)
         counts.append(len(reading))
-        await asyncio.sleep(0.02)
-        reading.discard(request.id)
-        return KEPT
+        task = await get_task(topic, task_id, **options)
+        reading.remove(task_id)
+        return task
 
-    server.script["GetTask"] = [read]
+    monkeypatch.setattr(client, "get_task", counted)
     await asyncio.gather(*[client.wait("mail", str(n), timeout_s=60) for n in range(50)])
-    assert max(counts) <= 8
+    assert max(counts) == 8
 
 
 async def test_hung_reads_do_not_block_other_waiters(server):
