@@ -121,11 +121,13 @@ async def test_a_purge_finds_the_tasks_that_get_a_slot_between_its_steps(open_st
     settings = Settings(purge_batch_count=1, operator_steps_max_count=1)
     queue = Queue(open_store_here(settings=settings))
     await add_due(queue, "abcdef")
+    await queue.lease("a")
     await queue.purge()
     await queue.enqueue(new_task("x"), limited("y", key="new"), limited("z", key="new"))
     await queue.promote()
     await queue.purge()
-    queue.clock.advance(1)
+    # Replacing "a" passes its slot to a purged task, which then sorts before "x".
+    await queue.add("a", delay_ms=1, on_conflict=OnConflict.REPLACE_IF_FINISHED)
     while not (await queue.purge()).done:
         pass
     assert (await queue.survey()).counts["purged"] == 6
