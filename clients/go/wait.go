@@ -86,7 +86,7 @@ func noResult(ctx context.Context, task *ddqv1.Task) *Error {
 		e.Reason, why = ErrTaskDead, "is dead: "+task.LastError
 	case task.State != ddqv1.TaskState_TASK_STATE_SUCCEEDED:
 		e.Reason, why = ErrTaskCancelled, "is "+state
-	case task.ResultStatus == ddqv1.ResultStatus_RESULT_STATUS_DROPPED:
+	case task.GetResultStatus() == ddqv1.ResultStatus_RESULT_STATUS_DROPPED:
 		e.Reason, why = ErrResultDropped, "succeeded, but its result was dropped; the worker's log says why"
 	default:
 		e.Reason, why = ErrResultMissing, "succeeded without a result; set one in the handler, and upgrade any older servers"

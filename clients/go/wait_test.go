@@ -15,11 +15,11 @@ import (
 
 var (
 	readyTask = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_READY}
-	keptTask  = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_SUCCEEDED, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_KEPT, Result: []byte("data")}
+	keptTask  = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_SUCCEEDED, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_KEPT.Enum(), Result: []byte("data")}
 )
 
 func TestWaitSaysAtOnceWhyThereIsNoResult(t *testing.T) {
-	dropped := &ddqv1.Task{State: keptTask.State, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_DROPPED}
+	dropped := &ddqv1.Task{State: keptTask.State, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_DROPPED.Enum()}
 	for _, c := range []struct {
 		task *ddqv1.Task
 		want Reason

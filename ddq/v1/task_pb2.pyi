@@ -570,11 +570,11 @@ class Task(_message.Message):
         has_successor: _builtins.bool = ...,
         key_limit: _builtins.int | None = ...,
         result: _builtins.bytes | None = ...,
-        result_status: Global___ResultStatus.ValueType = ...,
+        result_status: Global___ResultStatus.ValueType | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -582,11 +582,15 @@ class Task(_message.Message):
     _WhichOneofArgType__key_limit: _TypeAlias = _typing.Literal["_key_limit", b"_key_limit"]  # noqa: Y015
     _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
     _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    _WhichOneofReturnType__result_status: _TypeAlias = _typing.Literal["result_status"]  # noqa: Y015
+    _WhichOneofArgType__result_status: _TypeAlias = _typing.Literal["_result_status", b"_result_status"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_limit) -> _WhichOneofReturnType__key_limit | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__result_status) -> _WhichOneofReturnType__result_status | None: ...
 
 Global___Task: _TypeAlias = Task  # noqa: Y015

@@ -680,7 +680,7 @@ type Task struct {
 	// FULL view, if result_status is KEPT.
 	Result []byte `protobuf:"bytes,25,opt,name=result,proto3,oneof" json:"result,omitempty"`
 	// Whether the task has a result. Set only by GetTask.
-	ResultStatus  ResultStatus `protobuf:"varint,26,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus" json:"result_status,omitempty"`
+	ResultStatus  *ResultStatus `protobuf:"varint,26,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus,oneof" json:"result_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -891,8 +891,8 @@ func (x *Task) GetResult() []byte {
 }
 
 func (x *Task) GetResultStatus() ResultStatus {
-	if x != nil {
-		return x.ResultStatus
+	if x != nil && x.ResultStatus != nil {
+		return *x.ResultStatus
 	}
 	return ResultStatus_RESULT_STATUS_UNSPECIFIED
 }
@@ -941,7 +941,7 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\bscheduleB\x06\n" +
 	"\x04_keyB\f\n" +
 	"\n" +
-	"_key_limit\"\xf2\b\n" +
+	"_key_limit\"\x89\t\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -971,15 +971,16 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\x03key\x18\x16 \x01(\tH\x00R\x03key\x88\x01\x01\x12#\n" +
 	"\rhas_successor\x18\x17 \x01(\bR\fhasSuccessor\x12 \n" +
 	"\tkey_limit\x18\x18 \x01(\rH\x01R\bkeyLimit\x88\x01\x01\x12\x1b\n" +
-	"\x06result\x18\x19 \x01(\fH\x02R\x06result\x88\x01\x01\x129\n" +
-	"\rresult_status\x18\x1a \x01(\x0e2\x14.ddq.v1.ResultStatusR\fresultStatus\x1a:\n" +
+	"\x06result\x18\x19 \x01(\fH\x02R\x06result\x88\x01\x01\x12>\n" +
+	"\rresult_status\x18\x1a \x01(\x0e2\x14.ddq.v1.ResultStatusH\x03R\fresultStatus\x88\x01\x01\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
 	"\x04_keyB\f\n" +
 	"\n" +
 	"_key_limitB\t\n" +
-	"\a_result*\xce\x01\n" +
+	"\a_resultB\x10\n" +
+	"\x0e_result_status*\xce\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14TASK_STATE_SCHEDULED\x10\x01\x12\x14\n" +
