@@ -186,3 +186,14 @@ def test_the_acks_of_tasks_with_a_key_limit_do_not_wait(world):
     waits_s = [each.acked_s - each.ended_s for each in invariants.deliveries(world)]
     assert len(waits_s) == 120
     assert max(waits_s) < 0.005
+
+
+def test_no_timer_delays_the_next_task_of_a_full_key(world):
+    world.create_topic("flow", TopicSettings())
+    start(world, "flow", concurrency=20)
+    world.enqueue("flow", 60, attempts=3, key="k", key_limit=1)
+    world.clock.run(3)
+    ends_s = [each.ended_s for each in invariants.deliveries(world)]
+    assert len(ends_s) == 60
+    # In virtual time, an ack and a delivery take 2 ms each.
+    assert (max(ends_s) - min(ends_s)) / 59 < 0.005

@@ -17,8 +17,8 @@ from ddq.task import ResultStatus
 
 READS_MAX_COUNT = 8
 """Reads in flight for all waiters of a client. More would queue in the server, ahead of tasks."""
-TURN_MAX_S = 0.1
-"""A slower read no longer counts, so that a hung shard does not block the other waiters."""
+TURN_MAX_S = 0.01
+"""A slower read no longer counts, so a hung shard or a distant server still allows 800 reads/s."""
 LAST_READ_S = 0.25
 """The time for the read at the timeout."""
 ONLY_READ_S = 2.0
