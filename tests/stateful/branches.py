@@ -114,37 +114,36 @@ EXPLANATIONS: tuple[Explanation, ...] = (
     *(
         Explanation("prelude/control.lua", text, _BY_HAND)
         for text in (
-            "if not ms or ms ~= ms or ms < 0",
             "if ms > MAX_MS",
-            "if actual ~= 'none'",
-            "if not number or number ~= math.floor(number)",
+            "if not value or value % 1 ~= 0",
         )
     ),
     *(
         Explanation("prelude/records.lua", text, _BY_HAND)
         for text in (
-            "+ headers_bytes or incarnation > MAX_MS",
-            "if record:byte(1) ~= FORMAT",
-            "if not whole or not NAME[state]",
-            "if not t or (HELD[t.state]",
-            "if not payload then return false",
+            "if #record < 33",
+            "if #record < head or",
+            "> MAX_MS then return nil",
+            "if policy < 63 and #control.policies <",
             "if #record ~= 8 * how_many",
             "if numbers[i] > MAX_MS",
         )
     ),
     *(
-        Explanation("prelude/transitions.lua", text, _BY_HAND)
-        for text in (
-            "if t == false then",
-            "if payload and not state then",
-            "if state and state.state == expected then",
+        Explanation(file, text, f"{reason}: tests/store/test_key_limit.py")
+        for file, text, reason in (
+            ("enqueue.lua", "'SHARDED'", "the specification has one shard"),
+            ("enqueue.lua", "'CANNOT_LIMIT'", "the specification has no formats"),
+            ("prelude/key_slots.lua", "if not key then return score", "only damaged options"),
+            ("prelude/key_slots.lua", "steps == FILLED_MAX", "over 2,000 slots in one call"),
+            ("prelude/key_slots.lua", r"'(\4'", "over 2,000 slots in one call"),
         )
     ),
     Explanation("prelude/control.lua", "if control.format > FORMAT", _BY_HAND),
     Explanation("prelude/control.lua", "control.shards ~= CALL.shards", _BEHIND),
     Explanation("prelude/control.lua", "if control.deleting == 1", _DELETION),
     Explanation("collect.lua", "else", _BY_HAND),
-    Explanation("configure.lua", "if control.uid and control.uid ~= CALL.uid", _BEHIND),
+    Explanation("prelude/key_slots.lua", "if #member < #key + 12", "only a damaged index entry"),
     Explanation("configure.lua", "if #control.uid ~= 16", _BY_HAND),
     Explanation("configure.lua", "if struct.unpack('>I8', control.uid)", _BEHIND),
     Explanation("configure.lua", "if control.erased == 0", _BEHIND),
