@@ -158,6 +158,15 @@ class KeyLimitMachine(QueueMachine):
             self.survey()
             self.same_state()
 
+    @rule(keys=st.permutations(["k", "k", "k0", "k0"]))
+    def two_keys_are_full(self, keys: list[str]) -> None:
+        """One batch of acks frees a slot of each key."""
+        for task_id, key in zip(ALL_IDS, keys, strict=True):
+            self._renew(task_id, key=key, key_limit=1)
+        self.survey()
+        self.retrieve_some(4, 1_000)
+        self.ask(*(ops.Ack(*lease) for lease in self._each_once(self.tokens[-2:])))
+
     @rule(limits=LIMITS, key=st.sampled_from(["k0", "k"]), acts_at=st.integers(0, 3))
     def slots_move_during_a_purge(self, limits: tuple[int, ...], key: str, acts_at: int) -> None:
         """A new task holds the cursor, while purged tasks get slots in the same millisecond."""

@@ -97,7 +97,9 @@ class ResultMachine(QueueMachine):
             self.ask(ops.Configure(retention_ms=kept_ms))
             for task_id in ALL_IDS:
                 self._renew(task_id)
-            self.retrieve_some(4, 1_000)
+            request_id = self._request_id("new")
+            self.retrieve_some(4, 1_000, request_id)
             leases = self._each_once([self._lease_of(each) for each in ALL_IDS])
             self.ask(*(ops.Ack(*lease, b"four", budget_bytes=8) for lease in leases))
+            self.retrieve_some(4, 1_000, request_id)  # This retry meets the results.
             self.same_state()

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
+from models.queue import deliverable
 from tests.profiles import LONG
 from tests.stateful import damage
 from tests.stateful.key_limit_machine import MOVES, ROLES, KeyLimitMachine
@@ -32,12 +33,20 @@ def test_every_move_in_every_role_is_as_specified(start_machine, kind, limits, r
     start_machine(kind, [2, 0]).task_of_a_full_key_moves(limits, [(role, move) for move in MOVES])
 
 
+def test_one_batch_passes_on_the_slots_of_two_keys(start_machine):
+    machine = start_machine(KeyLimitMachine, [1])
+    machine.two_keys_are_full(["k0", "k0", "k", "k"])
+    machine.same_state()
+    assert sorted(task.key for task in deliverable(machine.spec)) == ["k", "k0"]
+
+
 def test_no_task_escapes_a_purge_by_getting_a_slot(start_machine):
     machine = start_machine(KeyLimitMachine, [1])
     for key, acts_at in itertools.product(["k0", "k"], range(3)):
         machine.slots_move_during_a_purge((1, 1, 1, 1), key, acts_at)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", damage.ROLES)
 def test_a_damaged_task_does_not_block_its_key(start_machine, role):
     machine = start_machine(KeyLimitMachine, [1])
