@@ -89,7 +89,8 @@ def _signature(name: str, value: Any) -> str:
     # The repr of other objects has an address, which differs between runs.
     text = re.sub(r"= <(?:[^<>]|<[^<>]*>)*>", "= ...", text)
     text = re.sub(r"\*<class '([\w.]+)'>", r"Unpack[\1]", text)
-    text = re.sub(r"~|\b(?:collections|datetime|ddq|typing|zoneinfo)\.(?:[a-z_]+\.)*", "", text)
+    text = re.sub(r"~|\+(?=[A-Z]\b)", "", text)  # the variance of a type variable
+    text = re.sub(r"\b(?:collections|datetime|ddq|typing|zoneinfo)\.(?:[a-z_]+\.)*", "", text)
     return f"`{'async ' if inspect.iscoroutinefunction(value) else ''}{name}{text}`"
 
 
