@@ -12,6 +12,7 @@ from chaos.workloads.actor import Actor, Crew, ms, refused
 from chaos.workloads.mixed import MIXED
 from chaos.workloads.working import run_again
 from ddq.client import Lease, NewTask, OnConflict, TaskState
+from ddq.errors import DdqError
 
 LIMITS = (1, 3, 1)
 """The key limit of each producer."""
@@ -101,10 +102,11 @@ async def work(actor: Actor) -> None:
 async def _ack(actor: Actor, lease: Lease) -> bool:
     """Ack with bytes that no other ack has, and return whether the ack was confirmed."""
     result = f"{lease.id} {lease.task.incarnation} {actor.rng.getrandbits(48)}".encode()
-    with refused():
+    try:
         await actor.recorder.ack(lease, result=result, timeout_s=TIMEOUT_S)
-        return True
-    return False
+    except DdqError:
+        return False
+    return True
 
 
 async def _finish(actor: Actor, lease: Lease) -> None:
