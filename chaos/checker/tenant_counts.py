@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+from chaos.checker.inference.slots import slots_of
 from chaos.checker.promises.g17_one_result import by_incarnation
 from chaos.checker.view import RunView
 
@@ -31,7 +32,7 @@ def count_tenant_cases(view: RunView) -> Counter[str]:
     """Return the value of each gate in ``TENANT_GATES``. A result counts once for a gate."""
     counts = Counter({DAMAGED: len(view.final.damaged_slots) if view.final else 0})
     number = view.timeline.failover_number
-    for ready, leased in view.slots.contended:
+    for ready, leased in slots_of(view).contended:
         counts[CONTENDED.format(ready.limit)] += 1
         begin_ns, end_ns = (view.store_ns(each.entry.at_ms) for each in (ready, leased))
         counts[FULL_AT_FAILOVER] += number(begin_ns) < number(end_ns)

@@ -19,10 +19,8 @@ from chaos.checker.excuses.rounds import rounds_of
 from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.cases import Case, Delivery, Grouped
-from chaos.checker.facts.spans import Spans
 from chaos.checker.facts.store_clock import StoreClock, clock_error_ms
 from chaos.checker.facts.timeline import MS, Quiet, Timeline, timeline
-from chaos.checker.inference.slots import Slots, replay_slots
 from chaos.checker.verdict import Anomaly
 from chaos.history.journal import Entry, Journal
 from chaos.history.notes import TopicSettings
@@ -151,21 +149,6 @@ class RunView:
             for name, topic in self.final.topics.items()
             if self.journaled(name)
             for shard, counts in enumerate(topic.shards)
-        )
-
-    @cached_property
-    def slots(self) -> Slots:
-        """Return how the tasks with a key limit used their keys' slots."""
-        return replay_slots(self.cases)
-
-    def key_waits(self, position: int) -> Spans:
-        """Return when other tasks took the slots of the task that this journal entry made ready."""
-        return Spans(
-            (
-                self.store_span_ns(begin_ms)[0],
-                self.history.end_ns if end_ms is None else self.store_span_ns(end_ms)[1],
-            )
-            for begin_ms, end_ms in self.slots.waits_ms.get(position, ())
         )
 
     @property

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 from chaos.checker.facts.cases import Case
 from chaos.checker.inference.options import lives
+from chaos.checker.inference.slots import slots_of
 from chaos.checker.inference.states import are_known, entries_during, may_be_purged
 from chaos.checker.inference.timing import follows, precedes
 from chaos.checker.verdict import Anomaly
@@ -89,7 +90,7 @@ def _may_get_slot(view: RunView, case: Case, entry: Entry, op: Op) -> bool:
     position = next(position for position, each in case.entries if each is entry)
     return any(
         not precedes(view, each, op.begin_ns) and not follows(view, each, op.end_ns)
-        for each in view.slots.handovers.get(position, ())
+        for each in slots_of(view).handovers.get(position, ())
     )
 
 

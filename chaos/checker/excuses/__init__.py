@@ -15,7 +15,7 @@ A sixth cause yields a duration, which is added to the lateness limit of each af
 
     waits.py    the processes involved waited for a CPU, or the machine's timers were late
 
-A full key excuses only the delivery of its own tasks; see ``RunView.key_waits``.
+A full key excuses only the delivery of its own tasks; see chaos/checker/inference/slots.py.
 
 bystanders.py finds the processes whose CPU waits do not count.
 recovery.py and calm.py find when failing writes and faults stop being excuses.

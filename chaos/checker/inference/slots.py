@@ -13,9 +13,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 from chaos.checker.facts.cases import Case
+from chaos.checker.facts.spans import Spans
 from chaos.checker.inference.options import Life, lives
+from chaos.checker.view import RunView
 from chaos.history.journal import Entry
 
 
@@ -51,8 +54,26 @@ class Slots:
     contended: list[tuple[Stay, Stay]] = field(default_factory=list)
 
 
-def replay_slots(cases: Iterable[Case]) -> Slots:
+_SLOTS: WeakKeyDictionary[RunView, Slots] = WeakKeyDictionary()
+
+
+def slots_of(view: RunView) -> Slots:
     """Return the use of slots by the tasks whose key and limit are known."""
+    return _SLOTS.get(view) or _SLOTS.setdefault(view, _replay_keys(view.cases))
+
+
+def key_waits(view: RunView, position: int) -> Spans:
+    """Return when other tasks took the slots of the task that this journal entry made ready."""
+    return Spans(
+        (
+            view.store_span_ns(begin_ms)[0],
+            view.history.end_ns if end_ms is None else view.store_span_ns(end_ms)[1],
+        )
+        for begin_ms, end_ms in slots_of(view).waits_ms.get(position, ())
+    )
+
+
+def _replay_keys(cases: Iterable[Case]) -> Slots:
     by_key: defaultdict[tuple[str, str], list[Stay]] = defaultdict(list)
     for case in cases:
         if any(op.request.key_limit for op in case.enqueues):

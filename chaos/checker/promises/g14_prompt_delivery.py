@@ -31,6 +31,7 @@ from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.facts.store_clock import NEAR_NS
 from chaos.checker.inference.resolve import may_have_lapsed
+from chaos.checker.inference.slots import key_waits
 from chaos.checker.inference.timing import error_ms, moment_ns
 from chaos.checker.promises.g06_bounded_lateness import quantile
 from chaos.checker.rules.chain import PAST
@@ -172,7 +173,7 @@ def _waits(view: RunView) -> Iterator[Wait]:
                     view.excuses.delivery_excuses(*shard, ALL_CAUSES - {Cause.FULL_WORKERS}),
                 )
             excused, no_worker, hindered = by_shard[shard]
-            if full := view.key_waits(witness[0]).intervals:
+            if full := key_waits(view, witness[0]).intervals:
                 excused = Spans([*excused.intervals, *full])
                 # For an empty Retrieve, the limit counts from when the task got its slot.
                 limit_ns = view.bounds.lateness_ms * MS

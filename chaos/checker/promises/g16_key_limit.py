@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checker.facts.cases import Case
+from chaos.checker.inference.slots import slots_of
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import RunView
 from chaos.history.run_folder import Final
@@ -17,8 +18,8 @@ from chaos.history.run_folder import Final
 
 def check(view: RunView) -> Found:
     """Count each key's leases after every change, and look for slots that were never freed."""
-    found = Found(looked_at=len(view.slots.leased))
-    for key, leased in view.slots.leased:
+    found = Found(looked_at=len(slots_of(view).leased))
+    for key, leased in slots_of(view).leased:
         if len(leased) > (limit := max(each.limit for each in leased)):
             others = ", ".join(each.entry.id for each in leased[:-1])
             summary = (

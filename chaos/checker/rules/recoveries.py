@@ -14,6 +14,7 @@ from chaos.checker.excuses.recovery import stalls_during
 from chaos.checker.excuses.rounds import Round
 from chaos.checker.excuses.writes import LONG_NS, SLOW_NS
 from chaos.checker.facts.spans import Interval, Spans
+from chaos.checker.inference.slots import key_waits
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.callers import describe_caller, only_server
@@ -139,7 +140,7 @@ def _overdue(view: RunView) -> Iterator[Interval]:
             is_long = (lease.at_ms - due_ms) * MS > LONG_NS
             if is_long and (promote.op, lease.op) == ("promote", "lease"):
                 wait = Spans([(view.store_ns(due_ms), view.store_ns(lease.at_ms))])
-                parts = wait.without(view.key_waits(position)).intervals
+                parts = wait.without(key_waits(view, position)).intervals
                 yield from (part for part in parts if part[1] - part[0] > LONG_NS)
 
 
