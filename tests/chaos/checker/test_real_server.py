@@ -31,6 +31,7 @@ from tests.chaos.checker.test_promises import broken, explanation
 from tests.support.server import RunningServer
 
 TOPIC, SHARDS = "work", 2
+KEY_TOPIC = "keys"
 BOUNDS = Bounds(lateness_ms=10_000)
 """A task that is never promoted breaks it. Server, clients and test share one process here, so how
 late a promotion is depends on what else the machine does; tests/scheduler measure that in virtual
@@ -124,6 +125,16 @@ async def settle(one: Recorder, lease: Lease, chance: float) -> None:
         await one.ack(lease)
 
 
+async def use_a_key(one: Recorder) -> None:
+    for task_id in "ab":
+        await one.enqueue_task(KEY_TOPIC, NewTask(b"", task_id, key="k", key_limit=1))
+    for _ in range(2):
+        (lease,) = await one.retrieve(KEY_TOPIC, max_tasks=2, wait=ms(10_000))
+        for result in (b"first", b"retry"):
+            await one.ack(lease, result=result)
+        await one.get_task(KEY_TOPIC, lease.id)
+
+
 async def run_once(server: RunningServer, run: Run) -> None:
     """Load, drain, collect."""
     async with Client(server.address) as client:
@@ -131,8 +142,11 @@ async def run_once(server: RunningServer, run: Run) -> None:
             TOPIC, shards=SHARDS, settings=Settings(journal=True, default_retry_policy=RETRY)
         )
         settings = TopicSettings(SHARDS, RetrySettings(3, 20, 50, 1.5, 0.1), journal=True)
+        await client.create_topic(KEY_TOPIC, settings=Settings(journal=True))
+        topics = {TOPIC: settings, KEY_TOPIC: TopicSettings(journal=True)}
         with HistoryWriter(run.history) as writer:
-            writer.note("harness", "run", RunNote(topics={TOPIC: settings}))
+            writer.note("harness", "run", RunNote(topics=topics))
+            await use_a_key(Recorder(writer, client, "k"))
             stop = asyncio.Event()
             async with asyncio.TaskGroup() as group:
                 for number in range(3):
@@ -149,8 +163,8 @@ async def run_once(server: RunningServer, run: Run) -> None:
                     await asyncio.sleep(0.05)
                 stop.set()
         async with redis.asyncio.Redis.from_url(server.store.url) as store:
-            trimmed = await write_journal(run.journal, store, {TOPIC: SHARDS})
-        run.write_final(await collect_final(client, [TOPIC], drained=True, trimmed=trimmed))
+            trimmed = await write_journal(run.journal, store, {TOPIC: SHARDS, KEY_TOPIC: 1})
+        run.write_final(await collect_final(client, topics, drained=True, trimmed=trimmed))
     run.write_problems([])
 
 
