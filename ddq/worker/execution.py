@@ -137,7 +137,7 @@ def error_report(error: BaseException) -> str:
         parts = traceback.format_exception(type(error), error, frames)
     except BaseException:  # noqa: BLE001 - the handler's class may do anything
         return text
-    if parts[-1].endswith(f"{text}\n"):
+    if "__notes__" not in vars(error) and parts[-1].endswith(f"{text}\n"):
         # A second copy of a long message would push out the frames.
         parts.pop()
     trace = "".join(parts).rstrip().encode(errors="replace")

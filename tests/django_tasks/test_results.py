@@ -33,6 +33,11 @@ def fail(is_builtin):
     raise (ValueError if is_builtin else PermissionDenied)("no")
 
 
+@task
+def deny():
+    raise PermissionDenied
+
+
 @pytest.fixture(autouse=True)
 def _results(configure, ddq_queue):
     configure(results=True, retry_policy=RetryPolicy(max_attempts=2))
@@ -73,6 +78,12 @@ def test_a_failure_has_its_class_and_traceback(ddq_queue, kind):
         assert (result.status, result.attempts, error.exception_class) == (status, attempts, kind)
         assert "in fail\n" in error.traceback
         assert f"{kind.__name__}: no\n" in error.traceback
+
+
+def test_a_failure_without_a_message_has_its_class(ddq_queue):
+    task_id = deny.enqueue().id
+    ddq_queue.run(queue_app(), raise_errors=False)
+    assert deny.get_result(task_id).errors[0].exception_class is PermissionDenied
 
 
 def test_a_cancelled_task_has_failed(ddq_queue):
