@@ -66,7 +66,11 @@ def result_of(task: Task) -> bytes:
     if task.state in PENDING:
         raise TaskPending(f"{name} is still pending ({state}); wait again later", task=task)
     if task.state is TaskState.DEAD:
-        raise TaskDead(f"{name} is dead: {task.last_error or 'no error was given'}", task=task)
+        summary, _, details = task.last_error.strip().partition("\n")
+        dead = TaskDead(f"{name} is dead: {summary or 'no error was given'}", task=task)
+        if details:
+            dead.add_note(details)
+        raise dead
     if task.state is not TaskState.SUCCEEDED:
         raise TaskCancelled(f"{name} was {state}, so it has no result", task=task)
     if task.result_status is ResultStatus.DROPPED:

@@ -9,6 +9,7 @@ import pytest
 
 from ddq.client import Client, RetryPolicy, SyncClient
 from ddq.config import LIMITS
+from ddq.errors import TaskDead
 
 
 @pytest.fixture
@@ -84,6 +85,16 @@ def test_wait_says_why_there_is_no_result(live, topic, client, lease, end, statu
         assert (ran.status, ran.out) == (status, out)
         assert message in ran.err.replace(topic, "")
         assert ran.err.rstrip("\n").isprintable()
+
+
+def test_the_error_of_a_dead_task_has_no_traceback_in_its_line(live, topic, client, lease):
+    client.nack(lease, error="no tea\nTraceback:\n  in brew")
+    ran = live("get", topic, "a", "--wait", "1h")
+    assert ran.err.endswith("is dead: no tea\n")
+    assert "in brew" in ran.out
+    with pytest.raises(TaskDead) as raised:
+        client.wait(topic, "a", timeout_s=60)
+    assert raised.value.__notes__ == ["Traceback:\n  in brew"]
 
 
 def test_a_success_without_a_result_fails_only_with_raw(live, topic, client, lease):
