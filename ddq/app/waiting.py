@@ -91,6 +91,7 @@ class Wait:
 def rejection(topic: str, row: OutboxRow) -> TaskDead:
     """Return the error for a task whose row the queue has rejected."""
     return TaskDead(
-        f"{topic}/{row.task_id} has failed, because row {row.id} of the outbox was rejected; see "
-        f"`ddq outbox list`: {row.error}"
+        f"{topic}/{row.task_id} has failed, because row {row.id} of the outbox was rejected: "
+        f"{row.error}. The row hides any other task with this id; see `ddq outbox list`, and run "
+        "`ddq outbox retry` or `ddq outbox delete`"
     )

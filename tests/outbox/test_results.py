@@ -93,6 +93,18 @@ def test_the_newest_call_of_an_id_decides(shop, ddq_queue):
     assert shop.note.result("a", timeout_s=0) == "LAST"
 
 
+def test_a_rejected_row_says_that_it_hides_a_later_task(shop, ddq_queue):
+    shop.enqueue("a", "first")
+    shop.enqueue("a", "conflict")
+    shop.relay()
+    shop.note.options(task_id="a", **DEBOUNCE).enqueue("direct")
+    ddq_queue.run(shop.app)
+    with pytest.raises(errors.TaskDead, match=r"hides .*`ddq outbox delete`"):
+        shop.note.result("a", timeout_s=60)
+    shop.table.delete()
+    assert shop.note.result("a", timeout_s=60) == "DIRECT"
+
+
 async def test_an_async_session(shop, async_engine, ddq_queue):
     app, note = upper_of(async_engine)
     async with AsyncSession(async_engine) as session, session.begin():
