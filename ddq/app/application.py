@@ -158,6 +158,12 @@ class App:
                 positive.
         """
         check_option_names("task", options)
+        if not isinstance(keep_result, bool):
+            raise wrong_type(
+                "keep_result",
+                keep_result,
+                "True or False. A result lasts for the topic's tombstone_retention",
+            )
         check_declared(options)
         check_spans({"max_run": max_run}, optional=True)
         if max_run is not None and max_run <= timedelta(0):

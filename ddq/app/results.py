@@ -12,7 +12,7 @@ from typing import Any, get_args, get_origin
 
 from pydantic import ValidationError
 
-from ddq.app.payload import Codec, problems, read_envelope, remedy
+from ddq.app.payload import ArgumentError, Codec, problems, read_envelope, remedy
 from ddq.app.signature import Parameters
 from ddq.errors import NoResult
 from ddq.telemetry.logs import escaping_logger
@@ -37,10 +37,16 @@ def keep(job: Job, encode: Callable[[], bytes]) -> None:
         job.set_result(encode())
     except BaseException as error:  # noqa: BLE001 - the work is done, and must not be repeated
         job.drop_result()
+        cause = _about_value(str(error)) if type(error) is ArgumentError else error_text(error)
         log.warning(
             "%(topic)s/%(task)s: the return value cannot be stored, and is dropped: %(error)s",
-            {"topic": job.topic, "task": job.id, "error": error_text(error)},
+            {"topic": job.topic, "task": job.id, "error": cause},
         )
+
+
+def _about_value(problem: str) -> str:
+    """Reword an error of Codec, to which the return value is an argument."""
+    return problem.replace("arguments.value", "value")
 
 
 class ResultCodec:
@@ -97,7 +103,7 @@ class ResultCodec:
         except ValidationError as error:
             raise ResultMismatch(
                 f"the result of {label} does not fit the return annotation of {self._name}: "
-                f"{problems(error).replace('arguments.value', 'value')}; let the annotation "
+                f"{_about_value(problems(error))}; let the annotation "
                 "also accept the values of earlier deploys"
             ) from None
 

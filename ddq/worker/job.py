@@ -156,6 +156,8 @@ class Job:
     next_run: NextRun | None = None
     result: bytes | None = None
     result_dropped: bool = False
+    # For the warning about a result that is too large.
+    result_size_bytes = 0
     _is_lost = False
     max_run: timedelta | None = None
     saw_stop = False
@@ -303,11 +305,11 @@ class Job:
             TypeError: ``data`` is not bytes.
         """
         kept = sendable_result(data)
-        self.result, self.result_dropped = kept, kept is None
+        self.result, self.result_dropped, self.result_size_bytes = kept, kept is None, len(data)
 
     def drop_result(self) -> None:
         """Tell readers that the task had a result which could not be encoded."""
-        self.result, self.result_dropped = None, True
+        self.result, self.result_dropped, self.result_size_bytes = None, True, 0
 
     def can_succeed(self) -> bool:
         """Return whether an ack would be sent within the lease. Only the worker calls this."""

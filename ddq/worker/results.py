@@ -16,7 +16,10 @@ WARNING_INTERVAL_S = 60.0
 """Each cause is logged at most this often for a topic."""
 
 _IGNORED = "the server does not support results; upgrade the servers"
-_UNSENT = "it exceeds 64 KiB or could not be encoded; store it elsewhere and return a reference"
+_UNENCODED = "it could not be encoded"
+_TOO_LARGE = (
+    "it has {size:,} bytes, which exceeds 64 KiB; store it elsewhere and return a reference"
+)
 _REJECTED = "the request was rejected; raise the proxy's limit for the size of a request"
 _OVER_BUDGET = (
     "the budget for results is used up; raise the servers' --result-budget-bytes, or shorten the "
@@ -33,7 +36,9 @@ class ResultSender:
 
     async def ack(self, job: Job, timeout_s: float) -> None:
         """Ack a job with its result; the errors are those of ``Client.ack``."""
-        cause = _UNSENT if job.result_dropped else _OVER_BUDGET
+        cause = _OVER_BUDGET
+        if job.result_dropped:
+            cause = _TOO_LARGE if job.result_size_bytes else _UNENCODED
         try:
             acked = await self._client.ack(
                 job.lease, result=job.result, result_dropped=job.result_dropped, timeout_s=timeout_s
@@ -53,5 +58,9 @@ class ResultSender:
             self._quiet_until_s[job.topic, cause] = now_s + WARNING_INTERVAL_S
             log.warning(
                 "%(topic)s/%(task)s succeeded, but its result was dropped: %(cause)s",
-                {"topic": job.topic, "task": job.id, "cause": cause},
+                {
+                    "topic": job.topic,
+                    "task": job.id,
+                    "cause": cause.format(size=job.result_size_bytes),
+                },
             )

@@ -126,6 +126,27 @@ def test_only_keep_result_looks_at_the_annotation(app, ddq_queue, annotation, ad
         returning(App("shop"), 1).result("export", timeout_s=60)
 
 
+@pytest.mark.parametrize(
+    ("value", "cause", "wrong"),
+    [
+        (None, "dropped: export: value: Input should be", "64 KiB"),
+        (bytes(51_000), "has 68,032 bytes", "encoded"),
+    ],
+    ids=["wrong type", "large"],
+)
+def test_the_warning_names_the_actual_cause(app, ddq_queue, caplog, value, cause, wrong):
+    returning(app, value, bytes).enqueue()
+    ddq_queue.run(app)
+    assert cause in caplog.text
+    assert wrong not in caplog.text
+
+
+@pytest.mark.parametrize("span", [86_400, timedelta(days=1)])
+def test_keep_result_is_no_duration(app, span):
+    with pytest.raises(TypeError, match=r"keep_result is .*True or False.*tombstone_retention"):
+        returning(app, 1, keep_result=span)
+
+
 def test_each_end_has_its_own_error(app, ddq_queue):
     @app.task(keep_result=True)
     def fail() -> int:
