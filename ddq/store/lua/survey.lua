@@ -21,9 +21,10 @@ end
 local ready = count_deliverable()
 local waiting = control.has_key_limits == 1 and run('ZCOUNT', K.ready, WAITING, '+inf') or 0
 local oldest = waiting > 0 and load(run('ZRANGEBYSCORE', K.ready, WAITING, '+inf', 'LIMIT', 0, 1)[1])
+local first_ms = first_score(K.ready) or -1
 local limited = control.limits ~= '' and ready > 0 and lease_room() <= 0
 return finish({
-  figures, run('ZCARD', K.finished), ready > 0 and first_score(K.ready) or -1, control.epoch,
+  figures, run('ZCARD', K.finished), first_ms < WAITING and first_ms or -1, control.epoch,
   control.nonce and leader_id(control.nonce) or '', control.leader_until_ms,
   control.moving and COMPACT - 1 or control.format,
   limited and 1 or 0,
