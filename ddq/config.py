@@ -100,9 +100,6 @@ class Limits:
     result_max_bytes: int = described(
         64 * KIB, "maximum size of a task's result; a larger result is dropped"
     )
-    batch_results_max_bytes: int = described(
-        3 * MIB, "maximum total size of the results that a client sends in one batch of acks"
-    )
     error_max_bytes: int = described(
         2_048, "maximum stored size of a nack's error text; the rest is cut off"
     )
@@ -111,7 +108,7 @@ class Limits:
         1, "minimum debounce_limit, the total time by which debouncing may postpone a task"
     )
     expire_after_max_ms: int = described(10 * YEAR_MS, "maximum expire_after of a task")
-    key_limit_max: int = described(1_000, "highest key_limit of a task")
+    key_limit_max_count: int = described(1_000, "highest key_limit of a task")
     retrieve_topics_max_count: int = described(16, "maximum number of topics in one Retrieve call")
     retrieve_max_tasks: int = described(
         1_000, "maximum number of tasks that one Retrieve call returns"

@@ -59,7 +59,7 @@ KEY_LIMIT = Option(
     3,
     "key_limit",
     Kind.COUNT,
-    LIMITS.key_limit_max,
+    LIMITS.key_limit_max_count,
     "How many tasks with this key may be leased at once; the others wait. Requires a key.",
 )
 

@@ -296,6 +296,8 @@ BOUNDS = (
     Bound("expire_after_max_ms", "task.expire_after",
           lambda: enqueue(expire_after=ms(L.expire_after_max_ms)),
           lambda: enqueue(expire_after=ms(L.expire_after_max_ms + 1))),
+    Bound("key_limit_max_count", "task.key_limit",
+          lambda: enqueue(key="k", key_limit=1_000), lambda: enqueue(key="k", key_limit=1_001)),
     Bound("max_run_max_ms", "settings.max_run",
           lambda: settings(max_run=ms(L.max_run_max_ms)),
           lambda: settings(max_run=ms(L.max_run_max_ms + 1))),
@@ -358,6 +360,7 @@ BOUNDS = (
 ELSEWHERE = {
     "snoozes_max_count": "tests/store/test_snooze.py: SNOOZE_LIMIT",
     "error_max_bytes": "tests/store/test_retries.py: cut, not refused",
+    "result_max_bytes": "tests/store/test_results.py: dropped, not rejected",
     "retrieve_wait_max_ms": "test_the_longest_wait, which does not wait that long",
     "stream_credit_max_tasks": "tests/service/test_streaming.py",
     "stream_credit_max_bytes": "tests/service/test_streaming.py",
