@@ -30,6 +30,17 @@ def has_slot(task: Task) -> bool:
     return task.key_limit > 0 and task.state in {State.READY, State.LEASED} and not is_waiting(task)
 
 
+def inherits_turn(old: Task | None, new: Task, now_ms: int) -> bool:
+    """Return whether a debounce past its limit has replaced a task whose turn had come.
+
+    The new task needs a slot again, but is then placed by its due time. At the end of the
+    deliverable tasks, the task would be replaced again before any worker reached it.
+    """
+    if old is None or new.due_ms >= now_ms or not new.key_limit or new.key != old.key:
+        return False
+    return has_slot(old) or old.keeps_turn
+
+
 def fill_slots(shard: Shard, now_ms: int) -> Shard:
     """Give each key's free slots to its first waiting tasks. Every call ends with this.
 
@@ -46,7 +57,8 @@ def fill_slots(shard: Shard, now_ms: int) -> Shard:
             full_keys.add(task.key)
         else:
             taken[task.key] += 1
-            tasks[task.id] = task._replace(at_ms=now_ms)
+            at_ms = task.due_ms if task.keeps_turn else now_ms
+            tasks[task.id] = task._replace(at_ms=at_ms, keeps_turn=False)
     return shard._replace(tasks=tasks)
 
 

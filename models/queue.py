@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from models.key_limits import WAITING_MS, fill_slots, is_waiting
+from models.key_limits import WAITING_MS, fill_slots, inherits_turn, is_waiting
 from models.operations import (
     HELD,
     Ack,
@@ -135,6 +135,7 @@ class Task(NamedTuple):
     origin: int = 0
     successor: Successor | None = None  # only while LEASED
     key_limit: int = 0
+    keeps_turn: bool = False  # see key_limits.inherits_turn
     result_status: str = "NONE"  # or, once SUCCEEDED, "KEPT" or "DROPPED"
     result: bytes | None = None  # only if KEPT
 
@@ -204,6 +205,8 @@ def move(shard: Shard, task: Task, to: State, at_ms: int, **changes: Any) -> tup
     before = shard.tasks[task.id].state
     shard = shard._replace(sequence=shard.sequence + 1)
     task = task._replace(state=to, at_ms=at_ms, revision=shard.sequence, **changes)
+    if to != State.READY:
+        task = task._replace(keeps_turn=False)
     if before in HELD:
         shard = count(shard, **{before.name.lower(): -1})
     shard = count(shard, **{to.name.lower(): 1})
@@ -402,6 +405,7 @@ def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]
         shard = _make_room(shard, shard.tasks[op.id], context)
     shard, new = _create(shard, op, due, since_ms)
     new = new._replace(due_ms=_kept_due_ms(task, new, op.limit_ms, context.now_ms))
+    new = new._replace(keeps_turn=inherits_turn(task, new, context.now_ms))
     shard = shard._replace(tasks={**shard.tasks, new.id: new})
     result = ("CREATED", *_identity(new))
     if replacing:

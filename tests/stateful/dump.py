@@ -101,7 +101,12 @@ def read_shard(client: redis.Redis, shard: ShardId) -> Shard:
     _check_indexes(keys, tasks)
     of_limits = {member for member in by_key if member < b" "}
     _check_option_indexes(keys["deadlines"], set(by_key) - of_limits, tasks)
-    _check_slots(of_limits, tasks, {_name(name).decode(): name for name in names["payloads"]})
+    stored_names = {_name(name).decode(): name for name in names["payloads"]}
+    for task_id, name in stored_names.items():
+        task = tasks.get(task_id)
+        if task and b"\5" + task.key.encode() + b"\0" + name in of_limits:
+            tasks[task_id] = task._replace(keeps_turn=True)
+    _check_slots(of_limits, tasks, stored_names)
     counts = {name[2:]: value for name, value in number.items() if name.startswith("n:") and value}
     _check_counters(counts, tasks)
     _check_bytes(number, tasks, counts.pop("bytes", 0))
@@ -302,6 +307,8 @@ def _check_slots(members: set[bytes], tasks: dict[str, Task], names: dict[str, b
     expected = set()
     for task in tasks.values():
         key, name = task.key.encode(), names.get(task.id, b"")
+        if task.keeps_turn and (task.state == State.SCHEDULED or is_waiting(task)):
+            expected.add(b"\5" + key + b"\0" + name)
         if has_slot(task):
             expected.add(b"\2" + key + b"\0" + name)
             expected.add(b"\3" + struct.pack(">H", len(name)) + name + key)

@@ -26,7 +26,10 @@ from tests.stateful.real import RealShard
 IN_ORDER = tuple(sorted(ALL_IDS))
 LIMITS = st.sampled_from([(1, 1, 1, 1), (2, 2, 2, 2), (2, 2, 1, 3), (1, 2, 2, 1), (3, 1, 3, 1_000)])
 """The limits of a key's four tasks, in due order."""
-ROLES = ("leased", "deliverable", "released", "waiting", "reaped", "followed", "paused", "capped")
+ROLES = (
+    "leased", "deliverable", "released", "waiting", "reaped", "followed", "paused", "capped",
+    "debounced", "debounced and due",
+)  # fmt: skip
 """The situation of a task or its topic. A reaped task waits again, but its token can still ack."""
 MOVES = (
     *LEASE_ENDS, "result", "extend", "deadline", "overdue", "reschedule", "replace_scheduled",
@@ -105,12 +108,16 @@ class KeyLimitMachine(QueueMachine):
 
     def _take_role(self, role: str) -> str:
         """Lead a task of the full key into one of ROLES, and return its id."""
-        if role != "deliverable":
+        if role.startswith("debounced"):
+            self.ask(ops.Enqueue(UUID, b"new", on_conflict="debounce", limit_ms=1, key_limit=1))
+        elif role != "deliverable":
             self.retrieve_some(1, 1_000)
         if role == "released":
             self.ask(ops.Release(*self._lease_of(UUID)))
         elif role == "reaped":
             self.lapse(1_000)
+            self._promote()
+        elif role == "debounced and due":
             self._promote()
         elif role == "followed":
             self.ask(ops.Enqueue(UUID, b"two", on_conflict=FOLLOW, key="k0", key_limit=2))

@@ -71,6 +71,39 @@ async def test_a_successor_waits_behind_the_other_tasks_of_its_key(queue, settle
     assert await drain(queue) == [["b"], ["a"]]
 
 
+async def debounce_overdue(queue, task_id):
+    await add_due(queue, [task_id], on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW, debounce_limit_ms=1)
+
+
+@pytest.mark.parametrize(("debounced", "backlog"), [("a", ""), ("ab", ""), ("a", "mnopqrstuvwxyz")])
+async def test_steady_debounces_do_not_starve_a_task_in_a_busy_topic(queue, debounced, backlog):
+    await add_due(queue, "123", key="other", limit=1_000)
+    await add_due(queue, debounced)
+    queue.clock.advance(5)
+    await add_due(queue, backlog or "4", key="k" if backlog else "other")
+    delivered = set()
+    for number in range(12):
+        # One busy worker: the debounces arrive while its handler runs.
+        (lease,) = await queue.retrieve(1)
+        await queue.add(f"plain{number}")
+        for task_id in debounced:
+            await debounce_overdue(queue, task_id)
+        delivered.add(lease.task.id)
+        await queue.ack(lease)
+    assert delivered >= set(debounced)
+    await drain(queue)
+
+
+async def test_debouncing_a_waiting_task_does_not_put_it_ahead_of_other_keys(queue):
+    await add_due(queue, "ab")
+    queue.clock.advance(5)
+    await add_due(queue, "x", key="other")
+    await debounce_overdue(queue, "b")
+    (lease,) = await queue.retrieve(1)
+    await queue.ack(lease)
+    assert await drain(queue) == [["x", "b"]]
+
+
 async def test_pages_list_waiting_tasks_last_and_by_due_time(queue):
     ids = [str(uuid.uuid4()) for _ in range(5)]
     for each in ids:

@@ -7,6 +7,7 @@
 --   2, key, 0, id                                         A slot.
 --   3, length of the id (2 bytes), id, key                The same slot, to be found without the task's records.
 --   4, key                                                A key whose free slots have yet to be filled.
+--   5, key, 0, id                                         A task that keeps its turn; see has_turn().
 
 local slot_functions
 
@@ -61,8 +62,29 @@ local function key_slots()
     set_score(K.by_key, pack_bytes('>BI2c0c0', 3, #id, id, key), is_taken and 0)
   end
 
+  -- Returns whether a task has a slot of the key in `options`, or keeps the turn of a task that had such a slot.
+  -- A debounce past its limit passes the turn on to the new task, which its next slot then places by due time. At
+  -- the end of the deliverable tasks, the task would be replaced again before any worker reached it.
+  local function has_turn(id, options)
+    local key = key_limit(options)
+    local member = key and key_member(key, id)
+    return member and (get_score(K.by_key, '\2' .. member) or get_score(K.by_key, '\5' .. member))
+  end
+
+  local function keep_turn(id, options)
+    set_score(K.by_key, '\5' .. key_member(key_limit(options), id), 0)
+  end
+
+  -- Ends a task's kept turn, and returns whether the task had such a turn.
+  local function end_turn(key, id)
+    local member = '\5' .. key_member(key, id)
+    local was_kept = get_score(K.by_key, member)
+    if was_kept then set_score(K.by_key, member, false) end
+    return was_kept
+  end
+
   -- Gives the free slots of each changed key to its first waiting tasks, which join the end of the deliverable
-  -- tasks. finish() calls this, so no slot is taken earlier in a script.
+  -- tasks unless they keep a turn. finish() calls this, so no slot is taken earlier in a script.
   local function fill_slots()
     -- Nothing may fail after the first write.
     check_types(K.ready)
@@ -79,10 +101,11 @@ local function key_slots()
         end
         steps = steps + 1
         set_score(K.by_key, member, false)
+        local score = end_turn(key, id) and due_ms or now
         -- A damaged task may have left the ready index without its member, because its key was unreadable.
         if as_ms(get_score(K.ready, id)) == WAITING + due_ms then
           set_slot(key, id, true)
-          set_score(K.ready, id, now)
+          set_score(K.ready, id, score)
           taken, filled = taken + 1, filled + 1
         end
         member, due_ms, limit, id = next_waiting(key, member)
@@ -122,6 +145,10 @@ local function key_slots()
   -- Updates the slots for a task that moves from state `from` to `to`. Returns the task's score in its new index.
   local function update_slots(t, from, to, score)
     local enters = to == READY or to == LEASED
+    if from <= READY and not enters then
+      local key = key_limit(t.options)
+      if key then end_turn(key, t.id) end
+    end
     if enters == (from == READY or from == LEASED) or not may_have_limit(t.options) then return score end
     -- A task that enters has a slot only if an earlier task with its id has lost its records.
     free_slot(t.id)
@@ -158,6 +185,7 @@ local function key_slots()
 
   slot_functions = {
     update = update_slots, free = free_slot, resume_filling = resume_filling, full_keys = full_keys,
+    has_turn = has_turn, keep_turn = keep_turn,
   }
   return slot_functions
 end
