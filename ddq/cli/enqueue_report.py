@@ -10,6 +10,7 @@ from ddq.cli.common.exits import ExitCode, complain, exit_code
 from ddq.cli.common.output import emit, plain, say, tasks_text, when
 from ddq.cli.sources import Source
 from ddq.client import Enqueued, ItemResult, NewTask, TaskState
+from ddq.errors import OptionIgnored
 
 _PENDING = {TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED}
 _REPLACE = "--on-conflict replace-if-finished"
@@ -36,6 +37,8 @@ class Report:
     def done(self, source: Source, task: NewTask, result: ItemResult[Enqueued]) -> None:
         """Report the server's answer for one payload."""
         if result.error is not None:
+            # That task is in the queue. A total without it would invite a second import.
+            self._created += isinstance(result.error, OptionIgnored)
             self.failed(source.name, str(result.error), exit_code(result.error))
             return
         value = result.unwrap()

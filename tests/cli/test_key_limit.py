@@ -7,9 +7,13 @@ import shlex
 from datetime import timedelta
 
 import pytest
+import typer
 
-from ddq.client import SyncClient
+from ddq.cli.enqueue_report import Report
+from ddq.cli.sources import Source
+from ddq.client import ItemResult, NewTask, SyncClient
 from ddq.diagnosis import late_evidence
+from ddq.errors import OptionIgnored, OutcomeUnknown
 from tests.cli.test_stats_causes import until_cause
 
 WAIT, HOUR = timedelta(seconds=30), timedelta(hours=1)
@@ -40,6 +44,16 @@ def test_a_bad_limit_is_a_usage_error(live, topic, flags, message):
     assert message in ran.err
 
 
+def test_the_total_includes_tasks_whose_limit_an_older_server_ignored(capsys):
+    report = Report("mail", as_json=False, single=False)
+    for error in (OptionIgnored("no key_limit"), OutcomeUnknown("no reply")):
+        report.done(Source("row", b"x"), NewTask(), ItemResult("id", error=error))
+    with pytest.raises(typer.Exit) as ended:
+        report.finish()
+    assert ended.value.exit_code == 6
+    assert capsys.readouterr().out == "enqueued 1 task in mail\n"
+
+
 def test_stats_names_the_full_keys_and_its_advice_frees_a_slot(live, topic, three, monkeypatch):
     monkeypatch.setattr(late_evidence, "SILENT_MIN", HOUR)
     with SyncClient(live.address) as client:
@@ -58,6 +72,20 @@ def test_stats_names_the_full_keys_and_its_advice_frees_a_slot(live, topic, thre
         assert stuck.id in live.ok(*shlex.split(command)).out
         live.ok("cancel", topic, stuck.id, "--revoke-lease")
         assert [each.task.key for each in client.retrieve(topic, wait=WAIT)] == ["b"]
+
+
+def test_replacing_the_waiting_tasks_raises_their_limit(live, topic, three):
+    live.ok("enqueue", topic, "--key", "k", *three)
+    with SyncClient(live.address) as client:
+        assert client.retrieve(topic, wait=WAIT, lease=HOUR)
+        live.ok("topics", "pause", topic)
+        for task in live.ok("list", topic, "--key", "k", "--state", "ready", "--json").documents:
+            live.ok(
+                "enqueue", topic, "x", "--id", task["id"], "--key", "k", "--key-limit", "3",
+                "--on-conflict", "debounce", "--debounce-limit", "1s",
+            )  # fmt: skip
+        live.ok("topics", "resume", topic)
+        assert [len(client.retrieve(topic, wait=WAIT, lease=HOUR)) for _ in range(2)] == [1, 1]
 
 
 def test_a_worker_is_not_idle_while_tasks_wait_for_their_key(live, topic, three):
