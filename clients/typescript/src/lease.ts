@@ -76,11 +76,6 @@ export class Lease {
     return this.task.attempt === this.task.retryPolicy?.maxAttempts;
   }
 
-  /** Whether a delayed ack could make the task dead, or hold up the next task of its key. */
-  get isUrgent(): boolean {
-    return this.isLastAttempt || this.task.keyLimit !== undefined;
-  }
-
   /** Whether a worker crashed or froze during the previous attempt. */
   get followsCrash(): boolean {
     const { attempt, lastError } = this.task;

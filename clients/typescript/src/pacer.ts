@@ -28,9 +28,9 @@ export class Pacer {
   }
 
   /** Note how long a handler kept the event loop before it ended or first awaited I/O. */
-  started({ isUrgent }: Pick<Lease, "isUrgent">, ms: number): void {
-    // An urgent task ends the burst.
-    this.#burstMs += isUrgent ? BURST_MS : ms;
+  started(lease: Pick<Lease, "isLastAttempt"> & Partial<Lease>, ms: number): void {
+    // The burst ends if a delayed ack could make the task dead, or hold up the next task of its key.
+    this.#burstMs += lease.isLastAttempt || lease.task?.keyLimit ? BURST_MS : ms;
     this.#singleCount = ms > BLOCKED_MS ? BLOCKED_SINGLE_COUNT : Math.max(this.#singleCount - 1, 0);
   }
 }

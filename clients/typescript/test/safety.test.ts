@@ -157,7 +157,7 @@ test("slow handlers and last attempts end a burst, and after a block the handler
     Array.from({ length: count }).filter(() => {
       const needsFlush = pacer.needsFlush({ followsCrash: false });
       if (needsFlush) pacer.flushed();
-      pacer.started({ isUrgent: isLastAttempt }, ms);
+      pacer.started({ isLastAttempt }, ms);
       return needsFlush;
     }).length;
   assert.deepEqual(
