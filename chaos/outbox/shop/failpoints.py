@@ -44,7 +44,7 @@ def _execute(execute: Callable[..., Any], sql: str, values: Any, many: bool, con
             cursor.execute(query + sql.partition("WHERE")[2].partition("RETURNING")[0])
             return any(task_id.startswith(LONE_PREFIX) for (task_id,) in cursor.fetchall())
 
-    is_claim = sql.startswith("UPDATE ddq_outbox SET claimed_until_ms")
+    is_claim = sql.split()[:4] == ["UPDATE", "ddq_outbox", "SET", "claimed_until_ms"]
     is_delete = sql.startswith("DELETE FROM ddq_outbox")
     if is_delete and _is_chosen(Point.AFTER_SEND) and has_lone_debounce():
         reach(Point.AFTER_SEND)
