@@ -147,7 +147,8 @@ class Job:
         max_run: the time limit of this attempt, from its function, its worker or its topic.
         next_run: the next run that the handler has planned with ``run_again``, if any.
         result: the bytes from ``set_result``; None if there are none, or they were dropped.
-        result_dropped: whether the result was too large, or ``drop_result`` was called.
+        result_dropped: whether the result was too large or not bytes, or ``drop_result`` was
+            called.
         saw_stop: whether the handler has seen a stop request. If so, returning does not
             acknowledge the task.
     """
@@ -156,8 +157,9 @@ class Job:
     next_run: NextRun | None = None
     result: bytes | None = None
     result_dropped: bool = False
-    # For the warning about a result that is too large.
+    # For the warning about a result that is too large or is not bytes.
     result_size_bytes = 0
+    result_error = ""
     _is_lost = False
     max_run: timedelta | None = None
     saw_stop = False
@@ -298,18 +300,21 @@ class Job:
     def set_result(self, data: bytes) -> None:
         """Set the task's result, to be stored atomically with the ack; ``Client.wait`` returns it.
 
-        Nothing is stored if the attempt fails, snoozes or runs again. A result above 64 KiB is
-        dropped, and the task still succeeds. The last call wins, from any thread.
-
-        Raises:
-            TypeError: ``data`` is not bytes.
+        Nothing is stored if the attempt fails, snoozes or runs again. A result that exceeds 64 KiB
+        or is not bytes is dropped with a warning, and the task still succeeds. The last call wins,
+        from any thread.
         """
-        kept = sendable_result(data)
-        self.result, self.result_dropped, self.result_size_bytes = kept, kept is None, len(data)
+        try:
+            kept, size_bytes, error = sendable_result(data), len(data), ""
+        except TypeError as wrong:
+            kept, size_bytes, error = None, 0, str(wrong)
+        self.result_size_bytes, self.result_error = size_bytes, error
+        self.result, self.result_dropped = kept, kept is None
 
     def drop_result(self) -> None:
         """Tell readers that the task had a result which could not be encoded."""
-        self.result, self.result_dropped, self.result_size_bytes = None, True, 0
+        self.result_size_bytes, self.result_error = 0, ""
+        self.result, self.result_dropped = None, True
 
     def can_succeed(self) -> bool:
         """Return whether an ack would be sent within the lease. Only the worker calls this."""

@@ -17,6 +17,7 @@ WARNING_INTERVAL_S = 60.0
 
 _IGNORED = "the server does not support results; upgrade the servers"
 _UNENCODED = "it could not be encoded"
+_WRONG_TYPE = "the {error}"
 _TOO_LARGE = (
     "it has {size:,} bytes, which exceeds 64 KiB; store it elsewhere and return a reference"
 )
@@ -37,7 +38,9 @@ class ResultSender:
     async def ack(self, job: Job, timeout_s: float) -> None:
         """Ack a job with its result; the errors are those of ``Client.ack``."""
         cause = _OVER_BUDGET
-        if job.result_dropped:
+        if job.result_error:
+            cause = _WRONG_TYPE
+        elif job.result_dropped:
             cause = _TOO_LARGE if job.result_size_bytes else _UNENCODED
         try:
             acked = await self._client.ack(
@@ -61,6 +64,6 @@ class ResultSender:
                 {
                     "topic": job.topic,
                     "task": job.id,
-                    "cause": cause.format(size=job.result_size_bytes),
+                    "cause": cause.format(size=job.result_size_bytes, error=job.result_error),
                 },
             )

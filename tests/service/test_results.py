@@ -1,13 +1,14 @@
 """Results from the worker and the client, through the server, to their readers."""
 
 import asyncio
+import json
 from datetime import timedelta
 
 import pytest
 
 from ddq.client import Access, Client, NewTask, ResultStatus, RetryPolicy, TaskState
 from ddq.config import LIMITS, Settings
-from ddq.errors import PayloadTooLarge, PermissionDenied, ResultDropped, ResultMissing, TaskDead
+from ddq.errors import PayloadTooLarge, PermissionDenied, ResultDropped, ResultMissing
 from ddq.server.services import decode, queue
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.worker import Retry, Snooze, Verdict, Worker
@@ -148,12 +149,26 @@ async def test_the_result_of_an_attempt_that_does_not_finish_its_task_is_discard
         await client.wait("jobs", "a", timeout_s=0)
 
 
-async def test_a_result_of_another_type_is_a_type_error(client):
-    await client.enqueue("jobs", task_id="a", retry_policy=RetryPolicy(max_attempts=1))
-    await work(client, lambda job: job.set_result("text"), 1)
-    with pytest.raises(TaskDead) as raised:
+@pytest.mark.parametrize("value", ["text", None, {"a": 1}, bytearray(b"a")])
+async def test_a_result_of_another_type_is_dropped(client, caplog, value):
+    def handler(job):
+        job.set_result(b"earlier")
+        job.set_result(value)
+        if job.id == "advised":
+            job.set_result(json.dumps("text").encode())
+
+    for task_id in ("a", "b", "advised"):
+        await client.enqueue("jobs", task_id=task_id, retry_policy=RetryPolicy(max_attempts=1))
+    await work(client, handler, 3)
+    with pytest.raises(ResultDropped):
         await client.wait("jobs", "a", timeout_s=0)
-    assert raised.value.last_error.startswith("TypeError: result is of type str; give bytes")
+    assert caplog.text.count(f"of type {type(value).__name__}; give bytes, such as json.dumps") == 1
+    assert await client.wait("jobs", "advised", timeout_s=0) == b'"text"'
+
+
+async def test_an_ack_rejects_a_result_of_another_type(client):
+    with pytest.raises(TypeError, match="result is of type str; give bytes"):
+        await client.ack(await leased(client, "a"), result="text")
 
 
 def rejecting(problems, item):
