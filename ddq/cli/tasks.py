@@ -30,7 +30,8 @@ from ddq.cli.common.output import (
 from ddq.cli.common.progress import status_line
 from ddq.cli.listing import MORE, View, first_by_time
 from ddq.client import Client, ResultStatus, Task, TaskState
-from ddq.client.results import result_of
+from ddq.client.api.results import ONLY_READ_S
+from ddq.client.results import Polling, result_of
 from ddq.client.rpc.steps import after_steps
 from ddq.errors import NoResult
 from ddq.task_options import OPTION_NAMES
@@ -182,31 +183,39 @@ async def get(
         ddq get exports order-7 --wait 30s --raw > result.json
     """
     show = partial(_emit, utf8=utf8) if as_json else _show
-    async with connect() as client:
+    polling = None if wait is None else Polling(wait.total_seconds())
+    async with connect(_step_s(polling)) if polling else connect() as client:
         if raw:
-            sys.stdout.buffer.write(await _raw(client, topic, task_id, wait))
+            sys.stdout.buffer.write(await _raw(client, topic, task_id, polling))
             sys.stdout.buffer.flush()
             return
-        if wait is not None:
+        if polling is not None:
             try:
-                await client.wait(topic, task_id, timeout_s=wait.total_seconds())
+                await client.wait(topic, task_id, timeout_s=polling.remaining_s)
             except NoResult as error:
                 if error.task is not None:
                     show(error.task)
                 if exit_code(error) is ExitCode.RESULT_MISSING:
                     return
                 raise
-        task = await client.get_task(topic, task_id)
+        task = await client.get_task(
+            topic, task_id, timeout_s=_step_s(polling) if polling else None
+        )
     show(task)
     if wait is not None:
         # The id may have been reused since the wait ended. Status 0 must not accompany that task.
         result_of(task)
 
 
-async def _raw(client: Client, topic: str, task_id: str, wait: timedelta | None) -> bytes:
+def _step_s(polling: Polling) -> float:
+    """Return the time for connecting before a wait, or for reading the task after the wait."""
+    return max(polling.remaining_s, ONLY_READ_S)
+
+
+async def _raw(client: Client, topic: str, task_id: str, polling: Polling | None) -> bytes:
     """Return a task's payload, or after a wait its result."""
-    if wait is not None:
-        return await client.wait(topic, task_id, timeout_s=wait.total_seconds())
+    if polling is not None:
+        return await client.wait(topic, task_id, timeout_s=polling.remaining_s)
     task = await client.get_task(topic, task_id)
     if task.payload is None:
         advice = "" if task.result is None else "; add --wait 0s to print its result"

@@ -105,3 +105,21 @@ def test_a_success_without_a_result_fails_only_with_raw(live, topic, client, lea
 
 def test_wait_does_not_wait_for_an_unknown_task(live, lease):
     assert live("get", lease.topic, "unknown", "--wait", "1h").status == 3
+
+
+@pytest.mark.parametrize("wait", ["0s", "2s"])
+def test_wait_limits_every_step(live, topic, client, lease, monkeypatch, wait):
+    limits_s = []
+
+    def recording(method):
+        async def call(*arguments, **options):
+            limits_s.append(options.get("timeout_s") or 3600)
+            return await method(*arguments, **options)
+
+        return call
+
+    client.ack(lease, result=b"done")
+    for name in ("connect", "get_task"):
+        monkeypatch.setattr(Client, name, recording(getattr(Client, name)))
+    live.ok("get", topic, "a", "--wait", wait, "--timeout", "1h")
+    assert max(limits_s) <= 2

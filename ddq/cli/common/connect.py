@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any
+from typing import Any, Protocol
 
 from ddq.cli.common.access import with_access
 from ddq.cli.common.exits import UsageError, guarded
@@ -18,8 +19,12 @@ from ddq.cli.common.signatures import keyword, parameters_of, with_parameters
 from ddq.client import Access, AccessError, Client
 from ddq.config import DEFAULT_ADDRESS
 
-Connect = Callable[[], contextlib.AbstractAsyncContextManager[Client]]
-"""Connects to the server that the flags name."""
+
+class Connect(Protocol):
+    """Connects to the server that the flags name."""
+
+    def __call__(self, within_s: float = ...) -> contextlib.AbstractAsyncContextManager[Client]:
+        """Give up connecting after ``within_s``, if that is less than ``--timeout``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +50,9 @@ class Result:
 
 
 @contextlib.asynccontextmanager
-async def connected(address: str, time_limit: timedelta, access: Access) -> AsyncIterator[Client]:
+async def connected(
+    address: str, time_limit: timedelta, access: Access, within_s: float = math.inf
+) -> AsyncIterator[Client]:
     """A client whose server answers.
 
     A person who waits should learn at once that no server is there, not at the end of the deadline.
@@ -59,7 +66,7 @@ async def connected(address: str, time_limit: timedelta, access: Access) -> Asyn
     except AccessError as error:
         raise UsageError(str(error)) from None
     async with made as client:
-        await client.connect()
+        await client.connect(timeout_s=min(within_s, time_limit.total_seconds()))
         yield client
 
 
@@ -84,7 +91,8 @@ def on_server(
             given["as_json"] = as_json
 
         async def run() -> None:
-            result = await command(connect=lambda: connected(address, timeout, access), **given)
+            connect = functools.partial(connected, address, timeout, access)
+            result = await command(connect=connect, **given)
             if result is not None:
                 result.show(as_json=as_json)
 
