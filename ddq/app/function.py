@@ -226,13 +226,14 @@ class TaskFunction(Generic[P, R]):
         """Wait until a call has succeeded, and return its value as the return annotation's type.
 
         The function needs ``keep_result=True``. If the App has an outbox, this first queries the
-        database, whose own timeouts and errors apply.
+        database, whose errors pass through. ``timeout_s`` does not limit a query that needs the
+        caller's own connection, as in Django's ``atomic()``.
 
         Args:
             timeout_s: how long to wait; 0 reads once. See ``Client.wait``.
 
         Raises:
-            TaskPending: the task has not finished, or is still in the outbox.
+            TaskPending: the task has not finished, or may still be in the outbox.
             TaskDead: the task is dead, or its outbox row was rejected.
             TaskCancelled: the task was cancelled or purged.
             ResultMissing, ResultDropped: the task succeeded, but has no result.

@@ -5,10 +5,13 @@ and then asks the server, cannot miss both.
 """
 
 import asyncio
+import contextlib
 import time
+from collections.abc import Iterator
 
 from ddq.app.transactions import Transactions
 from ddq.client import Client
+from ddq.client.api.results import LAST_READ_S, ONLY_READ_S
 from ddq.client.results import PAUSE_MIN_S, Polling
 from ddq.errors import NotFound, TaskCancelled, TaskDead, TaskNotFound, TaskPending, TopicNotFound
 from ddq.outbox import OutboxRow, RowState
@@ -27,6 +30,7 @@ class Wait:
         self._polling = Polling(timeout_s)
         # With a timeout of 0, the single read could last long past the caller's timeout.
         self._least_s = min(timeout_s, PAUSE_MIN_S)
+        self._least_lookup_s = LAST_READ_S if timeout_s else ONLY_READ_S
         self._row: OutboxRow | None = None
         self._was_waiting = False
         if timeout_s and (job := current_job.get()) is not None and job.topic == topic:
@@ -41,7 +45,9 @@ class Wait:
         if self._outbox is not None:
             for pause_s in self._polling.pauses():
                 time.sleep(pause_s)
-                if not self._waits(self._outbox.find(self._topic, self._id)):
+                with self._lookup() as span_s:
+                    row = self._outbox.find(self._topic, self._id, span_s)
+                if not self._waits(row):
                     break
             self._check_row()
         return self._connect().call(self._ask)
@@ -51,10 +57,26 @@ class Wait:
         if self._outbox is not None:
             for pause_s in self._polling.pauses():
                 await asyncio.sleep(pause_s)
-                if not self._waits(await self._outbox.find_async(self._topic, self._id)):
+                with self._lookup() as span_s:
+                    row = await self._outbox.find_async(self._topic, self._id, span_s)
+                if not self._waits(row):
                     break
             self._check_row()
         return await self._connect().call_async(self._ask)
+
+    @contextlib.contextmanager
+    def _lookup(self) -> Iterator[float]:
+        """Yield the time for one lookup, and end the wait if the lookup is late.
+
+        The server cannot decide then: it may not know the id yet, or hold the id's previous result.
+        """
+        try:
+            yield max(self._polling.remaining_s, self._least_lookup_s)
+        except TimeoutError as error:
+            raise TaskPending(
+                f"{self.label} may still be pending in the outbox, whose database did not reply in "
+                "time; check the network, the pool and the table's locks, and wait again"
+            ) from error
 
     def _waits(self, row: OutboxRow | None) -> bool:
         self._row = row

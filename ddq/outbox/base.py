@@ -5,6 +5,7 @@ import functools
 from collections.abc import Callable, Iterator
 from typing import ClassVar
 
+from ddq.client.results import Polling
 from ddq.deferred.requests import Request
 from ddq.outbox.database import Database, Execute
 from ddq.outbox.rows import OutboxRow, RowState
@@ -26,24 +27,31 @@ class Outbox(abc.ABC):
         """Return the rows of a topic, with one OutboxTable for each database."""
         return [OutboxTable(database, topic) for database in self._databases()]
 
-    def find(self, topic: str, task_id: str) -> OutboxRow | None:
-        """Return the newest row that enqueues an id. ``TaskFunction.result`` calls this."""
+    def find(self, topic: str, task_id: str, timeout_s: float | None = None) -> OutboxRow | None:
+        """Return the newest row that enqueues an id, or raise TimeoutError after ``timeout_s``."""
+        queries = self._queries(topic, task_id, timeout_s)
         return self._uncommitted(topic, task_id) or _decisive(
-            [database.read(query) for database, query in self._queries(topic, task_id)]
+            [database.read(query, left_s) for database, query, left_s in queries]
         )
 
-    async def find_async(self, topic: str, task_id: str) -> OutboxRow | None:
+    async def find_async(
+        self, topic: str, task_id: str, timeout_s: float | None = None
+    ) -> OutboxRow | None:
         """Return the newest row that enqueues an id; the async form of ``find``."""
+        queries = self._queries(topic, task_id, timeout_s)
         return self._uncommitted(topic, task_id) or _decisive(
-            [await database.read_async(query) for database, query in self._queries(topic, task_id)]
+            [await database.read_async(query, left_s) for database, query, left_s in queries]
         )
 
     def _queries(
-        self, topic: str, task_id: str
-    ) -> Iterator[tuple[Database, Callable[[Execute], list[OutboxRow]]]]:
+        self, topic: str, task_id: str, timeout_s: float | None
+    ) -> Iterator[tuple[Database, Callable[[Execute], list[OutboxRow]], float | None]]:
+        """Yield each database with its query and the time that is left."""
+        limit = None if timeout_s is None else Polling(timeout_s)
         of_test = Outbox.databases_of_test
         for database in self._databases() if of_test is None else of_test(topic):
-            yield database, functools.partial(newest_enqueue, database.dialect, topic, task_id)
+            query = functools.partial(newest_enqueue, database.dialect, topic, task_id)
+            yield database, query, None if limit is None else limit.remaining_s
 
     def _uncommitted(self, _topic: str, _task_id: str, /) -> OutboxRow | None:
         """Stand in for a row of this process that ``Database.read`` cannot see yet."""

@@ -57,10 +57,14 @@ class Database(Protocol):
         In a test, the transaction may be that of the test.
         """
 
-    def read(self, query: Callable[[Execute], R]) -> R:
-        """Run a query that changes nothing, on the application's own connections."""
+    def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
+        """Run a query that changes nothing, and raise TimeoutError after ``timeout_s``.
 
-    async def read_async(self, query: Callable[[Execute], R]) -> R:
+        A query that needs the caller's own connection has no limit, because interrupting the query
+        would break the caller's transaction.
+        """
+
+    async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         """Run a query that changes nothing; the async form of ``read``."""
 
     def dedicated(self) -> AbstractContextManager[None]:

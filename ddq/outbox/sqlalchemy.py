@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 from ddq.deferred.requests import Kind, Request
 from ddq.outbox.base import Outbox
+from ddq.outbox.bounded import in_thread, in_thread_async, within
 from ddq.outbox.database import INDEXES, TABLE, Database, Execute, now_ms_sql
 from ddq.outbox.rows import OutboxRow, RowState, columns_of
 from ddq.worker.hooks import HookThreads
@@ -235,17 +236,30 @@ class _Database:
         ):
             return run(connection)
 
-    def read(self, query: Callable[[Execute], R]) -> R:
+    def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
+        if timeout_s is not None and not self._shares_connection():
+            return in_thread(str(self.bind.engine.url), lambda: self.read(query), timeout_s)
         with contextlib.closing(_Database(self.bind)) as database:
             return database.transaction(lambda execute, _: query(execute))
 
-    async def read_async(self, query: Callable[[Execute], R]) -> R:
+    async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
+        reading = self._read_async(query)
+        return await (reading if self._shares_connection() else within(reading, timeout_s))
+
+    def _shares_connection(self) -> bool:
+        """Return whether a read uses the same connection as its caller."""
+        return (
+            isinstance(self.bind, sa.Connection)
+            or isinstance(self.bind.pool, sa.StaticPool | sa.SingletonThreadPool)
+            or _is_in_memory(self.bind)
+        )
+
+    async def _read_async(self, query: Callable[[Execute], R]) -> R:
         bind = self.bind
         if not bind.dialect.is_async:
-            needs_this_thread = isinstance(bind, sa.Connection) or _is_in_memory(bind)
-            return (
-                self.read(query) if needs_this_thread else await asyncio.to_thread(self.read, query)
-            )
+            if self._shares_connection():
+                return self.read(query)
+            return await in_thread_async(str(bind.engine.url), lambda: self.read(query))
         from sqlalchemy.ext import asyncio as aio  # noqa: PLC0415 - needs greenlet
 
         if self.needs_run_sync():

@@ -1,5 +1,6 @@
 """An App with an outbox, and a relay that a test drives by hand."""
 
+import contextlib
 from datetime import timedelta
 
 import sqlalchemy as sa
@@ -64,3 +65,12 @@ class Shop:
     def lease(self):
         (lease,) = self.client.retrieve("shop", wait=timedelta(seconds=30))
         return lease
+
+
+@contextlib.contextmanager
+def locked(engine):
+    """Keep all other connections from reading the outbox."""
+    with engine.connect() as connection:
+        is_sqlite = engine.name == "sqlite"
+        connection.exec_driver_sql("BEGIN EXCLUSIVE" if is_sqlite else "LOCK TABLE ddq_outbox")
+        yield

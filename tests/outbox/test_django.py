@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
+from tests.outbox.shop import locked
+
 pytestmark = pytest.mark.slow
 
 TASKS = """
@@ -43,15 +45,36 @@ asyncio.run(note.enqueue_on_commit_async("async"))
 with pytest.raises(ValueError, match="DjangoOutbox.'default', 'other', 'third'"):
     note.options(using="third").enqueue_on_commit("")
 
+from asgiref.sync import async_to_sync
 from ddq.errors import TaskPending
 from tasks import app
 kept = app.task(note, name="kept", keep_result=True)
 with transaction.atomic("other"):
     with pytest.raises(TaskPending):
         kept.result(kept.options(using="other").enqueue_on_commit(""), timeout_s=0)
+    task_id = kept.options(using="other").enqueue_on_commit("")
+    with pytest.raises(TaskPending, match="has committed"):
+        async_to_sync(kept.result_async)(task_id, timeout_s=0)
     transaction.set_rollback(True, "other")
 with pytest.raises(TaskPending):
     asyncio.run(kept.result_async("100% :taken", timeout_s=0))
+"""
+
+WAITER = """
+import asyncio, django, pytest
+django.setup()
+from django.db import connection
+from ddq.errors import TaskPending
+from tasks import app, note
+
+kept = app.task(note, name="kept", keep_result=True)
+with pytest.raises(TaskPending, match="did not reply"):
+    asyncio.run(kept.result_async("a", timeout_s=0.05))
+for _ in ("not connected", "connected"):
+    with pytest.raises(TaskPending, match="did not reply"):
+        kept.result("a", timeout_s=0.05)
+    connection.ensure_connection()
+print("ended")
 """
 
 TESTS = """
@@ -176,6 +199,11 @@ def test_a_worker_relays_the_committed_rows_of_each_database(run, engine):
     ran = run("ddq", "work", "tasks:app", "--count", "3", "--concurrency", "1")
     assert sorted(ran.split()) == ["async", "committed", "other"]
     assert "give --database" in outbox("retry", "2", status=2)
+
+
+def test_a_locked_table_ends_a_wait_and_lets_the_process_exit(run, engine):
+    with locked(engine):
+        assert "ended" in run("python", "-c", WAITER)
 
 
 def test_the_test_queue_sees_the_rows_of_a_test_case(run):

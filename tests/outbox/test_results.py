@@ -1,17 +1,19 @@
 """The result of a task that is, or was, a row."""
 
 import asyncio
+import threading
 
 import freezegun
 import pytest
+import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 from ddq import errors
 from ddq.app import App
 from ddq.outbox import Outbox
-from ddq.outbox.sqlalchemy import SQLAlchemyOutbox
-from tests.outbox.shop import DEBOUNCE, Shop
+from ddq.outbox.sqlalchemy import SQLAlchemyOutbox, outbox_table
+from tests.outbox.shop import DEBOUNCE, Shop, locked
 from tests.outbox.test_sqlalchemy import async_engine
 
 __all__ = ["async_engine"]
@@ -117,6 +119,56 @@ async def test_an_async_session(shop, async_engine, ddq_queue):
         note.result("a", timeout_s=0)
     worker = app.worker(ddq_queue.client.client, max_jobs=1, handle_signals=False)
     assert await asyncio.gather(note.result_async("a", timeout_s=60), worker.run()) == ["X", None]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_locked_table_ends_a_wait_as_pending(shop, async_engine, is_async):
+    _, note = upper_of(async_engine if is_async else shop.engine)
+    with locked(shop.engine):
+        with pytest.raises(errors.TaskPending, match="did not reply"):
+            note.result("a", timeout_s=0.05)
+        with pytest.raises(errors.TaskPending, match="did not reply"):
+            await note.result_async("a", timeout_s=0.05)
+    with pytest.raises(errors.TaskNotFound):
+        await note.result_async("a", timeout_s=60)
+
+
+async def test_a_hanging_database_holds_few_connections(shop):
+    queries, is_back = [], threading.Event()
+
+    @sa.event.listens_for(shop.engine, "before_cursor_execute")
+    def hang(*_):
+        queries.append(threading.current_thread())
+        is_back.wait(20)
+        is_back.set()
+
+    waits = [shop.note.result_async("a", timeout_s=0) for _ in range(30)]
+    ends = await asyncio.gather(*waits, return_exceptions=True)
+    is_back.set()
+    assert {type(end) for end in ends} == {errors.TaskPending}
+    with pytest.raises(errors.TaskNotFound):
+        shop.note.result("a", timeout_s=60)
+    assert len(queries) <= 4 + 1
+    assert all(thread.daemon for thread in queries)
+
+
+async def test_a_database_in_memory_is_read_on_its_only_connection(shop):
+    engine = sa.create_engine("sqlite://")
+    _, note = upper_of(engine)
+    with engine.begin() as connection:
+        outbox_table(sa.MetaData()).create(connection)
+        note.options(using=connection).enqueue_on_commit("x")
+    with pending():
+        note.result("a", timeout_s=0)
+    with pending():
+        await note.result_async("a", timeout_s=0)
+    engine.dispose()
+
+
+def test_an_error_of_the_database_reaches_the_waiter(shop):
+    outbox_table(sa.MetaData()).drop(shop.engine)
+    with pytest.raises(sa.exc.DatabaseError, match="ddq_outbox"):
+        shop.note.result("a", timeout_s=60)
 
 
 def test_the_transaction_of_a_test(engine, ddq_queue):

@@ -14,6 +14,7 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, transaction
 
 from ddq.deferred.requests import Request
 from ddq.outbox.base import Outbox
+from ddq.outbox.bounded import in_thread, in_thread_async, within
 from ddq.outbox.database import TABLE, Database, Execute, now_ms_sql
 from ddq.outbox.rows import columns_of
 
@@ -93,12 +94,31 @@ class _Database:
                 connections[self.name].close()
             raise
 
-    def read(self, query: Callable[[Execute], R]) -> R:
+    def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
+        if timeout_s is not None and not self._shares_connection():
+            return in_thread(self.name, lambda: self._read_and_close(query), timeout_s)
         # Not in atomic(), which may take SQLite's write lock.
         return query(functools.partial(_execute, self.name))
 
-    async def read_async(self, query: Callable[[Execute], R]) -> R:
-        return await sync_to_async(self.read)(query)
+    async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
+        async def read() -> R:
+            if await sync_to_async(self._shares_connection)():
+                return await sync_to_async(self.read)(query)
+            return await in_thread_async(self.name, lambda: self._read_and_close(query))
+
+        return await within(read(), timeout_s)
+
+    def _shares_connection(self) -> bool:
+        """Return whether this thread's connection may see rows that no other connection sees."""
+        connection = connections[self.name]
+        if self.dialect == "sqlite" and connection.is_in_memory_db():
+            return True
+        return connection.connection is not None and not transaction.get_autocommit(self.name)
+
+    def _read_and_close(self, query: Callable[[Execute], R]) -> R:
+        # The waiting threads may hold all connections of a pool.
+        with self.dedicated(), contextlib.closing(connections[self.name]):
+            return self.read(query)
 
     @contextlib.contextmanager
     def dedicated(self) -> Iterator[None]:
