@@ -66,8 +66,10 @@ CHANGES: tuple[Change, ...] = (
                 (
                     _HELP,
                     "description in reference[name]",
-                    'name in ("--lines", "--raw") or '
-                    "description in reference.get(name, description)",
+                    (
+                        'name in ("--lines", "--raw") or '
+                        "description in reference.get(name, description)"
+                    ),
                 ),
             ),
         )
