@@ -27,18 +27,20 @@ def is_waiting(task: Task) -> bool:
 
 def has_slot(task: Task) -> bool:
     """Return whether a task takes up a slot of its key."""
+    if task.keeps_turn:
+        return True
     return task.key_limit > 0 and task.state in {State.READY, State.LEASED} and not is_waiting(task)
 
 
 def inherits_turn(old: Task | None, new: Task, now_ms: int) -> bool:
     """Return whether a debounce past its limit has replaced a task whose turn had come.
 
-    The new task needs a slot again, but is then placed by its due time. At the end of the
-    deliverable tasks, the task would be replaced again before any worker reached it.
+    The new task keeps the slot, and its promotion places it by its due time. Behind other tasks,
+    the task would be replaced again before any worker reached it.
     """
     if old is None or new.due_ms >= now_ms or not new.key_limit or new.key != old.key:
         return False
-    return has_slot(old) or old.keeps_turn
+    return has_slot(old) and new.key_limit >= old.key_limit
 
 
 def fill_slots(shard: Shard, now_ms: int) -> Shard:
@@ -57,8 +59,7 @@ def fill_slots(shard: Shard, now_ms: int) -> Shard:
             full_keys.add(task.key)
         else:
             taken[task.key] += 1
-            at_ms = task.due_ms if task.keeps_turn else now_ms
-            tasks[task.id] = task._replace(at_ms=at_ms, keeps_turn=False)
+            tasks[task.id] = task._replace(at_ms=now_ms)
     return shard._replace(tasks=tasks)
 
 

@@ -205,8 +205,8 @@ def move(shard: Shard, task: Task, to: State, at_ms: int, **changes: Any) -> tup
     before = shard.tasks[task.id].state
     shard = shard._replace(sequence=shard.sequence + 1)
     task = task._replace(state=to, at_ms=at_ms, revision=shard.sequence, **changes)
-    if to != State.READY:
-        task = task._replace(keeps_turn=False)
+    if task.keeps_turn:
+        task = task._replace(keeps_turn=False, at_ms=task.due_ms if to == State.READY else at_ms)
     if before in HELD:
         shard = count(shard, **{before.name.lower(): -1})
     shard = count(shard, **{to.name.lower(): 1})

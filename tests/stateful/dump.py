@@ -307,7 +307,7 @@ def _check_slots(members: set[bytes], tasks: dict[str, Task], names: dict[str, b
     expected = set()
     for task in tasks.values():
         key, name = task.key.encode(), names.get(task.id, b"")
-        if task.keeps_turn and (task.state == State.SCHEDULED or is_waiting(task)):
+        if task.keeps_turn and task.state == State.SCHEDULED:
             expected.add(b"\5" + key + b"\0" + name)
         if has_slot(task):
             expected.add(b"\2" + key + b"\0" + name)

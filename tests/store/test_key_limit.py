@@ -282,3 +282,39 @@ async def test_an_older_store_keeps_its_format_until_it_is_upgraded(open_store_h
     await open_store_here().store.recovery_api.upgrade(call())
     await add_due(queue, ids[1:])
     assert await drain(queue) == [ids[:2], ids[2:]]
+
+
+async def test_statistics_name_a_large_backlog_among_many_full_keys(queue):
+    for key in "abcdefghijklxyz":
+        await add_due(queue, [key + "1", key + "2"], key=key)
+    await add_due(queue, map(str, range(5)), key="m")
+    full_keys = (await queue.survey()).full_keys
+    assert full_keys[:2] == (FullKey("a", 1, 1, 1), FullKey("m", 1, 1, 4))
+    assert len(set(full_keys)) == len(full_keys) == 10
+
+
+async def test_a_debounce_past_its_limit_does_not_pass_the_slot_to_a_sibling(queue):
+    await add_due(queue, "abc")
+    await queue.ack(await queue.lease("a"))
+    queue.clock.advance(5)
+    await debounce_overdue(queue, "b")
+    assert await drain(queue) == [["b"], ["c"]]
+
+
+async def test_a_debounce_that_lowers_the_key_limit_gives_up_the_slot(queue):
+    await add_due(queue, "ab", limit=2)
+    queue.clock.advance(5)
+    await debounce_overdue(queue, "b")
+    assert await drain(queue) == [["a"], ["b"]]
+
+
+@pytest.mark.parametrize("damage", ["payloads", "states"])
+async def test_a_damaged_task_frees_the_slot_that_it_kept_in_a_debounce(queue, damage):
+    await add_due(queue, "ab")
+    queue.clock.advance(5)
+    await queue.enqueue(limited("a", on_conflict=OnConflict.DEBOUNCE, debounce_limit_ms=1))
+    assert await queue.retrieve() == []
+    queue.server.sync.hset(queue.key(damage), "a", b"x")
+    await queue.promote()
+    assert [each.task.id for each in await queue.retrieve()] == ["b"]
+    queue.server.sync.flushall()  # The fixture would report the planted damage.

@@ -150,7 +150,7 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     -- tasks. The deadline counts from now, so the new content can still run.
     due_ms = math.min(now, math.max(t.due_ms, since_ms + limit_ms))
   end
-  local keeps_turn = due_ms < now and extra and control.has_key_limits == 1 and key_slots().has_turn(id, extra.options)
+  local keeps_turn = due_ms < now and extra and control.has_key_limits == 1 and key_slots().has_turn(t, extra.options)
   if t then make_room(t) end
   if keeps_turn then key_slots().keep_turn(id, extra.options) end
   local incarnation = create(id, t, since_ms, due_ms, head, ARGV[at + 2], content, extra)

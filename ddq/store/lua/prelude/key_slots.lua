@@ -7,7 +7,7 @@
 --   2, key, 0, id                                         A slot.
 --   3, length of the id (2 bytes), id, key                The same slot, to be found without the task's records.
 --   4, key                                                A key whose free slots have yet to be filled.
---   5, key, 0, id                                         A task that keeps its turn; see has_turn().
+--   5, key, 0, id                                         A SCHEDULED task with a slot; see has_turn().
 
 local slot_functions
 
@@ -62,16 +62,17 @@ local function key_slots()
     set_score(K.by_key, pack_bytes('>BI2c0c0', 3, #id, id, key), is_taken and 0)
   end
 
-  -- Returns whether a task has a slot of the key in `options`, or keeps the turn of a task that had such a slot.
-  -- A debounce past its limit passes the turn on to the new task, which its next slot then places by due time. At
-  -- the end of the deliverable tasks, the task would be replaced again before any worker reached it.
-  local function has_turn(id, options)
-    local key = key_limit(options)
-    local member = key and key_member(key, id)
-    return member and (get_score(K.by_key, '\2' .. member) or get_score(K.by_key, '\5' .. member))
+  -- Returns whether a task has a slot that a task with `options` may take over. A debounce past its limit passes
+  -- the slot on to the new task, which its promotion then places by due time. Behind other tasks, the task would
+  -- be replaced again before any worker reached it.
+  local function has_turn(t, options)
+    local key, limit = key_limit(options)
+    local old_key, old_limit = key_limit(t.options)
+    return key and key == old_key and limit >= old_limit and get_score(K.by_key, '\2' .. key_member(key, t.id))
   end
 
   local function keep_turn(id, options)
+    set_slot(key_limit(options), id, true)
     set_score(K.by_key, '\5' .. key_member(key_limit(options), id), 0)
   end
 
@@ -84,7 +85,7 @@ local function key_slots()
   end
 
   -- Gives the free slots of each changed key to its first waiting tasks, which join the end of the deliverable
-  -- tasks unless they keep a turn. finish() calls this, so no slot is taken earlier in a script.
+  -- tasks. finish() calls this, so no slot is taken earlier in a script.
   local function fill_slots()
     -- Nothing may fail after the first write.
     check_types(K.ready)
@@ -101,11 +102,10 @@ local function key_slots()
         end
         steps = steps + 1
         set_score(K.by_key, member, false)
-        local score = end_turn(key, id) and due_ms or now
         -- A damaged task may have left the ready index without its member, because its key was unreadable.
         if as_ms(get_score(K.ready, id)) == WAITING + due_ms then
           set_slot(key, id, true)
-          set_score(K.ready, id, score)
+          set_score(K.ready, id, now)
           taken, filled = taken + 1, filled + 1
         end
         member, due_ms, limit, id = next_waiting(key, member)
@@ -145,12 +145,13 @@ local function key_slots()
   -- Updates the slots for a task that moves from state `from` to `to`. Returns the task's score in its new index.
   local function update_slots(t, from, to, score)
     local enters = to == READY or to == LEASED
-    if from <= READY and not enters then
+    if from == SCHEDULED and may_have_limit(t.options) then
       local key = key_limit(t.options)
-      if key then end_turn(key, t.id) end
+      if key and end_turn(key, t.id) and enters and has_turn(t, t.options) then return score end
+      if not enters then free_slot(t.id) end
     end
     if enters == (from == READY or from == LEASED) or not may_have_limit(t.options) then return score end
-    -- A task that enters has a slot only if an earlier task with its id has lost its records.
+    -- Any other task that enters has a slot only if an earlier task with its id has lost its records.
     free_slot(t.id)
     local key, limit = key_limit(t.options)
     if not key then return score end
@@ -164,22 +165,34 @@ local function key_slots()
   end
 
   -- Returns {key, limit, slots taken, tasks waiting} for up to `most` keys that have waiting tasks: the key of the
-  -- task `oldest`, if readable, and then others in byte order. Each key costs the same, whatever its backlog.
+  -- task `oldest`, if readable, and then others by backlog. Each key costs the same, whatever its backlog.
   local function full_keys(oldest, most)
-    local found = {}
+    local found, seen = {}, {}
     local function add(key)
+      if seen[key] then return end
+      seen[key] = true
       local member, _, limit = next_waiting(key)
       if member then found[#found + 1] = { key, limit, count_members('\2', key), count_members('\1', key) } end
     end
     local oldest_key, after = oldest and key_limit(oldest.options), '\1'
     if oldest_key then add(oldest_key) end
+    -- Waiting tasks lead by_key, grouped by key, so evenly spaced ranks hit every key with a large share of them.
+    local waiting = read('ZLEXCOUNT', K.by_key, '-', '(\2')
+    for sample = 1, waiting > 0 and most - 1 or 0 do
+      local rank = math.floor(waiting * sample / most)
+      add(read('ZRANGE', K.by_key, rank, rank)[1]:match('^%Z*', 2))
+    end
     for _ = 1, most do
       local member = #found < most and member_between(after, '\2')
       if not member then break end
       local key = member:match('^%Z*', 2)
-      if key ~= oldest_key then add(key) end
+      add(key)
       after = '\1' .. key .. '\1'
     end
+    table.sort(found, function(a, b)
+      if a[1] == oldest_key or b[1] == oldest_key then return b[1] ~= oldest_key end
+      return a[4] > b[4] or a[4] == b[4] and a[1] < b[1]
+    end)
     return found
   end
 
