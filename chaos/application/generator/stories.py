@@ -223,6 +223,10 @@ class Stories:
         def keyed(key: str, delay_ms: int, **orders: Any) -> Enqueue:
             request = self.enqueue(delay_ms, client=client, **orders)
             request.key = key
+            if self.topic.shards == 1 and client != CLIENTS[0]:
+                # A slot for each task of the key, so only a leaked slot makes a task late. The
+                # workload of tenants has keys whose tasks wait.
+                request.options["key_limit"] = 4
             return request
 
         cancel = self.call(self.rng.choice(("cancel_key", "revoke_key")), client=client)
