@@ -88,6 +88,7 @@ def test_replacing_the_waiting_tasks_raises_their_limit(live, topic, three):
         assert [len(client.retrieve(topic, wait=WAIT, lease=HOUR)) for _ in range(2)] == [1, 1]
 
 
+@pytest.mark.slow
 def test_a_worker_is_not_idle_while_tasks_wait_for_their_key(live, topic, three):
     live.ok("enqueue", topic, "--key", "k", *three, "--max-attempts", "1")
     with SyncClient(live.address) as client:
