@@ -63,6 +63,7 @@ type shared struct {
 
 	hasAnswered   atomic.Bool // a call has succeeded, so the address is right
 	bytesInFlight atomic.Int64
+	reads         chan struct{} // an element for each waiter's read in flight
 
 	mutex      sync.Mutex // orders new workers and Close
 	workers    sync.WaitGroup
@@ -98,6 +99,7 @@ func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, erro
 		address: options.Address, target: target, dialOptions: slices.Clone(dialOptions),
 		transport: transport, token: token, replyWait: defaultReplyWait, isolation: &processIsolation,
 		timeout: cmp.Or(options.Timeout, time.Minute), log: cmp.Or(options.Logger, slog.Default()),
+		reads: make(chan struct{}, readsInFlight),
 	}
 	s.closing, s.beginClose = context.WithCancel(context.Background())
 	client, err := s.duplicate()

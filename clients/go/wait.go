@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"time"
 
 	"ddq/ddqv1"
@@ -18,6 +19,10 @@ const (
 	readPauseMax = time.Second
 	lastRead     = 50 * time.Millisecond // a long pause ends this long before the deadline
 	singleRead   = time.Second           // the limit of a wait that has no time left
+
+	readsInFlight    = 8                     // for all waiters of a client; more would queue in the server, ahead of tasks
+	readTurn         = 10 * time.Millisecond // a slower read no longer counts, so a hung shard still allows 800 reads/s
+	polledPayloadMax = 4 << 10               // a larger payload is left out of further reads
 )
 
 // Wait waits for a task to succeed, and returns the data that its handler gave to [Job.SetResult].
@@ -42,11 +47,9 @@ func (c *Client) Wait(ctx context.Context, topic, id string) ([]byte, error) {
 	}
 	var pending *ddqv1.Task
 	for {
-		// The full view of a pending task would carry its payload in every poll.
-		task, err := c.get(reading, topic, id, ddqv1.TaskView_TASK_VIEW_BASIC)
-		if task.GetResultStatus() == ddqv1.ResultStatus_RESULT_STATUS_KEPT {
-			task, err = c.get(reading, topic, id, ddqv1.TaskView_TASK_VIEW_FULL)
-		}
+		endTurn := c.takeReadTurn(ctx)
+		task, err := c.readResult(reading, topic, id, pending)
+		endTurn()
 		switch {
 		case err != nil && pending != nil && err.(*Error).retryable:
 			e := noResult(ctx, pending)
@@ -63,6 +66,29 @@ func (c *Client) Wait(ctx context.Context, topic, id string) ([]byte, error) {
 		}
 		pending = task
 	}
+}
+
+// takeReadTurn waits until a read may start or ctx ends. It returns the function that ends the turn.
+func (c *Client) takeReadTurn(ctx context.Context) func() {
+	select {
+	case c.reads <- struct{}{}:
+		end := sync.OnceFunc(func() { <-c.reads })
+		timer := time.AfterFunc(readTurn, end)
+		return func() { timer.Stop(); end() }
+	case <-ctx.Done():
+		return func() {}
+	}
+}
+
+// readResult reads a task, with its result if it has one. last is the previous read, or nil.
+func (c *Client) readResult(ctx context.Context, topic, id string, last *ddqv1.Task) (*ddqv1.Task, error) {
+	if last.GetPayloadSizeBytes() > polledPayloadMax {
+		task, err := c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_BASIC)
+		if task.GetResultStatus() != ddqv1.ResultStatus_RESULT_STATUS_KEPT {
+			return task, err
+		}
+	}
+	return c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_FULL)
 }
 
 // readPause grows with the time waited, so that polling delays a result by at most a half.

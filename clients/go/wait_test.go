@@ -3,6 +3,8 @@ package ddq
 import (
 	"context"
 	"log/slog"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +17,7 @@ import (
 
 var (
 	readyTask = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_READY}
+	largeTask = &ddqv1.Task{State: readyTask.State, PayloadSizeBytes: polledPayloadMax + 1}
 	keptTask  = &ddqv1.Task{State: ddqv1.TaskState_TASK_STATE_SUCCEEDED, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_KEPT.Enum(), Result: []byte("data")}
 )
 
@@ -76,7 +79,8 @@ func TestWaitPollsUntilItsDeadline(t *testing.T) {
 		reads                    int
 		want                     error
 	}{
-		"a quick task":      {readyTask, keptTask, ms, minute, 25 * ms, 3, nil},
+		"a quick task":      {readyTask, keptTask, ms, minute, 25 * ms, 2, nil},
+		"a large payload":   {largeTask, keptTask, ms, minute, 25 * ms, 3, nil},
 		"the last moment":   {readyTask, keptTask, minute - 60*ms, minute, minute, 90, nil},
 		"a long outage":     {nil, keptTask, 2 * minute, 3 * minute, 122 * second, 130, nil},
 		"no time":           {readyTask, readyTask, 0, 0, 0, 1, ErrTaskPending},
@@ -87,7 +91,7 @@ func TestWaitPollsUntilItsDeadline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			stub := &timeline{before: c.before, after: c.after, change: began.Add(c.change)}
-			client := &Client{stub: stub, shared: &shared{timeout: minute, log: slog.New(slog.DiscardHandler)}}
+			client := waitingClient(stub)
 			ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
 			defer cancel()
 			if c.timeout == unset {
@@ -104,4 +108,41 @@ func TestWaitPollsUntilItsDeadline(t *testing.T) {
 			}
 		})
 	}
+}
+
+func waitingClient(stub ddqv1.DelayQueueServiceClient) *Client {
+	reads := make(chan struct{}, readsInFlight)
+	return &Client{stub: stub, shared: &shared{timeout: time.Minute, log: slog.New(slog.DiscardHandler), reads: reads}}
+}
+
+type slowReads struct {
+	ddqv1.DelayQueueServiceClient
+	begun atomic.Int32
+}
+
+func (s *slowReads) GetTask(context.Context, *ddqv1.GetTaskRequest, ...grpc.CallOption) (*ddqv1.GetTaskResponse, error) {
+	s.begun.Add(1)
+	time.Sleep(time.Second)
+	return &ddqv1.GetTaskResponse{Task: keptTask}, nil
+}
+
+func TestWaitersTakeTurnsAndASlowReadLosesItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		stub := &slowReads{}
+		client := waitingClient(stub)
+		var waiters sync.WaitGroup
+		for range 20 {
+			waiters.Go(func() {
+				data, _ := client.Wait(t.Context(), "jobs", "a")
+				equal(t, "result", string(data), "data")
+			})
+		}
+		for _, want := range []int32{8, 16, 20} {
+			synctest.Wait()
+			equal(t, "reads begun", stub.begun.Load(), want)
+			time.Sleep(readTurn)
+		}
+		waiters.Wait()
+		equal(t, "reads", stub.begun.Load(), 20)
+	})
 }

@@ -20,6 +20,7 @@ import { type BatchResult, Producer } from "./producer.js";
 import type * as api from "./stubs/ddq/v1/delay_queue_service_pb.js";
 import { type Task, TaskView } from "./stubs/ddq/v1/task_pb.js";
 import { itemOf, type NewTask, type Schedule, scheduleOf } from "./task.js";
+import { ReadTurns } from "./turns.js";
 import { type WaitOptions, wait } from "./wait.js";
 import { type WorkerOptions, work } from "./worker.js";
 
@@ -43,6 +44,7 @@ const SCHEDULE_FIELDS = "delayMs, dueTime";
 export class Client {
   readonly #connection: Connection;
   readonly #producer: Producer;
+  readonly #turns = new ReadTurns();
   readonly #ignored = new Set<string>();
 
   constructor(options: ClientOptions = {}) {
@@ -164,7 +166,12 @@ export class Client {
    */
   async wait(topic: string, id: string, options: WaitOptions): Promise<Uint8Array> {
     const limits = this.#checked(options, CALL_OPTIONS) as WaitOptions;
-    return wait((view, each) => this.#get(topic, id, view, each), limits, this.#connection.closed);
+    return wait(
+      (view, each) => this.#get(topic, id, view, each),
+      this.#turns,
+      limits,
+      this.#connection.closed,
+    );
   }
 
   /**

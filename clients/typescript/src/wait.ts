@@ -13,6 +13,7 @@ import {
 import type { CallOptions } from "./options.js";
 import { ResultStatus, type Task, TaskState, TaskView } from "./stubs/ddq/v1/task_pb.js";
 import { checkMs, sleep, within } from "./time.js";
+import type { ReadTurns } from "./turns.js";
 
 export interface WaitOptions {
   /** How long to wait. With 0, the task is read once, for up to a second. */
@@ -28,28 +29,43 @@ const PAUSE_MAX_MS = 1_000;
 /** A long pause ends this long before the timeout. */
 const LAST_READ_MS = 50;
 const SINGLE_READ_MS = 1_000;
+/** A larger payload is left out of further reads, and the result costs one more request. */
+const POLLED_PAYLOAD_MAX_BYTES = 4 * 1024;
 
 /** Return the result of the task that `read` returns. `closed` aborts with the client. */
-export function wait(read: Read, options: WaitOptions, closed: AbortSignal): Promise<Uint8Array> {
+export function wait(
+  read: Read,
+  turns: ReadTurns,
+  options: WaitOptions,
+  closed: AbortSignal,
+): Promise<Uint8Array> {
   const timeoutMs = checkMs("timeoutMs", options.timeoutMs);
   return within([options.signal, closed], (signal, end) => {
     const fakeLimit = afterFakeClock(timeoutMs, () => end(new Error("the wait timed out")));
-    return poll(read, timeoutMs, signal).finally(() => fakeLimit?.cancel());
+    return poll(read, turns, timeoutMs, signal).finally(() => fakeLimit?.cancel());
   });
 }
 
-async function poll(read: Read, timeoutMs: number, signal: AbortSignal): Promise<Uint8Array> {
+async function poll(
+  read: Read,
+  turns: ReadTurns,
+  timeoutMs: number,
+  signal: AbortSignal,
+): Promise<Uint8Array> {
   const beganAt = performance.now();
   const leftMs = () => Math.max(beganAt + (timeoutMs || SINGLE_READ_MS) - performance.now(), 0);
   let pending: Task | undefined;
   let outage: DdqError | undefined;
+  const readResult = async (): Promise<Task> => {
+    if (pending && pending.payloadSizeBytes > POLLED_PAYLOAD_MAX_BYTES) {
+      const task = await read(TaskView.BASIC, { timeoutMs: leftMs(), signal });
+      if (task.resultStatus !== ResultStatus.KEPT) return task;
+    }
+    return read(TaskView.FULL, { timeoutMs: leftMs(), signal });
+  };
   do {
     try {
-      // The full view of a pending task would carry its payload in every poll.
-      let task = await read(TaskView.BASIC, { timeoutMs: leftMs(), signal });
-      if (task.resultStatus === ResultStatus.KEPT) {
-        task = await read(TaskView.FULL, { timeoutMs: leftMs(), signal });
-      }
+      const task = await turns.run(readResult, timeoutMs && leftMs(), signal);
       if (task.result) return task.result;
       if (task.state >= TaskState.SUCCEEDED) throw endedWithoutResult(task);
       [pending, outage] = [task, undefined];

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { ConnectError } from "@connectrpc/connect";
+import { nextTick } from "../src/clock.js";
 import {
   Code,
   NoResultError,
@@ -10,8 +11,9 @@ import {
   type WorkerJob,
 } from "../src/index.js";
 import type { BatchAckItem } from "../src/stubs/ddq/v1/delay_queue_service_pb.js";
-import { TaskView } from "../src/stubs/ddq/v1/task_pb.js";
-import { pauseMs } from "../src/wait.js";
+import { type Task, TaskView } from "../src/stubs/ddq/v1/task_pb.js";
+import { ReadTurns } from "../src/turns.js";
+import { pauseMs, wait } from "../src/wait.js";
 import { type Methods, rejection, serve, until } from "./fake.js";
 import { type Queued, start } from "./queue.js";
 
@@ -113,11 +115,25 @@ for (const [status, advice] of [
   });
 }
 
-test("wait outlasts an outage, and asks for the full view only of a result", async (t) => {
+test("wait outlasts an outage, and reads a large payload only once", async (t) => {
   const kept = { state: TaskState.SUCCEEDED, resultStatus: ResultStatus.KEPT };
-  const { client, views } = await reads(t, READY, OUTAGE, kept, { ...kept, result: Buffer.of() });
+  const large = { ...READY, payloadSizeBytes: 4_097n };
+  const { client, views } = await reads(t, large, OUTAGE, kept, { ...kept, result: Buffer.of() });
   assert.equal((await client.wait("jobs", "a", PATIENT)).length, 0);
-  assert.deepEqual(views, [TaskView.BASIC, TaskView.BASIC, TaskView.BASIC, TaskView.FULL]);
+  assert.deepEqual(views, [TaskView.FULL, TaskView.BASIC, TaskView.BASIC, TaskView.FULL]);
+});
+
+test("waiters take turns, and a slow read loses its turn", async () => {
+  const [turns, open] = [new ReadTurns(), new AbortController().signal];
+  const begun: ((task: Task) => void)[] = [];
+  const read = () => new Promise<Task>((resolve) => begun.push(resolve));
+  const waits = Array.from({ length: 20 }, () => wait(read, turns, PATIENT, open));
+  await Promise.resolve().then(nextTick);
+  const atFirst = begun.length;
+  await until(() => begun.length === 20);
+  for (const reply of begun) reply({ result: Uint8Array.of(7) } as Task);
+  assert.deepEqual(Buffer.concat(await Promise.all(waits)), Buffer.alloc(20, 7));
+  assert.equal(atFirst, 8);
 });
 
 test("wait says at once why a task that has ended has no result", async (t) => {
