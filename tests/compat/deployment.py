@@ -2,10 +2,18 @@
 
 import signal
 
+import pytest
+
 from chaos.clusters.process.launch import launch
 from tests.compat.application import Application, old_ddq
 from tests.node.terms.site import DDQ, PATIENCE_S, Site
 from tests.topology.test_real_tls import free_port
+
+
+@pytest.fixture
+def format_4(monkeypatch):
+    """A site's own writer creates the first topic, which would give the store the newest format."""
+    monkeypatch.setattr("ddq.store.registry.topics.FORMAT", 4)
 
 
 class Deployment(Site):

@@ -5,12 +5,16 @@ from pathlib import Path
 import pytest
 
 from chaos.systems.ddq.previous_release import COMMITS
-from tests.compat.deployment import Deployment
+from tests.compat.deployment import Deployment, format_4
 from tests.compat.test_data_nodes import source
 from tests.node.terms.site import PATIENCE_S, running
 
-__all__ = ["source"]
-pytestmark = [pytest.mark.parametrize("commit", [COMMITS["0.7.0"]]), pytest.mark.timeout(900)]
+__all__ = ["format_4", "source"]
+pytestmark = [
+    pytest.mark.parametrize("commit", [COMMITS["0.7.0"]]),
+    pytest.mark.usefixtures("format_4"),
+    pytest.mark.timeout(900),
+]
 
 
 async def test_old_and_new_guards_fail_over_side_by_side(source, tmp_path):

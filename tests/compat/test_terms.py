@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import re
 from datetime import timedelta
 
 import pytest
@@ -12,35 +11,22 @@ from chaos.eventually import eventually
 from ddq.client import Client
 from ddq.errors import DdqError
 from tests.compat.application import old_ddq
-from tests.compat.deployment import Deployment
+from tests.compat.deployment import Deployment, format_4
 from tests.compat.test_data_nodes import source
+from tests.compat.upgrade_steps import read_steps
 from tests.node.terms.site import PATIENCE_S, running
 from tests.topology.test_real_tls import free_port
-from tools.documents import CHANGELOG, parse_changelog
-from tools.repo import ROOT
 
-__all__ = ["source"]
-pytestmark = [pytest.mark.parametrize("commit", ["0d9d3b04"]), pytest.mark.timeout(900)]
-
-
-def read_release():
-    _, releases = parse_changelog((ROOT / CHANGELOG).read_text())
-    (body,) = (each.body for each in releases if each.title == "0.7.0")
-    assert body.lstrip().startswith("**Upgrading from 0.6.0**")
-    return body
-
-
-def read_steps():
-    """Return the commands of each step without containers, followed by those of the way back."""
-    body = read_release()
-    texts = re.findall(r"(?:- Otherwise:|To go back,)(.*?)(?:\n\d\. |\n\n)", body, re.DOTALL)
-    *steps, back = (re.findall(r"`((?:ddq|SENTINEL) [^`]+)`", text) for text in texts)
-    repeated = int(re.search(r"Then repeat step (\d) with 0\.6\.0", texts[-1])[1])
-    return [*steps, back + steps[repeated - 1]]
+__all__ = ["format_4", "source"]
+pytestmark = [
+    pytest.mark.parametrize("commit", ["0d9d3b04"]),
+    pytest.mark.usefixtures("format_4"),
+    pytest.mark.timeout(900),
+]
 
 
 async def test_the_changelogs_steps_lead_to_terms_and_back(source, tmp_path):
-    replace, switch, back = read_steps()
+    replace, switch, back = read_steps("0.7.0")
     async with running(tmp_path, has_terms=False, kind=Deployment, source=source) as site:
         await site.start_application()
         await site.follow(replace[:-1], is_upgrade=True)

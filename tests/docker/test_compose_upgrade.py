@@ -1,20 +1,21 @@
-"""The changelog's upgrade of a Compose deployment, and the way back, under an old application."""
+"""The changelog's upgrades of a Compose deployment, and the way back, under an old application."""
 
+import contextlib
 import re
 import secrets
 import subprocess
 
 import pytest
 
+from chaos.systems.ddq.previous_release import COMMITS
 from tests.compat.application import Application
-from tests.compat.test_terms import read_release
+from tests.compat.upgrade_steps import read_commands
 from tests.docker.compose import PUBLISHED, Composed, copied, free_ports, run, with_compose
 from tests.docker.test_compose import wait_until
 from tools.repo import ROOT
 
 IMAGE = "ddq:local"
 IMAGE_WITHOUT_DDQ = "debian:trixie-slim"
-RELEASE = "0d9d3b04"
 NETWORKS = 251
 pytestmark = pytest.mark.timeout(1_800)
 
@@ -48,11 +49,11 @@ class Operator:
 
 
 @pytest.fixture
-def old_release(tmp_path):
-    """Return a checkout of the previous release, and the name of its image."""
+def old_release(tmp_path, version):
+    """Return a checkout of an earlier release, and the name of its image."""
     folder, image = tmp_path / "release", f"ddq:old-{secrets.token_hex(4)}"
     folder.mkdir()
-    archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", COMMITS[version]], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
     subprocess.run([folder / "tools/image.sh", f"ddq={image}"], check=True)
     yield folder, image
@@ -72,12 +73,36 @@ def operator(tmp_path, old_release):
     operator.compose("down --volumes --timeout 5")
 
 
-def assert_a_broken_image_leaves_a_server(operator, upgrade, old_image):
-    operator.set_image(IMAGE_WITHOUT_DDQ)
+@contextlib.asynccontextmanager
+async def old_application(operator, folder, source):
+    """Start the deployment and an application, which must lose no task."""
+    token = operator.deployment.create_token("shop", "shop:produce,consume")
+    operator.compose("up --detach --wait")
+    application = Application(folder, source)
+    try:
+        await application.start(
+            DDQ_ADDRESS=f"127.0.0.1:{operator.port}",
+            DDQ_TLS_CA=str(operator.deployment.folder / "secrets/ca.pem"),
+            DDQ_TOKEN_FILE=str(token),
+        )
+        yield application
+        await application.until_working()
+        kept = application.noted("kept")
+        await application.assert_only_due_tasks_ran()
+    finally:
+        await application.stop()
+    for node in ("data1", "data2", "data3"):
+        stored = operator.compose(f"exec {node} valkey-cli -p 7000 hkeys 'ddq:payloads:{{shop}}'")
+        assert not kept - set(stored.split())
+
+
+def assert_an_unusable_image_leaves_a_server(operator, upgrade, image):
+    (running_image,) = operator.images()
+    operator.set_image(image)
     with pytest.raises(AssertionError, match="server is not healthy"):
         operator.run(upgrade)
     servers = operator.compose("ps --format '{{.Image}} {{.Health}}' server")
-    assert f"{old_image} healthy" in servers
+    assert f"{running_image} healthy" in servers
 
 
 def assert_another_run_starts_stopped_nodes(operator, upgrade):
@@ -86,24 +111,14 @@ def assert_another_run_starts_stopped_nodes(operator, upgrade):
     operator.run(upgrade)
 
 
+@pytest.mark.parametrize("version", ["0.6.0"])
 async def test_the_changelogs_steps_lead_to_terms_and_back(tmp_path, operator, old_release):
     source, old_image = old_release
-    first, second = re.findall(r"- Compose: (.*)", read_release())
-    *_, upgrade = re.findall(r"run `([^`]+)`", first)
-    (enable,) = re.findall(r"`([^`]+)`", second)
-
-    token = operator.deployment.create_token("shop", "shop:produce,consume")
-    operator.compose("up --detach --wait")
-    names = operator.compose("ps --format '{{.Name}}'")
-    application = Application(tmp_path, source)
-    try:
-        await application.start(
-            DDQ_ADDRESS=f"127.0.0.1:{operator.port}",
-            DDQ_TLS_CA=str(operator.deployment.folder / "secrets/ca.pem"),
-            DDQ_TOKEN_FILE=str(token),
-        )
+    upgrade, enable = read_commands("0.7.0", "Compose")
+    async with old_application(operator, tmp_path, source) as application:
+        names = operator.compose("ps --format '{{.Name}}'")
         operator.check_out(ROOT)
-        assert_a_broken_image_leaves_a_server(operator, upgrade, old_image)
+        assert_an_unusable_image_leaves_a_server(operator, upgrade, IMAGE_WITHOUT_DDQ)
         operator.set_image(IMAGE)
         operator.run(upgrade)
         assert operator.images() == {IMAGE}
@@ -122,12 +137,17 @@ async def test_the_changelogs_steps_lead_to_terms_and_back(tmp_path, operator, o
         assert "now uses the timing rule" in operator.run(advice)
         operator.run(upgrade)
         assert operator.images() == {old_image}
-        await application.until_working()
 
-        kept = application.noted("kept")
-        await application.assert_only_due_tasks_ran()
-    finally:
-        await application.stop()
-    for node in ("data1", "data2", "data3"):
-        stored = operator.compose(f"exec {node} valkey-cli -p 7000 hkeys 'ddq:payloads:{{shop}}'")
-        assert not kept - set(stored.split())
+
+@pytest.mark.parametrize("version", ["0.7.0"])
+async def test_the_changelogs_steps_lead_to_format_5(tmp_path, operator, old_release):
+    source, old_image = old_release
+    upgrade, raise_format = read_commands("0.8.0", "Compose")
+    async with old_application(operator, tmp_path, source) as application:
+        operator.check_out(ROOT)
+        operator.set_image(IMAGE)
+        operator.run(upgrade)
+        assert operator.images() == {IMAGE}
+        await application.until_working()
+        assert "format 5" in operator.run(raise_format)
+        assert_an_unusable_image_leaves_a_server(operator, upgrade, old_image)
