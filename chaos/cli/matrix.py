@@ -26,7 +26,10 @@ MATRIX_STEPS = 3
 
 Rows = Annotated[
     list[str] | None,
-    typer.Argument(help="Faults to measure, by their row names in the matrix. Default: all."),
+    typer.Argument(
+        help="Faults to measure, by their row names in the matrix. Default: all except disk-image "
+        "and disk-image-emptied."
+    ),
 ]
 Columns = Annotated[
     list[str] | None,

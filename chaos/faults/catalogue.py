@@ -22,6 +22,7 @@ from chaos.faults.disks import (
 from chaos.faults.elections import PauseThenStrikeFault
 from chaos.faults.guards import GuardFault
 from chaos.faults.hosts import SilentHostFault
+from chaos.faults.images import DiskImageFault
 from chaos.faults.leaders import DeposeFault
 from chaos.faults.model import ALL, EVERY, LEADER_LINK, NO_MODE, QUORUM, FaultRow, Kind, Topology
 from chaos.faults.network import CutLinkFault, toxic
@@ -557,6 +558,18 @@ KINDS: tuple[Kind, ...] = (
         needs=frozenset({Ability.KILL, Ability.DISK, Ability.PARTITION}),
         strengths={"tail_bytes": (100_000,)},
         hold=(3.0, 3.0),
+        topologies=frozenset(),
+    ),
+    Kind(
+        "disk-image",
+        FaultRow.DISK,
+        "the master's host is cut off and replaced; the other hosts crash, and the replica's host "
+        "returns first, from a disk image taken before the cut",
+        {"master-host": NO_MODE},
+        DiskImageFault,
+        needs=frozenset({Ability.KILL, Ability.PAUSE, Ability.DISK, Ability.PARTITION}),
+        strengths={"emptied": (False, True)},
+        hold=(5.0, 5.0),
         topologies=frozenset(),
     ),
     *OPERATOR_KINDS,

@@ -172,9 +172,14 @@ async def rewrite_log(cluster: Cluster, node: StoreNode) -> None:
 
 
 class FullDiskFault:
-    """A data node has no room for its append-only file: a master refuses writes, a replica ends."""
+    """A data node has no room for its append-only file: a master refuses writes, a replica ends.
 
-    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:  # noqa: ARG002
+    Strength:
+        failed_write: whether the fault begins only when the node reports that a write has failed.
+    """
+
+    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:
+        self._needs_failed_write = bool(strength.get("failed_write", False))
         self._context = context
         self._target = target
         self._node: StoreNode | None = None
@@ -187,7 +192,19 @@ class FullDiskFault:
         """Fill the node's disk."""
         self._node = await _data_node(self._context.cluster, self._target)
         await self._disk.fill_disk(self._node)
+        if self._needs_failed_write:
+            await self._wait_for_failed_write(self._node)
         return {"node": self._node.name}
+
+    async def _wait_for_failed_write(self, node: StoreNode) -> None:
+        async def has_failed() -> bool:
+            info = as_info(await self._context.cluster.command(node, "INFO", "persistence"))
+            return info["aof_last_write_status"] == "err"
+
+        problem = f"no write of {node.name} failed on its full disk"
+        await eventually(
+            has_failed, _SLOW_TIMEOUT_S, problem, error=DidNotHappenError, poll_s=_POLL_S
+        )
 
     async def verify(self) -> Evidence:
         """Check that the disk is still full."""

@@ -97,6 +97,7 @@ EFFECTS: Mapping[str, Effect] = {
             "power-loss-everywhere",
             "returning-master",
             "full-disk",
+            "disk-image",
             "priorities",
             "stray-replica",
             "writes-rejected",

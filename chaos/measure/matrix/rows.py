@@ -230,6 +230,12 @@ ROWS: tuple[MatrixRow, ...] = (
         lambda _: [[_step("truncated-log", "master", 0.5, tail_bytes=100_000)]],
     ),
     MatrixRow(
+        "full-disk",
+        "master's disk full for 2 to 6 down-afters from its first failed write, then freed",
+        QUORUM,
+        lambda at: [[_step("full-disk", "master", 2 * _length(at), failed_write=True)]],
+    ),
+    MatrixRow(
         "empty-disk-unguarded",
         "master killed, disk emptied, started at once as a bare valkey-server",
         NO_MODE,
@@ -333,12 +339,33 @@ ROWS: tuple[MatrixRow, ...] = (
         terms=False,
     ),
 )
+"""The rows that are measured by default, and published in docs/durability-matrix.json."""
+
+IMAGE_ROWS: tuple[MatrixRow, ...] = (
+    MatrixRow(
+        "disk-image",
+        "master's host cut off and replaced; the other two hosts crash; the replica's host "
+        "starts from a disk image taken before the cut, the new master's 5 down-afters later",
+        NO_MODE,
+        lambda _: [[_step("disk-image", "master-host", 5.0)]],
+    ),
+    MatrixRow(
+        "disk-image-emptied",
+        "the same, with the restored data folder emptied first, as the runbook says",
+        ALL,
+        lambda _: [[_step("disk-image", "master-host", 5.0, emptied=True)]],
+    ),
+)
+"""The rows that are measured only by name, and published in docs/durability-disk-images.json."""
+
+TABLE_ROWS = (*ROWS, *IMAGE_ROWS)
 """In the order of the table."""
 
 
 def row(name: str) -> MatrixRow:
     """A row by its name; ValueError if there is none."""
-    for found in ROWS:
+    for found in TABLE_ROWS:
         if found.name == name:
             return found
-    raise ValueError(f"no row is called {name!r}; there are: {'; '.join(r.name for r in ROWS)}")
+    names = "; ".join(each.name for each in TABLE_ROWS)
+    raise ValueError(f"no row is called {name!r}; there are: {names}")

@@ -15,18 +15,19 @@ from rich.console import Console
 
 from chaos.cli.app import main
 from chaos.cli.matrix import exit_code
-from chaos.clusters import ClusterError
-from chaos.faults import Mode
+from chaos.clusters import ClusterError, NodeKind, StoreNode
+from chaos.faults import DidNotHappenError, FaultContext, Mode, disks, kind
 from chaos.faults.model import NO_MODE
 from chaos.measure.matrix import run
 from chaos.measure.matrix.columns import COLUMNS, TERMS, Column
-from chaos.measure.matrix.rows import ROWS, row
+from chaos.measure.matrix.rows import IMAGE_ROWS, ROWS, row
 from chaos.measure.matrix.run import MatrixPlan, measure_matrix
 from chaos.measure.matrix.step import StepResult
 from chaos.measure.matrix.table import cells, markdown, read_cells, write_cells
 from tools.repo import ROOT
 
 MATRIX = ROOT / "docs" / "durability-matrix.json"
+IMAGE_MATRIX = ROOT / "docs" / "durability-disk-images.json"
 
 
 def step(
@@ -271,11 +272,36 @@ def test_a_row_whose_store_cannot_have_terms_is_not_measured_with_them(
     assert "node-timeouts | no terms | kept" in (tmp_path / "matrix.md").read_text()
 
 
-def test_the_published_table_has_every_cell_and_no_broken_promise():
-    published = {(cell.row, cell.column): cell for cell in read_cells(MATRIX) if cell.steps}
+def test_a_disk_image_is_covered_only_if_its_data_folder_is_emptied():
+    def covering(name):
+        return [column.name for column in COLUMNS if row(name).is_claimed_by(column)]
+
+    assert covering("disk-image") == []
+    assert covering("disk-image-emptied") == ["terms", "all"]
+    found = cells([step(each.name, lost=1, terms=True) for each in IMAGE_ROWS])
+    assert [cell.broken for cell in found] == [False, True]
+    assert "later | lost 1 of 100" in markdown(found, "make")
+
+
+async def test_a_full_disk_counts_only_if_a_write_has_failed(monkeypatch):
+    monkeypatch.setattr(disks, "_SLOW_TIMEOUT_S", 0.01)
+    cluster = mock.AsyncMock()
+    cluster.wait_for_master.return_value = StoreNode("d1", NodeKind.DATA, "h1", "127.0.0.1", 1)
+    (full,) = row("full-disk").schedule(0, 1, 1_000).steps
+    fault = kind(full.kind).make(FaultContext(cluster), full.target, full.strength)
+    cluster.command.return_value = "aof_last_write_status:ok"
+    with pytest.raises(DidNotHappenError, match="no write of d1 failed"):
+        await fault.inject()
+    cluster.command.return_value = "aof_last_write_status:err"
+    assert await fault.inject() == {"node": "d1"}
+
+
+@pytest.mark.parametrize(("path", "rows"), [(MATRIX, ROWS), (IMAGE_MATRIX, IMAGE_ROWS)])
+def test_the_published_table_has_every_cell_and_no_broken_promise(path, rows):
+    published = {(cell.row, cell.column): cell for cell in read_cells(path) if cell.steps}
     assert {key: cell.claimed for key, cell in published.items()} == {
         (each.name, column): each.is_claimed_by(column)
-        for each in ROWS
+        for each in rows
         for column in COLUMNS
         if each.applies_to(column)
     }
