@@ -15,6 +15,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Any, get_type_hints
 
+import msgspec
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from grpc_tools import protoc
 from hypothesis import settings as hypothesis_settings
@@ -334,21 +335,19 @@ def seeded_mutations() -> str:
 
 MATRIX = ROOT / "docs" / "durability-matrix.json"
 """The matrix.json of `make durability-matrix`, kept with the page that shows it."""
-IMAGE_MATRIX = ROOT / "docs" / "durability-disk-images.json"
-"""The same for the rows that restore a disk image."""
 
 
 def _measured() -> list[Cell]:
-    return [*matrix_table.read_cells(MATRIX), *matrix_table.read_cells(IMAGE_MATRIX)]
+    return msgspec.json.decode(MATRIX.read_bytes(), type=list[Cell])
 
 
 def durability_matrix() -> str:
-    """docs/durability-*.json: every row."""
+    """docs/durability-matrix.json: every row."""
     return matrix_table.markdown(_measured(), "make durability-matrix").strip()
 
 
 def durability_matrix_in_short() -> str:
-    """docs/durability-*.json: each mode's losses under the faults it covers, and the rest."""
+    """docs/durability-matrix.json: each mode's losses under the faults it covers, and the rest."""
 
     def losses(cells: list[Cell]) -> str:
         lost, acked = sum(cell.lost for cell in cells), sum(cell.acked for cell in cells)

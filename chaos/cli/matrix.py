@@ -26,10 +26,7 @@ MATRIX_STEPS = 3
 
 Rows = Annotated[
     list[str] | None,
-    typer.Argument(
-        help="Faults to measure, by their row names in the matrix. Default: all except disk-image "
-        "and disk-image-emptied."
-    ),
+    typer.Argument(help="Faults to measure, by their row names in the matrix. Default: all."),
 ]
 Columns = Annotated[
     list[str] | None,

@@ -338,10 +338,6 @@ ROWS: tuple[MatrixRow, ...] = (
         sharded=True,
         terms=False,
     ),
-)
-"""The rows that are measured by default, and published in docs/durability-matrix.json."""
-
-IMAGE_ROWS: tuple[MatrixRow, ...] = (
     MatrixRow(
         "disk-image",
         "master's host cut off and replaced; the other two hosts crash; the replica's host "
@@ -356,16 +352,13 @@ IMAGE_ROWS: tuple[MatrixRow, ...] = (
         lambda _: [[_step("disk-image", "master-host", 5.0, emptied=True)]],
     ),
 )
-"""The rows that are measured only by name, and published in docs/durability-disk-images.json."""
-
-TABLE_ROWS = (*ROWS, *IMAGE_ROWS)
 """In the order of the table."""
 
 
 def row(name: str) -> MatrixRow:
     """A row by its name; ValueError if there is none."""
-    for found in TABLE_ROWS:
+    for found in ROWS:
         if found.name == name:
             return found
-    names = "; ".join(each.name for each in TABLE_ROWS)
+    names = "; ".join(each.name for each in ROWS)
     raise ValueError(f"no row is called {name!r}; there are: {names}")

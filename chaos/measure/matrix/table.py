@@ -11,7 +11,7 @@ import msgspec
 from chaos.checker.facts.quantiles import quantile
 from chaos.faults import Mode
 from chaos.measure.matrix.columns import COLUMNS, Column
-from chaos.measure.matrix.rows import TABLE_ROWS, MatrixRow
+from chaos.measure.matrix.rows import ROWS, MatrixRow
 from chaos.measure.matrix.step import StepResult
 
 
@@ -64,7 +64,7 @@ def cells(results: Iterable[StepResult]) -> list[Cell]:
         by_cell.setdefault((result.row, result.column), []).append(result)
     return [
         _cell(row, column, by_cell[row.name, column])
-        for row in TABLE_ROWS
+        for row in ROWS
         for column in COLUMNS
         if (row.name, column) in by_cell
     ]
@@ -77,7 +77,7 @@ def merged(saved: Iterable[Cell], measured: Iterable[Cell]) -> list[Cell]:
     """
     newest = [*saved, *(cell for cell in measured if cell.steps)]
     by_key = {(cell.row, cell.column): cell for cell in newest}
-    order = [(row.name, column) for row in TABLE_ROWS for column in COLUMNS]
+    order = [(row.name, column) for row in ROWS for column in COLUMNS]
     return [*(by_key.pop(key) for key in order if key in by_key), *by_key.values()]
 
 
@@ -131,7 +131,7 @@ def markdown(found: Sequence[Cell], command: str) -> str:
         "| fault | " + " | ".join(column.heading for column in columns) + " |",
         "|---" * (len(columns) + 1) + "|",
     ]
-    for row in TABLE_ROWS:
+    for row in ROWS:
         if any(cell.row == row.name for cell in found):
             texts = [
                 _cell_text(at.get((row.name, column))) if row.applies_to(column) else "no terms"

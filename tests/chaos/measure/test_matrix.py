@@ -20,14 +20,13 @@ from chaos.faults import DidNotHappenError, FaultContext, Mode, disks, kind
 from chaos.faults.model import NO_MODE
 from chaos.measure.matrix import run
 from chaos.measure.matrix.columns import COLUMNS, TERMS, Column
-from chaos.measure.matrix.rows import IMAGE_ROWS, ROWS, row
+from chaos.measure.matrix.rows import ROWS, row
 from chaos.measure.matrix.run import MatrixPlan, measure_matrix
 from chaos.measure.matrix.step import StepResult
 from chaos.measure.matrix.table import cells, markdown, read_cells, write_cells
 from tools.repo import ROOT
 
 MATRIX = ROOT / "docs" / "durability-matrix.json"
-IMAGE_MATRIX = ROOT / "docs" / "durability-disk-images.json"
 
 
 def step(
@@ -238,7 +237,7 @@ def test_a_file_that_cannot_be_updated_is_rejected_before_any_step(
 def test_terms_cover_every_choice_of_the_sentinels_but_no_power_loss_of_all_hosts():
     assert {each.name for each in ROWS if not each.is_claimed_by(TERMS)} == {
         "power-loss-everywhere", "power-loss-everywhere-fsync", "empty-disk-unguarded",
-        "cluster-cut",
+        "cluster-cut", "disk-image",
     }  # fmt: skip
     assert exit_code(cells([step("outdated-report", lost=1)])) == 0
     assert exit_code(cells([step("outdated-report", lost=1, terms=True)])) == 1
@@ -278,7 +277,7 @@ def test_a_disk_image_is_covered_only_if_its_data_folder_is_emptied():
 
     assert covering("disk-image") == []
     assert covering("disk-image-emptied") == ["terms", "all"]
-    found = cells([step(each.name, lost=1, terms=True) for each in IMAGE_ROWS])
+    found = cells([step(name, lost=1, terms=True) for name in ("disk-image", "disk-image-emptied")])
     assert [cell.broken for cell in found] == [False, True]
     assert "later | lost 1 of 100" in markdown(found, "make")
 
@@ -296,12 +295,11 @@ async def test_a_full_disk_counts_only_if_a_write_has_failed(monkeypatch):
     assert await fault.inject() == {"node": "d1"}
 
 
-@pytest.mark.parametrize(("path", "rows"), [(MATRIX, ROWS), (IMAGE_MATRIX, IMAGE_ROWS)])
-def test_the_published_table_has_every_cell_and_no_broken_promise(path, rows):
-    published = {(cell.row, cell.column): cell for cell in read_cells(path) if cell.steps}
+def test_the_published_table_has_every_cell_and_no_broken_promise():
+    published = {(cell.row, cell.column): cell for cell in read_cells(MATRIX) if cell.steps}
     assert {key: cell.claimed for key, cell in published.items()} == {
         (each.name, column): each.is_claimed_by(column)
-        for each in rows
+        for each in ROWS
         for column in COLUMNS
         if each.applies_to(column)
     }
