@@ -44,7 +44,7 @@ async def test_the_changelogs_steps_lead_back_until_the_format_is_raised(source,
             assert await client.wait("jobs", "export", timeout_s=PATIENCE_S) == b"done"
             await assert_a_limit_holds(client)
         await site.assert_application_lost_nothing()
-        await assert_an_old_server_exits(site)
+        await assert_an_old_server_is_not_ready(site)
 
 
 async def assert_a_limit_holds(client):
@@ -54,8 +54,10 @@ async def assert_a_limit_holds(client):
     assert {lease.task.key for (lease,) in leases} == {"full", "free"}
 
 
-async def assert_an_old_server_exits(site):
+async def assert_an_old_server_is_not_ready(site):
     await site.switch_release("serve")
-    server = site.processes["serve"]
-    await eventually(lambda: not server.alive, PATIENCE_S, "the old server keeps running")
-    assert "newer ddq" in server.last_words()
+    log, words = (
+        site.folder / "serve.log",
+        "not ready until a check succeeds: the store has format 5",
+    )
+    await eventually(lambda: words in log.read_text(), PATIENCE_S, "the old server is ready")

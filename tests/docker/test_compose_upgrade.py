@@ -149,5 +149,5 @@ async def test_the_changelogs_steps_lead_to_format_5(tmp_path, operator, old_rel
         operator.run(upgrade)
         assert operator.images() == {IMAGE}
         await application.until_working()
-        assert "format 5" in operator.run(raise_format)
+        assert "Upgrade enabled" in operator.run(raise_format)
         assert_an_unusable_image_leaves_a_server(operator, upgrade, old_image)
