@@ -67,8 +67,9 @@ def test_an_upgrade_replaces_every_pod(no_loss):
 
 def test_the_changelogs_command_for_the_format_reaches_the_store(no_loss):
     _, command = read_commands("0.8.0", "Helm")
+    words = command.removeprefix("kubectl --namespace queue").split()
     with no_loss():
-        assert "Upgrade enabled" in kubectl(*command.removeprefix("kubectl --namespace queue").split())
+        assert "Upgrade enabled" in kubectl(*words)
 
 
 def test_the_master_hands_over_when_its_pod_is_deleted(no_loss):
