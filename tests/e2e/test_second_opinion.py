@@ -61,6 +61,14 @@ NOT_OF_ONE_TASK: dict[str, str] = {
         a_cancel_by_key_that_counts_more a_cancel_by_key_that_counts_fewer
         a_retry_that_raises_max_tasks overlapping_attempts_that_both_lease
         a_list_that_misses_a_lease counts_from_before_a_backoff
+        two_leases_with_a_limit_of_one three_leases_with_a_limit_of_two
+        three_leases_with_limits_of_one_and_two a_second_lease_of_an_unconfirmed_enqueue
+    """,
+    "Its model has neither a task's key limit nor its result.": """
+        a_key_limit_that_grew a_key_limit_that_was_dropped a_result_that_a_retry_added
+        a_result_that_is_gone the_result_of_a_rejected_ack a_result_that_was_dropped_after_its_ack
+        the_result_of_a_retry a_result_that_changes_between_reads a_result_that_was_ignored
+        a_kept_result_without_bytes the_result_of_another_task
     """,
     "Its model does not know when a topic was purged, or which tasks a redrive changed.": """
         seen_purged_before_the_purge seen_purged_and_then_redriven
