@@ -19,6 +19,7 @@ from pydantic import BaseModel, PlainSerializer, SecretStr
 
 from ddq import errors
 from ddq.app import App, ResultMismatch, TaskFunction
+from ddq.client import Client
 from ddq.testing import make_job
 from ddq.worker import DeadLetter, Verdict
 from tools.repo import ROOT
@@ -163,6 +164,30 @@ def test_each_end_has_its_own_error(app, ddq_queue):
         fail.result(cancelled, timeout_s=60)
     with pytest.raises(ResultMismatch, match="a call of fail, not of export"):
         returning(app, 1).result(dead, timeout_s=60)
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+async def test_a_failure_of_another_function_during_the_wait_stays_hidden(
+    app, ddq_queue, monkeypatch, size
+):
+    @app.task
+    def fail(text: str) -> None:
+        raise DeadLetter("secret")
+
+    was_read, get_task = threading.Event(), Client.get_task
+
+    async def noted(*arguments, **options):
+        task = await get_task(*arguments, **options)
+        was_read.set()
+        return task
+
+    monkeypatch.setattr(Client, "get_task", noted)
+    task = await fail.enqueue_async("x" * size)
+    waiter = asyncio.create_task(returning(app, 1).result_async(task.id, timeout_s=60))
+    assert await asyncio.to_thread(was_read.wait, 60)
+    await asyncio.to_thread(ddq_queue.run, app, raise_errors=False)
+    with pytest.raises(ResultMismatch, match="a call of fail, not of export"):
+        await waiter
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from ddq.client.rpc.route import is_route_lost
 from ddq.client.types import Task
 from ddq.config import KIB
 from ddq.errors import DdqError, Overloaded, RequestExpired, TaskPending
-from ddq.task import ResultStatus
+from ddq.task import ResultStatus, TaskState
 
 READS_MAX_COUNT = 8
 """Reads in flight for all waiters of a client. More would queue in the server, ahead of tasks."""
@@ -24,7 +24,7 @@ LAST_READ_S = 0.25
 ONLY_READ_S = 2.0
 """The time for the read of a wait with a timeout of 0, which may have to connect first."""
 POLLED_PAYLOAD_MAX_BYTES = 4 * KIB
-"""A larger payload is left out of further reads, and the result costs one more request."""
+"""A larger payload is left out of further reads, and the outcome costs one more request."""
 
 
 class ResultCalls(TaskCalls):
@@ -75,7 +75,7 @@ class ResultCalls(TaskCalls):
         ) from outage
 
     async def _poll(self, topic: str, task_id: str, last: Task | None, remaining_s: float) -> Task:
-        """Read a task, with its result if it has one."""
+        """Read a task with its result, or a dead task with its payload, which an App checks."""
         span_s = max(LAST_READ_S, min(remaining_s, self._timeout_s))
         deadline_s = self._deadline(span_s)
         is_full = last is None or last.payload_size_bytes <= POLLED_PAYLOAD_MAX_BYTES
@@ -87,7 +87,8 @@ class ResultCalls(TaskCalls):
         # A read that starts with no time left would make the connection look stuck.
         async with self._turn(span_s - LAST_READ_S / 2):
             task = await read(with_payload=is_full)
-            if task.result_status is ResultStatus.KEPT and not is_full:
+            has_outcome = task.result_status is ResultStatus.KEPT or task.state is TaskState.DEAD
+            if has_outcome and not is_full:
                 task = await read(with_payload=True)
             return task
 
