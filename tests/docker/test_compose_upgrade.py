@@ -151,3 +151,7 @@ async def test_the_changelogs_steps_lead_to_format_5(tmp_path, operator, old_rel
         await application.until_working()
         assert "Upgrade enabled" in operator.run(raise_format)
         assert_an_unusable_image_leaves_a_server(operator, upgrade, old_image)
+        # Docker assigns the two ports in either order, so the application may be on the old server.
+        operator.set_image(IMAGE)
+        operator.run(upgrade)
+        assert operator.images() == {IMAGE}
