@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import signal
+from functools import cache
+from importlib import metadata
 
 import pytest
 
@@ -25,6 +27,14 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has it ignored by what a script starts in the background, and so would the processes
     # that tests start and interrupt.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _cached_versions():
+    """Read each package's version once: redis-py reads its own from disk for every connection."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(metadata, "version", cache(metadata.version))
+        yield
 
 
 @pytest.fixture(autouse=True)

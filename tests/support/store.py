@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,12 @@ end
 """
 SET_CLOCK_LUA = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], ARGV[1])"
 START_MS = 1_800_000_000_000
+
+
+@lru_cache
+def scripts_with(changed: frozenset[tuple[str, str]]) -> Mapping[str, Script]:
+    """Return the scripts with these files replaced, parsed once for all tests."""
+    return load_scripts(dict(changed))
 
 
 def store_binary() -> Path | None:
@@ -300,7 +307,7 @@ class ControlledStore:
         changed = dict(scripts or {})
         if not real_time:
             changed.setdefault("clock", CLOCK_LUA)
-        loaded = load_scripts(changed)
+        loaded = dict(scripts_with(frozenset(changed.items())))
         self.connection = Recording(loaded)
         self.store: Store = open_store(
             RecordingTopology(server, self.connection),
