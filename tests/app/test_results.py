@@ -193,6 +193,7 @@ async def test_a_failure_of_another_function_during_the_wait_stays_hidden(
 @pytest.mark.parametrize(
     "freeze", [freezegun.freeze_time, functools.partial(time_machine.travel, tick=False)]
 )
+@pytest.mark.slow
 def test_a_wait_ends_under_a_frozen_clock(app, ddq_queue, freeze):
     export = returning(app, 1)
     with freeze("2030-01-01"):

@@ -80,6 +80,7 @@ async def test_a_wait_ends_at_its_timeout(server, client, timing, steps, kind):
 
 
 @pytest.mark.parametrize("timeout_s", [0, 0.3])
+@pytest.mark.slow
 async def test_a_hung_server_does_not_prolong_the_wait(server, timeout_s):
     server.script["GetTask"] = [hang]
     async with Client(server.address, timeout_s=600) as client, asyncio.timeout(30):

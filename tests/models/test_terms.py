@@ -95,7 +95,7 @@ def loses(schedule, model):
         Model(writes=3),
         Model(restarts=1),
         Model(terms=1, writes=2, restarts=3),
-        Model(terms=1, restarts=1, nodes=5),
+        pytest.param(Model(terms=1, restarts=1, nodes=5), marks=pytest.mark.slow),
         pytest.param(Model(restarts=1, sick=3), marks=pytest.mark.slow),
     ],
     ids=str,

@@ -122,6 +122,7 @@ async def test_an_async_session(shop, async_engine, ddq_queue):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.slow
 async def test_a_locked_table_ends_a_wait_as_pending(shop, async_engine, is_async):
     _, note = upper_of(async_engine if is_async else shop.engine)
     with locked(shop.engine):
@@ -133,6 +134,7 @@ async def test_a_locked_table_ends_a_wait_as_pending(shop, async_engine, is_asyn
         await note.result_async("a", timeout_s=60)
 
 
+@pytest.mark.slow
 async def test_a_hanging_database_holds_few_connections(shop):
     queries, is_back = [], threading.Event()
 
