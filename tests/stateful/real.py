@@ -10,7 +10,6 @@ import asyncio
 from collections import deque
 from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -26,7 +25,6 @@ from ddq.store.schema import types as job_values
 from ddq.store.schema.keys import TOPICS_CONFIRMED, ShardId, pack_id
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.records import FORMAT, pack_topic_policy
-from ddq.store.schema.scripts import Script, load_scripts
 from ddq.store.topology import StoreUrl, open_topology
 from ddq.task import (
     NewTask,
@@ -42,6 +40,7 @@ from ddq.task import (
 )
 from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from models import operations as ops
+from tests.support.store import scripts_with
 
 T = TypeVar("T")
 
@@ -131,7 +130,7 @@ class RealShard:
         self._store_ms: int | None = None
         self.set_clock(1_000_000)
         self.clock.ms = 1_000_000
-        self.scripts = scripts_with(replace)
+        self.scripts = scripts_with({"clock": CLOCK_LUA, **(replace or {})})
         self.store: Store = open_store(
             open_topology(StoreUrl("unix", path=Path(socket))),
             Settings(
@@ -217,16 +216,6 @@ class RealShard:
         kind = type(request.operations[0])
         handled: Handled = await _HANDLERS[kind](self, request.operations, call)
         return handled
-
-
-def scripts_with(replace: Mapping[str, str] | None = None) -> dict[str, Script]:
-    """The scripts with a clock that tests set, and what else is to be replaced."""
-    return dict(_parsed_scripts(tuple((replace or {}).items())))
-
-
-@lru_cache(maxsize=2)
-def _parsed_scripts(replace: tuple[tuple[str, str], ...]) -> dict[str, Script]:
-    return load_scripts({"clock": CLOCK_LUA, **dict(replace)})
 
 
 # How each operation is asked of JobStore and what its outcome is called in the specification.

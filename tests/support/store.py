@@ -36,10 +36,14 @@ SET_CLOCK_LUA = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], ARGV[1])"
 START_MS = 1_800_000_000_000
 
 
-@lru_cache
-def scripts_with(changed: frozenset[tuple[str, str]]) -> Mapping[str, Script]:
-    """Return the scripts with these files replaced, parsed once for all tests."""
-    return load_scripts(dict(changed))
+def scripts_with(replace: Mapping[str, str]) -> dict[str, Script]:
+    """Return the scripts with these files replaced. Tests in a row share the parsing."""
+    return dict(_parsed_scripts(tuple(replace.items())))
+
+
+@lru_cache(maxsize=2)
+def _parsed_scripts(replace: tuple[tuple[str, str], ...]) -> dict[str, Script]:
+    return load_scripts(dict(replace))
 
 
 def store_binary() -> Path | None:
@@ -307,7 +311,7 @@ class ControlledStore:
         changed = dict(scripts or {})
         if not real_time:
             changed.setdefault("clock", CLOCK_LUA)
-        loaded = dict(scripts_with(frozenset(changed.items())))
+        loaded = scripts_with(changed)
         self.connection = Recording(loaded)
         self.store: Store = open_store(
             RecordingTopology(server, self.connection),

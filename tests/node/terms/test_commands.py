@@ -276,8 +276,6 @@ async def test_the_calls_grow_with_every_script(start, monkeypatch):
         return replies
 
     monkeypatch.setattr(RecordingConnection, "send", measured)
-    # Assemble the scripts once, instead of for each case.
-    monkeypatch.setattr("tests.support.store.scripts_with", lambda _: scripts)
     cases = {script: case for (script, _), case in reversed(CASES.items()) if script != "restore"}
     for case in cases.values():
         async with new_queue(node, 0) as queue:
