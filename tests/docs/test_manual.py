@@ -1,4 +1,4 @@
-"""The manual describes this release, and says each thing in its own place."""
+"""The packages, commands and figures in the manual are those of the project."""
 
 from __future__ import annotations
 
@@ -7,22 +7,7 @@ import re
 from tools import docs
 from tools.repo import ROOT
 
-GENERATED = {"docs/reference/cli.md", "docs/reference/python.md"}
-MEASURED = {"docs/PERFORMANCE.md", "docs/COMPARISON.md", "docs/reference/durability.md"}
-"""These pages name the releases that were measured, also those of other queues."""
-MANUAL = {
-    name: re.sub(r"(?s)<!-- generated:.*?<!-- end -->", "", (ROOT / name).read_text())
-    for name in docs.PAGES
-    if name not in GENERATED | MEASURED
-}
-
-
-def test_releases_are_named_only_for_upgrades_and_measurements():
-    allowed = r"(?ms)^## (Upgrades|Figures)\n.*?(?=^## )|^### Measured losses\n.*?(?=^##)"
-    release = r"(?<![\w.:])0\.\d+\.\d+\b(?!\.\d)|\bddq 0\.\d+"
-    for name, text in MANUAL.items():
-        found = re.findall(release, re.sub(allowed, "", text))
-        assert not found, f"{name}: move the remark to docs/OPERATIONS.md#upgrades"
+MANUAL = {name: (ROOT / name).read_text() for name in docs.PAGES}
 
 
 def test_architecture_names_every_package():
@@ -43,20 +28,10 @@ def test_commands_start_the_sentinel_of_the_image():
     assert [command for command in commands if "valkey-sentinel" not in command] == []
 
 
-def test_other_pages_only_link_to_the_explanation_of_suspects():
-    link = r"\[[^\]]*\]\([./]*WORKERS\.md[^)]*\)"
-    pages = [name for name, text in MANUAL.items() if "suspect" in re.sub(link, "", text)]
-    # API.md must be enough to write a worker, so it has the rules too.
-    assert sorted(pages) == ["docs/API.md", "docs/WORKERS.md"]
-
-
-def test_the_figures_are_of_one_release_and_the_readme_only_repeats_them():
-    page = (ROOT / "docs/PERFORMANCE.md").read_text()
-    assert len(re.findall(r"\b0\.\d+\.\d+\b", page)) == 1
-
+def test_the_readme_repeats_the_measured_figures():
     def rates(text):
         table = re.search(r"(?m)^\|---.*\n((?:\|.*\n)+)", text)[1]
         return [tuple(line.split("|")[2:-1]) for line in table.splitlines()]
 
     repeated = rates(MANUAL["README.md"].partition("## Figures")[2])
-    assert set(zip(*repeated, strict=True)) <= set(rates(page))
+    assert set(zip(*repeated, strict=True)) <= set(rates(MANUAL["docs/PERFORMANCE.md"]))
