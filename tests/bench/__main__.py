@@ -25,7 +25,7 @@ from pathlib import Path
 from tests.bench import report, runner
 from tests.bench.systems import System
 from tests.bench.systems.ddq import Ddq, LibraryWorker
-from tests.bench.systems.registry import ALONE, PEERS
+from tests.bench.systems.registry import ALONE, ON_REQUEST, PEERS
 from tests.bench.workloads import Sizes, Workload
 from tests.bench.workloads.registry import ALONE as ALONE_CELLS
 from tests.bench.workloads.registry import WORKLOADS
@@ -33,7 +33,8 @@ from tests.bench.workloads.registry import WORKLOADS
 QUICK = Sizes(
     tasks=2_000, memory_tasks=2_000, steady_s=3.0, steady_delay_ms=(500, 1_500), overload_s=1.0
 )
-QUICK_SYSTEMS = ("ddq", "beanstalkd", "asynq", "bullmq")
+SYSTEMS = tuple(name for name in PEERS if name not in ON_REQUEST)
+QUICK_SYSTEMS = ("ddq", "asynq", "bullmq")
 COMPARED = tuple(name for name, workload in WORKLOADS.items() if not workload.alone)
 QUICK_WORKLOADS = ("single-50", "bulk-100", "drain-10", "drain", "steady-500")
 
@@ -79,7 +80,7 @@ def cells(options: argparse.Namespace) -> list[tuple[Workload, System]]:
     """What is measured, in order: the systems of a workload follow each other."""
     known = {**PEERS, **ALONE}
     if options.systems or options.workloads or not options.alone:
-        names = options.systems or (QUICK_SYSTEMS if options.quick else [*PEERS])
+        names = options.systems or (QUICK_SYSTEMS if options.quick else SYSTEMS)
         workloads = options.workloads or (QUICK_WORKLOADS if options.quick else COMPARED)
         chosen = [(workload, names) for workload in workloads]
     else:

@@ -19,7 +19,7 @@ from tests.bench.profile import NoProfilerError, profiler
 from tests.bench.runner import Result, Run
 from tests.bench.systems import Driver, MissingError
 from tests.bench.systems.ddq import Ddq
-from tests.bench.systems.registry import ALONE, PEERS
+from tests.bench.systems.registry import ALONE, ON_REQUEST, PEERS
 from tests.bench.workloads import Setting, Sizes, drain, overload
 from tests.bench.workloads.registry import WORKLOADS
 
@@ -187,7 +187,9 @@ def test_a_profile_without_py_spy_says_how_to_install_it(
 def test_the_systems_of_a_workload_follow_each_other() -> None:
     names = [workload.name for workload, _ in cells(arguments([]))]
     assert names == sorted(names, key=names.index)
-    assert {system.name for _, system in cells(arguments([]))} == {*PEERS}
+    assert {system.name for _, system in cells(arguments([]))} == {*PEERS} - {*ON_REQUEST}
+    named = cells(arguments(["--systems", *ON_REQUEST]))
+    assert {system.name for _, system in named} == {*ON_REQUEST}
 
 
 @pytest.mark.parametrize("name", ["ddq-go-worker", "ddq-ts-worker"])

@@ -44,6 +44,9 @@ PEERS: dict[str, System] = {
 }
 """ddq and other queues."""
 
+ON_REQUEST = ("arq", "beanstalkd", "chasquimq", "saq")
+"""The manual cites none of these peers, so they run only when ``--systems`` names them."""
+
 ALONE: dict[str, System] = {
     system.name: system
     for system in (
