@@ -1,5 +1,7 @@
 """How hard Hypothesis tries: dev while writing, ci in `make test`, nightly for hours.
 
+The gate of CI runs the tests that are marked `search` with `short`, a tenth of `ci`.
+
 `ci` is derandomized: the same commit runs the same examples, so a red run is red again. Each
 profile says so itself: what is left out comes from Hypothesis' own default, which is another one
 where the environment variable CI is set.
@@ -31,6 +33,7 @@ settings.register_profile(
     derandomize=True,
     print_blob=True,
 )
+settings.register_profile("short", settings.get_profile("ci"), max_examples=25)
 settings.register_profile(
     "nightly",
     max_examples=int(os.environ.get("HYPOTHESIS_EXAMPLES", "20000")),
@@ -45,3 +48,9 @@ settings.load_profile(PROFILE)
 
 LONG = pytest.mark.timeout(0 if PROFILE == "nightly" else 900)
 """The time-out of tests that run as many simulations as the profile says; nightly, for hours."""
+
+
+def seeds(count):
+    """Return the seeds of a search without Hypothesis. FIRST_SEED gives each night new ones."""
+    first = count * int(os.environ.get("FIRST_SEED", "0"))
+    return range(first, first + count)

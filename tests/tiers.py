@@ -1,8 +1,10 @@
-"""A pytest plugin that divides the tests between `make test` and `make test-slow`.
+"""A pytest plugin that divides the tests into quick, slow and long ones.
 
 A test is slow if it is marked so, or if slow.txt lists its file or folder. A quick test fails if it
 starts a Python program, such as ddq, or a Sentinel or Cluster node. Fixtures of the whole session
 may start them.
+
+A test is long if it is marked `long` or `search`, or if long.txt lists it. A long test is slow too.
 """
 
 import os
@@ -14,11 +16,13 @@ import pytest
 
 from ddq.child import launched
 
-SLOW = frozenset(
-    line.strip().rstrip("/")
-    for line in Path(__file__).with_name("slow.txt").read_text().splitlines()
-    if line.strip() and not line.startswith("#")
-)
+
+def _read_list(name):
+    lines = (line.strip() for line in Path(__file__).with_name(name).read_text().splitlines())
+    return frozenset(line.rstrip("/") for line in lines if line and not line.startswith("#"))
+
+
+SLOW, LONG = _read_list("slow.txt"), _read_list("long.txt")
 QUICK = "not slow and not root"
 """The selection of `make test`."""
 _PYTHON = re.compile(r"python[\d.]*|ddq")
@@ -30,9 +34,9 @@ _started: list[str] = []
 
 
 def selectors(nodeid):
-    """Return each line that would list a test: its file and its folders."""
+    """Return each line that would list a test: its name without parameters, file and folders."""
     file = PurePosixPath(nodeid.partition("::")[0])
-    return {str(file), *map(str, file.parents)}
+    return {nodeid.partition("[")[0], str(file), *map(str, file.parents)}
 
 
 def pytest_configure():
@@ -67,9 +71,12 @@ def pytest_ignore_collect(collection_path, config):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Mark the tests that slow.txt lists, and skip those that need root without it."""
+    """Mark the tests of the two lists, and skip those that need root without it."""
     for item in items:
-        if SLOW & selectors(item.nodeid):
+        names = selectors(item.nodeid)
+        if LONG & names or item.get_closest_marker("search"):
+            item.add_marker(pytest.mark.long)
+        if SLOW & names or item.get_closest_marker("long"):
             item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("root") and os.geteuid() != 0:
             item.add_marker(pytest.mark.skip(reason="needs root: make test-root"))

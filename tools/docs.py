@@ -310,7 +310,7 @@ def test_profiles() -> str:
     """tests/profiles.py."""
     assert profiles.__file__
     rows = []
-    for name in ("dev", "ci", "nightly"):
+    for name in ("dev", "short", "ci", "nightly"):
         profile = hypothesis_settings.get_profile(name)
         drawn = "the same in every run" if profile.derandomize else "new in every run"
         rows.append(

@@ -203,7 +203,7 @@ class StoreWithOutages(Store):
         self.start_sentinels(restarted)
 
 
-TestStore = profiles.LONG(StoreWithOutages.TestCase)
+TestStore = pytest.mark.search(profiles.LONG(StoreWithOutages.TestCase))
 
 
 @profiles.LONG
@@ -212,6 +212,7 @@ TestStore = profiles.LONG(StoreWithOutages.TestCase)
     with_peers=st.booleans(),
     outages=st.lists(st.tuples(st.sets(ONE), SOME, st.booleans(), SOME), min_size=1, max_size=3),
 )
+@pytest.mark.search
 def test_a_store_whose_hosts_are_back_needs_no_operator(count, with_peers, outages) -> None:
     store = StoreWithOutages()
     store.install(count, with_peers)

@@ -216,8 +216,8 @@ class OutboxMachine(RuleBasedStateMachine):
             assert row.id in self.applied or row.id in kept or is_undone, f"{row} is lost"
 
 
+@pytest.mark.search
 @LONG
-@pytest.mark.slow
 def test_each_row_takes_effect_once_and_in_order():
     search = settings(max_examples=settings().max_examples // 2)
     run_state_machine_as_test(OutboxMachine, settings=search)

@@ -238,6 +238,7 @@ async def search(store_server, monkeypatch):
             yield functools.partial(asyncio.to_thread, run)
 
 
+@pytest.mark.search
 async def test_the_rows_have_the_effect_of_their_requests_applied_one_by_one(search):
     await search(max_examples=settings().max_examples // 5)
 

@@ -60,7 +60,7 @@ def test_make_alone_lists_the_targets() -> None:
     assert "e2e" in listed("help-all") - listed()
 
 
-@pytest.mark.parametrize("path", ["tests/slow.txt", "tests/stalls/steady.txt"])
+@pytest.mark.parametrize("path", ["tests/slow.txt", "tests/long.txt", "tests/stalls/steady.txt"])
 def test_a_list_of_tests_names_tests_that_exist(path):
     current = (ROOT / path).read_text().partition("in the previous release")[0]
     for line in current.splitlines():

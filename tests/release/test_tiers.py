@@ -38,8 +38,9 @@ def test_a_quick_test_that_starts_a_process_fails_until_it_is_marked(tmp_path):
     (tests / "a/test_sample.py").write_text(SAMPLE)
     shutil.copy(ROOT / "tests/tiers.py", tests)
 
-    def run(tier, *slow):
+    def run(tier, *slow, long=""):
         (tests / "slow.txt").write_text("\n".join(slow))
+        (tests / "long.txt").write_text(long)
         command = [sys.executable, "-m", "pytest", "-p", "tiers", "-rN", "-m", tier]
         env = os.environ | {"PYTHONPATH": str(tests), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         return subprocess.run(
@@ -54,3 +55,8 @@ def test_a_quick_test_that_starts_a_process_fails_until_it_is_marked(tmp_path):
     assert "= 2 passed, 5 deselected" in run(QUICK)
     assert "= 7 passed" in run("slow", "tests/a/")
     assert "try `make test-slow`" in run(QUICK, "tests/a")
+    long = "tests/a/test_sample.py::test_direct\ntests/a/test_sample.py::test_shared"
+    assert "= 2 passed, 5 deselected" in run("slow and long", long=long)
+    assert "= 1 passed, 6 deselected" in run(QUICK, long=long)
+    (tests / "a/test_sample.py").write_text(marked.replace("mark.slow", "mark.search", 1))
+    assert "= 1 passed, 6 deselected" in run("slow and long")

@@ -7,15 +7,15 @@ from unittest import mock
 import pytest
 
 from tests.bugs.registry import BUGS, texts_of
+from tests.profiles import seeds
 from tests.stateful.delivery import late_deliveries
 from tests.stateful.simulate import simulated_scripts
 
-SEEDS = range(20)
 BUG = next(bug for bug in BUGS if bug.name == "a wake-up is dropped")
 UNLIMITED = next(bug for bug in BUGS if bug.name == "a bound on leases is ignored")
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(20))
 def test_a_ready_task_is_delivered_in_any_order_of_events(stateful_socket: str, seed: int) -> None:
     found, waited_count = late_deliveries(stateful_socket, seed)
     assert not found, found
@@ -23,7 +23,7 @@ def test_a_ready_task_is_delivered_in_any_order_of_events(stateful_socket: str, 
 
 
 @pytest.mark.parametrize("limits", [(1, 0), (0, 25)], ids=str)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 def test_a_limited_topic_delivers_as_soon_as_it_may(
     stateful_socket: str, seed: int, limits: tuple[int, int]
 ) -> None:
@@ -34,7 +34,7 @@ def test_a_limited_topic_delivers_as_soon_as_it_may(
 
 
 @pytest.mark.parametrize("key_limit", [1, 2])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_a_task_is_delivered_as_soon_as_its_key_has_room(stateful_socket, seed, key_limit):
     found, waited_count = late_deliveries(stateful_socket, seed, key_limit=key_limit)
     assert not found, found
@@ -51,7 +51,7 @@ def test_a_limit_that_is_ignored_is_found(
 ) -> None:
     scripts = simulated_scripts(texts_of(UNLIMITED))
     with mock.patch("tests.stateful.quiet.simulated_scripts", return_value=scripts):
-        found, _ = late_deliveries(stateful_socket, SEEDS[0], limits)
+        found, _ = late_deliveries(stateful_socket, 0, limits)
     assert says in found[-1]
 
 

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.profiles import LONG
+from tests.profiles import LONG, seeds
 from tests.stateful.find import find_by_simulations, replay, shorten
 from tests.stateful.simulate import Scenario, simulate, simulated_scripts
 
@@ -83,14 +83,14 @@ def test_promises_hold_through_failovers(stateful_socket: str, scenario: Scenari
     assert races["failover"] > races["simulations"] / 4
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize("scenario", [ANY_FAILOVERS, HOST_FAILOVERS], ids=lambda p: p.durability)
 def test_key_limits_and_results_hold_through_failovers(stateful_socket, scenario):
     races = simulations(stateful_socket, replace(scenario, key_limit=1), 0.3)
     assert races["failover"] >= RACES_MIN_COUNT
 
 
-@pytest.mark.slow
+@pytest.mark.search
 def test_a_store_that_lost_what_it_confirmed_is_not_served(stateful_socket: str) -> None:
     """All nodes come back without the end of what they had: a server notices the loss."""
     simulations(stateful_socket, ROLLBACK, 0.4)
@@ -101,7 +101,7 @@ def test_both_sides_of_each_race_are_reached(stateful_socket: str) -> None:
     """A race of which only one side is ever run proves nothing."""
     scripts = simulated_scripts()
     races: Counter[str] = Counter()
-    for seed in range(300):
+    for seed in seeds(300):
         random = Random(seed)
         races.update(simulate(stateful_socket, scripts, ONE_NODE, random.randrange).races)
     for side in sorted(races):

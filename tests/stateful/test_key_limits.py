@@ -60,7 +60,7 @@ def test_a_deleted_topic_leaves_no_slot(start_machine):
     machine.task_of_a_full_key_moves((1, 1, 1, 1), [("leased", "result")])
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize(("kind", "share"), [(KeyLimitMachine, 4), (ServedKeyLimitMachine, 15)])
 def test_a_search_finds_no_difference(connect_machine, kind, share):
     fewer = settings(max_examples=settings().max_examples // share)

@@ -14,6 +14,7 @@ import pytest
 from chaos.history.journal import Entry
 from ddq.store.hints import Reset
 from ddq.store.pipeline.runner import Call
+from tests.profiles import seeds
 from tests.stateful.clients import TOPIC, Client
 from tests.stateful.quiet import QuietSimulation, quiet
 from tests.stateful.simulation import START_MS
@@ -66,7 +67,7 @@ def test_a_scheduler_remembers_times_from_replies_without_a_hint(stateful_socket
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_hints_wake_a_scheduler_whatever_it_is_doing(stateful_socket: str, schedulers: int) -> None:
     """Also while it is in the middle of a visit, or another one leads."""
-    for seed in range(40):
+    for seed in seeds(40):
         random = Random(seed)
         with quiet(stateful_socket, seed, schedulers=schedulers) as it:
             client = Client(it.simulation, it.exchanges, "client")

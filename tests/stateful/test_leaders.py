@@ -11,6 +11,7 @@ import pytest
 from ddq.scheduler import Scheduler
 from ddq.scheduler.table import rank
 from ddq.store.scheduler_api import Leadership
+from tests.profiles import seeds
 from tests.stateful.clients import Client
 from tests.stateful.quiet import QuietSimulation, quiet
 from tests.stateful.simulation import SETTINGS, START_MS, Simulation
@@ -82,7 +83,7 @@ def test_a_busy_shard_goes_to_who_outranks_its_leader_and_stays_there(
         assert max(late_ms) <= LATE_MAX_MS, f"G6 bounded lateness: {late_ms}"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_a_leader_that_stops_hands_over_at_once(stateful_socket: str, seed: int) -> None:
     """The other one does not wait for the lease to run out, though a reply said when that is: also
     if nothing is due then, and if the hint comes before the reply that says so."""

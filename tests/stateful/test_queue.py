@@ -18,7 +18,7 @@ def test_a_short_search_finds_no_difference(stateful_socket):
     short_search.search(stateful_socket)
 
 
-@pytest.mark.slow
+@pytest.mark.search
 def test_store_does_what_the_specification_says(stateful_socket: str) -> None:
     """Every operation, in any order, at any time: equal answers and equal state."""
     QueueMachine.socket = stateful_socket

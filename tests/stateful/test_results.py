@@ -39,7 +39,7 @@ def test_the_budget_returns_at_the_pace_of_the_new_retention(start_machine, late
     assert sum(task.result is not None for task in machine.spec.tasks.values()) == kept_count
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize(("kind", "share"), [(ResultMachine, 6), (ServedResultMachine, 15)])
 def test_a_search_finds_no_difference(connect_machine, kind, share):
     fewer = settings(max_examples=settings().max_examples // share)

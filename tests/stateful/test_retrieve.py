@@ -12,6 +12,7 @@ from tests.stateful.retrieve_machine import RetrieveMachine
 pytestmark = [pytest.mark.slow, LONG]
 
 
+@pytest.mark.search
 def test_retrieves_keep_their_rules_while_masters_fail():
     run_state_machine_as_test(RetrieveMachine)
 

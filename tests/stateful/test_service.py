@@ -87,7 +87,7 @@ class ServedMachine(QueueMachine):
         self.ask(replace(message, id=task_id))
 
 
-@pytest.mark.slow
+@pytest.mark.search
 def test_service_does_what_the_specification_says(stateful_socket, monkeypatch) -> None:
     """Validation, conversion and statuses change nothing about what happens."""
     # The machine sets the store's clock, but a server times its replies by the real one.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
@@ -11,6 +12,7 @@ from tests.stateful.sharded_machine import STEPS_COUNT, ShardedMachine
 pytestmark = LONG
 
 
+@pytest.mark.search
 def test_requests_over_several_shards_keep_their_promises(stateful_socket):
     ShardedMachine.socket = stateful_socket
     fewer = settings(max_examples=settings().max_examples // 10, stateful_step_count=STEPS_COUNT)

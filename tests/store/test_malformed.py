@@ -21,6 +21,7 @@ from ddq.store.schema.keys import ROOTS, TOPICS
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.schema.types import CancelItem, Leased, Settlement
 from ddq.task import OnConflict, TaskState
+from tests.profiles import seeds
 from tests.support.conservation import recount
 from tests.support.queue import Queue, call, error_of, errors, new_task
 
@@ -577,7 +578,7 @@ def mutate(record: bytes, rng: random.Random) -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", seeds(40))
 async def test_damaged_records_never_reach_their_neighbours(
     damaged_queue: Queue, seed: int
 ) -> None:

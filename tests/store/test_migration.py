@@ -13,6 +13,7 @@ from ddq.errors import DdqError
 from ddq.store.schema.keys import ROOTS, TOPICS_CONFIRMED, pack_id
 from ddq.store.schema.types import Cursor, Settlement
 from ddq.task import OnConflict, Task, TaskState
+from tests.profiles import seeds
 from tests.support.conservation import assert_all_conserved
 from tests.support.queue import Queue, call, error_of, errors, new_task
 from tests.support.store import ControlledStore, ManualClock, StoreServer
@@ -253,7 +254,7 @@ async def test_at_no_step_can_clients_tell_how_far_it_is(store_server: StoreServ
 # Under traffic -----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 async def test_no_task_is_lost_or_doubled_under_traffic(
     store_server: StoreServer, seed: int
 ) -> None:

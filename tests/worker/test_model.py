@@ -29,7 +29,9 @@ def run_round(socket, number, **changes):
     run_state_machine_as_test(seed(number)(machine) if own.derandomize else machine, settings=own)
 
 
-@pytest.mark.parametrize("number", range(ROUNDS_COUNT))
+@pytest.mark.parametrize(
+    "number", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, ROUNDS_COUNT))]
+)
 def test_workers_keep_their_promises(stateful_socket, number):
     run_round(stateful_socket, number)
 

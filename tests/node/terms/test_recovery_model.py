@@ -84,8 +84,8 @@ class RecoveryMachine(RuleBasedStateMachine):
                 self.store.close()
 
 
+@pytest.mark.search
 @LONG
-@pytest.mark.slow
 def test_writes_resume():
     share = settings(max_examples=max(1, settings().max_examples // 10), stateful_step_count=8)
     run_state_machine_as_test(RecoveryMachine, settings=share)
