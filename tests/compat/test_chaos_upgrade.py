@@ -13,10 +13,11 @@ from chaos.runner.procedures.upgrade import UPGRADES
 from chaos.runner.run import conclude, perform
 from chaos.systems.ddq.previous_release import wheel
 from tests.chaos.runner.test_failover import explanation
+from tests.compat.previous import by_age
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("release", UPGRADES)
+@pytest.mark.parametrize("release", [by_age(each) for each in UPGRADES])
 async def test_a_rolling_upgrade_loses_nothing_and_fails_no_request(tmp_path: Path, release):
     plan = ProcedurePlan("upgrade", 1, Mode.QUORUM, rate=40).with_terms(False)
     problems = await perform(UPGRADES[release].experiment, plan, tmp_path, Console(quiet=True))

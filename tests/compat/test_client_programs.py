@@ -10,12 +10,13 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.client import Client, TaskState
+from tests.compat.previous import by_age
 from tests.compat.version import TIMEOUT_S, Version
 from tools.repo import ROOT
 
 pytestmark = pytest.mark.timeout(900)
 
-RELEASES = ("522d390d", "6a04e9e2", "0d9d3b04", "ed49891f")
+RELEASES = ("522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6")
 NEW = Version("new", ROOT, Path(sys.executable))
 # The lock files are updated, as in any upgrade of a dependency.
 BUILDS = {
@@ -58,7 +59,7 @@ async def until_succeeded(address, working):
 
 
 @pytest.mark.parametrize("language", BUILDS)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [by_age(each) for each in RELEASES])
 def test_released_examples_build_and_run_a_task(release, language, tmp_path):
     producer, worker = build(release, language, tmp_path)
     with NEW.serving(tmp_path / "data") as (address, _):

@@ -7,6 +7,7 @@ import pytest
 
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from ddq.store.schema.keys import ShardId
+from tests.compat.previous import by_age
 from tests.compat.version import CLI
 from tools.repo import ROOT
 
@@ -41,11 +42,12 @@ def source(commit, tmp_path_factory):
 @pytest.mark.parametrize(
     ("commit", "cold"),
     [
-        ("f39a168", False),
-        ("522d390d", True),
-        ("6a04e9e2", True),
-        ("0d9d3b04", True),
-        ("ed49891f", True),
+        by_age("f39a168", False),
+        by_age("522d390d", True),
+        by_age("6a04e9e2", True),
+        by_age("0d9d3b04", True),
+        by_age("ed49891f", True),
+        by_age("844f9fa6", True),
     ],
 )
 async def test_nodes_are_upgraded_one_at_a_time(source, cold, tmp_path):

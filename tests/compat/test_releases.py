@@ -27,7 +27,9 @@ from tests.compat.version import CLI, Version, metrics
 from tests.support.server import serving
 from tools.repo import ROOT
 
-RELEASES = ("77e4862", "080dfe2", "f39a168", "522d390d", "6a04e9e2", "0d9d3b04", "ed49891f")
+RELEASES = (
+    "77e4862", "080dfe2", "f39a168", "522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6",
+)  # fmt: skip
 NEW = Version("new", ROOT, Path(sys.executable))
 
 # Parts of the implementation that have no successor. No package exported them, no page named them,

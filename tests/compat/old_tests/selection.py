@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-RELEASE = "ed49891f"
+RELEASE = "844f9fa6"
 
 # tests/app also covers ddq.testing.
 PYTHON_TESTS = (
@@ -42,37 +42,4 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
-_OPTIONS = "tests/service/test_task_options.py"
-_HELP = "tests/cli/test_help.py"
-_COMMANDS_WITH_NEW_FLAGS = (
-    "dev", "serve", "scheduler", "enqueue", "get", "config check", "config show", "store check",
-    "store backup", "store restore", "store clear-restore", "store accept-rollback",
-    "store reset-clock", "store upgrade",
-)  # fmt: skip
-
-CHANGES: tuple[Change, ...] = (
-    Change(
-        f"{_OPTIONS}::test_every_field_has_a_case_and_every_option_is_declared_everywhere",
-        "The test lists the fields of TaskSpec, which has gained the optional key_limit.",
-        ((_OPTIONS, "assert FIELDS.keys() == ", "assert {*FIELDS, 'key_limit'} == "),),
-    ),
-    *(
-        Change(
-            f"{_HELP}::test_the_reference_agrees_with_the_help[{command}]",
-            "The old reference lacks --key-limit, --wait and --result-budget-bytes, and has "
-            "shorter descriptions of --lines and --raw. Every old option remains.",
-            (
-                (_HELP, "helped.keys() == reference.keys()", "helped.keys() >= reference.keys()"),
-                (
-                    _HELP,
-                    "description in reference[name]",
-                    (
-                        'name in ("--lines", "--raw") or '
-                        "description in reference.get(name, description)"
-                    ),
-                ),
-            ),
-        )
-        for command in _COMMANDS_WITH_NEW_FLAGS
-    ),
-)
+CHANGES: tuple[Change, ...] = ()
