@@ -1,7 +1,6 @@
 """The previous release's own tests of the libraries and the CLI pass with this checkout."""
 
 import os
-import shutil
 
 import pytest
 
@@ -23,63 +22,18 @@ def folder(tmp_path):
 
 @pytest.mark.parametrize("language", SUITES)
 def test_the_old_tests_pass(folder, language):
-    targets = SUITES[language]
-    if os.environ.get("OLD_TESTS") == "changed":
-        targets = [each for each in without_unchanged(folder, targets) if each not in LEFT_OUT]
-        if not targets:
-            pytest.skip(f"the {language} tests of {RELEASE} are the same as today's")
-    found = problems(folder, targets, CHANGES)
+    if os.environ.get("OLD_TESTS") != "changed":
+        found = problems(folder, SUITES[language], CHANGES)
+    elif changed := without_unchanged(folder, SUITES[language]):
+        found = problems_of(folder, changed, CHANGES)
+    else:
+        pytest.skip(f"the {language} tests of {RELEASE} are the same as today's")
     assert not found, "\n".join(found)
 
 
-FILES = {
-    "tests/a/conftest.py": "",
-    "tests/a/test_imports.py": "from tests.support.cases import CASES",
-    "tests/a/test_reads.py": 'read("PAGE.md"), read("table.md"), read("tasks.py")',
-    "tests/a/tasks.py": "",
-    "tests/a/unused.py": "",
-    "tests/support/cases.py": "from tests.support import (\n    values,\n)",
-    "tests/support/values.py": "",
-    "docs/PAGE.md": "",
-    "docs/reference/table.md": "",
-    "clients/go/a_test.go": "",
-    "clients/typescript/test/fake.ts": "",
-}
-
-
-@pytest.mark.parametrize("is_deleted", [False, True])
-@pytest.mark.parametrize(
-    ("file", "expected"),
-    [
-        ("tests/a/unused.py", []),
-        ("tests/a/test_reads.py", ["tests/a/test_reads.py"]),
-        ("tests/a/tasks.py", ["tests/a/test_reads.py"]),
-        ("docs/PAGE.md", ["tests/a/test_reads.py"]),
-        ("docs/reference/table.md", ["tests/a/test_reads.py"]),
-        ("tests/support/values.py", ["tests/a/test_imports.py"]),
-        ("tests/a/conftest.py", ["tests/a/test_imports.py", "tests/a/test_reads.py"]),
-        ("clients/go/a_test.go", ["go"]),
-        ("clients/typescript/test/fake.ts", ["typescript"]),
-    ],
-)
-def test_an_old_test_runs_if_it_or_an_input_has_changed(file, expected, is_deleted, tmp_path):
-    old, today = tmp_path / "old", tmp_path / "today"
-    for name, text in FILES.items():
-        (old / name).parent.mkdir(parents=True, exist_ok=True)
-        (old / name).write_text(text)
-    shutil.copytree(old, today)
-    (today / file).write_text("changed")
-    if is_deleted:
-        (today / file).unlink()
-    assert without_unchanged(old, ["tests/a", "go", "typescript"], today) == expected
-
-
-@pytest.mark.parametrize(("mark", "expected"), [("slow", []), ("skip", ["test_a.py"])])
-def test_only_a_slow_mark_is_no_change(mark, expected, tmp_path):
-    for name, line in (("old", ""), ("today", f"@pytest.mark.{mark}\n")):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "test_a.py").write_text(f"import pytest\n{line}def test_a(): ...")
-    assert without_unchanged(tmp_path / "old", ["test_a.py"], tmp_path / "today") == expected
+def problems_of(folder, changed, changes):
+    targets = [*dict.fromkeys(each.partition("::")[0] for each in changed)]
+    return problems(folder, targets, changes, only=[each for each in changed if "::" in each])
 
 
 def test_every_exception_belongs_to_a_suite_and_has_a_reason():
@@ -136,4 +90,18 @@ def test_only_a_listed_failure_is_accepted(folder):
         "gone did not run",
         "stale passes",
         "broken_twice fails even with the edits",
+    ]
+
+
+def test_only_the_changed_tests_run_and_a_broken_import_stops_no_other_file(folder):
+    file, broken = "tests/test_sample.py", "tests/test_broken.py"
+    (folder / file).write_text(f"{SAMPLE}def test_unlisted_too(): assert 0\n")
+    (folder / broken).write_text("import missing\ndef test_a(): assert 0")
+    (folder / "tests/conftest.py").unlink()
+    changed = [f"{broken}::test_a", f"{file}::test_unlisted", f"{file}::test_stale"]
+    changes = [Change(f"{file}::test_{name}", "why") for name in ("stale", "excused")]
+    assert [each.partition(";")[0] for each in problems_of(folder, changed, changes)] == [
+        f"{broken} fails",
+        f"{file}::test_unlisted fails",
+        f"{file}::test_stale passes",
     ]

@@ -16,6 +16,13 @@ def pytest_sessionstart() -> None:
         raise pytest.UsageError(f"the old tests import {ddq.__file__}, not the copy in {FOLDER}")
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    if only := set(json.loads((FOLDER / "only.json").read_text())):
+        items[:] = [
+            item for item in items if "::".join(item.nodeid.split("[")[0].split("::")[:2]) in only
+        ]
+
+
 def pytest_collectreport(report: pytest.CollectReport) -> None:
     if not report.passed:
         results[report.nodeid] = False

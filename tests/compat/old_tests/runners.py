@@ -19,21 +19,27 @@ TIMEOUT_S = 1500
 _PLUGIN = "record_results"
 
 
-def run(folder: Path, targets: Sequence[str]) -> Results:
-    """Run the targets: `go`, `typescript`, and paths or names of Python tests."""
+def run(folder: Path, targets: Sequence[str], only: Sequence[str] = ()) -> Results:
+    """Run the targets: `go`, `typescript`, and paths or names of Python tests.
+
+    Args:
+        only: if given, the Python tests to run among the targets, as `file::name`. As targets,
+            they would stop pytest if one of their files cannot be imported.
+    """
     others = {"go": _go, "typescript": _typescript}
     paths = [each for each in targets if each not in others]
-    results = _python(folder, paths) if paths else {}
+    results = _python(folder, paths, only) if paths else {}
     for language, runner in others.items():
         if language in targets:
             results |= runner(folder / "clients" / language)
     return results
 
 
-def _python(folder: Path, paths: Sequence[str]) -> Results:
+def _python(folder: Path, paths: Sequence[str], only: Sequence[str]) -> Results:
     for path in LEFT_OUT:
         assert (folder / path).exists(), f"the release has no {path}; remove it from LEFT_OUT"
     shutil.copy(Path(__file__).with_name(f"{_PLUGIN}.py"), folder)
+    (folder / "only.json").write_text(json.dumps(only))
     report = folder / "results.json"
     report.unlink(missing_ok=True)
     command = [sys.executable, "-m", "pytest", "-p", _PLUGIN, "-q", "--tb=short", "--no-showlocals"]

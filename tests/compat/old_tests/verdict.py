@@ -10,11 +10,22 @@ from tests.compat.old_tests.selection import Change
 _LIST = "CHANGES in tests/compat/old_tests/selection.py"
 
 
-def problems(folder: Path, targets: Sequence[str], changes: Sequence[Change]) -> list[str]:
-    """Run the targets, and describe each unlisted failure and each stale exception."""
-    changes = [each for each in changes if is_selected(each.test, targets)]
+def problems(
+    folder: Path, targets: Sequence[str], changes: Sequence[Change], only: Sequence[str] = ()
+) -> list[str]:
+    """Run the targets, and describe each unlisted failure and each stale exception.
+
+    Args:
+        only: see ``runners.run``.
+    """
+    changes = [
+        each
+        for each in changes
+        if is_selected(each.test, targets)
+        and (not only or each.test in targets or is_selected(each.test, only))
+    ]
     listed = {each.test for each in changes}
-    results = runners.run(folder, targets)
+    results = runners.run(folder, targets, only)
     sys.stdout.write(f"{sum(results.values())} of {len(results)} old tests pass unedited\n")
     found = [
         f"{test} fails; restore the behaviour, or add the test to {_LIST}"
