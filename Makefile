@@ -89,9 +89,27 @@ tour: $(READY) ## step through promotion, cancellation and a failover on the rea
 test: $(READY) ## run the quick tests; ARGS='-k cancel' selects some
 	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'not slow and not root' $(ARGS)
 
+# LENGTH=short leaves out the tests that are marked `long`, and LENGTH=long runs only those.
+LENGTH :=
+MARKS_short := not long
+MARKS_long := long
+BY_LENGTH = $(or $(MARKS_$(LENGTH)),$(error LENGTH must be short or long, not '$(LENGTH)'))
+
 .PHONY: test-slow
 test-slow: $(READY) ## run the slow tests: own processes and clusters, long searches, the chaos harness
-	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'slow and not root' $(ARGS)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'slow and not root$(if $(LENGTH), and $(BY_LENGTH))' $(ARGS)
+
+.PHONY: test-searches
+test-searches: $(READY) #+ run the long Hypothesis searches with a tenth of their examples
+	@HYPOTHESIS_PROFILE=short $(BIN)/python -m pytest -n $(JOBS) -m search $(ARGS)
+
+.PHONY: test-docs
+test-docs: $(READY) #+ check the links of the manual, and run its examples
+	@$(BIN)/python -m pytest -n $(JOBS) tests/docs $(ARGS)
+
+.PHONY: check-levels
+check-levels: $(READY) #+ check that .ci/run full runs every test
+	@$(BIN)/python -m tests.levels
 
 # Only pytest runs under sudo, and writes no caches, so that the checkout stays its owner's.
 SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
@@ -148,7 +166,7 @@ test-wagtail: $(READY) $(WAGTAIL_ENV)/bin/python ## run Wagtail with the first s
 
 .PHONY: compat
 compat: $(READY) ## test against the API, tests and stored data of earlier versions (needs the git history, Go and Node)
-	@$(BIN)/python -m pytest tests/compat $(ARGS)
+	@$(BIN)/python -m pytest tests/compat $(if $(LENGTH),-m '$(BY_LENGTH)') $(ARGS)
 
 .PHONY: compat-tests
 compat-tests: $(READY) ## run only the previous release's tests of the libraries; ARGS='tests/app go' selects some
@@ -168,7 +186,7 @@ test-store: $(READY) ## run the store tests and a short chaos run against SERVER
 nightly: $(READY) ## run the property tests with many more random examples; SEED= repeats a run
 	@mkdir -p artifacts
 	@echo "seed: $(SEED)" | tee artifacts/nightly.log
-	@HYPOTHESIS_PROFILE=nightly $(BIN)/python -m pytest -n $(JOBS) --timeout 3600 \
+	@HYPOTHESIS_PROFILE=nightly FIRST_SEED=$(SEED) $(BIN)/python -m pytest -n $(JOBS) --timeout 3600 \
 		--hypothesis-profile=nightly --hypothesis-seed=$(SEED) $(ARGS) 2>&1 | tee -a artifacts/nightly.log
 
 MINUTES ?= 60
@@ -339,6 +357,10 @@ endif
 ifneq ($(CLUSTER),docker)
 	@! command -v go >/dev/null || tools/gotool.sh server >/dev/null || true
 endif
+
+.PHONY: chaos-tools
+chaos-tools:
+	@for tool in server linearizability; do tools/gotool.sh $$tool >/dev/null; done
 
 .PHONY: chaos
 chaos: $(READY) chaos-image ## inject faults into a test cluster and check the guarantees (5 minutes; SCENARIO= runs one)

@@ -1,4 +1,5 @@
-# Runs the stages of .ci/run, and reports their results and times. The caller sets $scratch to a folder.
+# Runs the stages of .ci/run, and reports their results and times. The caller sets $scratch to a folder,
+# and $listing to true if the stages are only to be printed.
 
 say() { echo "ci: $*" >&2; }
 
@@ -6,35 +7,79 @@ minutes() { printf '%d:%02d' $(($1 / 60)) $(($1 % 60)); }
 
 row() { printf '%6s %6s %6s  %-6s  %s\n' "$@"; }
 
+# Print a command as a shell would read it.
+quoted() {
+    local word words=()
+    for word in "$@"; do
+        if [[ $word =~ ^[[:alnum:]_./=:,-]+$ ]]; then
+            words+=("$word")
+        elif [[ $word =~ ^([A-Z_]+=)([^\"\$\`\\!]*)$ ]]; then
+            words+=("${BASH_REMATCH[1]}\"${BASH_REMATCH[2]}\"")
+        else
+            words+=("${word@Q}")
+        fi
+    done
+    echo "${words[*]}"
+}
+
 # Run a command, print its output in one piece, and record its result.
 stage() {
-    local log user system started=$SECONDS result=passed TIMEFORMAT='%0U %0S'
+    local name log user system started=$SECONDS result=passed TIMEFORMAT='%0U %0S'
+    name=$(quoted "$@")
+    if $listing; then
+        echo "${name#as_user }"
+        return
+    fi
     log=$(mktemp "$scratch/log.XXXX")
-    say "started: $*"
-    echo "$*" >"$log.running"
+    say "started: $name"
+    echo "$name" >"$log.running"
     { time ("$@" >"$log" 2>&1) || result=FAILED; } 2>"$log.cpu"
     rm "$log.running"
     # The shell's report of a fatal signal comes before the times.
     read -r user system < <(tail -n 1 "$log.cpu")
     {
         flock 9
-        say "$result after $((SECONDS - started)) s, at $SECONDS s: $*"
+        say "$result after $((SECONDS - started)) s, at $SECONDS s: $name"
         cat "$log"
-        row "$(minutes "$started")" "$(minutes $((SECONDS - started)))" "$(minutes $((user + system)))" "$result" "$*" \
+        row "$(minutes "$started")" "$(minutes $((SECONDS - started)))" "$(minutes $((user + system)))" "$result" "$name" \
             >>"$scratch/rows"
         if [ "$result" = FAILED ]; then
-            echo "$*" >>"$scratch/failed"
+            echo "$name" >>"$scratch/failed"
             # The filter drops the conformance suite's lines of passed cases.
-            { echo "ci: the end of: $*"; sed '/^PASS /d' "$log" | tail -n 25; } >>"$scratch/endings"
+            { echo "ci: the end of: $name"; sed '/^PASS /d' "$log" | tail -n 25; } >>"$scratch/endings"
         elif tail -n 1 "$log" | grep -q '[0-9] passed'; then
-            { echo "ci: $*"; tail -n 1 "$log"; } >>"$scratch/counts"
+            { echo "ci: $name"; tail -n 1 "$log"; } >>"$scratch/counts"
         fi
     } 9>"$scratch/lock"
 }
 
+# Record a stage that this machine cannot run. The first argument is the reason.
+leave_out() {
+    say "left out, because $1: $(quoted "${@:2}")"
+    row "$(minutes "$SECONDS")" "" "" absent "$(quoted "${@:2}") ($1)" | tee -a "$scratch/left_out" >>"$scratch/rows"
+}
+
+# Run a function that prepares later stages, unless it has run. Wait for it if it is running.
+once() {
+    [ ! -e "$scratch/once.$1" ] || return 0
+    if $listing; then return; fi
+    {
+        flock 8
+        # A program that outlives the function must not hold the lock.
+        [ -e "$scratch/once.$1" ] || "$1" 8>&-
+        touch "$scratch/once.$1"
+    } 8>"$scratch/lock.$1"
+}
+
+has_failed() { [ -s "$scratch/failed" ]; }
+
 # Run the named functions in this order, two at a time. A third would starve the real-time tests.
 two_at_a_time() {
-    local taken lane pids=()
+    local taken lane step pids=()
+    if $listing; then
+        for step in "$@"; do "$step"; done
+        return
+    fi
     taken=$(mktemp -d "$scratch/taken.XXXX")
     for lane in 1 2; do
         (
@@ -56,11 +101,12 @@ report() {
     touch "$scratch"/{counts,endings,failed,rows}
     cat "$scratch/counts" "$scratch/endings"
     sed 's/^/ci: failed: /' "$scratch/failed"
-    local result=passed
-    [ ! -s "$scratch/failed" ] || result=FAILED
+    local result=passed whole="the whole run"
+    ! has_failed || result=FAILED
+    [ ! -s "$scratch/left_out" ] || whole="the run, without the absent stages"
     row start time CPU result stage
     sort --stable --field-separator=: --key=1,1n --key=2,2n "$scratch/rows"
-    row "" "$(minutes "$SECONDS")" "" "$result" "the whole run"
+    row "" "$(minutes "$SECONDS")" "" "$result" "$whole"
     [ "$result" = passed ]
 }
 

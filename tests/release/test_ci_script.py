@@ -13,27 +13,50 @@ from tools import nightly
 from tools.repo import ROOT
 
 PROGRAMS = {
-    "make": '[ "stop $1" != "$BROKEN" ] || { echo "$1 hangs"; kill 0; }; '
+    "make": '[ "$1" != --keep-going ] || shift; '
+    '[ "stop $1" != "$BROKEN" ] || { echo "$1 hangs"; kill 0; }; '
     '[ "$1" != "$BROKEN" ] || { echo "$1 is broken"; exit 2; }; echo "3 passed"',
     "id": "echo 1000",
-    "sudo": "",
+    "sudo": '[ "$2" != dockerd ] && [ "$2" != kill ] && [ "$2" != docker ]',
     "python3": "",
-    "docker": "",
+    "docker": '[ "$BROKEN" != docker ]',
     "go": "echo go version go1.26.0",
-    "git": "echo false",
 }
+CHANGELOG = "## [Unreleased]\n\n## [0.8.0]\n\nRun this.\n"
+
+
+def git(folder, *words):
+    settings = ("-c", "user.name=a", "-c", "user.email=a@example.com", "-c", "commit.gpgsign=false")
+    subprocess.run(["git", *settings, *words], cwd=folder, check=True, capture_output=True)
+
+
+def write(checkout, path, text="changed"):
+    (checkout / path).parent.mkdir(parents=True, exist_ok=True)
+    (checkout / path).write_text(text)
 
 
 @pytest.fixture
-def ci(tmp_path):
-    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+def checkout(tmp_path):
+    folder = tmp_path / "a checkout"
+    shutil.copytree(ROOT / ".ci", folder / ".ci")
+    write(folder, "CHANGELOG.md", CHANGELOG)
+    write(folder, "clients/go/worker.go", "package ddq")
+    write(folder, ".gitignore", "/artifacts/")
+    git(folder, "init")
+    git(folder, "add", ".")
+    git(folder, "commit", "--message", "first")
+    return folder
+
+
+@pytest.fixture
+def ci(tmp_path, checkout):
     for name, code in PROGRAMS.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{code}\n")
         (tmp_path / name).chmod(0o755)
 
     def run(*arguments, broken=""):
         env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "BROKEN": broken}
-        command = [tmp_path / ".ci/run", *arguments]
+        command = [checkout / ".ci/run", *arguments]
         return subprocess.run(
             command, env=env, capture_output=True, text=True, check=False, start_new_session=True
         )
@@ -43,43 +66,76 @@ def ci(tmp_path):
 
 def table(done):
     """Return the result of each stage's arguments to make."""
-    rows = re.findall(r"^(?: +\d+:\d\d){3}  (\w+)  .*?make (.*)", done.stdout, re.MULTILINE)
+    rows = re.findall(r"(?m)^ +\d+:\d\d[ \d:]+  (\w+)  .*?make (.*)", done.stdout)
     results = {stage.removeprefix("--keep-going "): result for result, stage in rows}
     assert len(results) == len(rows), "a stage ran twice"
     return results
 
 
 def targets(done):
-    return [stage.split()[0] for stage in table(done) if not stage.startswith((".venv", "image"))]
+    return [stage.split()[0] for stage in table(done) if not stage.startswith(".venv")]
 
 
-def test_both_tiers_run_and_the_log_ends_with_the_times(ci):
+def added(ci):
+    """Return the commands that `since` adds to the gate."""
+    gate, since = ci("list").stdout, ci("list", "since", "HEAD").stdout
+    assert since.startswith(gate)
+    return since.removeprefix(gate)
+
+
+def test_the_gate_passes_and_the_log_ends_with_the_times(ci):
     done = ci()
     assert done.returncode == 0, done.stderr
-    assert targets(done)[0] == "test"
-    assert {"test-slow", "compat", "chaos-smoke"} <= set(targets(done)) <= set(make_targets())
+    kept = {"lint", "types", "test-docs", "test", "test-slow", "compat", "test-clients"}
+    assert {*kept, "chaos-smoke", "check-levels"} <= set(targets(done))
     assert re.fullmatch(r" +\d+:\d\d +passed  the whole run", done.stdout.splitlines()[-1])
+
+
+@pytest.mark.parametrize("level", [(), ("since", "HEAD"), ("full",)], ids=str)
+def test_a_level_runs_the_targets_that_it_lists(level, ci, checkout):
+    write(checkout, "ddq/store/jobstore.py")
+    listed = ci("list", *level).stdout.replace("--keep-going ", "").splitlines()
+    done = ci(*level)
+    assert sorted(listed) == sorted(f"make {each}" for each in table(done) if ".venv" not in each)
+    assert set(targets(done)) <= make_targets()
 
 
 def test_a_full_run_leaves_nothing_out(ci):
     done = ci("full")
     assert set(targets(ci())) - set(targets(done)) == {"test-pure-codecs"}
     stages = " ".join(table(done))
-    for part in ("--count 2000", "OLD_TESTS=all", "test-pure ", "test-install", "or tutorial"):
+    for part in ("--count 2000", "OLD_TESTS=all", "test-pure ", "test-install", "--prefetch"):
         assert part in stages
-    assert "CHART_TESTS" not in stages
+    assert "CHART_TESTS=no" not in stages
 
 
-@pytest.mark.parametrize("broken", ["test", "types", "e2e"])
-def test_a_failed_stage_fails_the_run_and_stops_no_other_stage(broken, ci):
-    done = ci(broken=broken)
+def test_a_run_without_an_engine_names_the_stages_that_it_left_out(ci):
+    done = ci("full", broken="docker")
+    absent = {stage.split()[0] for stage, result in table(done).items() if result == "absent"}
+    assert absent == {"chaos-smoke", "test-docker", "test-kubernetes"}
+    assert done.stdout.endswith("passed  the run, without the absent stages\n")
+
+
+@pytest.mark.parametrize("broken", ["lint", "lint-clients", "types", "test-docs"])
+def test_a_failure_of_the_first_checks_ends_all_but_a_full_run(broken, ci):
+    for level in ((), ("since", "HEAD")):
+        done = ci(*level, broken=broken)
+        assert done.returncode == 1
+        assert set(targets(done)) == {"lint", "lint-clients", "types", "test-docs"}
+    assert "e2e" in targets(ci("full", broken=broken))
+
+
+@pytest.mark.parametrize("broken", ["test", "test-searches", "e2e"])
+def test_another_failed_stage_fails_the_run_and_stops_no_other_stage(broken, ci, checkout):
+    write(checkout, "examples/shop.py")
+    done = ci("since", "HEAD", broken=broken)
     assert done.returncode == 1
-    assert table(done).keys() == table(ci()).keys()
+    assert table(done).keys() == table(ci("since", "HEAD")).keys()
     assert [stage.split()[0] for stage, each in table(done).items() if each == "FAILED"] == [broken]
     assert done.stdout.count(f"{broken} is broken") == 2
 
 
-@pytest.mark.parametrize("stage", ["test-slow", "conformance"])
+@pytest.mark.parametrize("stage", ["test-slow", "chaos-smoke"])
 def test_a_stopped_run_shows_the_running_stage_and_the_table(stage, ci):
     done = ci(broken=f"stop {stage}")
     assert done.returncode == 143
@@ -87,11 +143,96 @@ def test_a_stopped_run_shows_the_running_stage_and_the_table(stage, ci):
     assert done.stdout.endswith("FAILED  the whole run\n")
 
 
-def test_an_unknown_step_is_rejected_before_any_stage_runs(ci):
-    done = ci("quick_tests", "ful")
+@pytest.mark.parametrize(
+    ("arguments", "complaint"),
+    [
+        (("quick_tests", "ful"), "no step is called 'ful'"),
+        (("since",), "since needs a commit"),
+        (("since", "mian"), "has no commit 'mian'"),
+        (("since", "--all"), "has no commit '--all'"),
+    ],
+)
+def test_a_mistake_is_rejected_before_any_stage_runs(arguments, complaint, ci):
+    done = ci(*arguments)
     assert (done.returncode, done.stdout) == (2, "")
-    assert "no step is called 'ful'" in done.stderr
+    assert complaint in done.stderr
+
+
+def test_a_single_step_runs_alone(ci):
     assert targets(ci("full", "pure_tests")) == ["test-pure"]
+
+
+@pytest.mark.parametrize(
+    ("path", "wanted", "unwanted"),
+    [
+        ("clients/go/worker.go", ['conformance ARGS="--client ddq-go"'], "test-slow"),
+        ("clients/typescript/src/a.ts", ['conformance ARGS="--client ddq-ts"'], "test-slow"),
+        ("proto/ddq/v1/task.proto", ["ddq-python --client ddq-go --client ddq-ts"], "test-docker"),
+        ("ddq/worker/a.py", ['conformance ARGS="--client ddq-python"'], "test-docker"),
+        ("ddq/store/lua/a.lua", ["make chaos ", "compat LENGTH=long"], "--ignore tests/node"),
+        ("ddq/node/a.py", ["make chaos ", "test-slow JOBS=2 LENGTH=long"], "--ignore tests/node"),
+        ("ddq/console/a.css", ["make e2e CHART_TESTS=no"], "conformance"),
+        ("ddq/outbox/a.py", ["test-django", "LENGTH=long"], "conformance"),
+        ("ddq/config.py", ["LENGTH=long", "make e2e "], "test-kubernetes"),
+        ("deploy/helm/ddq/a.yaml", ["test-docker CHART_TESTS=yes", "test-kubernetes"], "django"),
+        ("Dockerfile", ["test-docker", "CLUSTER=docker"], "django"),
+        ("chaos/checker/a.py", ["test-root", "random-histories", "tests/chaos"], "test-docker"),
+        ("docs/RUNBOOKS.md", ["tests/node"], "tests/chaos"),
+        ("examples/naïve shop.py", ["make e2e "], "test-slow"),
+    ],
+)
+def test_since_adds_the_suites_of_a_changed_path(path, wanted, unwanted, ci, checkout):
+    write(checkout, path)
+    commands = added(ci)
+    assert [each for each in wanted if each not in commands] == []
+    assert unwanted not in commands
+
+
+@pytest.mark.parametrize(
+    "path", ["Makefile", "requirements.lock", "ddq/new/a.py", "tests/support/a.py", "new.txt"]
+)
+def test_a_path_without_a_rule_selects_everything(path, ci, checkout):
+    write(checkout, "README.md")
+    write(checkout, path)
+    done = ci("list", "since", "HEAD")
+    assert done.stdout == ci("list", "full").stdout
+    assert f"knows {path}, so every check runs" in done.stderr
+
+
+def test_since_sees_committed_deleted_and_moved_files_but_no_ignored_file(ci, checkout):
+    write(checkout, "artifacts/log")
+    assert added(ci) == ""
+    (checkout / "docs").mkdir()
+    git(checkout, "mv", "clients/go/worker.go", "docs/worker.go")
+    assert "ddq-go" in added(ci)
+    git(checkout, "commit", "--message", "second")
+    assert added(ci) == ""
+    assert "ddq-go" in ci("list", "since", "HEAD~").stdout
+
+
+def test_since_follows_the_imports_of_a_changed_helper(ci, checkout):
+    write(checkout, "tests/store/helper.py", "from tests.release import other, values")
+    write(checkout, "tests/failover/test_a.py", "from tests.store.helper import VALUES")
+    write(checkout, "tests/wagtail/test_a.py", "from tests.store.helpers import VALUES")
+    git(checkout, "add", ".")
+    git(checkout, "commit", "--message", "second")
+    write(checkout, "tests/release/values.py")
+    assert [line.split()[1] for line in added(ci).splitlines()] == ["test-slow", "failover"]
+
+
+def test_only_the_released_part_of_the_changelog_selects_the_upgrades(ci, checkout):
+    write(checkout, "CHANGELOG.md", CHANGELOG.replace("\n\n", "\n\nNew.\n\n", 1))
+    assert added(ci) == ""
+    write(checkout, "CHANGELOG.md", CHANGELOG.replace("this", "that"))
+    assert "compat LENGTH=long" in added(ci)
+
+
+def test_the_rules_name_only_suites_that_a_run_asks_for():
+    rules, *users = ((ROOT / ".ci" / name).read_text() for name in ("paths.sh", "run", "steps.sh"))
+    lists = re.findall(r"(?:echo |local \w+=')([a-z][a-z_ ]+)", rules)
+    named = {suite for each in lists for suite in each.split()} - {"gate"}
+    assert "storm" in named
+    assert named - set(re.findall(r"\w+", "".join(users))) == set()
 
 
 def test_each_night_and_each_release_has_a_full_run():

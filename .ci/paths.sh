@@ -1,0 +1,126 @@
+# The suites that `.ci/run since REV` adds to the gate. A suite is a step of steps.sh, or one of these
+# parts of a step: long_library, long_store, long_node, long_harness, conformance_LANGUAGE and chart.
+
+# Print the suites of a path, `gate` if the gate is enough, and nothing if no rule knows the path.
+# Every rule that matches counts, and `*` also matches a slash.
+suites_of() {
+    local conformance='conformance_python conformance_go conformance_ts'
+    local deployments='container_tests chart end_to_end_tests kubernetes_tests'
+    case $1 in
+        # The package
+        ddq/store/* | ddq/node/*)
+            echo long_library long_store long_node long_version_tests storm root_tests end_to_end_tests ;;&
+        ddq/server/* | ddq/scheduler/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/*)
+            echo long_library long_store long_version_tests end_to_end_tests "$conformance" ;;&
+        ddq/client/* | ddq/worker/*)
+            echo long_library long_store long_version_tests end_to_end_tests django_tests conformance_python ;;&
+        ddq/app/* | ddq/outbox/* | ddq/deferred/* | ddq/django_tasks/* | ddq/testing/*)
+            echo long_library long_version_tests end_to_end_tests django_tests wagtail_tests ;;&
+        ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
+        ddq/cli/* | ddq/processes/*)
+            echo long_library long_store long_node long_version_tests end_to_end_tests django_tests ;;&
+        ddq/console/* | ddq/telemetry/* | ddq/diagnosis/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
+        ddq/native/*) echo install_tests ;;&
+
+        # Other languages and examples
+        clients/go/*) echo conformance_go long_version_tests end_to_end_tests ;;&
+        clients/typescript/*) echo conformance_ts long_version_tests end_to_end_tests ;;&
+        examples/*) echo end_to_end_tests ;;&
+
+        # Deployments. The chaos clusters and the runbooks read their settings.
+        deploy/* | Dockerfile | tools/*image.sh)
+            echo container_tests container_smoke end_to_end_tests long_library long_store long_node ;;&
+        deploy/helm/* | tools/chart.py | tools/kubernetes/* | tools/go/helm/* | tools/go/k*) echo "$deployments" ;;&
+        tools/alerts.py | tools/dashboard.py) echo end_to_end_tests ;;&
+
+        # The specification and the harness. Tests of the store use the checker and the clusters.
+        models/*) echo long_store long_node long_harness random_histories ;;&
+        chaos/*) echo long_harness long_store root_tests random_histories end_to_end_tests storm ;;&
+        chaos/clusters/* | chaos/eventually.py) echo long_library ;;&
+        chaos/clusters/* | chaos/eventually.py | chaos/faults/* | chaos/systems/* | chaos/runner/*)
+            echo long_node long_version_tests container_tests container_smoke ;;&
+        chaos/systems/drivers/*) echo conformance_go conformance_ts ;;&
+
+        # Pages whose commands or data are tested outside the gate
+        docs/RUNBOOKS.md | docs/DEPLOY.md) echo long_node root_tests ;;&
+        docs/reference/settings.md) echo long_store long_node ;;&
+        docs/comparison.json) echo long_harness ;;&
+        docs/TUTORIAL.md) echo container_tests ;;&
+        docs/CLIENTS.md | docs/PYTHON.md | docs/DJANGO.md) echo end_to_end_tests ;;&
+        docs/DJANGO.md) echo django_tests wagtail_tests ;;&
+        CHANGELOG.md) if releases_differ; then echo long_version_tests container_tests chart kubernetes_tests; fi ;;&
+
+        # Tests. A file counts as changed if it imports a changed file.
+        tests/access/* | tests/app/* | tests/cli/* | tests/client/* | tests/console/* | tests/outbox/* | \
+            tests/service/* | tests/unit/* | tests/worker/* | tests/bench/* | tests/fuzz/*)
+            echo long_library ;;&
+        tests/bugs/* | tests/models/* | tests/scheduler/* | tests/stateful/* | tests/store/* | tests/topology/*)
+            echo long_store ;;&
+        tests/node/*) echo long_node root_tests ;;&
+        tests/app/test_frozen_worker.py) echo root_tests ;;&
+        tests/chaos/*) echo long_harness root_tests random_histories ;;&
+        tests/compat/*) echo long_version_tests ;;&
+        tests/conformance/*) echo "$conformance" ;;&
+        tests/django_tasks/*) echo django_tests ;;&
+        tests/docker/*) echo container_tests chart ;;&
+        tests/e2e/*) echo end_to_end_tests ;;&
+        tests/e2e/test_helm.py) echo chart ;;&
+        tests/failover/*) echo failover_tests ;;&
+        tests/install/*) echo install_tests ;;&
+        tests/kubernetes/*) echo kubernetes_tests ;;&
+        tests/wagtail/*) echo wagtail_tests ;;&
+        tests/slow.txt | tests/long.txt) echo long_library long_store long_node long_harness ;;&
+
+        # The release tools
+        .chglog/* | tools/changelog.py | tools/release_*.py) echo end_to_end_tests ;;&
+        tools/audit.py | tools/check_*.py | tools/docs.py | tools/documents.py | tools/nightly*.py | \
+            tools/python_api.py | tools/report_failure.py | .github/* | .editorconfig | .gitleaks.toml | \
+            docs/* | CHANGELOG.md | CONTRIBUTING.md | DEVELOPMENT_LOG.md | README.md | LICENSE | \
+            tests/docs/* | tests/release/*)
+            echo gate ;;&
+    esac
+    # The modules at the top of the package, such as the settings and the errors, serve all its parts.
+    if [[ $1 =~ ^ddq/[^/]+\.pyi?$ ]]; then
+        echo long_library long_store long_node long_version_tests end_to_end_tests django_tests conformance_python
+    fi
+}
+
+# Tests follow the upgrade steps of the releases in the changelog, and none reads [Unreleased].
+releases_differ() {
+    local releases='/^## \[[0-9]/,$p'
+    ! cmp --silent <(git show "$base:CHANGELOG.md" 2>/dev/null | sed -n "$releases") \
+        <(sed -n "$releases" CHANGELOG.md 2>/dev/null)
+}
+
+# Print the test modules that import one of the modules in $scratch/changed, directly or not.
+importers() {
+    local pattern found=$scratch/found count=0
+    grep --null-data '^tests/.*\.py$' "$scratch/changed" | tr '\0' '\n' | sort --unique >"$found" || true
+    while [ "$(wc -l <"$found")" -gt "$count" ]; do
+        count=$(wc -l <"$found")
+        pattern=$(sed -E 's#(.*)/(\w+)\.py#\1.\2\\b\nfrom \1 import .*\\b\2\\b#; s#/#.#g' "$found")
+        git grep --untracked -l -E -e "$pattern" -- 'tests/*.py' | sort --unique --output="$found" - "$found" || true
+    done
+    tr '\n' '\0' <"$found"
+}
+
+# Select the suites of the files that differ from a commit, whether or not the change is committed.
+select_suites() {
+    local base=$1 path suites suite
+    # Without renames, both the old and the new path of a moved file count.
+    git diff --name-only --no-renames -z "$base" -- >"$scratch/changed"
+    git ls-files --others --exclude-standard -z >>"$scratch/changed"
+    importers >"$scratch/importers"
+    while IFS= read -r -d '' path; do
+        suites=$(suites_of "$path")
+        if [ -z "$suites" ]; then
+            say "no rule of .ci/paths.sh knows $path, so every check runs"
+            full=true
+            return
+        fi
+        for suite in $suites; do selected[$suite]=${selected[$suite]:-$path}; done
+    done < <(cat "$scratch/changed" "$scratch/importers")
+    unset 'selected[gate]'
+    for suite in "${!selected[@]}"; do echo "ci: ${selected[$suite]} selects $suite"; done | sort >&2
+    [ "${#selected[@]}" -gt 0 ] || say "the changes since $base need only the gate"
+}

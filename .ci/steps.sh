@@ -1,0 +1,188 @@
+# The steps of .ci/run. Each calls Make targets, and first prepares what they need.
+
+# Preparations ---------------------------------------------------------------------------------------
+
+build_environment() {
+    # Debian's Python is an optimized build, and root's own often is not.
+    local python=()
+    if [ "$(id -u)" -eq 0 ] && [ ! -e .venv ]; then python=(PYTHON="${PYTHON:-/usr/bin/python3}"); fi
+    stage make "${python[@]}" .venv/bootstrap.json
+}
+
+build_user() {
+    [ "$(id -u)" -eq 0 ] || return 0
+    environment
+    copy_for_user
+    stage as_user make PYTHON=/usr/bin/python3 .venv/bootstrap.json
+}
+
+environment() { once build_environment; }
+
+prepare_user() { once build_user; }
+
+install_packages() {
+    once client_packages
+    once test_packages
+}
+
+system_packages() {
+    install_packages
+    once browser_packages
+}
+
+# Run a stage that needs .venv and the system's packages.
+check() {
+    environment
+    install_packages
+    stage "$@"
+}
+
+check_as_user() {
+    prepare_user
+    check as_user "$@"
+}
+
+check_in_containers() {
+    if $listing || has_engine; then check "$@"; else leave_out "no container engine runs here" "$@"; fi
+}
+
+# Not in a step that runs beside another, since only the main shell stops the engine.
+engine() { $listing || start_engine || true; }
+
+images() { check_in_containers make image; }
+
+# The first checks -----------------------------------------------------------------------------------
+
+client_lints() {
+    once client_packages
+    stage make lint-clients
+}
+
+lints() {
+    once client_packages
+    environment
+    stage make --keep-going lint check-commits
+}
+
+types() {
+    environment
+    stage make types
+}
+
+docs_tests() {
+    prepare_user
+    stage as_user make test-docs JOBS=0
+}
+
+static_checks() { two_at_a_time client_lints lints types; }
+
+# The gate -------------------------------------------------------------------------------------------
+
+quick_tests() { check_as_user make test JOBS=2 ARGS=--durations=10; }
+
+slow_tests() { check_as_user make test-slow JOBS=2 LENGTH=short ARGS='--ignore tests/docs --durations=25'; }
+
+short_searches() { check_as_user make test-searches JOBS=0 ARGS=--durations=5; }
+
+# These have no timeouts, so they can live on the CPU time that the slow tests leave.
+untimed_checks() (
+    $listing || renice -n 19 -p "$BASHPID" >/dev/null
+    check make check-levels
+    # Builds Toxiproxy and Porcupine for the smoke run.
+    check make chaos-tools
+)
+
+version_tests() { check make compat LENGTH=short ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
+
+old_tests() {
+    local which=changed
+    if $full; then which=all; fi
+    check make compat OLD_TESTS=$which ARGS='-k test_the_old_tests_pass'
+}
+
+client_tests() { check make test-clients; }
+
+pure_tests() {
+    if $full; then check_as_user make test-pure JOBS=0; else check_as_user make test-pure-codecs JOBS=0; fi
+}
+
+# The same schedule each time, so that only a change makes a difference; nightly runs draw new ones.
+chaos_smoke() {
+    check make chaos-smoke CLUSTER=process SEED=1
+    check make chaos-second-opinion
+}
+
+# The suites that paths.sh selects -------------------------------------------------------------------
+
+# The folders of each group of long tests. The group long_library has all other folders.
+declare -A LONG_FOLDERS=(
+    [long_store]='tests/bugs tests/models tests/scheduler tests/stateful tests/store tests/topology'
+    [long_node]='tests/node'
+    [long_harness]='tests/chaos'
+)
+
+long_tests() {
+    local group folder chosen='' ignored=''
+    for group in long_store long_node long_harness; do
+        for folder in ${LONG_FOLDERS[$group]}; do
+            if wants $group; then chosen+=" $folder"; else ignored+=" --ignore $folder"; fi
+        done
+    done
+    if wants long_library; then chosen=$ignored; fi
+    check_as_user make test-slow JOBS=2 LENGTH=long ARGS="--durations=25$chosen"
+}
+
+# A new rule of the checker can be wrong about one history in a hundred; the tests draw only 25.
+random_histories() {
+    local count=200
+    if $full; then count=2000; fi
+    check make random-histories SEED=7100 ARGS="--count $count --jobs 2"
+}
+
+# Only the tests of the Helm chart need Helm and the validator of Kubernetes, which compile for minutes.
+chart_tests() { if wants chart; then echo CHART_TESTS=yes; else echo CHART_TESTS=no; fi; }
+
+go_tools() { check make e2e-tools "$(chart_tests)"; }
+
+untimed_suites() (
+    $listing || renice -n 19 -p "$BASHPID" >/dev/null
+    if wants random_histories; then random_histories; fi
+    if wants end_to_end_tests; then go_tools; fi
+)
+
+conformance() {
+    local language arguments=()
+    for language in python go ts; do
+        if wants "conformance_$language"; then arguments+=(--client "ddq-$language"); fi
+    done
+    if $full; then arguments=(--prefetch); fi
+    check make conformance ARGS="${arguments[*]}"
+}
+
+end_to_end_tests() {
+    once browser_packages
+    check make e2e "$(chart_tests)" ARGS=--durations=10
+}
+
+container_tests() {
+    once browser_packages
+    check_in_containers make test-docker "$(chart_tests)" ARGS=--durations=10
+}
+
+container_smoke() { check_in_containers make chaos-smoke CLUSTER=docker SEED=1; }
+
+kubernetes_tests() { check_in_containers make test-kubernetes; }
+
+storm() { check make chaos SEED=1; }
+
+failover_tests() { check make failover; }
+
+root_tests() { check make test-root JOBS=0; }
+
+long_version_tests() { check make compat LENGTH=long ARGS=--durations=10; }
+
+django_tests() { check make test-django; }
+
+wagtail_tests() { check make test-wagtail; }
+
+install_tests() { check make test-install; }

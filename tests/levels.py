@@ -1,0 +1,95 @@
+"""Check that some level of `.ci/run` runs every test: `make check-levels`.
+
+The commands come from `.ci/run list` and `make --dry-run`, and pytest itself selects their tests.
+"""
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+from tools.repo import ROOT
+
+OTHER_ENVIRONMENTS = ("tests/django_tasks/", "tests/wagtail/")
+"""These tests cannot be imported in .venv, so each of their files counts as one test."""
+TEST_FILE = re.compile(r"(.*/)?(test_[^/]*\.py|[^/]*_test\.(py|go)|[^/]*\.test\.[cm]?[jt]s)")
+OTHER_RUNNERS = {
+    r"clients/go/.*_test\.go": "go test",
+    r"clients/typescript/test/[^/]*\.test\.ts": "npm test",
+    r"examples/(django|orders)/test_\w+\.py": "pytest tests/e2e",
+}
+"""Test files that pytest does not collect here, and a part of the command that runs them."""
+
+
+def output(root, *command, allowed=(0,)):
+    done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+    if done.returncode not in allowed:
+        ending = "\n".join(f"{done.stdout}{done.stderr}".splitlines()[-20:])
+        sys.exit(f"{ending}\nlevels: this command failed: {shlex.join(command):.200}")
+    return done.stdout
+
+
+def commands(root):
+    """Return the shell commands that the Make targets of a full run would run."""
+    # A caller's `make check-levels ARGS=...` must not reach these targets.
+    make = ("env", "-u", "MAKEFLAGS", "-u", "ARGS", "make", "--dry-run", "READY=")
+    stages = map(shlex.split, output(root, ".ci/run", "list", "full").splitlines())
+    recipes = "".join(output(root, *make, *words[1:]) for words in stages if words[0] == "make")
+    return recipes.replace("\\\n", " ").splitlines()
+
+
+def collect(root, arguments):
+    """Return the tests that pytest selects with these arguments, which a shell expands.
+
+    A file counts as one test if it needs a package that only its own target installs.
+    """
+    flags = "-n 0 --collect-only -q --continue-on-collection-errors -rE"
+    pytest = f"{shlex.quote(sys.executable)} -m pytest {arguments} {flags}"
+    printed = output(root, "bash", "-c", pytest, allowed=(0, 1))
+    return set(re.findall(r"(?m)^\S+\.py::.*|(?<=^ERROR )\S+\.py", printed))
+
+
+def tests_of(root, files, lines):
+    """Return the tests that the commands run."""
+    found = set()
+    for line in lines:
+        for pattern, runner in OTHER_RUNNERS.items():
+            if runner in line:
+                found |= {file for file in files if re.fullmatch(pattern, file)}
+        # A test must also run with the compiled modules.
+        if " -m pytest " not in line or "DDQ_NATIVE=0" in line:
+            continue
+        arguments = re.sub(r" -n \w+| --durations=\d+", "", line.partition(" -m pytest")[2])
+        if folder := next((each for each in OTHER_ENVIRONMENTS if each[:-1] in line), None):
+            is_whole = arguments.split() == ["--confcutdir", folder[:-1], folder[:-1]]
+            found |= {file for file in files if is_whole and file.startswith(folder)}
+        else:
+            found |= collect(root, arguments.strip())
+    return found
+
+
+def main(root=ROOT):
+    listed = output(root, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    files = {
+        file
+        for file in listed.split("\0")
+        if TEST_FILE.fullmatch(file) and Path(root, file).exists()
+    }
+    python = {file for file in files if re.fullmatch(r"tests/.*\.py", file)}
+    python -= {file for file in python if file.startswith(OTHER_ENVIRONMENTS)}
+    # A file that is named is collected even in a folder that pytest would not enter.
+    every = collect(root, shlex.join(sorted(python))) | (files - python)
+    full = tests_of(root, files, commands(root))
+    print(f"{len(every):,} tests, of which `.ci/run full` runs {len(every & full):,}")
+    if missing := sorted(every - full):
+        print(*missing, sep="\n")
+        return (
+            "levels: no level runs the tests above; move them to a folder that a step of "
+            ".ci/steps.sh tests, or add a step"
+        )
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
