@@ -102,9 +102,9 @@ class Budget:
 
 
 def _tests(budget: Budget, folder: str = "tests") -> Iterator[Step]:
-    uses_hypothesis = re.compile(r"^(from|import) hypothesis", re.MULTILINE)
+    is_search = re.compile(r"^(from|import) hypothesis|^from tests.profiles .*seeds", re.MULTILINE)
     every = sorted((ROOT / folder).rglob("test_*.py"))
-    files = [file for file in every if uses_hypothesis.search(file.read_text())]
+    files = [file for file in every if is_search.search(file.read_text())]
     if not files:
         raise FileNotFoundError(f"no test in {folder} uses Hypothesis; correct tools/nightly.py")
     # With fewer, the tests do not reach the races that they require. More come from more seeds.
@@ -113,7 +113,7 @@ def _tests(budget: Budget, folder: str = "tests") -> Iterator[Step]:
     for seed in itertools.count(budget.seed):
         for file in budget.shuffled(files):
             flags = ("-q", f"--hypothesis-seed={seed}", str(file.relative_to(ROOT)))
-            yield Step((*profile, *_PYTHON, "pytest", *flags), "^FAILED ")
+            yield Step((*profile, f"FIRST_SEED={seed}", *_PYTHON, "pytest", *flags), "^FAILED ")
 
 
 def _terms(budget: Budget) -> Iterator[Step]:
@@ -253,8 +253,11 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "chaos": (20, _chaos),
 }
 """The weight and the steps of each job."""
-_ON_REQUEST = ("audit", "wagtail", "kubernetes", "full", "chaos-full")
-"""These jobs need the internet, a cluster or much time, and run only when they are named."""
+_ON_REQUEST = ("audit", "barrier", "failover", "wagtail", "kubernetes", "full", "chaos-full")
+"""These jobs need the internet, a cluster or much time, or `full` or another workflow runs them.
+
+They run only when they are named.
+"""
 _IN_CONTAINERS = {"chaos", "chaos-full", "cluster-mutations", "storm", "storm-five-hosts"}
 
 

@@ -61,7 +61,7 @@ jobs:
   test:
     name: tests on Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
@@ -74,6 +74,23 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make test
+
+  slow:
+    name: slow tests on Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # The oldest and the newest.
+        python: ["3.11", "3.15"]
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: ${{ matrix.python }}
       - run: sudo apt-get update
       # The tests of the runbooks need redis-cli, and an older server to upgrade from.
       - run: sudo apt-get install --yes --no-install-recommends postgresql redis-server

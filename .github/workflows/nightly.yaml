@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,335 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,155 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -51,18 +51,14 @@ jobs:
           - { job: audit, minutes: 5 }
           - { job: secrets, minutes: 5 }
           - { job: lateness, minutes: 5 }
-          - { job: failover, minutes: 30 }
           - { job: rolling, minutes: 10 }
           - { job: migrate, minutes: 10 }
           - { job: outbox, minutes: 15 }
           - { job: outbox-control, minutes: 5 }
-          - { job: wagtail, minutes: 10 }
-          - { job: kubernetes, minutes: 30 }
-          - { job: full, minutes: 120 }
+          - { job: full, minutes: 130 }
           - { job: tests, minutes: 120, python: "3.11" }
           - { job: tests, minutes: 120, python: "3.15" }
           - { job: terms, minutes: 40 }
-          - { job: barrier, minutes: 120 }
           - { job: histories, minutes: 60 }
           - { job: simulated-mutations, minutes: 90 }
           - { job: cluster-mutations, minutes: 90 }
@@ -80,7 +76,6 @@ jobs:
       JOB: ${{ matrix.job }}
       AS_ROOT: ${{ matrix.root }}
       MINUTES: ${{ matrix.minutes }}
-      KUBERNETES: kind
       STORE: ${{ matrix.store || 'valkey-9' }}
       NIGHTLY_ARTIFACT: nightly-${{ matrix.job }}-${{ strategy.job-index }}
     # Only a job that fails sets one, and an empty output does not replace another job's.
@@ -106,11 +101,6 @@ jobs:
         with:
           go-version-file: clients/go/go.mod
           cache: false
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        if: matrix.job == 'kubernetes'
-        with:
-          go-version-file: tools/go/kind/go.mod
-          cache-dependency-path: tools/go/kind/go.sum
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         if: matrix.job == 'full'
         with:

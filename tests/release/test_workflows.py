@@ -28,8 +28,8 @@ def commands(workflow: Path) -> Iterator[str]:
         yield from (step["run"] for step in job["steps"] if "run" in step)
 
 
-def test_there_are_three() -> None:
-    assert [workflow.name for workflow in WORKFLOWS] == ["ci.yaml", "nightly.yaml", "release.yaml"]
+def test_there_are_four() -> None:
+    assert [workflow.stem for workflow in WORKFLOWS] == ["barrier", "ci", "nightly", "release"]
 
 
 @pytest.mark.parametrize("workflow", WORKFLOWS, ids=lambda path: path.name)
@@ -89,8 +89,9 @@ def test_the_tests_run_on_every_python_that_the_package_names() -> None:
     classifiers = re.findall(
         r"Programming Language :: Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text()
     )
-    matrix = load(ROOT / ".github/workflows/ci.yaml")["jobs"]["test"]["strategy"]["matrix"]
-    assert matrix["python"] == classifiers
+    jobs = load(ROOT / ".github/workflows/ci.yaml")["jobs"]
+    assert jobs["test"]["strategy"]["matrix"]["python"] == classifiers
+    assert jobs["slow"]["strategy"]["matrix"]["python"] == [classifiers[0], classifiers[-1]]
 
 
 def test_the_preview_of_the_changelog_is_kept_a_week() -> None:

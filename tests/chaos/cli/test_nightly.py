@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from chaos.cli.app import main
 from chaos.plan.scenarios.catalogue import CORE, REGRESSION
 from chaos.runner.campaign import RunOutcome
 from models.terms.__main__ import main as search_terms
+from tests import profiles
 from tools import nightly, report_failure
 from tools.repo import ROOT
 
@@ -96,7 +98,9 @@ def test_a_cluster_that_does_not_start_is_no_defect_of_the_chart(output, outcome
 def test_the_workflow_runs_every_job_within_its_timeout_and_chaos_on_four_stores():
     check = yaml.safe_load((ROOT / ".github/workflows/nightly.yaml").read_text())["jobs"]["check"]
     rows = check["strategy"]["matrix"]["include"]
-    assert {row["job"] for row in rows} == set(nightly.JOBS)
+    # `full` runs the first three, and barrier.yaml the last.
+    elsewhere = {"failover", "wagtail", "kubernetes", "barrier"}
+    assert {row["job"] for row in rows} == set(nightly.JOBS) - elsewhere
     assert max(row["minutes"] for row in rows) + nightly.GRACE_S / 60 < check["timeout-minutes"]
     stores = [row["store"].removesuffix("-bookworm") for row in rows if row["job"] == "chaos"]
     assert stores == ["valkey-9", "valkey-8", "redis:8", "redis:7.2"]
@@ -204,3 +208,21 @@ def test_the_night_searches_every_model_of_terms(tmp_path):
     assert machines <= {step.command[-1] for step in steps if "--hypothesis-seed=7" in step.command}
     searches = [step.command[3:] for step in steps if "models.terms" in step.command]
     assert {search_terms([*flags, "--states=9"]) for flags in searches} == {2}
+
+
+def test_the_night_gives_every_search_new_seeds(tmp_path, monkeypatch):
+    steps = itertools.islice(nightly.JOBS["tests"][1](nightly.Budget(1, 7, "", tmp_path)), 200)
+    new = {"--hypothesis-seed=7", "FIRST_SEED=7"}
+    files = {ROOT / step.command[-1] for step in steps if new <= set(step.command)}
+    searches = {
+        file
+        for file in ROOT.glob("tests/**/test_*.py")
+        if re.search(r'(?m)^@pytest.mark.search$|("seed",|seed in) seeds\(', file.read_text())
+    }
+    assert ROOT / "tests/store/test_migration.py" in searches <= files
+    monkeypatch.setenv("FIRST_SEED", "7")
+    tonight = profiles.seeds(20)
+    monkeypatch.setenv("FIRST_SEED", "8")
+    assert len({*tonight, *profiles.seeds(20)}) == 40
+    monkeypatch.delenv("FIRST_SEED")
+    assert profiles.seeds(20) == range(20)
