@@ -39,6 +39,10 @@ class TestGroup:
     def test_method(self, own): assert 2 == 2
 """
 FILES = {
+    "pyproject.toml": '[tool.pytest.ini_options]\naddopts = ["-p", "tests.plugin"]\n'
+    'markers = ["a"]',
+    "tests/plugin.py": "def pytest_configure(): 'plugin value'",
+    "chaos/eventually.py": "def eventually(): 'wait value'",
     "tests/conftest.py": "from tests.support.fixtures import of_root, automatic",
     "tests/a/conftest.py": "@pytest.fixture\ndef shared(): return 'shared value'",
     "tests/a/test_a.py": TESTS,
@@ -48,14 +52,15 @@ FILES = {
     "tests/a/unused.py": "A = 'unused value'",
     "tests/support/app.py": "app = App()",
     "tests/support/cases.py": "from tests.support.values import ONE\nCASES = [ONE, 'case value']\n"
-    "def check(): assert 'check value'\ndef other(): 'other value'",
+    "from chaos.eventually import eventually\n"
+    "def check(): eventually('check value')\ndef other(): 'other value'",
     "tests/support/values.py": "ONE = 'one value'\nTWO = 'two value'",
     "tests/support/fixtures.py": "def of_root(): 'root value'",
     "docs/PAGE.md": "page value",
     "docs/reference/table.md": "table value",
     "examples/shop/deep/shop.py": "A = 'shop value'",
     "clients/go/a_test.go": 'package ddq\n\nimport (\n\t"a"\n)\n\nfunc TestA() {\n\tvalue()\n}\n',
-    "clients/typescript/test/fake.ts": "fake value",
+    "clients/typescript/test/fake.ts": 'import { test } from "node:test";\nfake value',
 }
 IN_TEST_A = (
     "plain cases helper fixture renamed marked page table example program worker app late_import "
@@ -109,6 +114,15 @@ def rerun(today):
         ("tests/support/values.py", "two value", "", "late_import"),
         ("tests/support/fixtures.py", "root value", "", "marked"),
         ("tests/support/fixtures.py", "value'", f"value'{AUTOUSE}", f"{IN_TEST_A} self"),
+        ("tests/a/test_a.py", "PAGE =", "a = pytest.importorskip('a')\nPAGE =", IN_TEST_A),
+        ("chaos/eventually.py", "wait value", "", "helper"),
+        ("tests/plugin.py", "plugin value", "", f"{IN_TEST_A} self"),
+        ("pyproject.toml", '"-p"', '"-k", "a", "-p"', f"{IN_TEST_A} self"),
+        ("pyproject.toml", '["a"]', '["a", "b"]', ""),
+        ("clients/go/main_test.go", "", "package ddq\n\nfunc TestMain() {\n}", "go"),
+        ("clients/go/b_test.go", "", "package ddq\n\nfunc TestB() {\n}", ""),
+        ("clients/typescript/test/fake.ts", "{ test }", "{ mock, test }", ""),
+        ("clients/typescript/test/fake.ts", "{ test }", "{ skip as test }", "typescript"),
         ("docs/PAGE.md", "value", "", "page"),
         ("docs/reference/table.md", "value", "", "table"),
         ("examples/shop/deep/shop.py", "value", "", "example"),
@@ -124,8 +138,9 @@ def rerun(today):
     ],
 )
 def test_an_old_test_runs_if_it_or_an_input_has_changed(today, file, old, new, expected):
-    assert old in FILES[file]
-    (today / file).write_text(FILES[file].replace(old, new))
+    text = FILES.get(file, "")
+    assert old in text
+    (today / file).write_text(text.replace(old, new))
     assert rerun(today) == expected
 
 

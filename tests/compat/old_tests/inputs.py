@@ -6,12 +6,14 @@ only reruns a test.
 
 import ast
 import re
+import tomllib
 from collections import defaultdict
 from functools import cache
 
 _LEVEL_MARKS = {f"pytest.mark.{name}" for name in ("slow", "long", "search")}
 _IMPLICIT = re.compile(r"pytestmark|pytest_\w+|collect_ignore\w*|__test__|(setup|teardown)_\w+")
 """Names that pytest uses although no test mentions them."""
+_HELPERS = r"(?:tests|chaos|models|tools)"
 _IRRELEVANT = re.compile(r"tests\.(stalls|tiers)\b")
 """Both trees have today's tests/stalls, and tests/tiers.py only assigns tests to levels."""
 _EVERY_TEST, _WHOLE = "", "*"
@@ -40,7 +42,8 @@ class Tree:
         path = self.root / file
         conftests = [self.root / folder / "conftest.py" for folder in file.parents]
         found, seen = set(), set()
-        waiting = [(path, name), *((each, _EVERY_TEST) for each in conftests)]
+        waiting = [(path, name), (self.root / "pyproject.toml", _EVERY_TEST)]
+        waiting += [(each, _EVERY_TEST) for each in conftests]
         while waiting:
             if (key := waiting.pop()) in seen:
                 continue
@@ -79,6 +82,10 @@ class Tree:
         if path.is_dir():
             files = (each for each in path.rglob("*") if "__pycache__" not in each.parts)
             return set(), [(each, _WHOLE) for each in files if each.is_file()], set()
+        if path.name == "pyproject.toml" and name == _EVERY_TEST:
+            options = tomllib.loads(path.read_text())["tool"]["pytest"]["ini_options"]
+            text = repr(sorted((options | {"markers": None}).items()))
+            return {(where, text)}, [*self._imported(text)], set()
         if path.suffix != ".py":
             return {(where, path.read_bytes())}, [], set()
         module = self._module(path)
@@ -119,20 +126,20 @@ class Tree:
 
     def _imported(self, text):
         """Yield the helpers that a statement, or a program in a string, imports or names."""
-        statement = r"from (tests[\w.]*) import (\([^)]*\)|.*)"
+        statement = rf"from ({_HELPERS}[\w.]*) import (\([^)]*\)|.*)"
         for package, names in re.findall(statement, text):
             for name in re.findall(r"\w+|\*", re.sub(r" as \w+", "", names)):
                 if module := self._path_of(f"{package}.{name}"):
                     yield module, _WHOLE
                 elif module := self._path_of(package):
                     yield module, name
-        for dotted in re.findall(r"\btests(?:\.\w+)+", re.sub(statement, "", text)):
+        for dotted in re.findall(rf"\b{_HELPERS}(?:\.\w+)+", re.sub(statement, "", text)):
             module = self._path_of(dotted) or self._path_of(dotted.rpartition(".")[0])
             if module:
                 yield module, _WHOLE
 
     def _path_of(self, dotted):
-        if dotted.partition(".")[0] != "tests" or _IRRELEVANT.match(dotted):
+        if not re.fullmatch(_HELPERS, dotted.partition(".")[0]) or _IRRELEVANT.match(dotted):
             return None
         path = self.root / dotted.replace(".", "/")
         return next(
@@ -203,7 +210,8 @@ def _defined_by(statement):
         case ast.Import(names=[alias]) | ast.ImportFrom(names=[alias]) if alias.name != "*":
             return {alias.asname or alias.name.partition(".")[0]}
         case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
-            return {name}
+            # `pytest.importorskip` can skip the whole module.
+            return {_EVERY_TEST if "importorskip(" in ast.unparse(statement) else name}
         case ast.Expr(value=ast.Constant()):
             return set()
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():

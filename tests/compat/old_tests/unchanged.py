@@ -10,7 +10,7 @@ from tools.repo import ROOT
 
 _CLIENT_TESTS = {"go": "clients/go/*_test.go", "typescript": "clients/typescript/test/**/*"}
 _HARMLESS = re.compile(
-    r"func (?!TestMain|init\b)\w|(export )?(async )?(function|const|type) |test\("
+    r"func (?!TestMain|init\b)\w|(export )?(async )?(function|const|type) |test\(|use "
 )
 """A new declaration of Go or TypeScript that cannot change an existing test."""
 
@@ -23,18 +23,11 @@ def without_unchanged(folder: Path, targets: Sequence[str], today: Path = ROOT) 
     Args:
         folder: the release's tests; see tree.py.
     """
-
-    def differs(file: Path) -> bool:
-        current = today / file.relative_to(folder)
-        if not current.is_file():
-            return True
-        before, now = _declarations(file), _declarations(current)
-        return bool(before - now) or not all(map(_HARMLESS.match, now - before))
-
     old, new, found = Tree(folder), Tree(today), []
     for target in targets:
         if target in _CLIENT_TESTS:
-            if any(differs(file) for file in folder.glob(_CLIENT_TESTS[target]) if file.is_file()):
+            before, now = (_declarations(each, _CLIENT_TESTS[target]) for each in (folder, today))
+            if before - now or not all(map(_HARMLESS.match, now - before)):
                 found.append(target)
             continue
         path = folder / target
@@ -48,7 +41,14 @@ def without_unchanged(folder: Path, targets: Sequence[str], today: Path = ROOT) 
     return found
 
 
-def _declarations(file: Path) -> set[str]:
-    """Return the top-level parts of a formatted source file, without comments and imports."""
-    parts = re.split(r"\n(?=[^\s})\]])", file.read_text(errors="surrogateescape"))
-    return {part.strip() for part in parts if not re.match(r'// |/\*\*|import [^"]', part)}
+def _declarations(root: Path, pattern: str) -> set[str]:
+    """Return the top-level parts of formatted source files, without comments."""
+    found = set()
+    for file in filter(Path.is_file, root.glob(pattern)):
+        for part in re.split(r"\n(?=[^\s})\]])", file.read_text(errors="surrogateescape")):
+            if imported := re.match(r'import ([^"(]+) from (".*")', part):
+                names = re.findall(r"\w[\w ]*\w|\w", imported[1])
+                found |= {f"use {name} from {imported[2]} in {file.name}" for name in names}
+            elif not re.match(r"// |/\*\*|import \(", part):
+                found.add(part.strip())
+    return found
