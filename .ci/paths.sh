@@ -5,21 +5,20 @@
 # Every rule that matches counts, and `*` also matches a slash.
 suites_of() {
     local conformance='conformance_python conformance_go conformance_ts'
-    local deployments='container_tests chart end_to_end_tests kubernetes_tests'
+    local long='long_library long_store long_node long_harness'
     case $1 in
         # The package
-        ddq/store/* | ddq/node/*)
-            echo long_library long_store long_node long_version_tests storm root_tests end_to_end_tests ;;&
-        ddq/server/* | ddq/scheduler/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/*)
-            echo long_library long_store long_version_tests end_to_end_tests "$conformance" ;;&
-        ddq/client/* | ddq/worker/*)
-            echo long_library long_store long_version_tests end_to_end_tests django_tests conformance_python ;;&
+        ddq/store/* | ddq/node/* | ddq/scheduler/*) echo storm root_tests ;;&
+        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/* | \
+            ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/diagnosis/*)
+            echo "$long" long_version_tests end_to_end_tests ;;&
+        ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/*) echo "$conformance" ;;&
+        ddq/client/* | ddq/worker/*) echo conformance_python ;;&
         ddq/app/* | ddq/outbox/* | ddq/deferred/* | ddq/django_tasks/* | ddq/testing/*)
-            echo long_library long_version_tests end_to_end_tests django_tests wagtail_tests ;;&
+            echo long_library long_harness long_version_tests end_to_end_tests django_tests wagtail_tests ;;&
+        ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/*) echo django_tests ;;&
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
-        ddq/cli/* | ddq/processes/*)
-            echo long_library long_store long_node long_version_tests end_to_end_tests django_tests ;;&
-        ddq/console/* | ddq/telemetry/* | ddq/diagnosis/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
+        ddq/console/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
         ddq/native/*) echo install_tests ;;&
 
         # Other languages and examples
@@ -29,17 +28,17 @@ suites_of() {
 
         # Deployments. The chaos clusters and the runbooks read their settings.
         deploy/* | Dockerfile | tools/*image.sh)
-            echo container_tests container_smoke end_to_end_tests long_library long_store long_node ;;&
-        deploy/helm/* | tools/chart.py | tools/kubernetes/* | tools/go/helm/* | tools/go/k*) echo "$deployments" ;;&
-        tools/alerts.py | tools/dashboard.py) echo end_to_end_tests ;;&
+            echo "$long" container_tests container_smoke end_to_end_tests ;;&
+        deploy/helm/* | deploy/compose/prepare.sh | tools/chart.py | tools/kubernetes/* | tools/go/helm/* | tools/go/k*)
+            echo container_tests chart end_to_end_tests kubernetes_tests ;;&
 
-        # The specification and the harness. Tests of the store use the checker and the clusters.
-        models/*) echo long_store long_node long_harness random_histories ;;&
-        chaos/*) echo long_harness long_store root_tests random_histories end_to_end_tests storm ;;&
-        chaos/clusters/* | chaos/eventually.py) echo long_library ;;&
+        # The specification and the harness. Other tests use the checker and the clusters too.
+        models/* | chaos/*) echo "$long" random_histories end_to_end_tests ;;&
+        chaos/*) echo root_tests storm ;;&
         chaos/clusters/* | chaos/eventually.py | chaos/faults/* | chaos/systems/* | chaos/runner/*)
-            echo long_node long_version_tests container_tests container_smoke ;;&
-        chaos/systems/drivers/*) echo conformance_go conformance_ts ;;&
+            echo long_version_tests container_tests container_smoke ;;&
+        chaos/application/* | chaos/clusters/* | chaos/eventually.py | chaos/history/* | chaos/systems/*)
+            echo "$conformance" ;;&
 
         # Pages whose commands or data are tested outside the gate
         docs/RUNBOOKS.md | docs/DEPLOY.md) echo long_node root_tests ;;&
@@ -50,7 +49,7 @@ suites_of() {
         docs/DJANGO.md) echo django_tests wagtail_tests ;;&
         CHANGELOG.md) if releases_differ; then echo long_version_tests container_tests chart kubernetes_tests; fi ;;&
 
-        # Tests. A file counts as changed if it imports a changed file.
+        # Tests. A module of tests/ or tools/ counts as changed if it imports a changed module of these.
         tests/access/* | tests/app/* | tests/cli/* | tests/client/* | tests/console/* | tests/outbox/* | \
             tests/service/* | tests/unit/* | tests/worker/* | tests/bench/* | tests/fuzz/*)
             echo long_library ;;&
@@ -59,6 +58,7 @@ suites_of() {
         tests/node/*) echo long_node root_tests ;;&
         tests/app/test_frozen_worker.py) echo root_tests ;;&
         tests/chaos/*) echo long_harness root_tests random_histories ;;&
+        tests/release/*) echo long_harness ;;&
         tests/compat/*) echo long_version_tests ;;&
         tests/conformance/*) echo "$conformance" ;;&
         tests/django_tasks/*) echo django_tests ;;&
@@ -69,19 +69,18 @@ suites_of() {
         tests/install/*) echo install_tests ;;&
         tests/kubernetes/*) echo kubernetes_tests ;;&
         tests/wagtail/*) echo wagtail_tests ;;&
-        tests/slow.txt | tests/long.txt) echo long_library long_store long_node long_harness ;;&
+        tests/slow.txt | tests/long.txt) echo "$long" ;;&
 
         # The release tools
         .chglog/* | tools/changelog.py | tools/release_*.py) echo end_to_end_tests ;;&
-        tools/audit.py | tools/check_*.py | tools/docs.py | tools/documents.py | tools/nightly*.py | \
+        tools/alerts.py | tools/audit.py | tools/check_*.py | tools/dashboard.py | tools/doc*.py | tools/nightly*.py | \
             tools/python_api.py | tools/report_failure.py | .github/* | .editorconfig | .gitleaks.toml | \
-            docs/* | CHANGELOG.md | CONTRIBUTING.md | DEVELOPMENT_LOG.md | README.md | LICENSE | \
-            tests/docs/* | tests/release/*)
+            docs/* | CHANGELOG.md | CONTRIBUTING.md | DEVELOPMENT_LOG.md | README.md | LICENSE | tests/docs/*)
             echo gate ;;&
     esac
     # The modules at the top of the package, such as the settings and the errors, serve all its parts.
     if [[ $1 =~ ^ddq/[^/]+\.pyi?$ ]]; then
-        echo long_library long_store long_node long_version_tests end_to_end_tests django_tests conformance_python
+        echo "$long" long_version_tests end_to_end_tests django_tests conformance_python
     fi
 }
 
@@ -92,14 +91,17 @@ releases_differ() {
         <(sed -n "$releases" CHANGELOG.md 2>/dev/null)
 }
 
-# Print the test modules that import one of the modules in $scratch/changed, directly or not.
+# Print the modules of tests/ and tools/ that have changed, or import a changed one, directly or not.
 importers() {
-    local pattern found=$scratch/found count=0
-    grep --null-data '^tests/.*\.py$' "$scratch/changed" | tr '\0' '\n' | sort --unique >"$found" || true
+    local found=$scratch/found count=0
+    sed --null-data -n -E '\#^(tests|tools)/[[:alnum:]_/]+\.py$#p' "$scratch/changed" | tr '\0' '\n' |
+        sort --unique >"$found"
     while [ "$(wc -l <"$found")" -gt "$count" ]; do
         count=$(wc -l <"$found")
-        pattern=$(sed -E 's#(.*)/(\w+)\.py#\1.\2\\b\nfrom \1 import .*\\b\2\\b#; s#/#.#g' "$found")
-        git grep --untracked -l -E -e "$pattern" -- 'tests/*.py' | sort --unique --output="$found" - "$found" || true
+        # The patterns for a/b.py find "a.b", and "from a import b" or the start of a longer list.
+        sed -E 's#(.*)/(.*)\.py#\1.\2\\b\nfrom \1 import (.*\\b\2\\b|\\($)#; s#/#.#g' "$found" >"$scratch/patterns"
+        grep -r -l -E --include='*.py' -f "$scratch/patterns" tests tools >>"$found" || [ $? -eq 1 ]
+        sort --unique --output="$found" "$found"
     done
     tr '\n' '\0' <"$found"
 }

@@ -53,12 +53,6 @@ stage() {
     } 9>"$scratch/lock"
 }
 
-# Record a stage that this machine cannot run. The first argument is the reason.
-leave_out() {
-    say "left out, because $1: $(quoted "${@:2}")"
-    row "$(minutes "$SECONDS")" "" "" absent "$(quoted "${@:2}") ($1)" | tee -a "$scratch/left_out" >>"$scratch/rows"
-}
-
 # Run a function that prepares later stages, unless it has run. Wait for it if it is running.
 once() {
     [ ! -e "$scratch/once.$1" ] || return 0
@@ -86,7 +80,12 @@ two_at_a_time() {
             # A shell makes its background jobs ignore these signals, which tests send to their processes.
             trap - INT QUIT
             for step in "$@"; do
-                if mkdir "$taken/$step" 2>/dev/null; then "$step"; fi
+                if mkdir "$taken/$step" 2>/dev/null; then
+                    "$step"
+                elif [ ! -d "$taken/$step" ]; then
+                    say "cannot start $step; is $scratch full?"
+                    exit 1
+                fi
             done
         ) &
         pids+=($!)
@@ -101,12 +100,11 @@ report() {
     touch "$scratch"/{counts,endings,failed,rows}
     cat "$scratch/counts" "$scratch/endings"
     sed 's/^/ci: failed: /' "$scratch/failed"
-    local result=passed whole="the whole run"
+    local result=passed
     ! has_failed || result=FAILED
-    [ ! -s "$scratch/left_out" ] || whole="the run, without the absent stages"
     row start time CPU result stage
     sort --stable --field-separator=: --key=1,1n --key=2,2n "$scratch/rows"
-    row "" "$(minutes "$SECONDS")" "" "$result" "$whole"
+    row "" "$(minutes "$SECONDS")" "" "$result" "the whole run"
     [ "$result" = passed ]
 }
 

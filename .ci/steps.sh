@@ -42,14 +42,15 @@ check_as_user() {
     check as_user "$@"
 }
 
+try_engine() { start_engine || say "the stages that need containers will fail"; }
+
+# The first call must not run beside another step, since only the main shell stops the engine.
+engine() { once try_engine; }
+
 check_in_containers() {
-    if $listing || has_engine; then check "$@"; else leave_out "no container engine runs here" "$@"; fi
+    engine
+    check "$@"
 }
-
-# Not in a step that runs beside another, since only the main shell stops the engine.
-engine() { $listing || start_engine || true; }
-
-images() { check_in_containers make image; }
 
 # The first checks -----------------------------------------------------------------------------------
 
@@ -74,25 +75,23 @@ docs_tests() {
     stage as_user make test-docs JOBS=0
 }
 
-static_checks() { two_at_a_time client_lints lints types; }
-
 # The gate -------------------------------------------------------------------------------------------
 
 quick_tests() { check_as_user make test JOBS=2 ARGS=--durations=10; }
 
-slow_tests() { check_as_user make test-slow JOBS=2 LENGTH=short ARGS='--ignore tests/docs --durations=25'; }
+short_tests() { check_as_user make test-slow JOBS=2 LENGTH=short ARGS='--ignore tests/docs --durations=25'; }
 
 short_searches() { check_as_user make test-searches JOBS=0 ARGS=--durations=5; }
 
 # These have no timeouts, so they can live on the CPU time that the slow tests leave.
-untimed_checks() (
+untimed_gate() (
     $listing || renice -n 19 -p "$BASHPID" >/dev/null
     check make check-levels
     # Builds Toxiproxy and Porcupine for the smoke run.
     check make chaos-tools
 )
 
-version_tests() { check make compat LENGTH=short ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
+short_version_tests() { check make compat LENGTH=short ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
 
 old_tests() {
     local which=changed
@@ -107,7 +106,7 @@ pure_tests() {
 }
 
 # The same schedule each time, so that only a change makes a difference; nightly runs draw new ones.
-chaos_smoke() {
+process_smoke() {
     check make chaos-smoke CLUSTER=process SEED=1
     check make chaos-second-opinion
 }
@@ -118,7 +117,7 @@ chaos_smoke() {
 declare -A LONG_FOLDERS=(
     [long_store]='tests/bugs tests/models tests/scheduler tests/stateful tests/store tests/topology'
     [long_node]='tests/node'
-    [long_harness]='tests/chaos'
+    [long_harness]='tests/chaos tests/release'
 )
 
 long_tests() {
@@ -173,7 +172,7 @@ container_smoke() { check_in_containers make chaos-smoke CLUSTER=docker SEED=1; 
 
 kubernetes_tests() { check_in_containers make test-kubernetes; }
 
-storm() { check make chaos SEED=1; }
+storm() { check_in_containers make chaos SEED=1; }
 
 failover_tests() { check make failover; }
 
@@ -186,3 +185,34 @@ django_tests() { check make test-django; }
 wagtail_tests() { check make test-wagtail; }
 
 install_tests() { check make test-install; }
+
+# Steps that no level uses ---------------------------------------------------------------------------
+
+slow_tests() { check_as_user make test-slow JOBS=2 ARGS=--durations=25; }
+
+version_tests() { check make compat ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
+
+chaos_smoke() {
+    if has_engine; then
+        container_smoke
+        check make chaos-second-opinion
+    else
+        process_smoke
+    fi
+}
+
+static_checks() { two_at_a_time client_lints lints types; }
+
+untimed_checks() {
+    static_checks
+    random_histories
+    go_tools
+}
+
+images() { check_in_containers make image; }
+
+builds() { if has_engine; then images; else environment; fi; }
+
+first_tests() { quick_tests; }
+
+install_what_is_missing() { system_packages; }

@@ -79,7 +79,9 @@ def main(root=ROOT):
     python = {file for file in files if re.fullmatch(r"tests/.*\.py", file)}
     python -= {file for file in python if file.startswith(OTHER_ENVIRONMENTS)}
     # A file that is named is collected even in a folder that pytest would not enter.
-    every = collect(root, shlex.join(sorted(python))) | (files - python)
+    every = collect(root, f"-o addopts= {shlex.join(sorted(python))}")
+    # A file that skips itself as a whole has no tests to collect.
+    every |= files - {test.partition("::")[0] for test in every}
     full = tests_of(root, files, commands(root))
     print(f"{len(every):,} tests, of which `.ci/run full` runs {len(every & full):,}")
     if missing := sorted(every - full):

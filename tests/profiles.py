@@ -52,5 +52,5 @@ LONG = pytest.mark.timeout(0 if PROFILE == "nightly" else 900)
 
 def seeds(count):
     """Return the seeds of a search without Hypothesis. FIRST_SEED gives each night new ones."""
-    first = count * int(os.environ.get("FIRST_SEED", "0"))
+    first = count * int(os.environ.get("FIRST_SEED") or 0)
     return range(first, first + count)

@@ -41,6 +41,8 @@ def checkout(tmp_path):
     shutil.copytree(ROOT / ".ci", folder / ".ci")
     write(folder, "CHANGELOG.md", CHANGELOG)
     write(folder, "clients/go/worker.go", "package ddq")
+    write(folder, "tests/__init__.py")
+    write(folder, "tools/__init__.py")
     write(folder, ".gitignore", "/artifacts/")
     git(folder, "init")
     git(folder, "add", ".")
@@ -109,11 +111,18 @@ def test_a_full_run_leaves_nothing_out(ci):
     assert "CHART_TESTS=no" not in stages
 
 
-def test_a_run_without_an_engine_names_the_stages_that_it_left_out(ci):
+def test_no_stage_is_left_out_for_lack_of_an_engine(ci):
     done = ci("full", broken="docker")
-    absent = {stage.split()[0] for stage, result in table(done).items() if result == "absent"}
-    assert absent == {"chaos-smoke", "test-docker", "test-kubernetes"}
-    assert done.stdout.endswith("passed  the run, without the absent stages\n")
+    assert "the stages that need containers will fail" in done.stderr
+    assert table(done).keys() == table(ci("full")).keys()
+
+
+def test_a_step_that_cannot_start_fails_the_run(ci, tmp_path):
+    (tmp_path / "mkdir").write_text('#!/bin/sh\ncase $1 in */types) exit 1;; esac; /bin/mkdir "$@"')
+    (tmp_path / "mkdir").chmod(0o755)
+    done = ci()
+    assert done.returncode == 1
+    assert "cannot start types" in done.stderr
 
 
 @pytest.mark.parametrize("broken", ["lint", "lint-clients", "types", "test-docs"])
@@ -147,6 +156,7 @@ def test_a_stopped_run_shows_the_running_stage_and_the_table(stage, ci):
     ("arguments", "complaint"),
     [
         (("quick_tests", "ful"), "no step is called 'ful'"),
+        (("report",), "no step is called 'report'"),
         (("since",), "since needs a commit"),
         (("since", "mian"), "has no commit 'mian'"),
         (("since", "--all"), "has no commit '--all'"),
@@ -160,6 +170,7 @@ def test_a_mistake_is_rejected_before_any_stage_runs(arguments, complaint, ci):
 
 def test_a_single_step_runs_alone(ci):
     assert targets(ci("full", "pure_tests")) == ["test-pure"]
+    assert "LENGTH" not in "".join(table(ci("first_tests", "slow_tests", "version_tests")))
 
 
 @pytest.mark.parametrize(
@@ -176,7 +187,8 @@ def test_a_single_step_runs_alone(ci):
         ("ddq/config.py", ["LENGTH=long", "make e2e "], "test-kubernetes"),
         ("deploy/helm/ddq/a.yaml", ["test-docker CHART_TESTS=yes", "test-kubernetes"], "django"),
         ("Dockerfile", ["test-docker", "CLUSTER=docker"], "django"),
-        ("chaos/checker/a.py", ["test-root", "random-histories", "tests/chaos"], "test-docker"),
+        ("chaos/checker/a.py", ["test-root", "random-histories", "make chaos "], "test-docker"),
+        ("tests/release/test_a.py", ["tests/release"], "tests/node"),
         ("docs/RUNBOOKS.md", ["tests/node"], "tests/chaos"),
         ("examples/naïve shop.py", ["make e2e "], "test-slow"),
     ],
@@ -211,12 +223,14 @@ def test_since_sees_committed_deleted_and_moved_files_but_no_ignored_file(ci, ch
 
 
 def test_since_follows_the_imports_of_a_changed_helper(ci, checkout):
-    write(checkout, "tests/store/helper.py", "from tests.release import other, values")
+    write(checkout, "tests/store/helper.py", "from tools import audit, nightly")
     write(checkout, "tests/failover/test_a.py", "from tests.store.helper import VALUES")
     write(checkout, "tests/wagtail/test_a.py", "from tests.store.helpers import VALUES")
     git(checkout, "add", ".")
     git(checkout, "commit", "--message", "second")
-    write(checkout, "tests/release/values.py")
+    git(checkout, "config", "submodule.recurse", "true")
+    write(checkout, "tools/nightly.py")
+    write(checkout, "tests/store/test_a (copy.py")
     assert [line.split()[1] for line in added(ci).splitlines()] == ["test-slow", "failover"]
 
 

@@ -16,6 +16,9 @@ FILES = {
 STRAYS = {
     "tests/test_b.py": f"{SLOW}def test_two(): pass",
     "tests/a/bench/test_c.py": "def test_c(): pass",
+    "tests/test_f.py": "import pytest\npytest.importorskip('missing')",
+    "tests/test_g.py": "def test_g(): pass",
+    "pytest.ini": f"{FILES['pytest.ini']}\naddopts = --deselect tests/test_g.py",
     "ddq/test_d.py": "def test_d(): pass",
     "examples/go/e_test.go": "",
 }
@@ -42,4 +45,6 @@ def test_each_test_outside_the_levels_is_named(tmp_path, capsys):
         "examples/go/e_test.go",
         "tests/a/bench/test_c.py::test_c",
         "tests/test_b.py::test_two",
+        "tests/test_f.py",
+        "tests/test_g.py::test_g",
     ]
