@@ -9,6 +9,7 @@ suites_of() {
     case $1 in
         # The package
         ddq/store/* | ddq/node/* | ddq/scheduler/*) echo storm root_tests ;;&
+        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config*.py) echo upgrade_tests ;;&
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/* | \
             ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/diagnosis/*)
             echo "$long" long_version_tests end_to_end_tests ;;&
@@ -36,7 +37,7 @@ suites_of() {
         models/* | chaos/*) echo "$long" random_histories end_to_end_tests ;;&
         chaos/*) echo root_tests storm ;;&
         chaos/clusters/* | chaos/eventually.py | chaos/faults/* | chaos/systems/* | chaos/runner/*)
-            echo long_version_tests container_tests container_smoke ;;&
+            echo upgrade_tests container_tests container_smoke ;;&
         chaos/application/* | chaos/clusters/* | chaos/eventually.py | chaos/history/* | chaos/systems/*)
             echo "$conformance" ;;&
 
@@ -47,7 +48,7 @@ suites_of() {
         docs/TUTORIAL.md) echo container_tests ;;&
         docs/CLIENTS.md | docs/PYTHON.md | docs/DJANGO.md) echo end_to_end_tests ;;&
         docs/DJANGO.md) echo django_tests wagtail_tests ;;&
-        CHANGELOG.md) if releases_differ; then echo long_version_tests container_tests chart kubernetes_tests; fi ;;&
+        CHANGELOG.md) if releases_differ; then echo upgrade_tests container_tests chart kubernetes_tests; fi ;;&
 
         # Tests. A module of tests/ or tools/ counts as changed if it imports a changed module of these.
         tests/access/* | tests/app/* | tests/cli/* | tests/client/* | tests/console/* | tests/outbox/* | \
@@ -59,7 +60,7 @@ suites_of() {
         tests/app/test_frozen_worker.py) echo root_tests ;;&
         tests/chaos/*) echo long_harness root_tests random_histories ;;&
         tests/release/*) echo long_harness ;;&
-        tests/compat/*) echo long_version_tests ;;&
+        tests/compat/* | chaos/systems/ddq/previous_release.py) echo long_version_tests upgrade_tests ;;&
         tests/conformance/*) echo "$conformance" ;;&
         tests/django_tasks/*) echo django_tests ;;&
         tests/docker/*) echo container_tests chart ;;&

@@ -22,6 +22,7 @@ from ddq.client import Client, OnConflict, TaskState
 from ddq.errors import InvalidArgument, OutcomeUnknown, UpgradeRequired
 from ddq.store.schema.records import FORMAT
 from tests.compat.differences import lost
+from tests.compat.previous import by_age
 from tests.compat.probes import cli_surface
 from tests.compat.version import CLI, Version, metrics
 from tests.support.server import serving
@@ -31,6 +32,7 @@ RELEASES = (
     "77e4862", "080dfe2", "f39a168", "522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6",
 )  # fmt: skip
 NEW = Version("new", ROOT, Path(sys.executable))
+WITH_SERVERS = pytest.mark.parametrize("old", [by_age(each) for each in RELEASES], indirect=True)
 
 # Parts of the implementation that have no successor. No package exported them, no page named them,
 # and no method of JobStore took or returned them.
@@ -148,6 +150,7 @@ def assert_tasks_are_whole(address, stored):
     NEW.probe("finish", address, leases)
 
 
+@WITH_SERVERS
 def test_old_data_opens_and_the_old_version_can_take_over_again(old, stored, data):
     with NEW.serving(data) as (address, _):
         assert_tasks_are_whole(address, stored)
@@ -158,6 +161,7 @@ def test_old_data_opens_and_the_old_version_can_take_over_again(old, stored, dat
     assert list(lost(left, found, "downgrade")) == []
 
 
+@WITH_SERVERS
 def test_old_data_survives_store_upgrade(stored, data):
     socket = str(data / "valkey.sock")
     with NEW.serving(data) as (address, _):
@@ -203,6 +207,7 @@ async def test_old_processes_cannot_drop_a_successor(old, tmp_path_factory):
             assert (task.state, task.payload) == (TaskState.SCHEDULED, b"next")
 
 
+@WITH_SERVERS
 def test_mixed_clients_and_servers_work_and_keep_their_metrics(old, tmp_path):
     exported = []
     for server in (old, NEW):
