@@ -60,9 +60,14 @@ client_lints() {
 }
 
 lints() {
-    once client_packages
     environment
-    stage make --keep-going lint check-commits
+    stage make --keep-going lint check-commits --assume-old=lint-workflows --assume-old=lint-secrets
+}
+
+# On a bare machine, these two linters compile for minutes. The other checks do not wait for them.
+go_tool_lints() {
+    once client_packages
+    stage make --keep-going lint-workflows lint-secrets
 }
 
 types() {
@@ -206,7 +211,7 @@ chaos_smoke() {
     fi
 }
 
-static_checks() { two_at_a_time client_lints lints types; }
+static_checks() { two_at_a_time client_lints lints types go_tool_lints; }
 
 untimed_checks() {
     static_checks

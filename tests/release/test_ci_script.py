@@ -22,6 +22,7 @@ PROGRAMS = {
     "docker": '[ "$BROKEN" != docker ]',
     "go": "echo go version go1.26.0",
 }
+FIRST_CHECKS = ("lint", "lint-clients", "lint-workflows", "types", "test-docs")
 CHANGELOG = "## [Unreleased]\n\n## [0.8.0]\n\nRun this.\n"
 
 
@@ -125,12 +126,12 @@ def test_a_step_that_cannot_start_fails_the_run(ci, tmp_path):
     assert "cannot start types" in done.stderr
 
 
-@pytest.mark.parametrize("broken", ["lint", "lint-clients", "types", "test-docs"])
+@pytest.mark.parametrize("broken", FIRST_CHECKS)
 def test_a_failure_of_the_first_checks_ends_all_but_a_full_run(broken, ci):
     for level in ((), ("since", "HEAD")):
         done = ci(*level, broken=broken)
         assert done.returncode == 1
-        assert set(targets(done)) == {"lint", "lint-clients", "types", "test-docs"}
+        assert set(targets(done)) == set(FIRST_CHECKS)
     assert "e2e" in targets(ci("full", broken=broken))
 
 
