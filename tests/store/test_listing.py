@@ -87,6 +87,7 @@ async def test_a_rare_state_is_not_searched_for_among_all_tombstones(queue: Queu
         await queue.ack(lease)
     queue.clock.advance(1)
     await queue.cancel("cancelled")
+    await queue.list_ids(TaskState.READY)  # The first call of a script also sends its source.
     before = len(queue.controlled_store.connection.commands)
     tasks, cursor = await queue.store.jobs.list_tasks(
         queue.name, TaskState.CANCELLED, full=False, limit=10, cursor=Cursor(), call=call()
