@@ -280,7 +280,8 @@ async def test_no_task_is_lost_or_doubled_under_traffic(
                 leases[lease.task.id] = lease
         elif choice == "settle" and leases:
             lease = leases.pop(rng.choice(sorted(leases)))
-            if rng.random() < 0.7:
+            # After a fifth nack the task would be dead, and no longer waiting.
+            if rng.random() < 0.7 or lease.task.attempt == 5:
                 await queue.ack(lease)
                 ended[lease.task.id] += 1
             else:
