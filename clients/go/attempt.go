@@ -25,6 +25,8 @@ const (
 	largeInFlight   = 8
 	pageMaxLength   = 80
 	closedMessage   = "the client is closed; call Connect for a new one"
+	// gRPC's message for call credentials that require TLS. Its code is also that of a failed source.
+	needsTLSMessage = "cannot send secure credentials on an insecure connection"
 )
 
 // classifier is a connection whose unary calls fail with an *Error.
@@ -34,10 +36,11 @@ type classifier struct {
 	// Each holds a value for a request in flight. Thousands at once would overload the server, and
 	// all time out together. Large requests have their own limit, so that small ones can pass them.
 	small, large chan struct{}
+	ofWorker     bool // a failure of the token source is an outage
 }
 
 func newClassifier(conn *grpc.ClientConn, s *shared) classifier {
-	return classifier{conn, s, make(chan struct{}, smallInFlight), make(chan struct{}, largeInFlight)}
+	return classifier{ClientConn: conn, shared: s, small: make(chan struct{}, smallInFlight), large: make(chan struct{}, largeInFlight)}
 }
 
 // send waits for the request's turn and sends it.
@@ -90,6 +93,9 @@ func (c classifier) Invoke(ctx context.Context, method string, request, reply an
 func (c classifier) attempt(ctx context.Context, limit *attemptLimit, method string, request, reply any, options ...grpc.CallOption) error {
 	var server peer.Peer
 	sent := c.token.latest()
+	if limit != nil {
+		limit.awaitsToken.Store(false) // The attempts of a poll share their limit.
+	}
 	err := c.send(ctx, limit, method, request, reply, append(slices.Clip(options), grpc.Peer(&server))...)
 	if err == nil {
 		c.hasAnswered.Store(true)
@@ -104,6 +110,10 @@ func (c classifier) attempt(ctx context.Context, limit *attemptLimit, method str
 	switch {
 	case err == errNoReply:
 		e.Code = codes.DeadlineExceeded
+	case c.ofWorker && limit != nil && limit.awaitsToken.Load() && !strings.Contains(e.Message, needsTLSMessage):
+		// The status is the token source's, so it says nothing about the worker or its tasks.
+		e = &Error{Reason: ErrNotConnected, Code: e.Code, Message: "the request was not sent: " + e.Message,
+			definite: true, retryable: true, lacksToken: true}
 	case lacksRoute(e):
 		e.retryable = c.hasAnswered.Load()
 	case e.Reason == ErrUnauthenticated:

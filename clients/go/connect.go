@@ -79,6 +79,8 @@ func Connect(options Options) (*Client, error) { return ConnectWith(options) }
 //
 // An interceptor sees each try of a call. It must pass on the context and the call options, and must
 // not retry; otherwise an error may deny an effect that the call had.
+//
+// A worker waits out failures of per-RPC credentials, which must return when their context ends.
 func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, error) {
 	if err := options.readEnvironment(); err != nil {
 		return nil, err
@@ -102,7 +104,7 @@ func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, erro
 		reads: make(chan struct{}, readsInFlight),
 	}
 	s.closing, s.beginClose = context.WithCancel(context.Background())
-	client, err := s.duplicate()
+	client, err := s.duplicate(false)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +113,7 @@ func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, erro
 }
 
 // duplicate returns a client with a new connection.
-func (s *shared) duplicate() (*Client, error) {
+func (s *shared) duplicate(forWorker bool) (*Client, error) {
 	defaults := []grpc.DialOption{
 		grpc.WithTransportCredentials(s.transport),
 		grpc.WithPerRPCCredentials(s.token),
@@ -133,7 +135,9 @@ func (s *shared) duplicate() (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ddq: address %q: %w", s.address, err)
 	}
-	return &Client{conn, ddqv1.NewDelayQueueServiceClient(newClassifier(conn, s)), s}, nil
+	calls := newClassifier(conn, s)
+	calls.ofWorker = forWorker
+	return &Client{conn, ddqv1.NewDelayQueueServiceClient(calls), s}, nil
 }
 
 // Conn returns the connection for the stubs of package ddqv1. It sends the token, and does not retry.

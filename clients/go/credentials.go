@@ -84,7 +84,9 @@ type token struct {
 // RequireTransportSecurity protects the token from a dial option that turns TLS off.
 func (t *token) RequireTransportSecurity() bool { return t.needsTLS }
 
-func (t *token) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+// GetRequestMetadata runs before any token source of the dial options.
+func (t *token) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
+	beginTokenWait(ctx)
 	if value := t.reload(); value != "" {
 		return map[string]string{"authorization": "Bearer " + value}, nil
 	}

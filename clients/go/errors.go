@@ -65,6 +65,7 @@ type Error struct {
 	cause      error // of the call's context
 	definite   bool  // the attempt had no effect
 	retryable  bool
+	lacksToken bool // a worker's token source failed
 	retryDelay time.Duration
 	details    []*anypb.Any // of the server's status
 }
@@ -111,7 +112,8 @@ func invalid(message string) *Error {
 
 func outcomeUnknown(last *Error) *Error {
 	message := "the call may or may not have taken effect; last error: " + last.Error()
-	return &Error{Reason: ErrOutcomeUnknown, Code: last.Code, Message: message, Metadata: last.Metadata, cause: last.cause}
+	return &Error{Reason: ErrOutcomeUnknown, Code: last.Code, Message: message, Metadata: last.Metadata,
+		cause: last.cause, lacksToken: last.lacksToken}
 }
 
 // fromStatus classifies the status of one attempt or batch item. It returns nil for OK.

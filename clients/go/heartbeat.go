@@ -91,7 +91,7 @@ func (c *Client) extendAll(ctx context.Context, request *ddqv1.BatchExtendReques
 
 // reconnect moves the heartbeats to a new connection. Pings take 15 s to show that a server hangs.
 func (w *worker) reconnect(failed *Client) {
-	spare, err := w.duplicate()
+	spare, err := w.duplicate(true)
 	switch {
 	case err != nil:
 	case !w.heartbeats.CompareAndSwap(failed, spare):

@@ -51,12 +51,16 @@ func (c classifier) hedged(ctx context.Context, call *callState, method string, 
 	h, finished := hedge{callState: call}, make(chan *requestCopy)
 	var newest *requestCopy
 	var overdue chan struct{}
+	var newestLimit *attemptLimit
 	var resend, giveUp <-chan time.Time
 	start := func(reply proto.Message) {
 		ctx, cancel := context.WithCancel(ctx)
 		sent := &requestCopy{cancel: cancel, reply: reply}
 		newest, overdue, h.open = sent, make(chan struct{}, 1), append(h.open, sent)
 		limit := &attemptLimit{exceeded: call.limit.exceeded, overdue: overdue}
+		if newestLimit = limit; c.ofWorker { // A token source that hangs must not use up a lease.
+			limit.tokenWait = firstTokenWait << limit.exceeded
+		}
 		go func() {
 			defer cancel()
 			sent.err = c.attempt(ctx, limit, method, request, reply, options...)
@@ -68,7 +72,11 @@ func (c classifier) hedged(ctx context.Context, call *callState, method string, 
 		select {
 		case <-overdue:
 			call.limit.exceeded++
-			c.log.Warn("retrying "+path.Base(method), "error", errNoReply)
+			cause := errNoReply
+			if newestLimit.awaitsToken.Load() {
+				cause = errNoToken
+			}
+			c.log.Warn("retrying "+path.Base(method), "error", cause)
 			resend = time.After(0)
 		case <-resend:
 			if len(h.open) >= openCopiesMax {

@@ -28,6 +28,9 @@ func (l lease) left() time.Duration {
 	return l.remaining - min(clockSkew, l.remaining/4) - time.Since(l.since)
 }
 
+// latestExpiry returns when the lease ends if a heartbeat, which l does not show, has just extended it.
+func (l lease) latestExpiry() time.Time { return time.Now().Add(l.remaining) }
+
 // untilDue returns the time until the lease is to be extended.
 func (l lease) untilDue() time.Duration { return l.remaining/3 - time.Since(l.since) }
 

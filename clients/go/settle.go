@@ -26,7 +26,8 @@ const (
 // A pendingAck is a finished task, without its payload.
 type pendingAck struct {
 	ddqv1.BatchAckItem
-	risk risk
+	risk   risk
+	expiry time.Time
 }
 
 // settle reports how a handler ended. If that fails, the lease expires and the task runs again.
@@ -40,16 +41,33 @@ func (w *worker) settle(l lease, r result) {
 		w.log.Warn("stopped the handler", "topic", w.topic, "id", l.Task.Id, "error", r.stopped)
 	case errors.Is(r.stopped, ErrStopped):
 		err = w.release(l)
-	case r.stopped != nil:
-		err = w.nack(l, &failure{err: fmt.Errorf("%w (%v)", r.stopped, w.runLimit(l))})
-	case r.failed.snooze:
-		if err = w.snooze(l, *r.failed.delay, settleTimeout); is(err, ErrSnoozeLimit, ErrInvalidArgument) {
-			err = w.nack(l, &failure{err: err, delay: r.failed.delay})
-		}
 	default:
-		err = w.nack(l, r.failed)
+		expiry := l.latestExpiry()
+		for err = w.reportFailure(l, r); waitsForToken(err, expiry); {
+			err = w.reportFailure(l, r)
+		}
 	}
 	w.settled(l.Task.Id, l.risk(), err)
+}
+
+func (w *worker) reportFailure(l lease, r result) error {
+	switch {
+	case r.stopped != nil:
+		return w.nack(l, &failure{err: fmt.Errorf("%w (%v)", r.stopped, w.runLimit(l))})
+	case r.failed.snooze:
+		err := w.snooze(l, *r.failed.delay, settleTimeout)
+		if is(err, ErrSnoozeLimit, ErrInvalidArgument) {
+			return w.nack(l, &failure{err: err, delay: r.failed.delay})
+		}
+		return err
+	}
+	return w.nack(l, r.failed)
+}
+
+// waitsForToken reports whether to send a result again: it timed out for lack of a token, and its lease may still hold.
+func waitsForToken(err error, expiry time.Time) bool {
+	e, _ := err.(*Error)
+	return e != nil && e.lacksToken && e.cause == context.DeadlineExceeded && time.Now().Before(expiry)
 }
 
 // settled is called once for each lease, with the error of its last request.
@@ -112,7 +130,7 @@ func (w *worker) nack(l lease, f *failure) error {
 }
 
 func (w *worker) queueAck(l lease, data []byte) {
-	ack := &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken, Result: data}, l.risk()}
+	ack := &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken, Result: data}, l.risk(), l.latestExpiry()}
 	if len(data) > resultMaxBytes {
 		ack.Result, ack.ResultDropped = nil, true
 	}
@@ -152,7 +170,9 @@ func (w *worker) sendAcks() {
 			pause = busyLinger
 		}
 		requests.Go(func() {
-			w.ack(items)
+			for len(items) > 0 {
+				items = w.ack(items)
+			}
 			<-inFlight
 		})
 		if next == nil {
@@ -163,7 +183,8 @@ func (w *worker) sendAcks() {
 	}
 }
 
-func (w *worker) ack(items []*pendingAck) {
+// ack sends a batch, and returns the items that still wait for a token.
+func (w *worker) ack(items []*pendingAck) (again []*pendingAck) {
 	ctx, cancel := context.WithTimeout(w.settling, settleTimeout)
 	defer cancel()
 	errs := w.retry(ctx, rpc{"BatchAck", true}, len(items), func(ctx context.Context, pending []int) (statuses []*status.Status, err error) {
@@ -182,6 +203,11 @@ func (w *worker) ack(items []*pendingAck) {
 		return statuses, err
 	})
 	for i, err := range errs {
-		w.settled(items[i].Id, items[i].risk, err)
+		if waitsForToken(err, items[i].expiry) {
+			again = append(again, items[i])
+		} else {
+			w.settled(items[i].Id, items[i].risk, err)
+		}
 	}
+	return again
 }
