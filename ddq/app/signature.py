@@ -1,5 +1,6 @@
 """Read the name and the parameters of any callable that is declared as a task."""
 
+import contextlib
 import functools
 import inspect
 import sys
@@ -7,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Self, get_type_hints
 
+from ddq.app.defaults import is_default
 from ddq.app.variadic import ARGS
 from ddq.worker.callables import signature_of
 from ddq.worker.handlers import check_handler
@@ -39,6 +41,7 @@ class Parameters:
         self._name = name
         self.bound: set[str] = set()
         self.is_wrapped = False
+        self._wrappers: list[Any] = []
         self._inner: Any = function
         while isinstance(self._inner, functools.partial) or hasattr(self._inner, "__wrapped__"):
             if isinstance(self._inner, functools.partial):
@@ -46,6 +49,7 @@ class Parameters:
                 self._inner = self._inner.func
             else:
                 self.is_wrapped = True
+                self._wrappers.append(self._inner)
                 self._inner = self._inner.__wrapped__
         if isinstance(function, classmethod):
             raise self._method_error("cls")
@@ -85,6 +89,29 @@ class Parameters:
             if name in keywords and each.kind not in _VARIADIC
         ]
         return tuple(dict.fromkeys([*declared, *keywords])), positional > len(self.by_position)
+
+    def defaults_among(self, arguments: Mapping[str, object]) -> list[str]:
+        """Return the names of the arguments that the function would also get if left out."""
+        return [
+            name
+            for name, default in self._defaults.items()
+            if name in arguments and is_default(arguments[name], default)
+        ]
+
+    @functools.cached_property
+    def _defaults(self) -> dict[str, Any]:
+        parameters = self.signature.parameters.values()
+        defaults = {
+            each.name: each.default for each in parameters if each.default is not each.empty
+        }
+        # A decorator that declares the parameter with another default would pass that one on.
+        for wrapper in self._wrappers:
+            with contextlib.suppress(ValueError):  # a decorator written in C has no signature
+                for name, own in signature_of(wrapper, follow_wrapped=False).parameters.items():
+                    is_open = name in defaults and name not in self.bound
+                    if is_open and not is_default(own.default, defaults[name]):
+                        del defaults[name]
+        return defaults
 
     def annotation(self, parameter: str) -> Any:
         """Evaluate the annotation of one parameter, or "return". Others may not exist at run time.
