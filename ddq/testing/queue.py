@@ -3,14 +3,15 @@
 import asyncio
 import contextlib
 import functools
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from pydantic import ValidationError
 
-from ddq.app import App, TaskFunction
+from ddq.app import App, AppGroup, TaskFunction
 from ddq.app.payload import read_envelope
 from ddq.client import SyncClient, Task, TaskState
 from ddq.errors import TaskFinished, TopicNotFound
@@ -75,15 +76,18 @@ class Queue:
             key: return only the tasks with this key.
         """
         self.relay()
-        return self._tasks(topic, *states, key=key)
+        return self._tasks([topic], *states, key=key)
 
-    def _tasks(self, topic: str, *states: TaskState, key: str | None = None) -> list[Task]:
+    def _tasks(
+        self, topics: Iterable[str], *states: TaskState, key: str | None = None
+    ) -> list[Task]:
         found = {}
-        with contextlib.suppress(TopicNotFound):
-            self._due_times.expire(self.client, topic)
-            for state in states or (TaskState.SCHEDULED, TaskState.READY):
-                for task in self.client.list_tasks(topic, state, key=key, with_payload=True):
-                    found[task.id] = task
+        for topic in topics:
+            with contextlib.suppress(TopicNotFound):
+                self._due_times.expire(self.client, topic)
+                for state in states or (TaskState.SCHEDULED, TaskState.READY):
+                    for task in self.client.list_tasks(topic, state, key=key, with_payload=True):
+                        found[topic, task.id] = task
         stored = sorted(found.values(), key=lambda task: (_due_time(task), task.id))
         # The second sort is stable, so the order of enqueueing decides while the clock is frozen.
         return sorted(map(self._due_times.shown, stored), key=_due_time)
@@ -98,7 +102,7 @@ class Queue:
 
     def run(
         self,
-        target: App | str,
+        target: App | AppGroup | str,
         handler: Handler | None = None,
         *,
         within: timedelta = timedelta.max,
@@ -108,15 +112,16 @@ class Queue:
 
         Tasks run in the calling thread. Async tasks share one event loop for the whole test
         session. If any task is pending, the App's start and stop hooks run before and after the
-        tasks.
+        tasks. The tasks of an AppGroup run in one order across its Apps, inside the hooks of all.
 
         Args:
-            target: an App, or the name of a topic together with a ``handler``.
+            target: an App, an AppGroup, or the name of a topic together with a ``handler``.
             within: skip tasks that are not due yet and were enqueued with a longer delay than this.
             raise_errors: after all tasks have run, raise the first exception that a task raised.
 
         Returns:
-            The Verdict (outcome) of each attempt, keyed by task id.
+            The Verdict (outcome) of each attempt, keyed by task id. Where pending tasks of an
+            AppGroup have the same id, their keys are ``"topic/id"``.
         """
         if _is_in_event_loop():
             raise RuntimeError("run() blocks; in an async test, use await ddq_queue.run_async(...)")
@@ -131,7 +136,7 @@ class Queue:
 
     async def run_async(
         self,
-        target: App | str,
+        target: App | AppGroup | str,
         handler: Handler | None = None,
         *,
         within: timedelta = timedelta.max,
@@ -147,72 +152,75 @@ class Queue:
 
     async def _run(
         self,
-        target: App | str,
+        target: App | AppGroup | str,
         handler: Handler | None,
         within: timedelta,
         raise_errors: bool,
         thread: CallerThread | None,
     ) -> dict[str, Verdict]:
-        lifespan: Callable[[], contextlib.AbstractAsyncContextManager[None]]
-        if isinstance(target, App):
-            topic, handler, hook = target.topic, target.handler, target.error_hook
-            lifespan = functools.partial(target.life_hooks.lifespan, thread)
+        apps: Sequence[App] = ()
+        if isinstance(target, App | AppGroup):
+            apps = target.apps if isinstance(target, AppGroup) else [target]
+            handlers = {app.topic: app.handler for app in apps}
         elif handler is not None:
-            topic, hook, lifespan = target, None, contextlib.nullcontext
+            handlers = {target: handler}
         else:
             raise TypeError("the handler is missing; give an App, or a topic and its handler")
-        verdicts: dict[str, Verdict] = {}
+        hooks = {app.topic: app.error_hook for app in apps}
+        lifespan = functools.partial(_lifespan, apps, thread)
+        verdicts: dict[tuple[str, str], Verdict] = {}
         errors: list[BaseException] = []
 
         async def failed(job: Job, error: BaseException) -> None:
             errors.append(error)
-            if hook is not None:
+            if (hook := hooks.get(job.topic)) is not None:
                 await call_hook(functools.partial(hook, job, error), None)
 
-        tasks = [task for task in self._tasks(topic) if _is_due(task) or _delay(task) <= within]
-        worker = functools.partial(
-            Worker,
-            self.client.client,
-            topic,
-            thread.adopt(handler) if thread else handler,
-            concurrency=1,
-            prefetch=0,  # a task may cancel or replace the next task
-            stop_when_idle=timedelta(seconds=2),  # one task may cancel another
-            handle_signals=False,
-            on_settled=lambda job, verdict: verdicts.update({job.id: verdict}),
-            on_error=failed,
-        )
-        if any(task.key_limit for task in tasks):
+        def worker(topic: str, **options: Any) -> Worker:
+            return Worker(
+                self.client.client,
+                topic,
+                thread.adopt(handlers[topic]) if thread else handlers[topic],
+                concurrency=1,
+                prefetch=0,  # a task may cancel or replace the next task
+                stop_when_idle=timedelta(seconds=2),  # one task may cancel another
+                handle_signals=False,
+                on_settled=lambda job, verdict: verdicts.update({(job.topic, job.id): verdict}),
+                on_error=failed,
+                **options,
+            )
+
+        tasks = [task for task in self._tasks(handlers) if _is_due(task) or _delay(task) <= within]
+        # One worker for several topics would take turns between them, whatever the due times.
+        if tasks and (len(handlers) > 1 or any(task.key_limit for task in tasks)):
             async with lifespan():
-                await self._run_singly(topic, tasks, worker)
-        elif tasks and await self._make_ready(topic, tasks):
-            await worker(max_jobs=len(tasks), lifespan=lifespan).run()
+                await self._run_singly(tasks, worker)
+        elif tasks and await self._make_ready(tasks[0].topic, tasks):
+            await worker(tasks[0].topic, max_jobs=len(tasks), lifespan=lifespan).run()
         if errors and raise_errors:
             raise errors[0]
-        # Acks may be confirmed in another order than that in which the tasks ran.
-        return {task.id: verdicts[task.id] for task in tasks if task.id in verdicts} | verdicts
+        return _by_id(tasks, verdicts)
 
-    async def _run_singly(
-        self, topic: str, tasks: list[Task], worker: Callable[..., Worker]
-    ) -> None:
-        """Run tasks in this order, each while no other task is ready.
+    async def _run_singly(self, tasks: list[Task], worker: Callable[..., Worker]) -> None:
+        """Run tasks in this order, each while no other task of its topic is ready.
 
         A task that has waited for its key would otherwise follow those that the run has enqueued.
         """
         with contextlib.ExitStack() as stack:
             for task in tasks:
+                topic = task.topic
                 found = self.client.get_task(topic, task.id)
                 is_pending = found.state in (TaskState.SCHEDULED, TaskState.READY)
                 if not is_pending or found.incarnation != task.incarnation:
                     continue  # an earlier task has cancelled or replaced it
                 if self.client.get_topic(topic).paused or not await self._make_ready(topic, [task]):
-                    return
+                    continue
                 for other in list(self.client.list_tasks(topic, TaskState.READY)):
                     if other.id != task.id:
                         stack.enter_context(self._due_times.set_aside(self.client, other))
                 # The test itself may hold a lease of the key.
                 if not self.client.stats(topic).waiting_for_key:
-                    await worker(max_jobs=1).run()
+                    await worker(topic, max_jobs=1).run()
 
     async def _make_ready(self, topic: str, tasks: list[Task]) -> bool:
         """Make the tasks ready in this order; return False if the topic is paused."""
@@ -227,6 +235,25 @@ class Queue:
                     return False
                 await asyncio.sleep(0.01)
         return True
+
+
+@contextlib.asynccontextmanager
+async def _lifespan(apps: Sequence[App], thread: CallerThread | None) -> AsyncIterator[None]:
+    async with contextlib.AsyncExitStack() as stack:
+        for app in apps:
+            await stack.enter_async_context(app.life_hooks.lifespan(thread))
+        yield
+
+
+def _by_id(tasks: list[Task], verdicts: dict[tuple[str, str], Verdict]) -> dict[str, Verdict]:
+    """Key the verdicts by id, or by "topic/id" where one would hide another."""
+    # Acks may be confirmed in another order than that in which the tasks ran.
+    order = dict.fromkeys([*((task.topic, task.id) for task in tasks), *verdicts])
+    counts = Counter(task_id for _, task_id in order)
+    keys = {each: "/".join(each) if counts[each[1]] > 1 else each[1] for each in order}
+    if len(set(keys.values())) < len(keys):  # an id itself looks like "topic/id"
+        keys = {each: "/".join(each) for each in order}
+    return {key: verdicts[each] for each, key in keys.items() if each in verdicts}
 
 
 def _is_in_event_loop() -> bool:
