@@ -15,11 +15,11 @@ LOADED = {"DDQ_ADDRESS": "unix:loaded", "DDQ_TOKEN": "loaded", "DDQ_TLS": "1"}
 
 @pytest.fixture
 def work(tmp_path, monkeypatch):
-    def run(variables, flags=""):
+    def run(variables, flags="", address="unix:shell"):
         source = f"import os, ddq.app; app = ddq.app.App('a'); os.environ.update({variables})"
         (tmp_path / "with_env.py").write_text(source)
         with (
-            mock.patch.dict(os.environ, DDQ_ADDRESS="unix:shell"),
+            mock.patch.dict(os.environ, DDQ_ADDRESS=address),
             mock.patch("ddq.cli.work.flags.connected", side_effect=UsageError("end")) as connected,
         ):
             assert main(["work", "with_env:app", *flags.split()]) == 2

@@ -12,6 +12,7 @@ import typer
 
 from ddq.cli.common.exits import UsageError
 from ddq.cli.common.options import parse_address
+from ddq.cli.work.identity_check import is_rejected
 from ddq.client import Access, AccessError
 from ddq.client.access import VARIABLES
 from ddq.config import DEFAULT_ADDRESS
@@ -36,6 +37,7 @@ class LoadedSettings:
         self, before: Mapping[str, str], apps: Sequence[App], context: typer.Context
     ) -> None:
         self._context = context
+        self._apps = apps
         self._of_apps: set[str] = set()
         if all(app.address is not None for app in apps) and not has_flag(context, "address"):
             self._of_apps.add("address")
@@ -47,13 +49,26 @@ class LoadedSettings:
             if (value := os.environ.get(variable, "")) != before.get(variable, "")
             and name not in self._of_apps
         }
-        self._used = {name for name in self._loaded if _source(context, name) not in _EXPLICIT}
+        self._used = {name for name in self._loaded if not is_explicit(context, name)}
         self._notes: list[str] = []
 
     def apply(self, address: str, access: Access) -> tuple[str, Access]:
         """Return the command's address and access, with the loaded settings that apply."""
         self._ignore_other_address(address, access)
-        self._ignore_other_identity(access)
+        replaced = self._ignore_other_identity(address, access)
+        loaded = self._with_used(address, access)
+        if replaced and self._is_rejected(*loaded):
+            # A .env file that overrides the environment may hold the token of the web processes.
+            self._ignore(replaced, "but which the server rejects for this worker")
+            return self._with_used(address, access)
+        return loaded
+
+    def _is_rejected(self, address: str, access: Access) -> bool:
+        if "address" in self._of_apps:
+            address = self._apps[0].address or address
+        return is_rejected(address, access, [app.topic for app in self._apps])
+
+    def _with_used(self, address: str, access: Access) -> tuple[str, Access]:
         names = self._used - {"address"}
         try:
             if "address" in self._used:
@@ -86,15 +101,26 @@ class LoadedSettings:
             names -= {"tls", "tls_ca"}
         self._ignore(names, f"for {other}")
 
-    def _ignore_other_identity(self, access: Access) -> None:
-        own = {name for name in ("token", "token_file", "tls_cert") if getattr(access, name)}
-        if "address" in self._used:
-            # The import has overwritten these variables together with their address.
-            own -= self._used
-        if own:
+    def _ignore_other_identity(self, address: str, access: Access) -> set[str]:
+        """Return the variables that replace the command's identity at the same address."""
+        given = {name for name in _TOKEN | _CERTIFICATE if getattr(access, name)}
+        overwritten = given & self._used
+        if "address" not in self._used and not self._is_address_of_apps(address):
+            overwritten = set()
+        if own := given - overwritten - {"tls_key"}:
             # A server judges a call by its token, so a certificate only adds transport to a token.
             names = _TOKEN | _CERTIFICATE if "tls_cert" in own else _TOKEN
-            self._ignore(names, "although the command has its own identity")
+            self._ignore(names - overwritten, "although the command has its own identity")
+        if not overwritten or "address" in self._used:
+            return set()
+        return _TOKEN | (_CERTIFICATE if overwritten & _CERTIFICATE else set())
+
+    def _is_address_of_apps(self, address: str) -> bool:
+        """Return whether the Apps' producers use this address, or name none."""
+        if "address" in self._of_apps:
+            return True
+        named = [app.address or os.environ.get("DDQ_ADDRESS") for app in self._apps]
+        return all(_servers(address) <= _servers(each) for each in named if each)
 
     def _ignore(self, names: set[str], circumstance: str) -> None:
         if variables := ", ".join(sorted(VARIABLES[name] for name in names & self._used)):
@@ -117,6 +143,11 @@ class LoadedSettings:
 def has_flag(context: typer.Context, *parameters: str) -> bool:
     """Return whether the command line gives any of these parameters."""
     return any(_source(context, name) == "COMMANDLINE" for name in parameters)
+
+
+def is_explicit(context: typer.Context, parameter: str) -> bool:
+    """Return whether the command line or --config gives a parameter."""
+    return _source(context, parameter) in _EXPLICIT
 
 
 def _source(context: typer.Context, parameter: str) -> str | None:
