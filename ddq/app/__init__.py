@@ -2,7 +2,7 @@
 
 from ddq.app.application import App, current_job
 from ddq.app.bulk import PreparedCall
-from ddq.app.function import CancelResult, TaskFunction
+from ddq.app.function import CancelResult, RescheduleResult, TaskFunction
 from ddq.app.group import AppGroup
 from ddq.app.payload import ArgumentError
 from ddq.app.results import ResultMismatch
@@ -13,6 +13,7 @@ __all__ = [
     "ArgumentError",
     "CancelResult",
     "PreparedCall",
+    "RescheduleResult",
     "ResultMismatch",
     "TaskFunction",
     "current_job",

@@ -1,4 +1,4 @@
-"""Enqueue and cancel calls of a decorated function, and read their results."""
+"""Enqueue, reschedule and cancel calls of a decorated function, and read their results."""
 
 import contextlib
 import enum
@@ -51,6 +51,26 @@ class CancelResult(enum.Enum):
 
     def __bool__(self) -> bool:
         return self is CancelResult.CANCELLED
+
+
+class RescheduleResult(enum.Enum):
+    """The outcome of ``TaskFunction.reschedule``. Only RESCHEDULED is truthy.
+
+    Attributes:
+        RESCHEDULED: the task has its new due time.
+        RUNNING: a worker is running the task, so nothing has changed.
+        FINISHED: the task has already succeeded, is dead, or was cancelled or purged.
+        NOT_FOUND: the task was never enqueued, is still in the outbox, or finished so long ago that
+            its id is forgotten.
+    """
+
+    RESCHEDULED = "rescheduled"
+    RUNNING = "running"
+    FINISHED = "finished"
+    NOT_FOUND = "not found"
+
+    def __bool__(self) -> bool:
+        return self is RescheduleResult.RESCHEDULED
 
 
 class Options(TaskOptions, total=False):
@@ -275,6 +295,22 @@ class TaskFunction(Generic[P, R]):
         """Cancel the task with this id if it is still pending; the async form of ``cancel``."""
         return await self._connect().call_async(functools.partial(self._cancel, task_id))
 
+    def reschedule(
+        self, task_id: str, *, delay: timedelta | None = None, due: datetime | None = None
+    ) -> RescheduleResult:
+        """Change the due time of the task with this id if it is still pending.
+
+        Give ``delay``, which counts from now, or ``due``. Without both, the task is due now.
+        """
+        return self._connect().call(functools.partial(self._reschedule, task_id, delay, due))
+
+    async def reschedule_async(
+        self, task_id: str, *, delay: timedelta | None = None, due: datetime | None = None
+    ) -> RescheduleResult:
+        """Change the due time of a pending task; the async form of ``reschedule``."""
+        request = functools.partial(self._reschedule, task_id, delay, due)
+        return await self._connect().call_async(request)
+
     def cancel_on_commit(self, task_id: str, *, using: object = None) -> None:
         """Cancel a task if the current transaction commits; see ``enqueue_on_commit``.
 
@@ -372,3 +408,17 @@ class TaskFunction(Generic[P, R]):
         except NotFound:
             return CancelResult.NOT_FOUND
         return CancelResult.CANCELLED
+
+    async def _reschedule(
+        self, task_id: str, delay: timedelta | None, due: datetime | None, client: Client
+    ) -> RescheduleResult:
+        timeout_s = self._options.get("timeout_s")
+        try:
+            await client.reschedule(self.topic, task_id, delay=delay, due=due, timeout_s=timeout_s)
+        except TaskLeased:
+            return RescheduleResult.RUNNING
+        except TaskFinished:
+            return RescheduleResult.FINISHED
+        except NotFound:
+            return RescheduleResult.NOT_FOUND
+        return RescheduleResult.RESCHEDULED
