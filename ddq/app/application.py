@@ -30,7 +30,7 @@ from ddq.outbox.background import relaying
 from ddq.task_options import TaskOptions, check_option_names
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker import DeadLetter, Handler, Job, Snooze, Worker
-from ddq.worker.handlers import MixedHandler
+from ddq.worker.handlers import MixedHandler, has_async
 from ddq.worker.job import current_job as _job
 from ddq.worker.middleware import Middleware, check_middleware, check_wraps_sync, with_middleware
 from ddq.worker.rollback import with_rollback
@@ -469,6 +469,7 @@ class App:
             functools.partial(self._dispatch_async, middleware),
             lambda job: job.payload.startswith(prefixes),
             self._max_run_of,
+            any(has_async(each.function) for each in self._functions.values()),
         )
 
     def close(self) -> None:

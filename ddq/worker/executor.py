@@ -305,7 +305,7 @@ class Executor:
             self.completer.settled((job,), Verdict.UNKNOWN)
             raise
         execution.keeps_lease = False
-        job.is_given_up = True
+        job.is_given_up = job.was_reported_early = True
         if cause is not None and not ended.is_set() and self._hand_over(execution, cause):
             return
         await self.completer.complete(job, execution.outcome, cause)

@@ -12,7 +12,10 @@ from typing import ClassVar
 from ddq.worker.job import Job, current_job
 from ddq.worker.middleware import Middleware
 from ddq.worker.rollback import with_rollback
-from ddq.worker.sessions import flask_context, manages_flask
+from ddq.worker.sessions import flask_context, has_uncommitted, manages_flask
+
+_OLDEST_DJANGO = (3, 2, 4)
+"""The first version that can list the cache clients without creating them."""
 
 
 def detected_middleware() -> list[Middleware]:
@@ -25,7 +28,7 @@ def detected_middleware() -> list[Middleware]:
         found.append(DjangoConnections)
     if manages_flask():
         # A teardown function may commit unless it gets an exception.
-        found += with_rollback([flask_context])
+        found += with_rollback([flask_context], has_uncommitted)
     return found
 
 
@@ -36,7 +39,8 @@ def uses_django() -> bool:
 
 def manages_django() -> bool:
     """Return whether workers look after Django's connections, which they do outside tests."""
-    return uses_django() and DjangoConnections.enabled
+    is_supported = uses_django() and sys.modules["django"].VERSION >= _OLDEST_DJANGO
+    return is_supported and DjangoConnections.enabled
 
 
 def inherited_context() -> contextvars.Context:

@@ -13,10 +13,13 @@ from collections.abc import Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from ddq.client import Lease
 from ddq.client.codec.tasks import sendable_result
+
+if TYPE_CHECKING:
+    from ddq.worker.lost_writes import Writes
 
 
 class Retry(Exception):  # noqa: N818 - a request, not an error
@@ -165,6 +168,8 @@ class Job:
     saw_stop = False
     # Set by the worker when the lease is lost, or the attempt was reported without its handler.
     is_given_up = False
+    # The attempt was reported without its handler, so not even a late ack will be sent.
+    was_reported_early = False
     # The error of a request at a commit, which fails the attempt even if the handler returns.
     failure: Exception | None = None
     # Middleware sets it so that the error hook sees the attempt's context variables.
@@ -173,6 +178,7 @@ class Job:
     moves_to_loop: bool = False
     # Holds the Flask context for that coroutine, and tears it down if the coroutine never starts.
     flask_finalizer: weakref.finalize[..., Job] | None = None
+    flask_writes: Writes | None = None
     # For the error hook: a failed attempt's values in Flask's g, and the rows of its session.
     flask_values: dict[str, object] | None = None
     flask_rows: tuple[object, ...] = ()

@@ -51,6 +51,7 @@ def with_middleware(handler: Handler, middleware: Sequence[Middleware]) -> Handl
             with_middleware(handler.in_loop, middleware),
             handler.is_async,
             handler.max_run_of,
+            handler.has_async,
         )
     factories = [(each, _factory(each)) for each in middleware]
 

@@ -3,8 +3,9 @@
 The middleware would otherwise commit work that the next attempt repeats.
 """
 
+import functools
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from ddq.worker.job import AttemptStopped, Job
 from ddq.worker.middleware import Middleware
@@ -12,9 +13,17 @@ from ddq.worker.middleware import Middleware
 log = logging.getLogger("ddq.worker")
 
 
-def with_rollback(middleware: Sequence[Middleware]) -> tuple[Middleware, ...]:
-    """Put a check inside each middleware, since an inner middleware may swallow the exception."""
-    checked = [layer for each in middleware for layer in (each, _RaiseUnlessAcked)]
+def with_rollback(
+    middleware: Sequence[Middleware], has_uncommitted: Callable[[], bool] | None = None
+) -> tuple[Middleware, ...]:
+    """Put a check inside each middleware, since an inner middleware may swallow the exception.
+
+    Args:
+        has_uncommitted: returns whether the middleware has work to roll back. If it has none, an
+            attempt that has outlasted its lease continues, because the server may accept its ack.
+    """
+    check = functools.partial(_RaiseUnlessAcked, has_uncommitted=has_uncommitted)
+    checked = [layer for each in middleware for layer in (each, check)]
     return (_CatchStop, *checked) if checked else ()
 
 
@@ -27,13 +36,21 @@ class _Layer:
 
 
 class _RaiseUnlessAcked(_Layer):
+    def __init__(self, job: Job, has_uncommitted: Callable[[], bool] | None) -> None:
+        self._job, self._has_uncommitted = job, has_uncommitted
+
+    def _acks_late(self) -> bool:
+        if self._has_uncommitted is None or self._job.saw_stop or self._job.was_reported_early:
+            return False
+        return not self._has_uncommitted()
+
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         job = self._job
         if error is not None:
             return
         if job.failure is not None:
             raise job.failure
-        if not job.can_succeed():
+        if not (job.can_succeed() or self._acks_late()):
             job.saw_stop = True
             raise AttemptStopped(f"this attempt of {job.topic}/{job.id} will not be acknowledged")
 

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import contextvars
-import functools
+import inspect
 import logging
+import os
 import sys
 import weakref
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Literal, get_args
 
+from ddq.worker import lost_writes
+from ddq.worker.flask_g import holds_session, is_in_event_loop, is_session, lending
 from ddq.worker.flask_teardown import Where, pop
 from ddq.worker.job import AttemptStopped, Job
 
@@ -20,32 +22,97 @@ log = logging.getLogger("ddq.worker")
 enabled = True
 """Cleared by ddq.testing, where tasks have to see the transaction of their test."""
 
-_SHARED = "_ddq_shared_sessions"
+FlaskContext = Literal["per-attempt", "shared"]
+FLASK_CONTEXT_VARIABLE = "DDQ_FLASK_CONTEXT"
+
+_is_shared = contextvars.ContextVar("ddq_shares_flask_context", default=False)
+_holders = contextvars.ContextVar[frozenset[str]]("ddq_flask_sessions", default=frozenset())
+"""The names in the import's ``g`` whose values hold a session."""
+
+
+def shares_flask_context(given: str | None, name: str = "flask_context") -> bool:
+    """Interpret the argument ``flask_context``, or else its variable; raise ValueError."""
+    value = given
+    if given is None:
+        name, value = FLASK_CONTEXT_VARIABLE, os.environ.get(FLASK_CONTEXT_VARIABLE, "").strip()
+    if value not in get_args(FlaskContext) and (value or given is not None):
+        raise ValueError(f"{name} is {value!r}; give per-attempt or shared")
+    return value == "shared"
+
+
+@contextlib.contextmanager
+def flask_attempts(*, is_shared: bool, async_slots: int) -> Iterator[None]:
+    """Look at the pushed Flask context, if any, for a worker that runs in the block.
+
+    Args:
+        async_slots: how many async tasks the worker may run at once.
+    """
+    with contextlib.ExitStack() as stack:
+        stack.callback(_is_shared.reset, _is_shared.set(is_shared))
+        if manages_flask():
+            values = vars(sys.modules["flask"].g)
+            holders = frozenset(name for name, each in values.items() if holds_session(each))
+            stack.callback(_holders.reset, _holders.set(holders))
+            _warn_of_flask_sessions(async_slots)
+        elif _has_context(flask := sys.modules.get("flask")) and not (is_shared or _is_new(flask)):
+            log.warning(
+                "all tasks share the pushed Flask application context; upgrade to Flask 2.2 or "
+                "newer for a context per attempt, or give --flask-context shared"
+            )
+        yield
 
 
 def manages_flask() -> bool:
-    """Return whether a Flask application context is pushed, outside tests."""
+    """Return whether attempts get their own Flask application context."""
     flask: Any = sys.modules.get("flask")
-    # Quart, whose contexts are async, can be patched in under Flask's name.
-    return _has_context(flask) and hasattr(flask.current_app.app_context(), "__enter__")
+    return _has_context(flask) and _is_new(flask) and not (_is_shared.get() or _is_quart(flask))
 
 
 def _has_context(module: Any) -> bool:
     return enabled and hasattr(module, "has_app_context") and module.has_app_context()
 
 
+def _is_new(flask: Any) -> bool:
+    """Return whether this is Flask 2.2 or newer, which can name the current context."""
+    return "app_ctx" in vars(flask.globals)
+
+
+def _is_quart(flask: Any) -> bool:
+    """Return whether Quart, whose contexts are async, is patched in under Flask's name."""
+    return inspect.iscoroutinefunction(flask.globals.app_ctx.push)
+
+
 @contextlib.contextmanager
 def flask_context(job: Job) -> Iterator[None]:
     """Push a new application context, whose ``g`` starts with the values of the current context."""
+    lost_writes.watch_sessions()
+    writes = lost_writes.Writes() if job.flask_writes is None else job.flask_writes
+    job.flask_writes = None
+    with writes.recording():
+        try:
+            with _own_context(job):
+                yield
+        except BaseException:
+            writes.abandon()
+            raise
+        if job.moves_to_loop:
+            job.flask_writes = writes
+        else:
+            writes.check()
+
+
+@contextlib.contextmanager
+def _own_context(job: Job) -> Iterator[None]:
     flask = sys.modules["flask"]
-    outer = vars(flask.g) | (job.flask_values or {})
+    left = job.flask_values or {}
+    outer, holders = vars(flask.g) | left, _holders.get().difference(left)
     if job.flask_finalizer and (detached := job.flask_finalizer.detach()):
         _, _, (context,), _ = detached
     else:
         context = flask.current_app.app_context()
     context.push()
     try:
-        with _lending(outer, context.g):
+        with lending(job, outer, holders, context.g):
             if job.flask_rows:
                 _attach(job.flask_rows)
             yield
@@ -53,21 +120,42 @@ def flask_context(job: Job) -> Iterator[None]:
         job.flask_rows = _loaded_rows()
         pop(context, error, _teardown_place(context))
         own = vars(context.g)
-        job.flask_values = {name: each for name, each in own.items() if not _is_session(each)}
+        job.flask_values = {name: each for name, each in own.items() if not is_session(each)}
         raise
     if job.moves_to_loop:
         job.flask_finalizer = weakref.finalize(job, _abandon, context)
     pop(context, None, "later" if job.moves_to_loop else _teardown_place(context))
 
 
+def has_uncommitted() -> bool:
+    """Return whether the current attempt has changes that a teardown function could commit."""
+    sqlite3: Any = sys.modules.get("sqlite3")
+    for value in vars(sys.modules["flask"].g).values() if sqlite3 else ():
+        with contextlib.suppress(sqlite3.ProgrammingError):  # the connection is closed
+            if issubclass(type(value), sqlite3.Connection) and value.in_transaction:
+                return True
+    return lost_writes.has_uncommitted()
+
+
 def _registry() -> Any:
     """Return Flask-SQLAlchemy's registry of sessions, if the application has that extension."""
     database = sys.modules["flask"].current_app.extensions.get("sqlalchemy")
-    return getattr(getattr(database, "session", None), "registry", None)
+    # In Flask-SQLAlchemy-Lite, ``session`` is a property that opens a session.
+    scoped: Any = inspect.getattr_static(database, "session", None)
+    scoping: Any = sys.modules.get("sqlalchemy.orm.scoping")
+    is_scoped = scoping is not None and issubclass(type(scoped), scoping.scoped_session)
+    return scoped.registry if is_scoped else None
 
 
 def _loaded_rows() -> tuple[object, ...]:
     return tuple(registry()) if (registry := _registry()) and registry.has() else ()
+
+
+def _rows_of_the_import() -> tuple[object, ...]:
+    # An application's own scopefunc may work only within a task.
+    scope = getattr(_registry(), "scopefunc", None)
+    is_default = inspect.isfunction(scope) and scope.__module__.startswith("flask_sqlalchemy")
+    return _loaded_rows() if is_default else ()
 
 
 def _attach(rows: tuple[object, ...]) -> None:
@@ -91,9 +179,7 @@ def _abandon(context: Any) -> None:
 
 
 def _teardown_place(context: Any) -> Where:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
+    if not is_in_event_loop():
         return "here"
     # A scoped_session or peewee keeps one session per thread, which other async tasks are using.
     # But SQLite's driver closes a connection only in the thread that has opened it.
@@ -101,43 +187,20 @@ def _teardown_place(context: Any) -> Where:
     return "here" if is_bound else "other thread"
 
 
-@contextlib.contextmanager
-def _lending(outer: dict[str, Any], g: Any) -> Iterator[None]:
-    own = vars(g)
-    lent = {name: value for name, value in outer.items() if name not in own}
-    if shared := {name: lent.pop(name) for name in list(lent) if _is_session(lent[name])}:
-        kind: type = type(g)
-        object.__setattr__(g, "__class__", _with_fallback(kind))
-        lent[_SHARED] = shared
-    own.update(lent)
-    try:
-        yield
-    finally:
-        # A teardown function would close a client that later attempts need.
-        for name, value in lent.items():
-            if own.get(name) is value:
-                own.pop(name, None)
-
-
-@functools.cache
-def _with_fallback(base: Any) -> type:
-    """Return a class for ``g`` that returns the outer context's sessions, but does not list them.
-
-    After ``if "db" not in g``, a task opens its own session. A task that only reads ``g.db`` has
-    no way to open one.
-    """
-
-    def find(self: object, name: str) -> object:
-        if name not in (shared := vars(self).get(_SHARED, {})):
-            return base.__getattr__(self, name)
-        _warn_once(f"the database session or connection in Flask's g.{name}")
-        return shared[name]
-
-    def get(self: object, name: str, default: object = None) -> object:
-        is_shared = name in vars(self).get(_SHARED, {})
-        return getattr(self, name) if is_shared else base.get(self, name, default)
-
-    return type(base.__name__, (base,), {"__getattr__": find, "get": get})
+def _warn_of_flask_sessions(async_slots: int) -> None:
+    if models := {type(row).__name__ for row in _rows_of_the_import()}:
+        log.warning(
+            "the import or a start hook keeps rows of %(models)s; each task has its own "
+            "db.session, whose commit does not save changes to these rows; load them in the task",
+            {"models": ", ".join(sorted(models))},
+        )
+    if async_slots > 1 and "sqlalchemy" in sys.modules["flask"].current_app.extensions:
+        log.warning(
+            "async tasks that use db.session can freeze this worker: each keeps its own connection "
+            "across an await, and a task that waits for a connection or a lock blocks the event "
+            "loop; declare such tasks with plain def, or else give --flask-context shared, with "
+            "which a task can commit or discard the changes of another"
+        )
 
 
 def warn_of_shared_sessions(context: contextvars.Context) -> None:
@@ -146,23 +209,10 @@ def warn_of_shared_sessions(context: contextvars.Context) -> None:
         return
     for variable, value in context.items():
         # Not isinstance, which would evaluate a lazy proxy.
-        if any(map(_is_session, value.values() if issubclass(type(value), dict) else [value])):
+        if any(map(is_session, dict.values(value) if issubclass(type(value), dict) else [value])):
             _warn(f"the database session or connection in the context variable {variable.name}")
     if _has_context(sys.modules.get("quart")):
         _warn("Quart's application context and any database session in it")
-    if manages_flask() and (models := {type(row).__name__ for row in _loaded_rows()}):
-        log.warning(
-            "the import or a start hook keeps rows of %(models)s; each task has its own "
-            "db.session, whose commit does not save changes to these rows; load them in the task",
-            {"models": ", ".join(sorted(models))},
-        )
-
-
-def _is_session(value: object) -> bool:
-    kind = type(value)
-    # SQLAlchemy's scoped_session has the same methods, but only looks up the current session.
-    is_sql = hasattr(kind, "commit") and hasattr(kind, "rollback") and not hasattr(kind, "remove")
-    return is_sql or hasattr(kind, "commit_transaction")
 
 
 def _warn(shared: str) -> None:
@@ -171,6 +221,3 @@ def _warn(shared: str) -> None:
         "open it in @app.middleware instead of at import or in a start hook",
         {"shared": shared},
     )
-
-
-_warn_once = functools.cache(_warn)

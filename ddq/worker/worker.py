@@ -18,14 +18,19 @@ from ddq.config import Settings
 from ddq.telemetry.logs import enable_own_loggers
 from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Reports, call_in, run_in_thread
 from ddq.worker.fetcher import Fetcher
-from ddq.worker.handlers import Handler, Handlers, check_handler
+from ddq.worker.handlers import Handler, Handlers, check_handler, has_async
 from ddq.worker.hooks import ErrorHooks
 from ddq.worker.integrations import detected_middleware, inherited_context, uses_django
 from ddq.worker.job import Job, Verdict, current_job
 from ddq.worker.middleware import with_middleware
 from ddq.worker.observer import Observer
 from ddq.worker.options import WorkerOptions
-from ddq.worker.sessions import warn_of_shared_sessions
+from ddq.worker.sessions import (
+    FlaskContext,
+    flask_attempts,
+    shares_flask_context,
+    warn_of_shared_sessions,
+)
 from ddq.worker.signals import sigint_cannot_raise, stop_on_signals
 
 log = logging.getLogger("ddq.worker")
@@ -117,6 +122,9 @@ class Worker:
             exits after the handlers have stopped. After ``stop``, entering it is cancelled when the
             grace period is over.
         name: shown by ``ddq workers``, up to 128 bytes. Defaults to the host name and process id.
+        flask_context: "per-attempt", or "shared" to run all attempts in the pushed Flask
+            application context, with one ``g`` and one ``db.session`` and without teardown
+            functions. Defaults to ``DDQ_FLASK_CONTEXT``, or else "per-attempt".
 
     Raises:
         TypeError, ValueError: an argument has the wrong type or is out of range.
@@ -142,6 +150,7 @@ class Worker:
         on_error: Callable[[Job, BaseException], object] | None = None,
         lifespan: Callable[[], AbstractAsyncContextManager[object]] = contextlib.nullcontext,
         name: str | None = None,
+        flask_context: FlaskContext | None = None,
     ) -> None:
         check_spans({"grace": grace, "poll": poll, "clock_skew": clock_skew})
         check_spans(
@@ -169,6 +178,7 @@ class Worker:
             prefetch=prefetch,
             name=name,
         )
+        self._shares_flask_context = shares_flask_context(flask_context)
         self._handle_signals = handle_signals
         self._on_settled = on_settled
         self._lifespan = lifespan
@@ -197,7 +207,9 @@ class Worker:
             # Detected only now, since a start hook may have set up Django, Flask or Sentry.
             if uses_django():
                 enable_own_loggers()
-            await self._run(with_middleware(self._handler, detected_middleware()))
+            async_slots = self._options.concurrency if has_async(self._handler) else 0
+            with flask_attempts(is_shared=self._shares_flask_context, async_slots=async_slots):
+                await self._run(with_middleware(self._handler, detected_middleware()))
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> bool:
         """Enter the lifespan; return False if the worker was stopped and its grace is over."""

@@ -60,6 +60,7 @@ def shop(tmp_path):
         yield SimpleNamespace(
             web=web,
             session=db.session,
+            entry=Entry,
             add=lambda name: db.session.add(Entry(name=name)),
             names=lambda: db.session.scalars(sa.select(Entry.name)).all(),
         )

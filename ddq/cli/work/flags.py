@@ -27,6 +27,7 @@ from ddq.cli.work.child import Assignment, ParentLink
 from ddq.cli.work.container_init import leave_process_1
 from ddq.cli.work.find_app import suggested_app
 from ddq.cli.work.load_app import load_apps
+from ddq.cli.work.loaded_settings import is_explicit
 from ddq.cli.work.memory import parse_memory_limit
 from ddq.cli.work.parent import supervise
 from ddq.cli.work.printing import print_summary
@@ -36,6 +37,7 @@ from ddq.cli.work.watchdog import Watchdog
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS
 from ddq.telemetry.logs import add_fallback
+from ddq.worker.sessions import FLASK_CONTEXT_VARIABLE, shares_flask_context
 
 DEFAULT_GRACE = timedelta(seconds=30)
 _PROCESSES = "Processes"
@@ -160,6 +162,17 @@ def work(
             rich_help_panel=_PROCESSES,
         ),
     ] = None,
+    flask_context: Annotated[
+        str | None,
+        typer.Option(
+            "--flask-context",
+            envvar=FLASK_CONTEXT_VARIABLE,
+            metavar="per-attempt|shared",
+            help="With shared, all attempts run in the Flask application context that the App's "
+            "module has pushed, and so share g and db.session.",
+            show_default="per-attempt",
+        ),
+    ] = None,
 ) -> None:
     """Run a worker that prints due tasks, or runs a command or Python function for each.
 
@@ -226,6 +239,7 @@ def work(
         "max_jobs": count,
         "stop_when_idle": until_idle,
         "name": name,
+        "flask_context": _flask_context(ctx, flask_context),
     }
     run = WorkerRun(address, topics, app, command, parent, raw=raw, as_json=as_json, utf8=utf8)
 
@@ -254,6 +268,15 @@ def _names_app(topics: list[str], *, prints_or_executes: bool, reload: bool) -> 
             "or --raw"
         )
     return True
+
+
+def _flask_context(context: typer.Context, given: str | None) -> str:
+    """Return the flag's value, or that of a variable which the import may have loaded."""
+    value = given if is_explicit(context, "flask_context") else None
+    try:
+        return "shared" if shares_flask_context(value, "--flask-context") else "per-attempt"
+    except ValueError as error:
+        raise UsageError(str(error)) from None
 
 
 def _check_processes(processes: int | None, *, has_limits: bool, prints: bool) -> None:

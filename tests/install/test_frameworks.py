@@ -1,0 +1,95 @@
+"""A worker integrates with the oldest version of each framework, and leaves an older one alone."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ddq.client import RetryPolicy, TaskState
+from ddq.testing import ddq_address, ddq_queue
+from tests.cli.conftest import spawn
+
+__all__ = ["ddq_address", "ddq_queue"]
+pytestmark = pytest.mark.timeout(300)
+
+# In each program, check() returns whether the task runs with the integration.
+FLASK = """
+from flask import Flask, g
+Flask("shop").app_context().push()
+outer = g._get_current_object()
+check = lambda: g._get_current_object() is not outer
+"""
+LITE = """
+import flask, flask_sqlalchemy_lite
+web = flask.Flask("shop")
+web.config["SQLALCHEMY_ENGINES"] = {"default": "sqlite://"}
+db = flask_sqlalchemy_lite.SQLAlchemy(web)
+web.app_context().push()
+outer = db.session
+check = lambda: db.session is not outer
+"""
+SQLALCHEMY = """
+import flask, sqlalchemy as sa, sqlalchemy.orm
+flask.Flask("shop").app_context().push()
+def check():
+    session = sa.orm.Session(sa.create_engine("sqlite://"))
+    session.execute(sa.text("CREATE TABLE t (a)"))
+    session.execute(sa.text("INSERT INTO t VALUES (1)"))
+    is_seen = ddq.worker.lost_writes.has_uncommitted()
+    session.commit()
+    return is_seen
+"""
+DJANGO = """
+import django, django.conf, django.urls
+django.conf.settings.configure(FORCE_SCRIPT_NAME="/shop")
+django.setup(set_prefix=False)
+from django.core.cache import cache
+check = lambda: cache.set("a", 1) or django.urls.get_script_prefix() == "/shop/"
+"""
+SENTRY = """
+import sentry_sdk
+events = []
+sentry_sdk.init("http://key@127.0.0.1:1/1", before_send=lambda event, _: events.append(event),
+                default_integrations=False)
+check = lambda: sentry_sdk.capture_message("a") or "ddq" in events[-1]["contexts"]
+"""
+TASKS = """
+import ddq.app
+app = ddq.app.App("shop")
+@app.task
+def in_thread():
+    print(check())
+@app.task
+async def in_loop():
+    print(check())
+"""
+VERSIONS = {
+    "flask==2.2.0 werkzeug==2.2.0": (FLASK, True),
+    "flask==2.1.3 werkzeug==2.1.2": (FLASK, False),
+    "flask-sqlalchemy-lite": (LITE, True),
+    "sqlalchemy==1.4.0": (SQLALCHEMY, True),
+    "sqlalchemy==1.3.24": (SQLALCHEMY, False),
+    "django==3.2.4": (DJANGO, True),
+    "django==3.2.3": (DJANGO, False),
+    "django==2.2.28": (DJANGO, False),
+    "sentry-sdk==2.0.0": (SENTRY, True),
+    "sentry-sdk==1.45.0": (SENTRY, False),
+}
+
+
+@pytest.mark.parametrize("packages", VERSIONS)
+def test_tasks_succeed(packages, tmp_path, ddq_queue):
+    program, is_integrated = VERSIONS[packages]
+    install = [Path(sys.executable).with_name("uv"), "pip", "install", "--python", sys.executable]
+    subprocess.run([*install, "--target", tmp_path / "old", *packages.split()], check=True)
+    (tmp_path / "shop.py").write_text(program + TASKS)
+    for name in (b"in_thread", b"in_loop"):
+        call = b'{"function":"%b","arguments":{}}' % name
+        ddq_queue.client.enqueue("shop", call, retry_policy=RetryPolicy(max_attempts=1))
+    variables = os.environ | {"PYTHONPATH": str(tmp_path / "old")}
+    worker = spawn("work", "shop:app", "--count", "2", cwd=tmp_path, env=variables)
+    printed, log = worker.communicate(timeout=100)
+    assert ddq_queue.tasks("shop", TaskState.DEAD) == []
+    assert printed.decode().split() == [str(is_integrated)] * 2, log.decode()
