@@ -193,7 +193,7 @@ class Executor:
                 job = execution.job
                 if outcome is RETURNED and job.next_run is None:
                     succeeded.append(execution)
-                    if job.result is not None or job.result_dropped:
+                    if job.result is not None or job.result_dropped is True:
                         with_result.add(execution)
                         self.completer.complete_soon(job, outcome)
                 else:

@@ -39,7 +39,7 @@ class DeadLetter(Exception):  # noqa: N818 - a request, not an error
     """Raise this in a handler to make the task a dead letter, even if it has attempts left.
 
     Args:
-        reason: stored as the task's last error.
+        reason: stored as the task's last error, followed by the exception after ``from``.
     """
 
 
@@ -149,7 +149,8 @@ class Job:
         lease: the task, and the token that lets this worker complete it.
         max_run: the time limit of this attempt, from its function, its worker or its topic.
         next_run: the next run that the handler has planned with ``run_again``, if any.
-        result: the bytes from ``set_result``; None if there are none, or they were dropped.
+        result: the bytes from ``set_result``; None if there are none, or they were dropped. The
+            worker ignores a value of another type that the program assigns.
         result_dropped: whether the result was too large or not bytes, or ``drop_result`` was
             called.
         saw_stop: whether the handler has seen a stop request. If so, returning does not
@@ -163,6 +164,12 @@ class Job:
     # For the warning about a result that is too large or is not bytes.
     result_size_bytes = 0
     result_error = ""
+    # A copy of these three, since a program may use their names for values of its own.
+    _given_result: tuple[bytes | None, int, str] | None = None
+    # The function's retry_on.
+    retried_errors: tuple[type[BaseException], ...] | None = None
+    # The task is dead unless this attempt succeeds: it is neither retried nor released.
+    forbids_retry = False
     _is_lost = False
     max_run: timedelta | None = None
     saw_stop = False
@@ -220,7 +227,12 @@ class Job:
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether the retry policy allows no further attempt, so that a failure is final."""
+        """Whether a failure is final, by the retry policy, ``at_most_once`` or ``retry_on``.
+
+        ``retry_on`` counts only once the attempt has failed, as in an error hook.
+        """
+        if self.forbids_retry:
+            return True
         policy = self.lease.task.retry_policy
         return policy is not None and self.attempt >= (policy.max_attempts or math.inf)
 
@@ -314,13 +326,35 @@ class Job:
             kept, size_bytes, error = sendable_result(data), len(data), ""
         except TypeError as wrong:
             kept, size_bytes, error = None, 0, str(wrong)
-        self.result_size_bytes, self.result_error = size_bytes, error
-        self.result, self.result_dropped = kept, kept is None
+        self._give_result(kept, size_bytes, error)
 
     def drop_result(self) -> None:
         """Tell readers that the task had a result which could not be encoded."""
-        self.result_size_bytes, self.result_error = 0, ""
-        self.result, self.result_dropped = None, True
+        self._give_result(None, 0, "")
+
+    def _give_result(self, kept: bytes | None, size_bytes: int, error: str) -> None:
+        self._given_result = kept, size_bytes, error
+        self.result, self.result_size_bytes, self.result_error = self._given_result
+        self.result_dropped = kept is None
+
+    def result_to_send(self) -> tuple[bytes | None, int, str] | None:
+        """Return the bytes, their size and why they are missing. Only the worker calls this."""
+        assigned = self.result
+        # Not isinstance, which would evaluate a lazy object.
+        if assigned is not None and issubclass(type(assigned), bytes):
+            return sendable_result(assigned), len(assigned), ""
+        if self.result_dropped is True:
+            given = self._given_result
+            return given if given is not None and given[0] is None else (None, 0, "")
+        return None if assigned is None else self._given_result
+
+    def allows_retry(self, error: BaseException) -> bool:
+        """Return whether ``retry_on`` permits a retry. Only the worker calls this."""
+        if self.retried_errors is None or isinstance(error, (Retry, *self.retried_errors)):
+            return True
+        # A TaskGroup wraps the exceptions of its tasks.
+        parts = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+        return bool(parts) and all(map(self.allows_retry, parts))
 
     def can_succeed(self) -> bool:
         """Return whether an ack would be sent within the lease. Only the worker calls this."""

@@ -36,15 +36,19 @@ class ResultSender:
         self._quiet_until_s: dict[tuple[str, str], float] = {}
 
     async def ack(self, job: Job, timeout_s: float) -> None:
-        """Ack a job with its result; the errors are those of ``Client.ack``."""
+        """Ack a job with its result, if it has one; the errors are those of ``Client.ack``."""
+        if (to_send := job.result_to_send()) is None:
+            await self._client.ack(job.lease, timeout_s=timeout_s)
+            return
+        result, size_bytes, error = to_send
         cause = _OVER_BUDGET
-        if job.result_error:
+        if error:
             cause = _WRONG_TYPE
-        elif job.result_dropped:
-            cause = _TOO_LARGE if job.result_size_bytes else _UNENCODED
+        elif result is None:
+            cause = _TOO_LARGE if size_bytes else _UNENCODED
         try:
             acked = await self._client.ack(
-                job.lease, result=job.result, result_dropped=job.result_dropped, timeout_s=timeout_s
+                job.lease, result=result, result_dropped=result is None, timeout_s=timeout_s
             )
         except InvalidArgument:
             # A proxy may reject the size of the request, and a result must not fail its task.
@@ -53,17 +57,13 @@ class ResultSender:
         if acked.result_status is None:
             self._warn(job, _IGNORED)
         elif acked.result_status is ResultStatus.DROPPED:
-            self._warn(job, cause)
+            self._warn(job, cause, size=size_bytes, error=error)
 
-    def _warn(self, job: Job, cause: str) -> None:
+    def _warn(self, job: Job, cause: str, **fields: object) -> None:
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._quiet_until_s.get((job.topic, cause), -math.inf):
             self._quiet_until_s[job.topic, cause] = now_s + WARNING_INTERVAL_S
             log.warning(
                 "%(topic)s/%(task)s succeeded, but its result was dropped: %(cause)s",
-                {
-                    "topic": job.topic,
-                    "task": job.id,
-                    "cause": cause.format(size=job.result_size_bytes, error=job.result_error),
-                },
+                {"topic": job.topic, "task": job.id, "cause": cause.format(**fields)},
             )
