@@ -18,6 +18,8 @@ BLOCKED_NOTE = "\nthe event loop was blocked, by this task or another"
 """Ends the last error of an attempt that may not be to blame for exceeding max_run. Workers of all
 versions look for this text."""
 
+_CAUSE_MAX_LENGTH = 500
+
 _CALL = re.compile(rb'\{\s*"function"\s*:\s*"([^"]{1,200})"')
 """The start of a payload that an App has enqueued."""
 
@@ -124,20 +126,33 @@ def task_label(topic: str, task_id: str, payload: bytes) -> str:
     return f"{topic}/{task_id}" + (f" ({call[1].decode(errors='replace')})" if call else "")
 
 
-def error_report(error: BaseException) -> str:
-    """Return the task's last error: ``error_text``, then the end of the traceback that fits."""
+def error_report(error: BaseException, *, is_final: bool = False) -> str:
+    """Return the task's last error: ``error_text``, then the end of the traceback that fits.
+
+    Args:
+        is_final: the task has no next attempt, which could compare the reason of a Retry.
+    """
     text = error_text(error)
-    if isinstance(error, Retry | DeadLetter) or not (
-        error.__traceback__ or "__notes__" in vars(error)
-    ):
+    if not isinstance(error, Retry | DeadLetter):
+        return _with_traceback(text, error, is_in_handler=False)
+    if (cause := error.__cause__) is None or not (is_final or isinstance(error, DeadLetter)):
+        return text
+    # A long message of the cause would push out the frames.
+    caused = error_text(cause)[:_CAUSE_MAX_LENGTH]
+    return _with_traceback(f"{text}\n{caused}" if text else caused, cause, is_in_handler=True)
+
+
+def _with_traceback(text: str, error: BaseException, *, is_in_handler: bool) -> str:
+    if not (error.__traceback__ or "__notes__" in vars(error)):
         return text
     try:
-        # The first frame is the worker's.
-        frames = error.__traceback__ and error.__traceback__.tb_next
+        frames = error.__traceback__
+        if frames and not is_in_handler:
+            frames = frames.tb_next  # the first frame is the worker's
         parts = traceback.format_exception(type(error), error, frames)
     except BaseException:  # noqa: BLE001 - the handler's class may do anything
         return text
-    if "__notes__" not in vars(error) and parts[-1].endswith(f"{text}\n"):
+    if "__notes__" not in vars(error) and parts[-1].endswith(f"{error_text(error)}\n"):
         # A second copy of a long message would push out the frames.
         parts.pop()
     trace = "".join(parts).rstrip().encode(errors="replace")
