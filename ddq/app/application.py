@@ -19,6 +19,7 @@ from ddq.app.limits import check_declared
 from ddq.app.payload import ArgumentError, problems, read_envelope
 from ddq.app.recurring import RecurringWorker, Series, skip
 from ddq.app.results import ResultCodec
+from ddq.app.retries import RetryOn, retry_rule
 from ddq.app.schedule import Cron, Interval
 from ddq.app.signature import name_of
 from ddq.app.transactions import Transactions, key_cancel
@@ -111,6 +112,8 @@ class App:
         max_run: timedelta | None = None,
         variadic: bool = False,
         keep_result: bool = False,
+        at_most_once: bool = False,
+        retry_on: RetryOn | None = None,
         **options: Unpack[TaskOptions],
     ) -> TaskFunction[P, R]: ...
 
@@ -123,6 +126,8 @@ class App:
         max_run: timedelta | None = None,
         variadic: bool = False,
         keep_result: bool = False,
+        at_most_once: bool = False,
+        retry_on: RetryOn | None = None,
         **options: Unpack[TaskOptions],
     ) -> Callable[[Callable[P, R]], TaskFunction[P, R]]: ...
 
@@ -135,6 +140,8 @@ class App:
         max_run: timedelta | None = None,
         variadic: bool = False,
         keep_result: bool = False,
+        at_most_once: bool = False,
+        retry_on: RetryOn | None = None,
         **options: Unpack[TaskOptions],
     ) -> Any:
         """Decorate a sync or async function so that its calls can be enqueued.
@@ -148,14 +155,19 @@ class App:
             variadic: accept a function with ``*args`` or ``**kwargs``. By default these parameters
                 are an error, since they often belong to a decorator without ``functools.wraps``.
             keep_result: store the return value with the task's ack, for ``TaskFunction.result``.
+            at_most_once: never start a call twice. If a started attempt does not finish, because
+                of an exception, a crash or the worker's shutdown, the task is dead. Only Snooze,
+                ``run_again`` and a redrive run it again.
+            retry_on: the exception classes that are retried, besides Retry. Any other exception
+                makes the task dead at once. None retries every exception.
             options: task options for every call, such as ``expire_after``; see NewTask. With
                 ``key_limit``, each call needs a ``key``, from here or from ``options``.
 
         Raises:
             TypeError: the function is a generator or a method, or the type of a parameter or of a
                 kept result cannot be stored as JSON.
-            ValueError: the app already has a function with this name, or ``max_run`` is not
-                positive.
+            ValueError: the app already has a function with this name, ``max_run`` is not
+                positive, or ``at_most_once`` contradicts ``retry_policy`` or ``retry_on``.
         """
         check_option_names("task", options)
         if not isinstance(keep_result, bool):
@@ -165,6 +177,7 @@ class App:
                 "True or False. A result lasts for the topic's tombstone_retention",
             )
         check_declared(options)
+        rule = retry_rule(at_most_once, retry_on, retry_policy)
         check_spans({"max_run": max_run}, optional=True)
         if max_run is not None and max_run <= timedelta(0):
             raise ValueError(f"max_run is {max_run}; give a positive duration or None")
@@ -176,6 +189,8 @@ class App:
                 max_run=max_run,
                 variadic=variadic,
                 keep_result=keep_result,
+                at_most_once=at_most_once,
+                retry_on=retry_on,
                 **options,
             )
         if isinstance(function, TaskFunction):  # stacked decorators
@@ -196,6 +211,7 @@ class App:
             max_run=max_run,
             variadic=variadic,
             result_codec=ResultCodec(name, function, is_own) if keep_result else None,
+            retry_rule=rule,
             **options,
         )
         self._has_time_limits |= max_run is not None
@@ -214,6 +230,8 @@ class App:
         args: Sequence[object] = (),
         kwargs: Mapping[str, object] | None = None,
         skip_stale: bool = False,
+        at_most_once: bool = False,
+        retry_on: RetryOn | None = None,
         **options: Unpack[TaskOptions],
     ) -> Callable[[Callable[P, R]], TaskFunction[P, R]]:
         """Decorate a function so that the workers run it on a schedule.
@@ -224,8 +242,8 @@ class App:
             timezone: the time zone of ``cron``.
             every: a fixed interval to use instead of ``cron``, 1 s to 366 days. Occurrences fall on
                 its multiples since 1970-01-01 UTC.
-            name, retry_policy, max_run, variadic, options: the same as for ``task``. To give a
-                function several schedules, give each its own name.
+            name, retry_policy, max_run, variadic, at_most_once, retry_on, options: the same as for
+                ``task``. To give a function several schedules, give each its own name.
             args, kwargs: the arguments that the function is called with.
             skip_stale: skip an overdue occurrence if a newer one is already due.
 
@@ -261,6 +279,8 @@ class App:
                 retry_policy=retry_policy,
                 max_run=max_run,
                 variadic=variadic,
+                at_most_once=at_most_once,
+                retry_on=retry_on,
                 **options,
             )
             try:
@@ -270,9 +290,8 @@ class App:
                 raise ArgumentError(
                     f"{error}; check args= and kwargs= of its schedule in recurring()"
                 ) from None
-            self._series[task.name] = Series(
-                task.name, schedule, retry_policy, skip_stale, call, options
-            )
+            policy = task.retry_rule.stored(retry_policy) if task.retry_rule else retry_policy
+            self._series[task.name] = Series(task.name, schedule, policy, skip_stale, call, options)
             return task
 
         return register
@@ -532,20 +551,36 @@ class App:
             raise DeadLetter(
                 f"cannot decode the payload as a function call: {problems(error)}"
             ) from None
-        results = task.result_codec
-        if not middleware and results is None:
-            return task.function(*args, **kwargs)
+        return _call(task, args, kwargs, middleware, job)
 
-        def call(_: Job) -> Any:
-            # Encoded inside the middleware, since the value may need its database session.
-            returned = task.function(*args, **kwargs)
-            return returned if results is None else results.keep(job, returned)
 
-        async def call_async(job: Job) -> None:
-            await call(job)
+def _call(
+    task: TaskFunction[..., Any],
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    middleware: Sequence[Middleware],
+    job: Job,
+) -> Any:
+    """Call a function within the middleware, and return what the worker has to await, if any."""
+    results, rule = task.result_codec, task.retry_rule
+    if not middleware and results is None and rule is None:
+        return task.function(*args, **kwargs)
+    if rule is not None:
+        rule.apply(job)
 
-        is_async = inspect.iscoroutinefunction(task.function)
-        return with_middleware(call_async if is_async else call, middleware)(job)
+    def call(_: Job) -> Any:
+        if rule is not None and not rule.begin(job):
+            return None
+        # Encoded inside the middleware, since the value may need its database session.
+        returned = task.function(*args, **kwargs)
+        return returned if results is None else results.keep(job, returned)
+
+    async def call_async(job: Job) -> None:
+        if (running := call(job)) is not None:
+            await running
+
+    is_async = inspect.iscoroutinefunction(task.function)
+    return with_middleware(call_async if is_async else call, middleware)(job)
 
 
 def _for_another_worker(job: Job, reason: str) -> Snooze:

@@ -12,6 +12,7 @@ from ddq.app.connection import Connection
 from ddq.app.limits import check_name, check_task
 from ddq.app.payload import ArgumentError, Codec, Encoded
 from ddq.app.results import ResultCodec
+from ddq.app.retries import RetryRule
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.app.waiting import Wait
 from ddq.client import Client, Enqueued, KeyCancelled, NewTask, OnConflict, RetryPolicy
@@ -117,6 +118,7 @@ class TaskFunction(Generic[P, R]):
         max_run: timedelta | None = None,
         variadic: bool = False,
         result_codec: ResultCodec | None = None,
+        retry_rule: RetryRule | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         functools.update_wrapper(self, function)
@@ -126,6 +128,7 @@ class TaskFunction(Generic[P, R]):
         self.max_run = max_run
         self.codec = Codec(name, function, variadic=variadic)
         self.result_codec = result_codec
+        self.retry_rule = retry_rule
         self._connect = connect
         self._transactions = transactions or Transactions(connect)
         self._options = cast("Options", {"retry_policy": retry_policy, **options})
@@ -365,6 +368,8 @@ class TaskFunction(Generic[P, R]):
 
     def _enqueue_options(self) -> Options:
         options = self._options
+        if (rule := self.retry_rule) is not None:
+            options = options | {"retry_policy": rule.stored(options.get("retry_policy"))}
         if options.get("key_limit") is not None and options.get("key") is None:
             raise refused(
                 "task.key_limit",

@@ -113,7 +113,9 @@ class Attempt:
         if self._keeps_result:
             note_class(error)
         # A stopped attempt may be released, and then it does not count.
-        is_last = self._job.is_last_attempt and (isinstance(error, Retry) or not self._job.is_lost)
+        job = self._job
+        is_last = job.is_last_attempt or not job.allows_retry(error)
+        is_last = is_last and (isinstance(error, Retry) or not job.is_lost)
         if not (is_last or isinstance(error, DeadLetter)):
             return None
         reported = TaskError(

@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ddq.app import App
 from ddq.app.limits import check_topic
+from ddq.app.retries import RetryOn
 from ddq.client import Access, RetryPolicy
 from ddq.client.codec.arguments import seconds
 from ddq.errors import InvalidArgument
@@ -20,6 +21,8 @@ _TASK_OPTIONS: dict[str, tuple[Any, str]] = {
     "retry_policy": (RetryPolicy | None, "a ddq.client.RetryPolicy"),
     "max_run": (timedelta | None, "a timedelta"),
     "expire_after": (timedelta | None, "a timedelta"),
+    "at_most_once": (bool, "True or False"),
+    "retry_on": ((*_NAMES, type, type(None)), "a tuple of exception classes"),
 }
 OPTIONS: dict[str, tuple[Any, str]] = {
     "address": (str | None, 'a str such as "127.0.0.1:50051"'),
@@ -51,11 +54,19 @@ class Options:
     tasks: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     on_commit: str | None = None
     results: bool = False
+    at_most_once: bool = False
+    retry_on: RetryOn | None = None
 
     def of_task(self, path: str) -> dict[str, Any]:
         """Return the keyword arguments of ``App.task`` for the task with this dotted path."""
         own = self.tasks.get(path, {})
-        return {name: own.get(name, getattr(self, name)) for name in _TASK_OPTIONS}
+        inherited = {name: getattr(self, name) for name in _TASK_OPTIONS}
+        # A task's own choice replaces the backend's opposite choice.
+        if own.get("at_most_once"):
+            inherited |= {"retry_policy": None, "retry_on": None}
+        elif own.get("retry_on") or (getattr(own.get("retry_policy"), "max_attempts", 0) or 0) > 1:
+            inherited["at_most_once"] = False
+        return inherited | dict(own)
 
     def topic(self, queue: str) -> str:
         """Return the topic of a queue, or raise ValueError if its name is invalid."""
@@ -85,7 +96,7 @@ def read_options(alias: str, params: Mapping[str, Any]) -> Options:
         _check_ranges("OPTIONS", options.of_task(""))
         for path, own in options.tasks.items():
             _check_types(f"tasks[{path!r}]", own, _TASK_OPTIONS)
-            _check_ranges(f"tasks[{path!r}]", own)
+            _check_ranges(f"tasks[{path!r}]", options.of_task(path))
     except (InvalidArgument, TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error}") from None
     return options

@@ -17,6 +17,7 @@ from pydantic import AwareDatetime
 from ddq.app import App, TaskFunction
 from ddq.app.connection import Connection
 from ddq.app.payload import Codec
+from ddq.app.retries import retry_rule
 from ddq.client import Task
 from ddq.django_tasks import declared
 from ddq.django_tasks.attempt import Attempt
@@ -93,7 +94,9 @@ class _QueueApp(App):
         self._first = self._first or self.task(call, name=path)
         options = self._queues.options.of_task(path)
         max_run = options.pop("max_run")
+        rule = retry_rule(options.pop("at_most_once"), options.pop("retry_on"), None)
         function = self._first.options(**options)
+        function.retry_rule = rule
         function.name, function.function, function.max_run = path, call, max_run
         self._functions[path] = function
         self._has_time_limits |= max_run is not None

@@ -47,6 +47,11 @@ PREFETCH_ACKS = dataclasses.replace(
 INTERVAL_S = 0.03
 """The interval between the acks of a steady flow."""
 
+_STOPPED_ONCE = (
+    "the attempt was stopped before it finished, for example by the worker's shutdown; the task "
+    "is not run again, because its function has at_most_once=True"
+)
+
 _UNSENDABLE = (TypeError, ValueError, AttributeError, OverflowError)
 """Raised when a value of the wrong type or size is put into a request."""
 
@@ -261,7 +266,9 @@ class Completer:
         if isinstance(error, Snooze):
             return await self._snooze(job, error)
         if isinstance(error, Retry | DeadLetter) or (error is not None and reason is None):
-            return await self._fail(job, error, error_report(error))
+            job.forbids_retry |= not (isinstance(error, DeadLetter) or job.allows_retry(error))
+            report = error_report(error, is_final=job.is_last_attempt)
+            return await self._fail(job, error, report)
         # The handler was asked to stop, or other code cancelled it.
         if error is not None:
             _log_failure(job, error)
@@ -272,6 +279,8 @@ class Completer:
             self._on_error(job, TimeoutError(text))
             return await self._nack(job, text)
         if reason is StopReason.OVERTIME or end is End.STOPPED or self.is_overtime:
+            if job.forbids_retry:
+                return await self._fail(job, DeadLetter(_STOPPED_ONCE), _STOPPED_ONCE)
             return await self._release(job.lease, job.deadline_s)
         cancelled = asyncio.CancelledError()
         return await self._fail(job, cancelled, error_report(cancelled))
@@ -303,10 +312,8 @@ class Completer:
     async def _succeed(self, job: Job) -> Verdict:
         planned, timeout_s = job.next_run, retry_timeout_s([job])
         try:
-            if planned is None and (job.result is not None or job.result_dropped):
+            if planned is None:
                 await self._results.ack(job, timeout_s)
-            elif planned is None:
-                await self._client.ack(job.lease, timeout_s=timeout_s)
             else:
                 await self._client.run_again(
                     job.lease,
@@ -347,7 +354,7 @@ class Completer:
     async def _nack(
         self, job: Job, text: str, delay: timedelta | None = None, *, dead_letter: bool = False
     ) -> Verdict:
-        timeout_s = retry_timeout_s([job])
+        timeout_s, dead_letter = retry_timeout_s([job]), dead_letter or job.forbids_retry
         try:
             result = await self._client.nack(
                 job.lease, error=text, delay=delay, dead_letter=dead_letter, timeout_s=timeout_s

@@ -325,7 +325,10 @@ class Executor:
 
     def _hand_over(self, execution: Execution, reason: StopReason) -> bool:
         """Offer a lease to the observers, so that the next attempt waits for the handler's end."""
-        if reason is StopReason.LOST:
+        # A task that must not run again has no next attempt, and the observer would release it.
+        if reason is StopReason.LOST or (
+            reason is StopReason.OVERTIME and execution.job.forbids_retry
+        ):
             return False
         error = None if reason is StopReason.OVERTIME else overrun_text(execution.job, reason)
         if not any(observer.adopt(execution, error) for observer in self.observers):

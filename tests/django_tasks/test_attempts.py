@@ -166,3 +166,32 @@ def test_a_worker_finds_a_task_of_another_backend(ddq_queue, sent, monkeypatch):
     worker_apps()
     assert verdicts(ddq_queue) == [Verdict.ACKED]
     assert sent["finished"][0].backend == "default"
+
+
+@pytest.mark.parametrize(
+    ("options", "action", "verdict", "statuses"),
+    [
+        ({"at_most_once": True}, "stop", Verdict.DEAD, []),
+        ({"at_most_once": True}, "fail", Verdict.DEAD, ["FAILED"]),
+        ({"retry_on": (OSError,)}, "fail", Verdict.DEAD, ["FAILED"]),
+        ({"retry_on": (LookupError,)}, "fail", Verdict.NACKED, []),
+    ],
+)
+def test_one_task_may_limit_its_retries(
+    options, action, verdict, statuses, actor, ddq_queue, sent, configure
+):
+    configure(retry_policy=RetryPolicy(max_attempts=3), tasks={actor.module_path: options})
+    actor.enqueue(action)
+    endless.using(queue_name="mail").enqueue()
+    attempts = [ddq_queue.tasks(each)[0].retry_policy.max_attempts for each in ("default", "mail")]
+    assert attempts == [1 if "at_most_once" in options else 3, 3]
+    assert verdicts(ddq_queue) == [verdict]
+    assert [each.status for each in sent["finished"]] == statuses
+
+
+def test_one_task_may_keep_its_retries_while_the_others_run_at_most_once(ddq_queue, configure):
+    own = {"retry_policy": RetryPolicy(max_attempts=3)}
+    configure(at_most_once=True, tasks={in_thread.module_path: own})
+    first, second = in_thread.enqueue("fail"), in_loop.enqueue("fail")
+    found = ddq_queue.run(queue_app(), raise_errors=False)
+    assert found == {first.id: Verdict.NACKED, second.id: Verdict.DEAD}
