@@ -42,4 +42,26 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
-CHANGES: tuple[Change, ...] = ()
+_HELP = "tests/cli/test_help.py"
+_PRECEDENCE = "tests/app/test_env_file_precedence.py"
+
+CHANGES: tuple[Change, ...] = (
+    Change(
+        f"{_HELP}::test_the_reference_agrees_with_the_help[work]",
+        "The old reference lacks --flask-context. Every old option remains.",
+        (
+            (_HELP, "helped.keys() == reference.keys()", "helped.keys() >= reference.keys()"),
+            (
+                _HELP,
+                "description in reference[name]",
+                "description in reference.get(name, description)",
+            ),
+        ),
+    ),
+    Change(
+        f"{_PRECEDENCE}::test_the_commands_token_is_replaced_only_with_its_address[loaded0-access0]",
+        "A token that the import overwrites is used, as in 0.7.0. The command's token stays if the "
+        "server rejects the new token, but this test has no server.",
+        ((_PRECEDENCE, '"web"}, Access(token="shell")),', '"web"}, Access(token="web")),'),),
+    ),
+)
