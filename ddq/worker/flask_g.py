@@ -15,7 +15,7 @@ import logging
 import threading
 from collections.abc import Collection, Iterator
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, ClassVar
 
 from ddq.worker.job import AttemptStopped, Job
 
@@ -25,9 +25,6 @@ _LOAN = "_ddq_shared_sessions"
 _PARTS_MAX_COUNT = 200
 """A value with more parts is a cache, and looking through it would delay the worker's start."""
 _POLL_S = 0.1
-
-_turn = threading.Lock()
-"""Held by the sync attempt that uses the import's sessions."""
 
 
 def is_session(value: object) -> bool:
@@ -67,11 +64,13 @@ def _parts(value: object) -> list[object]:
 class _Loan:
     """The import's sessions, which one sync attempt at a time may use."""
 
+    _turns = threading.Condition()
+    _holder: ClassVar[Job | None] = None
+
     def __init__(self, job: Job, values: dict[str, object]) -> None:
         self.values = values
         self._job = job
-        self._lock = threading.Lock()
-        self._has_turn = self._is_over = False
+        self._is_over = False
 
     def read(self, name: str) -> object:
         _warn_once(f"the database session or connection in Flask's g.{name}")
@@ -81,19 +80,22 @@ class _Loan:
         return self.values[name]
 
     def _wait_for_turn(self) -> None:
-        while not self._has_turn:
-            with self._lock:
-                if self._is_over or self._has_turn:
-                    return
-                self._has_turn = _turn.acquire(timeout=_POLL_S)
-            if not self._has_turn and self._job.is_lost:
-                raise AttemptStopped("stopped while another task used the connection in Flask's g")
+        with self._turns:
+            while not self._is_over and (holder := _Loan._holder) is not self._job:
+                # A handler that hangs beyond max_run would keep its turn forever.
+                if holder is None or holder.was_reported_early:
+                    _Loan._holder = self._job
+                elif self._job.is_lost:
+                    raise AttemptStopped("stopped while another task used a connection in g")
+                else:
+                    self._turns.wait(_POLL_S)
 
     def end(self) -> None:
-        with self._lock:
+        with self._turns:
             self._is_over = True
-            if self._has_turn:
-                _turn.release()
+            if _Loan._holder is self._job:
+                _Loan._holder = None
+                self._turns.notify()
 
 
 def is_in_event_loop() -> bool:

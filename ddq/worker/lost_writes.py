@@ -13,6 +13,7 @@ import functools
 import logging
 import re
 import sys
+import threading
 import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -70,7 +71,9 @@ class Writes:
 
     def check(self) -> None:
         """Raise if the attempt has called commit, and changes from before that are not saved."""
-        if missed := [session for session, each in self._changes.items() if each.is_missed]:
+        with _lock:
+            missed = [session for session, each in self._changes.items() if each.is_missed]
+        if missed:
             self._roll_back(missed)
             # A retry would repeat the task's work and fail in the same way.
             raise DeadLetter(_IN_OTHER_SESSION)
@@ -79,16 +82,16 @@ class Writes:
 
     def abandon(self) -> None:
         """Roll back a failed attempt's changes in the import's session, or its retry sees them."""
-        others = [each._changes for each in [*_in_flight] if each is not self]  # noqa: SLF001 - own class
-        self._roll_back(
-            [
+        with _lock:
+            others = [each for each in [*_in_flight] if each is not self]
+            sessions = [
                 session
                 for session in self._changes
                 # Another library's session may hold the changes of tasks that have finished.
                 if any(base.__module__.startswith("flask_") for base in type(session).__mro__)
-                and not any(session in changes for changes in others)
+                and not any(session in each for each in others)
             ]
-        )
+        self._roll_back(sessions)
 
     def _roll_back(self, sessions: list[Any]) -> None:
         for session in sessions:
@@ -128,11 +131,16 @@ class Writes:
         elif (changes := self._changes.get(session)) is not None:
             changes.is_discarded = True
 
+    def __contains__(self, session: object) -> bool:
+        return session in self._changes
+
     def __bool__(self) -> bool:
         return bool(self._changes)
 
 
 _current: contextvars.ContextVar[Writes | None] = contextvars.ContextVar("ddq_writes", default=None)
+_lock = threading.RLock()
+"""Guards all Writes, which the threads of their own task and of other tasks change."""
 _in_flight: set[Writes] = set()
 _sessions: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
 """By connection."""
@@ -170,7 +178,8 @@ def _listen() -> None:
 
 def _note(session: Any, key: object) -> None:
     if session is not None and (writes := _current.get()) is not None:
-        writes.note(session, key)
+        with _lock:
+            writes.note(session, key)
 
 
 def _on_change(row: Any, *_: object) -> None:
@@ -194,13 +203,15 @@ def _on_statement(connection: object, _cursor: object, statement: str, *_: objec
 def _on_commit(session: Any) -> None:
     if not session.in_nested_transaction():
         own = _current.get()
-        for writes in [*_in_flight]:
-            writes.committed(session, is_own=writes is own)
+        with _lock:
+            for writes in [*_in_flight]:
+                writes.committed(session, is_own=writes is own)
 
 
 def _on_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
         own = _current.get()
-        for writes in [*_in_flight]:
-            # A thread that the task has started does not know its attempt.
-            writes.discarded(session, is_own=own is None or writes is own)
+        with _lock:
+            for writes in [*_in_flight]:
+                # A thread that the task has started does not know its attempt.
+                writes.discarded(session, is_own=own is None or writes is own)

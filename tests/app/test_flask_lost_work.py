@@ -3,7 +3,9 @@
 import asyncio
 import contextvars
 import sqlite3
+import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -311,3 +313,49 @@ def test_a_wrong_flask_context_is_rejected(command, capfd):
     assert command({}, "--flask-context one") is None
     assert "--flask-context is 'one'; give" in capfd.readouterr().err
     assert command({"DDQ_FLASK_CONTEXT": "one"}, "--flask-context shared") is not None
+
+
+# Hung and parallel work
+
+
+@pytest.mark.usefixtures("shop")
+def test_a_hung_task_loses_its_turn_once_its_attempt_is_reported(work):
+    g.stock = orm.Session()
+    has_turn, finished = threading.Event(), threading.Event()
+
+    def hang():
+        assert g.stock
+        current_job().was_reported_early = True
+        has_turn.set()
+        assert finished.wait(5)
+
+    def count():
+        assert has_turn.wait(30)
+        assert g.stock
+        finished.set()
+
+    assert work(hang, count, concurrency=2) == []
+
+
+def test_the_threads_of_one_task_may_commit_sessions_at_once(work, shop):
+    make = orm.sessionmaker()
+
+    def change():
+        for _ in range(150):
+            with make() as session:
+                session.add(row := shop.entry(name="row"))
+                session.expunge(row)
+                session.commit()
+
+    def task():
+        with ThreadPoolExecutor(8) as threads:
+            runs = [threads.submit(contextvars.copy_context().run, change) for _ in range(8)]
+        for each in runs:
+            each.result()
+
+    interval_s = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    try:
+        assert work(task) == []
+    finally:
+        sys.setswitchinterval(interval_s)
