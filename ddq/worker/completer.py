@@ -354,7 +354,9 @@ class Completer:
     async def _nack(
         self, job: Job, text: str, delay: timedelta | None = None, *, dead_letter: bool = False
     ) -> Verdict:
-        timeout_s, dead_letter = retry_timeout_s([job]), dead_letter or job.forbids_retry
+        timeout_s = retry_timeout_s([job])
+        if job.forbids_retry:
+            delay, dead_letter = None, True
         try:
             result = await self._client.nack(
                 job.lease, error=text, delay=delay, dead_letter=dead_letter, timeout_s=timeout_s

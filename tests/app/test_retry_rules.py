@@ -96,13 +96,15 @@ def test_wrong_options_are_rejected_at_the_declaration(app, options, message):
     [
         (OSError(), Verdict.DEAD),
         (Retry("later"), Verdict.DEAD),
+        (Retry("later", delay=timedelta(hours=1)), Verdict.DEAD),
         (Snooze(timedelta(hours=1)), Verdict.SNOOZED),
     ],
 )
 def test_at_most_once_holds_for_a_call_that_was_stored_with_retries(ddq_queue, app, error, verdict):
     send = app.task(raising(error), at_most_once=True)
     ddq_queue.client.enqueue(app.topic, send.payload())
-    assert run_one(ddq_queue, app)[1] is verdict
+    task, found = run_one(ddq_queue, app)
+    assert (found, "rejected" in task.last_error) == (verdict, False)
 
 
 def test_a_call_that_runs_at_most_once_is_stored_with_one_attempt(ddq_queue, app):
