@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import contextvars
+import functools
 import inspect
 import logging
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Literal
+
+from ddq.spawning import start_soon
 
 log = logging.getLogger("ddq.worker")
 
 Where = Literal["here", "other thread", "later"]
 """Where the teardown functions run."""
+_Call = tuple[Callable[[], Coroutine[Any, Any, object]], contextvars.Context]
 
 # The base classes of every DB-API driver, and of two libraries that have their own.
 _DATABASE_ERRORS = {"DatabaseError", "InterfaceError", "SQLAlchemyError", "PyMongoError"}
@@ -28,6 +32,38 @@ class _Pop:
 
 
 _current: contextvars.ContextVar[_Pop | None] = contextvars.ContextVar("ddq_pop", default=None)
+_postponed: contextvars.ContextVar[list[_Call] | None] = contextvars.ContextVar(
+    "ddq_async_teardown", default=None
+)
+
+
+class AsyncTeardown:
+    """Awaits the async teardown functions of a context that is popped in the event loop.
+
+    Flask would run them in another loop, which cannot use the attempt's connections.
+    """
+
+    def __init__(self, _job: object) -> None:
+        self._calls: list[_Call] = []
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    async def __aenter__(self) -> None:
+        self._token = _postponed.set(self._calls)
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        _postponed.reset(self._token)
+        failures = []
+        for call, context in self._calls:
+            try:
+                await start_soon(call(), context=context)
+            except Exception as failure:  # noqa: BLE001 - raised or logged below
+                failures.append(failure)
+        _report(failures, error)
 
 
 @dataclass(frozen=True)
@@ -38,16 +74,21 @@ class _Guarded:
     """
 
     app: Any
-    function: Callable[..., object]
+    function: Callable[..., Any]
 
     def __call__(self, error: BaseException | None) -> None:
-        call = self.app.ensure_sync(self.function)
         if (current := _current.get()) is None:
-            call(error)
+            self.app.ensure_sync(self.function)(error)
             return
         if current.where == "later":
             return
+        if inspect.iscoroutinefunction(self.function) and (calls := _postponed.get()) is not None:
+            context = contextvars.copy_context()
+            context.run(_current.set, None)
+            calls.append((functools.partial(self.function, error), context))
+            return
         try:
+            call = self.app.ensure_sync(self.function)
             # In another thread, an async function could wait forever for the blocked event loop.
             if current.where == "here" or inspect.iscoroutinefunction(self.function):
                 call(error)
@@ -76,7 +117,11 @@ def pop(context: Any, error: BaseException | None, where: Where) -> None:
         current.failures.append(failure)
     finally:
         _current.reset(token)
-    for each in current.failures:
+    _report(current.failures, error)
+
+
+def _report(failures: Sequence[Exception], error: BaseException | None) -> None:
+    for each in failures:
         # For other failures, a retry would repeat the task's work and then fail in the same way.
         if error is None and _may_lose_data(each):
             raise each

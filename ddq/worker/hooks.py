@@ -15,6 +15,7 @@ from concurrent.futures import Executor, Future
 from typing import ParamSpec, TypeVar
 
 from ddq.spawning import start_soon
+from ddq.worker.flask_teardown import AsyncTeardown
 from ddq.worker.handlers import DaemonThreads
 from ddq.worker.integrations import DjangoConnections, manages_django
 from ddq.worker.job import Job
@@ -118,7 +119,10 @@ class ErrorHooks:
 async def _call_and_log(hook: Callable[[], object], job: Job) -> None:
     job.moves_to_loop = False
     try:
-        with flask_context(job) if manages_flask() else contextlib.nullcontext():
+        async with contextlib.AsyncExitStack() as stack:
+            if manages_flask():
+                await stack.enter_async_context(AsyncTeardown(job))
+                stack.enter_context(flask_context(job))
             await call_hook(hook, None)
     except Exception as error:
         message = "the on_error hook failed for %(topic)s/%(task)s"

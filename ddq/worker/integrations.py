@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from typing import ClassVar
 
+from ddq.worker.flask_teardown import AsyncTeardown
 from ddq.worker.job import Job, current_job
 from ddq.worker.middleware import Middleware
 from ddq.worker.rollback import with_rollback
@@ -28,7 +29,7 @@ def detected_middleware() -> list[Middleware]:
         found.append(DjangoConnections)
     if manages_flask():
         # A teardown function may commit unless it gets an exception.
-        found += with_rollback([flask_context], has_uncommitted)
+        found += AsyncTeardown, *with_rollback([flask_context], has_uncommitted)
     return found
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import functools
+import gc
 import logging
 import re
 import sys
@@ -25,15 +26,20 @@ log = logging.getLogger("ddq.worker")
 
 _IN_OTHER_SESSION = (
     "the task committed its own database session, but its changes were in another session and are "
-    "not saved; a query or a row from the import or a start hook belongs to the session of that "
-    "time, so build the query and load the rows in the task, or run the worker with "
-    "--flask-context shared --concurrency 1"
+    "not saved; a session, a query or a row that the import or a start hook keeps is not the "
+    "task's, so use db.session, build the query and load the rows in the task, or run the worker "
+    "with --flask-context shared --concurrency 1"
 )
 _DISCARDED = (
     "another task has rolled back or closed the database session that this task shares, so this "
     "task's commit did not save its changes; open a session for each task in @app.middleware"
 )
-_WRITE = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
+_START = r"(?:\s|\(|--[^\n]*|/\*.*?\*/)*+"
+_READ = re.compile(
+    _START + r"(?:select|values|table|show|describe|explain|pragma|set|savepoint|release|rollback"
+    r"|begin|with\b(?!.*\b(?:insert|(?<!for )update|delete|merge)\s))\b",
+    re.IGNORECASE | re.DOTALL,
+)
 
 
 @dataclass(slots=True)
@@ -41,11 +47,11 @@ class _Changes:
     """One attempt's uncommitted changes in one session.
 
     Attributes:
-        keys: the identities of the changed rows, and None for any other change.
+        rows: the names of the changed attributes by the row's identity; None for other changes.
         is_missed: the attempt has since committed another session from the same factory.
     """
 
-    keys: set[object] = field(default_factory=set)
+    rows: dict[object, set[str]] = field(default_factory=dict)
     is_missed: bool = False
     is_discarded: bool = False
 
@@ -81,8 +87,9 @@ class Writes:
             raise RuntimeError(_DISCARDED)
 
     def abandon(self) -> None:
-        """Roll back a failed attempt's changes in the import's session, or its retry sees them."""
+        """Keep a retry from taking the failed attempt's uncommitted changes for finished work."""
         with _lock:
+            _abandoned.update(self._changes)
             others = [each for each in [*_in_flight] if each is not self]
             sessions = [
                 session
@@ -100,18 +107,24 @@ class Writes:
             except Exception:
                 log.exception("could not roll back the database session of the import")
 
-    def note(self, session: Any, key: object) -> None:
-        """Record a change of a row, which replaces that row's changes in other sessions."""
+    def note(self, session: Any, key: object = None, name: str = "") -> None:
+        """Record a change of an attribute of the row with this identity, or any other change."""
         if session not in self._changes:
             self._changes[session] = _Changes()
-        self._changes[session].keys.add(key)
-        if key is not None and len(self._changes) > 1:
-            # Session.merge copies a row of the import into the attempt's session.
-            for other, changes in [*self._changes.items()]:
-                if other is not session:
-                    changes.keys.discard(key)
-                    if not changes.keys:
-                        self._changes.pop(other, None)
+        self._changes[session].rows.setdefault(key, set()).add(name)
+
+    def take_over(self, session: Any, key: object, name: str | None) -> list[Any]:
+        """Forget other sessions' changes of a row or one attribute, and return those sessions."""
+        found = []
+        for other, changes in [*self._changes.items()] if key is not None else ():
+            if other is not session and (names := changes.rows.get(key)) is not None:
+                found += [other] * (name in names)
+                names -= names if name is None else {name}
+                if not names:
+                    del changes.rows[key]
+                if not changes.rows:
+                    del self._changes[other]
+        return found
 
     def committed(self, session: Any, *, is_own: bool) -> None:
         """Record the commit of a session by this attempt or by other code."""
@@ -144,6 +157,8 @@ _lock = threading.RLock()
 _in_flight: set[Writes] = set()
 _sessions: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
 """By connection."""
+_abandoned: weakref.WeakSet[Any] = weakref.WeakSet()
+"""The sessions that hold changes of a failed attempt."""
 
 
 def has_uncommitted() -> bool:
@@ -151,10 +166,27 @@ def has_uncommitted() -> bool:
     return bool(_current.get())
 
 
-def watch_sessions() -> None:
-    """Listen to all sessions, if the application has loaded SQLAlchemy 1.4 or newer."""
-    if hasattr(sys.modules.get("sqlalchemy.orm"), "ORMExecuteState"):
+def watch_sessions() -> bool:
+    """Listen to all sessions; return False unless SQLAlchemy 1.4 or newer is loaded."""
+    if is_loaded := hasattr(sys.modules.get("sqlalchemy.orm"), "ORMExecuteState"):
         _listen()
+    return is_loaded
+
+
+def find_open_transactions() -> None:
+    """Find the connections of the transactions that began before ``watch_sessions``."""
+    if not watch_sessions():
+        return
+    sa, orm = sys.modules["sqlalchemy"], sys.modules["sqlalchemy.orm"]
+    for transaction in gc.get_objects():
+        if type(transaction) is orm.SessionTransaction:
+            # Session.connection would open a connection if the transaction has none.
+            parts = gc.get_referents(transaction)
+            for _ in range(2):
+                parts += gc.get_referents(*[each for each in parts if type(each) is dict])
+            for each in parts:
+                if issubclass(type(each), sa.engine.Connection) and transaction.session:
+                    _on_begin(transaction.session, transaction, each)
 
 
 @functools.cache
@@ -164,40 +196,62 @@ def _listen() -> None:
     listen(orm.QueryableAttribute, "set", _on_set, raw=True)
     for name in ("append", "remove", "modified"):
         listen(orm.QueryableAttribute, name, _on_change, raw=True)
-    listen(orm.Session, "before_attach", lambda session, row: _note(session, row.key), raw=True)
+    listen(orm.Session, "before_attach", _on_attach, raw=True)
     # Not do_orm_execute, since any listener of that event breaks yield_per with selectinload.
     listen(orm.Session, "after_begin", _on_begin)
     listen(sa.engine.Engine, "after_cursor_execute", _on_statement)
-    # These also report a transaction that the import has begun.
-    listen(orm.Session, "after_flush", lambda session, _: _note(session, None))
-    for name in ("after_bulk_update", "after_bulk_delete"):
-        listen(orm.Session, name, lambda bulk: _note(bulk.session, None))
     listen(orm.Session, "after_commit", _on_commit)
     listen(orm.Session, "after_transaction_end", _on_end)
 
 
-def _note(session: Any, key: object) -> None:
-    if session is not None and (writes := _current.get()) is not None:
+def _on_attach(session: Any, row: Any) -> None:
+    if (writes := _current.get()) is not None:
         with _lock:
-            writes.note(session, key)
+            writes.take_over(session, row.key, None)
+            writes.note(session, row.key)
 
 
-def _on_change(row: Any, *_: object) -> None:
-    _note(row.session, row.key)
+def _on_change(row: Any, *rest: Any) -> None:
+    if (writes := _current.get()) is not None and (session := row.session) is not None:
+        name = getattr(rest[-1], "key", "")
+        with _lock:
+            writes.take_over(session, row.key, name)
+            writes.note(session, row.key, name)
 
 
-def _on_set(row: Any, value: object, old: object, _initiator: object) -> None:
-    if value is not old:
-        _note(row.session, row.key)
+def _on_set(row: Any, value: object, old: object, initiator: Any) -> None:
+    if (writes := _current.get()) is None or (session := row.session) is None:
+        return
+    name = getattr(initiator, "key", "")
+    with _lock:
+        others = writes.take_over(session, row.key, name)
+        if value is not old:
+            writes.note(session, row.key, name)
+    # Session.merge has copied the change. The other session would flush it again, for another task.
+    for other in others if name in row.mapper.columns else ():
+        if (copied := other.identity_map.get(row.key)) is not None and (
+            vars(copied).get(name, old) is value
+        ):
+            sys.modules["sqlalchemy.orm.attributes"].set_committed_value(copied, name, value)
 
 
 def _on_begin(session: Any, _transaction: object, connection: object) -> None:
     _sessions[connection] = weakref.ref(session)
 
 
-def _on_statement(connection: object, _cursor: object, statement: str, *_: object) -> None:
-    if _WRITE.match(statement) and (session := _sessions.get(connection)) is not None:
-        _note(session(), None)
+def _on_statement(connection: object, cursor: object, statement: str, *_: object) -> None:
+    writes, found = _current.get(), _sessions.get(connection)
+    if writes is None or found is None or (session := found()) is None:
+        return
+    if session in _abandoned or not (_READ.match(statement) or _autocommits(cursor)):
+        with _lock:
+            writes.note(session)
+
+
+def _autocommits(cursor: object) -> bool:
+    driver = getattr(cursor, "connection", None)
+    is_outside = getattr(driver, "in_transaction", None) is False
+    return is_outside or getattr(driver, "autocommit", None) is True
 
 
 def _on_commit(session: Any) -> None:
@@ -210,6 +264,7 @@ def _on_commit(session: Any) -> None:
 
 def _on_end(session: Any, transaction: Any) -> None:
     if transaction.parent is None:
+        _abandoned.discard(session)
         own = _current.get()
         with _lock:
             for writes in [*_in_flight]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import contextvars
 import inspect
@@ -13,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any, Literal, get_args
 
 from ddq.worker import lost_writes
-from ddq.worker.flask_g import holds_session, is_in_event_loop, is_session, lending
+from ddq.worker.flask_g import holds_session, is_session, lending, warn_of_sharing
 from ddq.worker.flask_teardown import Where, pop
 from ddq.worker.job import AttemptStopped, Job
 
@@ -53,6 +54,7 @@ def flask_attempts(*, is_shared: bool, async_slots: int) -> Iterator[None]:
             values = vars(sys.modules["flask"].g)
             holders = frozenset(name for name, each in values.items() if holds_session(each))
             stack.callback(_holders.reset, _holders.set(holders))
+            lost_writes.find_open_transactions()
             _warn_of_flask_sessions(async_slots)
         elif _has_context(flask := sys.modules.get("flask")) and not (is_shared or _is_new(flask)):
             log.warning(
@@ -112,7 +114,7 @@ def _own_context(job: Job) -> Iterator[None]:
         context = flask.current_app.app_context()
     context.push()
     try:
-        with lending(job, outer, holders, context.g):
+        with lending(outer, holders, context.g):
             if job.flask_rows:
                 _attach(job.flask_rows)
             yield
@@ -179,7 +181,9 @@ def _abandon(context: Any) -> None:
 
 
 def _teardown_place(context: Any) -> Where:
-    if not is_in_event_loop():
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
         return "here"
     # A scoped_session or peewee keeps one session per thread, which other async tasks are using.
     # But SQLite's driver closes a connection only in the thread that has opened it.
@@ -210,14 +214,8 @@ def warn_of_shared_sessions(context: contextvars.Context) -> None:
     for variable, value in context.items():
         # Not isinstance, which would evaluate a lazy proxy.
         if any(map(is_session, dict.values(value) if issubclass(type(value), dict) else [value])):
-            _warn(f"the database session or connection in the context variable {variable.name}")
+            warn_of_sharing(
+                f"the database session or connection in the context variable {variable.name}"
+            )
     if _has_context(sys.modules.get("quart")):
-        _warn("Quart's application context and any database session in it")
-
-
-def _warn(shared: str) -> None:
-    log.warning(
-        "all tasks share %(shared)s, so a task can commit or discard the changes of another; "
-        "open it in @app.middleware instead of at import or in a start hook",
-        {"shared": shared},
-    )
+        warn_of_sharing("Quart's application context and any database session in it")

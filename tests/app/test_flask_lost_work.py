@@ -6,6 +6,7 @@ import sqlite3
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -23,6 +24,7 @@ from tests.app.test_flask import shop, work
 __all__ = ["command", "shop", "work"]
 
 INSERT = "INSERT INTO entry VALUES ('invoice')"
+UPDATE = "UPDATE entry SET name = 'sent'"
 
 
 def saved(shop):
@@ -96,24 +98,11 @@ def test_a_task_opens_its_own_sessions_beside_those_in_a_value_of_g(work, holder
     assert (seen, g.cache) == ([g.state, True, "own"], {"rate": 7})
 
 
-def test_sync_tasks_take_turns_with_a_connection_in_g(shop, work, tmp_path):
-    g.ledger = sqlite3.connect(tmp_path / "shop.db", check_same_thread=False)
-    added, rolled_back = threading.Event(), threading.Event()
-
-    def bill():
-        g.ledger.execute(INSERT)
-        added.set()
-        rolled_back.wait(0.3)
-        g.ledger.commit()
-
-    def preview():
-        assert added.wait(30)
-        g.ledger.rollback()
-        rolled_back.set()
-
-    assert work(bill, preview, concurrency=2) == []
-    g.ledger.close()
-    assert saved(shop) == ["invoice"]
+@pytest.mark.usefixtures("shop")
+def test_tasks_that_share_a_connection_in_g_do_not_wait_for_each_other(work):
+    both = threading.Barrier(2, timeout=5)
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as g.ledger:
+        assert work(*[lambda: g.ledger and both.wait()] * 2, concurrency=2) == []
 
 
 @pytest.mark.parametrize("end", ["rollback", "close", "commit"])
@@ -148,6 +137,7 @@ CHANGES = {
     "query": lambda query, _row: setattr(query.one(), "name", "sent"),
     "query twice": lambda query, _row: (setattr(query.one(), "name", "sent"), query.all()),
     "update": lambda query, _row: query.update({"name": "sent"}),
+    "statement": lambda query, _row: query.session.execute(sa.text(f"/* a */ {UPDATE}")),
     "row": lambda _query, row: setattr(row, "name", "sent"),
 }
 
@@ -191,6 +181,49 @@ def test_a_retry_does_not_see_the_failed_attempts_changes_in_the_imports_session
     assert counts == [1, 1]
 
 
+def test_a_retry_is_not_acked_on_the_failed_attempts_changes_in_another_session(shop, work):
+    make = orm.sessionmaker(shop.session.get_bind())
+    with make() as kept:
+
+        def send():
+            if not kept.scalar(sa.text("SELECT count(*) FROM entry")):
+                kept.execute(sa.text(INSERT))
+                raise ConnectionError
+            make().commit()
+
+        assert [type(each) for each in work(send, send)] == [ConnectionError, DeadLetter]
+
+
+def test_a_write_in_a_transaction_of_the_import_is_noticed(shop, work):
+    make = orm.sessionmaker(shop.session.get_bind())
+    with make() as kept:
+        kept.execute(sa.text("SELECT 1"))
+        errors = work(lambda: (kept.execute(sa.text(INSERT)), make().commit()))
+    assert [type(each) for each in errors] == [DeadLetter]
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_lost"),
+    [
+        (f"WITH a AS (SELECT 1) {INSERT}", True),
+        (f"-- select\n{INSERT}", True),
+        ("CREATE TABLE other (a)", True),
+        ("WITH a AS (SELECT 1 AS updated) SELECT * FROM a", False),
+        ("/* insert */ select 1", False),
+        ("autocommit", False),
+    ],
+)
+def test_only_a_statement_that_awaits_a_commit_counts_as_a_change(shop, work, statement, is_lost):
+    make = orm.sessionmaker(shop.session.get_bind())
+    with make() as kept:
+        if statement == "autocommit":
+            kept.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
+            statement = INSERT
+        else:
+            kept.execute(sa.text("BEGIN"))
+        assert len(work(lambda: (kept.execute(sa.text(statement)), make().commit()))) == is_lost
+
+
 def test_only_the_task_with_the_lost_change_fails(shop, draft, work):
     changed, billed = threading.Event(), threading.Event()
 
@@ -222,17 +255,40 @@ def test_a_task_that_saves_a_row_of_the_import_itself_succeeds(shop, work, how):
     shop.session.add(counter := Counter(count=0))
     shop.session.commit()
 
+    query = shop.session.query(Counter)
+
     def task():
-        counter.count += 1
+        query.one().count += 1
         if how == "merge":
             shop.session.merge(counter)
         shop.session.commit()
         if how == "own commit":
             orm.object_session(counter).commit()
 
-    assert work(task) == []
+    assert work(task, task) == []
     with shop.web.app_context():
-        assert shop.session.get(Counter, 1).count == 1
+        assert shop.session.get(Counter, 1).count == 2
+
+
+# Async teardown functions
+
+
+@pytest.mark.parametrize(("error", "failed_count"), [(KeyError, 0), (sqlite3.OperationalError, 1)])
+def test_an_async_teardown_runs_in_the_loop_of_its_async_task(shop, work, error, failed_count):
+    closed, failed, g.client = [], [], "shared"
+
+    @shop.web.teardown_appcontext
+    async def close(_):
+        await asyncio.sleep(0)
+        if "loop" in g:
+            closed.append((g.pop("loop") is asyncio.get_running_loop(), "client" in g))
+            raise error
+
+    async def task():
+        g.loop = asyncio.get_running_loop()
+
+    work(task, on_error=lambda *_: failed.append(setattr(g, "loop", asyncio.get_running_loop())))
+    assert (closed, len(failed)) == ([(True, False)] * (1 + failed_count), failed_count)
 
 
 # Late acks
@@ -315,26 +371,7 @@ def test_a_wrong_flask_context_is_rejected(command, capfd):
     assert command({"DDQ_FLASK_CONTEXT": "one"}, "--flask-context shared") is not None
 
 
-# Hung and parallel work
-
-
-@pytest.mark.usefixtures("shop")
-def test_a_hung_task_loses_its_turn_once_its_attempt_is_reported(work):
-    g.stock = orm.Session()
-    has_turn, finished = threading.Event(), threading.Event()
-
-    def hang():
-        assert g.stock
-        current_job().was_reported_early = True
-        has_turn.set()
-        assert finished.wait(5)
-
-    def count():
-        assert has_turn.wait(30)
-        assert g.stock
-        finished.set()
-
-    assert work(hang, count, concurrency=2) == []
+# Parallel work
 
 
 def test_the_threads_of_one_task_may_commit_sessions_at_once(work, shop):
