@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 import functools
 import inspect
@@ -14,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from ddq.spawning import start_soon
+from ddq.worker.job import Job
 
 log = logging.getLogger("ddq.worker")
 
@@ -43,7 +45,8 @@ class AsyncTeardown:
     Flask would run them in another loop, which cannot use the attempt's connections.
     """
 
-    def __init__(self, _job: object) -> None:
+    def __init__(self, job: Job) -> None:
+        self._job = job
         self._calls: list[_Call] = []
 
     def __enter__(self) -> None:
@@ -57,13 +60,27 @@ class AsyncTeardown:
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         _postponed.reset(self._token)
+        if not self._calls:
+            return
+        running, saw_stop = start_soon(self._run()), self._job.saw_stop
+        while not running.done():
+            try:
+                await asyncio.wait([running])
+            except asyncio.CancelledError:
+                # Like a sync teardown, this must not stop between a commit and its cleanup.
+                if attempt := asyncio.current_task():
+                    attempt.uncancel()
+                self._job.saw_stop = saw_stop
+        _report(running.result(), error)
+
+    async def _run(self) -> list[Exception]:
         failures = []
         for call, context in self._calls:
             try:
                 await start_soon(call(), context=context)
-            except Exception as failure:  # noqa: BLE001 - raised or logged below
+            except Exception as failure:  # noqa: BLE001 - _report raises or logs it
                 failures.append(failure)
-        _report(failures, error)
+        return failures
 
 
 @dataclass(frozen=True)

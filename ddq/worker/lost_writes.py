@@ -47,13 +47,22 @@ class _Changes:
     """One attempt's uncommitted changes in one session.
 
     Attributes:
-        rows: the names of the changed attributes by the row's identity; None for other changes.
+        rows: the names of the changed attributes by the row's identity; None for new rows.
+        has_statement: the session has sent a write since the attempt's first change.
         is_missed: the attempt has since committed another session from the same factory.
     """
 
     rows: dict[object, set[str]] = field(default_factory=dict)
     is_missed: bool = False
     is_discarded: bool = False
+    has_statement: bool = False
+
+    def are_real(self, session: Any) -> bool:
+        """Return False if the task has undone the changes, as ``Session.expire`` does."""
+        if self.has_statement or self.is_discarded or (None in self.rows and session.new):
+            return True
+        rows = [session.identity_map.get(key) for key in [*self.rows] if key is not None]
+        return any(row is not None and session.is_modified(row) for row in rows)
 
 
 class Writes:
@@ -78,8 +87,8 @@ class Writes:
     def check(self) -> None:
         """Raise if the attempt has called commit, and changes from before that are not saved."""
         with _lock:
-            missed = [session for session, each in self._changes.items() if each.is_missed]
-        if missed:
+            suspects = [pair for pair in self._changes.items() if pair[1].is_missed]
+        if missed := [session for session, changes in suspects if changes.are_real(session)]:
             self._roll_back(missed)
             # A retry would repeat the task's work and fail in the same way.
             raise DeadLetter(_IN_OTHER_SESSION)
@@ -107,11 +116,16 @@ class Writes:
             except Exception:
                 log.exception("could not roll back the database session of the import")
 
-    def note(self, session: Any, key: object = None, name: str = "") -> None:
-        """Record a change of an attribute of the row with this identity, or any other change."""
+    def note(self, session: Any, key: object, name: str = "") -> None:
+        """Record a change of the row with this identity, or of one of its attributes."""
         if session not in self._changes:
             self._changes[session] = _Changes()
         self._changes[session].rows.setdefault(key, set()).add(name)
+
+    def wrote(self, session: Any, *, is_own: bool) -> None:
+        """Record a writing statement. Another attempt's flush also sends this attempt's changes."""
+        if is_own or session in self._changes:
+            self._changes.setdefault(session, _Changes()).has_statement = True
 
     def take_over(self, session: Any, key: object, name: str | None) -> list[Any]:
         """Forget other sessions' changes of a row or one attribute, and return those sessions."""
@@ -122,7 +136,7 @@ class Writes:
                 names -= names if name is None else {name}
                 if not names:
                     del changes.rows[key]
-                if not changes.rows:
+                if not (changes.rows or changes.has_statement):
                     del self._changes[other]
         return found
 
@@ -240,12 +254,17 @@ def _on_begin(session: Any, _transaction: object, connection: object) -> None:
 
 
 def _on_statement(connection: object, cursor: object, statement: str, *_: object) -> None:
-    writes, found = _current.get(), _sessions.get(connection)
-    if writes is None or found is None or (session := found()) is None:
+    if (
+        not _in_flight
+        or (found := _sessions.get(connection)) is None
+        or (session := found()) is None
+    ):
         return
     if session in _abandoned or not (_READ.match(statement) or _autocommits(cursor)):
+        own = _current.get()
         with _lock:
-            writes.note(session)
+            for writes in [*_in_flight]:
+                writes.wrote(session, is_own=writes is own)
 
 
 def _autocommits(cursor: object) -> bool:

@@ -7,6 +7,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
@@ -224,6 +225,41 @@ def test_only_a_statement_that_awaits_a_commit_counts_as_a_change(shop, work, st
         assert len(work(lambda: (kept.execute(sa.text(statement)), make().commit()))) == is_lost
 
 
+@pytest.mark.parametrize("undo", ["expire", "expunge", "restore", "reattach"])
+def test_a_change_that_the_task_has_undone_is_no_loss(shop, draft, work, undo):
+    kept = orm.object_session(draft)
+
+    def preview():
+        name, draft.name = draft.name, "preview"
+        if undo in {"expire", "expunge"}:
+            getattr(kept, undo)(draft)
+        else:
+            draft.name = name
+        if undo == "reattach":
+            kept.expunge(draft)
+            kept.add(draft)
+        shop.session.commit()
+
+    assert work(preview) == []
+
+
+def test_a_change_that_another_task_has_flushed_is_still_lost(shop, draft, work):
+    query, changed, flushed = shop.entry.query, asyncio.Event(), asyncio.Event()
+
+    async def send():
+        draft.name = "sent"
+        changed.set()
+        await flushed.wait()
+        shop.session.commit()
+
+    async def count():
+        await changed.wait()
+        query.count()
+        flushed.set()
+
+    assert [type(each) for each in work(send, count, concurrency=2)] == [DeadLetter]
+
+
 def test_only_the_task_with_the_lost_change_fails(shop, draft, work):
     changed, billed = threading.Event(), threading.Event()
 
@@ -289,6 +325,25 @@ def test_an_async_teardown_runs_in_the_loop_of_its_async_task(shop, work, error,
 
     work(task, on_error=lambda *_: failed.append(setattr(g, "loop", asyncio.get_running_loop())))
     assert (closed, len(failed)) == ([(True, False)] * (1 + failed_count), failed_count)
+
+
+def test_a_stop_request_does_not_interrupt_an_async_teardown(shop, work):
+    closed, verdicts = [], []
+
+    @shop.web.teardown_appcontext
+    async def close(_):
+        if "job" in g:
+            while not g.job._is_lost:  # noqa: ASYNC110 - the event would count as a stop
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(0.05)
+            closed.append(True)
+
+    async def task():
+        g.job = current_job()
+
+    limit = timedelta(seconds=0.5)
+    work(task, max_run=limit, on_settled=lambda _, verdict: verdicts.append(verdict.value))
+    assert (closed, verdicts) == ([True], ["acked"])
 
 
 # Late acks
