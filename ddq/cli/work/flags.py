@@ -163,16 +163,16 @@ def work(
         ),
     ] = None,
     flask_context: Annotated[
-        str | None,
+        str,
         typer.Option(
             "--flask-context",
             envvar=FLASK_CONTEXT_VARIABLE,
-            metavar="per-attempt|shared",
-            help="With shared, all attempts run in the Flask application context that the App's "
-            "module has pushed, and so share g and db.session.",
-            show_default="per-attempt",
+            metavar="MODE",
+            help="per-attempt or shared. With shared, all attempts run in the Flask application "
+            "context that the App's module has pushed, and so share g and db.session.",
+            rich_help_panel="Frameworks",
         ),
-    ] = None,
+    ] = "per-attempt",
 ) -> None:
     """Run a worker that prints due tasks, or runs a command or Python function for each.
 
@@ -183,8 +183,8 @@ def work(
 
         ddq work mail -- ./send-mail --from me@example.org
 
-    With MODULE:APP, the worker imports a ddq.app.App from the current folder and runs its functions
-    and schedules. Several Apps share the slots.
+    With MODULE:APP, it runs the functions and schedules of a ddq.app.App in the current folder.
+    Several Apps share the slots. For Flask, see --flask-context.
 
         ddq work shop:app --concurrency 10
 
@@ -270,7 +270,7 @@ def _names_app(topics: list[str], *, prints_or_executes: bool, reload: bool) -> 
     return True
 
 
-def _flask_context(context: typer.Context, given: str | None) -> str:
+def _flask_context(context: typer.Context, given: str) -> str:
     """Return the flag's value, or that of a variable which the import may have loaded."""
     value = given if is_explicit(context, "flask_context") else None
     try:
