@@ -1,15 +1,20 @@
 """A server loads every whole transaction of its log, and no part of an unfinished transaction."""
 
+import errno
+import mmap
 import re
 import shlex
+import tracemalloc
+from unittest.mock import Mock
 
 import pytest
 import redis
 
 from ddq.node.local.replay_rights import with_replay_rights
 from ddq.store.connection import packed_commands
-from ddq.store.runtime.append_only import trim_transaction
+from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
 from ddq.store.runtime.checks import log_replay
+from ddq.store.schema.keys import TOPICS
 from ddq.store.topology import open_topology, parse_store_url
 from tests.node.terms.bare import PROGRAMS, servers
 from tests.node.test_verify import master
@@ -155,3 +160,45 @@ def test_a_payload_finishes_no_transaction(payload, tmp_path):
 )
 def test_any_other_log_is_left_to_the_server(contents, tmp_path):
     assert trimmed(tmp_path, contents) == contents
+
+
+@pytest.fixture
+def without_mmap(monkeypatch):
+    monkeypatch.setattr(mmap, "mmap", Mock(side_effect=OSError(errno.ENODEV, "No such device")))
+
+
+@pytest.mark.usefixtures("without_mmap")
+def test_a_transaction_is_found_across_blocks_without_mmap(tmp_path):
+    whole, last = b"#" * 200_000 + b"\r\n" + WRITE, MULTI + b"*1\r\n$99999\r\n"
+    for size in range(2**16 - len(last) - 1, 2**16 - len(last) + len(MULTI) + 2):
+        assert trimmed(tmp_path, whole + last + b"x" * size) == whole
+
+
+@pytest.mark.usefixtures("without_mmap")
+def test_a_topic_is_found_across_blocks_without_mmap(tmp_path):
+    (tmp_path / "log.manifest").write_text("file base seq 1 type b\nfile tail seq 1 type i\n")
+    (tmp_path / "base").write_bytes(bytes(2**17))
+    (tmp_path / "tail").write_bytes(bytes(9))
+    with pytest.raises(AllZerosError):
+        trim_zeros(tmp_path, ".", "log")
+    mark = b"\r\n" + TOPICS.encode()
+    for size in range(2**16 - len(mark), 2**16 + 1):
+        for contents in (bytes(size) + mark, b"x" + mark + bytes(size)):
+            (tmp_path / "base").write_bytes(contents)
+            (tmp_path / "tail").write_bytes(bytes(9))
+            trim_zeros(tmp_path, ".", "log")
+            assert not (tmp_path / "tail").read_bytes()
+
+
+@pytest.mark.parametrize("cut", [b"*1\r\n$99999999999999999999\r\n", b"*"], ids=["payload", "line"])
+def test_a_large_log_is_not_read_into_memory(cut, tmp_path):
+    trimmed(tmp_path, b"")
+    (tmp_path / "increment").write_bytes(WRITE + MULTI + cut + b"x" * 2**24)
+    tracemalloc.start()
+    try:
+        trim_transaction(tmp_path, ".", "log")
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (tmp_path / "increment").read_bytes() == WRITE
+    assert peak_bytes < 2**22

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import logging
-import mmap
 import os
 import shlex
 from pathlib import Path
 from typing import BinaryIO
 
-from ddq.store.runtime.open_transaction import open_transaction_at
+from ddq.store.runtime.open_transaction import BLOCK_BYTES, find_last, open_transaction_at
 from ddq.store.schema.keys import TOPICS
-
-_BLOCK_BYTES = 64 * 1024
 
 _log = logging.getLogger(__name__)
 
@@ -75,8 +72,7 @@ def trim_transaction(data: Path, dirname: str | None = None, filename: str | Non
     if not increments or not (path := increments[-1]).exists() or not path.stat().st_size:
         return
     with path.open("r+b") as file:
-        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as view:
-            size, end = len(view), open_transaction_at(view)
+        size, end = file.seek(0, os.SEEK_END), open_transaction_at(file)
         if end is None:
             return
         file.truncate(end)
@@ -98,8 +94,8 @@ def _has_data(bases: list[Path], increments: list[Path]) -> bool:
     key = TOPICS.encode()
     marks = bytes([len(key)]) + key, b"\r\n" + key
     for base in (each for each in bases if each.stat().st_size):
-        with base.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as view:
-            if any(view.find(mark) >= 0 for mark in marks):
+        with base.open("rb") as file:
+            if any(find_last(file, mark) is not None for mark in marks):
                 return True
     return any(each.stat().st_size for each in increments)
 
@@ -119,7 +115,7 @@ def _listed(manifest: Path, kind: str) -> list[Path]:
 
 def _end_of_contents(file: BinaryIO, end: int) -> int:
     while end:
-        start = file.seek(max(0, end - _BLOCK_BYTES))
+        start = file.seek(max(0, end - BLOCK_BYTES))
         if contents := file.read(end - start).rstrip(b"\0"):
             return start + len(contents)
         end = start
