@@ -21,7 +21,7 @@ from tests.support.fixtures import (
     store_server,
 )
 
-pytest_plugins = ["tests.tiers"]
+pytest_plugins = ["tests.tiers", "tests.support.simulation"]
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has it ignored by what a script starts in the background, and so would the processes

@@ -1,0 +1,13 @@
+"""Runs the whole system in one process and in virtual time, so that a seed replays a run exactly.
+
+The clients, RPC handlers, schedulers, topologies, barriers, Lua scripts and guards are ddq's own.
+
+    machine/     time, processes, disks and the network
+    store/       the simulated Valkey and Sentinel
+    world.py     hosts with data nodes, and ddq's processes
+    plan.py      the faults that a seed draws; faults.py injects them
+    traffic.py   the clients, which record a history
+    waits.py     when docs/GUARANTEES.md lets writes pause
+    run.py       plays a plan, and has chaos/checker judge the history
+    search.py    plays many seeds, and shrinks a failure
+"""

@@ -1,0 +1,331 @@
+"""Injects the faults of a plan. The kinds that the storm has too keep its names."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from typing import Any
+
+from chaos.simulation.host import Host
+from chaos.simulation.machine.loop import Process
+from chaos.simulation.machine.network import End, Path
+from chaos.simulation.plan import Fault
+from chaos.simulation.store.engine import Entry
+from chaos.simulation.store.protocol import Session
+from chaos.simulation.store.sentinel import MASTER_NAME
+from chaos.simulation.traffic import SCHEDULERS, SERVERS, WORKERS
+from chaos.simulation.world import World
+
+DROPPED_LINKS_S = 6.0
+"""A process gives up a silent connection to the store after this time, and so does a guard."""
+_NAMES = {"server": SERVERS, "scheduler": SCHEDULERS, "worker": WORKERS}
+_LOSES_DATA = {"empty-disk", "truncated-log", "full-disk", "restart-then-isolate"}
+
+
+class Injection:
+    """One fault in place. The method ``_KIND`` injects it, and ``heal`` undoes it.
+
+    Args:
+        damaged: the hosts that have lost data; shared by the faults of a run.
+
+    Attributes:
+        name: the host or process that is hit.
+        is_mild: whether ddq must ride it out without a failover or a full copy.
+        wait_s: how long the manual lets it delay writes, besides the waits of waits.py.
+    """
+
+    def __init__(self, world: World, fault: Fault, damaged: dict[Host, str]) -> None:
+        self._world, self._network, self.fault = world, world.network, fault
+        self._undo, self._damaged, self._detail = ExitStack(), damaged, ""
+        self._is_of_store, self._is_leader = fault.target not in _NAMES, fault.target == "leader"
+        self._leader = world.leader
+        self._replicas = [host for host in world.hosts if host is not self._leader]
+        self._host = self._leader if self._is_leader else self._pick(self._replicas)
+        self.name = self._host.ip if self._is_of_store else self._pick(_NAMES[fault.target])
+        self.is_mild, self.wait_s = not self._is_leader, 0.0
+        if fault.kind in _LOSES_DATA and not self._may_lose_data():
+            self._detail = "left out, because another node has lost data"
+        else:
+            getattr(self, f"_{fault.kind.replace('-', '_')}")()
+
+    def __str__(self) -> str:
+        detail = f" ({self._detail})" if self._detail else ""
+        return f"{self.fault.kind} of the {self.fault.target} {self.name}{detail}"
+
+    def heal(self) -> None:
+        """Undo the fault, and start the processes that it has ended."""
+        self._undo.close()
+
+    def _pick(self, choices: Any) -> Any:
+        return choices[self.fault.pick % len(choices)]
+
+    def _scaled(self, choices: Any) -> Any:
+        return choices[int(self.fault.strength * len(choices))]
+
+    def _may_lose_data(self) -> bool:
+        """Let only one node at a time lose data, as QUORUM requires."""
+        for host, run_id in list(self._damaged.items()):
+            has_restarted = host.node.run_id != run_id or not host.node.has_write_error
+            if host.is_intact and has_restarted and not host.disk.is_full:
+                del self._damaged[host]
+        if self._damaged.keys() <= {self._host}:
+            self._damaged[self._host] = self._host.node.run_id
+        return self._host in self._damaged
+
+    @property
+    def _process(self) -> Process:
+        return self._host.node.process if self._is_of_store else self._world.processes[self.name]
+
+    def _set(self, target: object, **values: object) -> None:
+        """Change attributes. Healing restores the defaults, even if another fault overlaps."""
+        for name, value in values.items():
+            self._undo.callback(setattr, target, name, getattr(type(target)(), name))
+            setattr(target, name, value)
+
+    # Processes
+
+    def _revive(self, host: Host) -> None:
+        if not host.node.process.is_alive:
+            host.start_node()
+        if not host.sentinel.process.is_alive:
+            host.start_sentinel()
+
+    def _kill(self) -> None:
+        self._process.kill()
+        if self._is_of_store:
+            self.is_mild = False
+            self._undo.callback(self._revive, self._host)
+        else:
+            self._undo.callback(self._restart)
+
+    def _restart(self) -> None:
+        if not self._process.is_alive:
+            self._world.start(self.name)
+
+    def _sentinel_crash(self) -> None:
+        self.is_mild = True
+        self._host.sentinel.process.kill()
+        self._undo.callback(self._revive, self._host)
+
+    def _kill_host(self) -> None:
+        self._sentinel_crash()
+        self._kill()
+
+    def _silent_host(self) -> None:
+        self._cut_between([self.name], self._everyone())
+        self._kill_host()
+
+    def _power_loss_everywhere(self) -> None:
+        for host in self._world.hosts:
+            host.node.process.kill()
+            host.sentinel.process.kill()
+            self._undo.callback(self._revive, host)
+        if self.fault.pick % 2 and self._may_lose_data():
+            self._truncate()
+
+    def _truncate(self) -> None:
+        folder = self._host.folder
+        until_s = folder.data.at_s - 2 * self.fault.strength
+        while folder.data.parent and folder.data.at_s >= until_s:
+            folder.data = folder.data.parent
+
+    def _truncated_log(self) -> None:
+        self._kill()
+        self._truncate()
+
+    def _empty_disk(self) -> None:
+        self._kill()
+        self._host.folder.data, self._host.folder.user = Entry(), ""
+
+    def _restart_then_isolate(self) -> None:
+        """Restart the node without its last writes, and cut off a node that has them."""
+        self._truncated_log()
+        self._revive(self._host)
+        self._cut_between([self._pick(self._replicas).ip], self._world.ips)
+
+    def _hold(self, process: Process, for_s: float = math.inf) -> None:
+        process.hold(self._world.loop.now_s + for_s)
+        self._undo.callback(process.resume)
+
+    def _brief_s(self) -> float:
+        """Return a duration below down-after, and mark the fault as mild."""
+        for_s = (0.3 + 0.6 * self.fault.strength) * self._world.setup.down_after_s
+        self.is_mild, self._detail = True, f"{for_s:.1f} s"
+        return for_s
+
+    def _pause(self) -> None:
+        is_brief = self._is_leader and self.fault.pick % 3 == 0
+        self._hold(self._process, self._brief_s() if is_brief else math.inf)
+
+    def _stutter(self) -> None:
+        process, loop = self._process, self._world.loop
+        for number in range(40):
+            pause = lambda: process.hold(loop.now_s + 0.3 * self.fault.strength)  # noqa: E731
+            self._undo.callback(loop.system.later(0.4 * number, pause).cancel)
+
+    def _stop_guard(self) -> None:
+        self.is_mild = True
+        self._hold(self._host.guard)
+
+    def _kill_guard(self) -> None:
+        self.is_mild = True
+        if self._host.is_open:
+            self._host.replace_guard()
+
+    def _clock_jump(self) -> None:
+        errors_s, jump_s = self._world.clock_errors_s, self._scaled((-2.5, -0.5, 0.5, 2.5))
+        errors_s[self.name], self._detail = jump_s, f"{jump_s:+g} s"
+        self._undo.callback(errors_s.pop, self.name, None)
+
+    # Disks
+
+    def _disk_stall(self) -> None:
+        self._host.disk.stalled_until_s = self._world.loop.now_s + self._brief_s()
+
+    def _slow_disk(self) -> None:
+        sync_s = self._scaled((0.05, 0.4, 1.3, 1.3, 4.0))
+        self._set(self._host.disk, sync_s=sync_s)
+        self._detail = f"{sync_s:g} s for a sync"
+        self.is_mild |= sync_s < 0.5 or not self._world.setup.syncs_always
+
+    def _full_disk(self) -> None:
+        self.is_mild = False
+        self._undo.callback(self._revive, self._host)
+        self._set(self._host.disk, is_full=True)
+
+    def _no_inodes(self) -> None:
+        self.is_mild = True
+        self._set(self._host.disk, has_inodes=False)
+
+    # The network
+
+    def _everyone(self) -> list[str]:
+        return [*self._world.ips, *SERVERS, *SCHEDULERS]
+
+    def _cut_paths(self, paths: Iterable[Path]) -> None:
+        cut = [(source, target) for source, target in paths if source != target]
+        self._network.cut(cut)
+        self._undo.callback(self._network.heal, cut)
+
+    def _cut_between(self, side: list[str], others: list[str]) -> None:
+        others = [name for name in others if name not in side]
+        self._cut_paths([*itertools.product(side, others), *itertools.product(others, side)])
+
+    def _partition_host(self) -> None:
+        """Cut the host off. In a storm, a server and a scheduler are on its side."""
+        beside = [] if self.fault.hold_s is None else [self._pick(SERVERS), self._pick(SCHEDULERS)]
+        self._cut_between([self.name, *beside], self._everyone())
+
+    def _partition_any(self) -> None:
+        rng = random.Random(self.fault.pick)
+        for one, other in itertools.combinations(self._world.ips, 2):
+            if rng.random() < 0.45:
+                self._cut_between([one], [other])
+                self._detail += f"{', ' * bool(self._detail)}{one} from {other}"
+
+    def _one_way_cut(self) -> None:
+        is_deaf, others = self.fault.pick % 2, self._everyone()
+        self._detail = "nothing arrives" if is_deaf else "nothing leaves"
+        self._cut_paths((other, self.name) if is_deaf else (self.name, other) for other in others)
+
+    def _cable(self) -> None:
+        other = self._pick(self._replicas).ip
+        self.is_mild, self._detail = True, f"to {other}"
+        self._cut_between([self.name], [other])
+
+    def _cut(self) -> None:
+        self._cut_between([self.name], self._world.ips)
+
+    def _slow(self) -> None:
+        slowed_s = self._network.slowed_s
+        for path in (
+            p for other in self._world.ips for p in ((self.name, other), (other, self.name))
+        ):
+            slowed_s[path] = 0.3 * self.fault.strength
+            self._undo.callback(slowed_s.pop, path, None)
+
+    def _links(self, others: list[str]) -> list[End]:
+        """Return the target's ends of its open connections to other hosts."""
+        ends = [end for end in self._network.ends if end.process.host == self.name]
+        return [e for e in ends if e.peer and e.peer.process.host in set(others) - {self.name}]
+
+    def _dropped_links(self) -> None:
+        """Silence the open connections to the store's hosts. New connections pass."""
+        for end in self._links(self._world.ips):
+            for each in filter(None, (end, end.peer)):
+                each.is_dropped = True
+        # The Sentinels keep a young link although it is silent, and may therefore elect.
+        self.is_mild, self.wait_s = not self._is_leader, DROPPED_LINKS_S
+
+    def _reset(self) -> None:
+        for end in self._links(self._everyone()):
+            end.reset()
+
+    def _lost_replies(self) -> None:
+        """Reset a share of the connections to the store just before a reply would arrive."""
+        rng, ips = random.Random(self.fault.pick), self._world.ips
+        until_s = self._world.loop.now_s + (self.fault.hold_s or 1.0)
+
+        def loses(end: End, _message: object) -> bool:
+            is_hit = end.peer and end.peer.process.host == self.name and end.process.host in ips
+            if is_hit and self._world.loop.now_s < until_s and rng.random() < 0.2:
+                end.reset()
+            return end.is_closed
+
+        self.wait_s = until_s - self._world.loop.now_s
+        self._network.interceptors.append(loses)
+        self._undo.callback(self._network.interceptors.remove, loses)
+
+    # Operators
+
+    def _order(self, *words: str) -> None:
+        host = self._pick(self._world.hosts)
+        sentinel, self._detail = host.sentinel, f"by the Sentinel {host.ip}"
+        order = ("SENTINEL", "FAILOVER", MASTER_NAME, *words)
+        session = Session(End(self._network, sentinel.process, sentinel.address))
+        sentinel.process.later(0.0, sentinel.execute, session, order)
+
+    def _command(self, *words: object, host: Host | None = None) -> None:
+        host = host or self._host
+        if host.is_open:
+            host.node.process.later(0.0, host.command, *words)
+
+    def _failover(self) -> None:
+        self._order("COORDINATED")
+
+    def _failover_plain(self) -> None:
+        self._order()
+
+    def _failover_lagging(self) -> None:
+        """Have the Sentinels promote a replica that has missed the last writes."""
+        self._cut_between([self.name], [self._leader.ip])
+        self._priorities()
+        self._undo.callback(
+            self._world.loop.system.later(0.2 + self.fault.strength, self._order).cancel
+        )
+
+    def _priorities(self) -> None:
+        self._command("CONFIG", "SET", "replica-priority", 1)
+        self._undo.callback(self._command, "CONFIG", "SET", "replica-priority", 100)
+
+    def _promote(self) -> None:
+        self._command("REPLICAOF", "NO", "ONE")
+
+    def _writes_rejected(self) -> None:
+        setting: Callable[[int], None] = lambda count: self._command(  # noqa: E731
+            "CONFIG", "SET", "min-replicas-to-write", count
+        )
+        setting(9)
+        self._undo.callback(setting, len(self._world.hosts) // 2)
+
+    def _script_flush(self) -> None:
+        self.is_mild = True
+        self._host.node.scripts.clear()
+
+    def _client_kill(self) -> None:
+        self.is_mild = True
+        for kind in ("normal", "pubsub", "replica"):
+            self._command("CLIENT", "KILL", "TYPE", kind)

@@ -1,0 +1,1 @@
+"""Simulates time, processes, disks and the network. Imports nothing of ddq."""

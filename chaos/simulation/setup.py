@@ -1,0 +1,37 @@
+"""Describes a simulated deployment."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Setup(msgspec.Struct, frozen=True):
+    """A store with a Sentinel on each host, and the settings that affect recovery.
+
+    Attributes:
+        copy_s: the duration of a full copy.
+        syncs_always: whether the nodes have ``appendfsync always``.
+        shares_disk: whether each Sentinel keeps its file on its node's disk, as in the runbook.
+        delays_s: the shortest and the longest time that a message travels.
+    """
+
+    hosts_count: int = 3
+    has_terms: bool = True
+    durability: str = "quorum"
+    down_after_s: float = 2.0
+    leader_lease_s: float = 2.0
+    copy_s: float = 0.5
+    syncs_always: bool = False
+    shares_disk: bool = True
+    delays_s: tuple[float, float] = (0.0001, 0.002)
+
+    def __str__(self) -> str:
+        parts = [
+            f"{self.hosts_count} hosts{'' if self.has_terms else ' without terms'}",
+            self.durability.upper(),
+            f"down-after {self.down_after_s:g} s",
+            f"copies of {self.copy_s:g} s",
+            *["appendfsync always"] * self.syncs_always,
+            *["Sentinels on the data disks"] * self.shares_disk,
+        ]
+        return ", ".join(parts)

@@ -1,0 +1,230 @@
+"""Both sides of Valkey's replication. A node that is a replica serves no replicas of its own."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from chaos.clusters.resp import ReplyError
+from chaos.simulation.machine.network import Address, End
+from chaos.simulation.store.engine import Entry
+from chaos.simulation.store.protocol import NO_REPLY, Session
+
+if TYPE_CHECKING:
+    from chaos.simulation.store.valkey import Valkey
+
+TIMEOUT_S = 60.0
+PING_INTERVAL_S = 10
+TRANSFER_SHARE = 0.75
+"""The share of a full copy in which the master sends. The replica loads in the rest."""
+
+
+@dataclass(slots=True)
+class Replica:
+    """A replica, as its master sees it.
+
+    Attributes:
+        state: "online", or "wait_bgsave" before and during the transfer of a full copy.
+    """
+
+    session: Session
+    address: Address
+    user: str
+    heard_s: float
+    state: str = "online"
+    offset: int = 0
+
+
+class Downstream:
+    """The replicas of one node.
+
+    Attributes:
+        copy_began_s: when the running transfer began. There is only one transfer at a time.
+    """
+
+    def __init__(self, node: Valkey) -> None:
+        self._node = node
+        self.replicas: dict[Session, Replica] = {}
+        self.copy_began_s: float | None = None
+
+    def online(self) -> list[Replica]:
+        """Return the replicas that get the node's writes."""
+        return [each for each in self.replicas.values() if each.state == "online"]
+
+    def lag_s(self, replica: Replica) -> int:
+        """Return the whole seconds since a replica's last report."""
+        return int(self._node.loop.now_s) - int(replica.heard_s)
+
+    def admit(
+        self, session: Session, upstream: Upstream, login: tuple[str, str], has: Any
+    ) -> object:
+        """Serve a replica's handshake; ``has`` is its replication id and its offset."""
+        node, (user, password), (lineage, offset) = self._node, login, has
+        rules = node.users.get(user, set())
+        has_password = {"nopass", f"#{hashlib.sha256(password.encode()).hexdigest()}"} & rules
+        if node.has_write_error or not (has_password and {"on", "+psync"} <= rules):
+            return ReplyError("ERR the login, or the first PING, was rejected")
+        if node.source:
+            return ReplyError("NOMASTERLINK")
+        replica = Replica(session, upstream.address, user, node.loop.now_s)
+        session.is_replica, self.replicas[session] = True, replica
+        last_offset = {node.lineage: node.data.offset, node.previous[0]: node.previous[1]}
+        if offset <= last_offset.get(lineage, -1):
+            return "continue", node.lineage, node.data
+        replica.state = "wait_bgsave"
+        self._begin_copy()
+        return NO_REPLY
+
+    def _begin_copy(self) -> None:
+        node = self._node
+        waiting = [each for each in self.replicas.values() if each.state != "online"]
+        if waiting and self.copy_began_s is None:
+            self.copy_began_s = node.loop.now_s
+            for replica in waiting:
+                node.reply(replica.session, ("copy", node.lineage, node.data))
+            node.process.later(
+                TRANSFER_SHARE * node.copy_s, self._end_copy, waiting, self.copy_began_s
+            )
+
+    def _end_copy(self, receivers: list[Replica], began_s: float) -> None:
+        node = self._node
+        if self.copy_began_s == began_s:
+            self.copy_began_s = None
+            for replica in receivers:
+                replica.state, replica.heard_s = "online", node.loop.now_s
+                node.reply(replica.session, ("load", node.lineage, node.data))
+
+    def forget(self, session: Session) -> None:
+        """Remove a replica whose link has closed. A transfer without receivers ends."""
+        if self.replicas.pop(session, None) and len(self.online()) == len(self.replicas):
+            self.copy_began_s = None
+
+    def drop(self, user: str | None = None) -> None:
+        """Close the links of one user, or all links."""
+        for replica in list(self.replicas.values()):
+            if user in {None, replica.user}:
+                self._node.drop(replica.session)
+
+    def feed(self) -> None:
+        """Send the newest entry to the replicas."""
+        for replica in self.online():
+            self._node.reply(replica.session, ("write", None, self._node.data))
+
+    def each_second(self, count: int) -> None:
+        """Ping the replicas, drop silent replicas, and begin a transfer that had to wait."""
+        node = self._node
+        if (
+            count % PING_INTERVAL_S == 0
+            and self.replicas
+            and not node.source
+            and not node.is_paused
+        ):
+            node.append(node.data.then(node.loop.now_s))
+        for replica in list(self.replicas.values()):
+            if replica.state != "online":
+                node.reply(replica.session, ("alive", None, None))
+            elif node.loop.now_s > replica.heard_s + TIMEOUT_S:
+                node.drop(replica.session)
+        self._begin_copy()
+
+
+class Upstream:
+    """A node's link to its master.
+
+    Attributes:
+        state: "down", "handshake", "transfer", "loading" or "up".
+        down_since_s: when the link was last up; None if it never was.
+    """
+
+    def __init__(self, node: Valkey) -> None:
+        self._node, self.address = node, node.address
+        self.state = "down"
+        self.down_since_s: float | None = None
+        self.heard_s = 0.0
+        self._end: End | None = None
+        self._newest = node.data
+
+    def connect(self) -> None:
+        """Begin a handshake with the node's source."""
+        node = self._node
+        if node.source and node.source[1] and self.state == "down":
+            self.state, self.heard_s = "handshake", node.loop.now_s
+            end = self._end = node.network.connect(node.process, node.source)
+            end.on_message, end.on_close = self._receive, self.lose
+            login = node.config["masteruser"] or "default", node.config["masterauth"]
+            end.send([("PSYNC", self, login, (node.lineage, node.data.offset))])
+
+    def close(self) -> None:
+        """End the link."""
+        if self.state == "up":
+            self.down_since_s = self._node.loop.now_s
+        if self._end:
+            self._end.close()
+        self.state, self._end = "down", None
+
+    def lose(self) -> None:
+        """End the link. It is retried at once if it was up, and otherwise within a second."""
+        was_up = self.state == "up"
+        if self.state != "loading":
+            self.close()
+        if was_up:
+            self.connect()
+
+    def each_second(self) -> None:
+        """Report to the master, give up on a silent master, and reconnect."""
+        if (
+            self.state not in {"down", "loading"}
+            and self._node.loop.now_s > self.heard_s + TIMEOUT_S
+        ):
+            self.close()
+        self.acknowledge()
+        self.connect()
+
+    def acknowledge(self) -> None:
+        """Report the node's offset."""
+        if self._end and self.state == "up":
+            self._end.send([("REPLCONF", self._node.data.offset)])
+
+    def _receive(self, messages: list[Any]) -> None:
+        node = self._node
+        self.heard_s = node.loop.now_s
+        for message in messages:
+            if self._end is None:
+                return
+            if isinstance(message, ReplyError):
+                self.close()
+                return
+            kind, lineage, data = message
+            if kind == "copy":
+                self._begin_copy()
+            elif kind == "load":
+                self.state, self._newest = "loading", data
+                node.downstream.drop()
+                node.process.later(
+                    (1 - TRANSFER_SHARE) * node.copy_s, self._end_load, lineage, data
+                )
+            elif kind == "write" and self.state == "loading":
+                self._newest = data
+            elif kind != "alive":
+                if lineage and lineage is not node.lineage:
+                    node.change_lineage(lineage)
+                self.state = "up"
+                node.receive(data)
+
+    def _begin_copy(self) -> None:
+        node = self._node
+        if node.disk.creates_files:
+            self.state = "transfer"
+            node.tell("begins a full copy")
+        else:
+            self.close()
+
+    def _end_load(self, lineage: object, data: Entry) -> None:
+        node = self._node
+        node.data, node.lineage, node.previous, self.state = data, lineage, (None, -1), "up"
+        node.disk.write(node.process, 1)
+        node.tell("has loaded its copy")
+        node.receive(self._newest)
+        if self._end is None or self._end.is_closed:
+            self.lose()

@@ -1,0 +1,227 @@
+"""One simulated deployment: the hosts of the store, and ddq's servers and schedulers."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import hashlib
+import importlib.metadata
+import math
+import random
+import time
+import warnings
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import cache
+from typing import Any
+from unittest import mock
+
+from chaos.simulation import rpc
+from chaos.simulation.host import DiskProbe, Host
+from chaos.simulation.machine.loop import Loop, Process
+from chaos.simulation.machine.network import Network
+from chaos.simulation.outcome import Line
+from chaos.simulation.setup import Setup
+from chaos.simulation.store import sentinel, valkey
+from chaos.simulation.store.engine import Engine
+from ddq.config import Settings
+from ddq.scheduler import Scheduler
+from ddq.server.delivery.notifier import ReadyNotifier
+from ddq.server.services.queue import QueueService
+from ddq.store.runtime.health import watch_store
+from ddq.store.runtime.open import Store, open_store
+from ddq.store.schema.scripts import Script
+from ddq.store.term import Stamp
+from ddq.store.topology import open_topology
+from ddq.store.topology.url import parse_store_url
+from ddq.telemetry.health import Health
+from ddq.telemetry.metrics import Metrics
+
+EPOCH_S = 1_800_000_000
+"""The wall clock's time when the virtual clock shows 0."""
+_version = cache(importlib.metadata.version)
+
+
+class Entropy:
+    """Random bytes and numbers that are the same in each run; see ddq.entropy.Entropy."""
+
+    def __init__(self, seed: str) -> None:
+        self._random = random.Random(seed)
+
+    def token(self, size_bytes: int) -> bytes:
+        """Return the next bytes."""
+        return self._random.randbytes(size_bytes)
+
+    def random(self) -> float:
+        """Return the next number."""
+        return self._random.random()
+
+
+class World:
+    """Use ``simulated`` to get a World.
+
+    Attributes:
+        url, settings, scripts: those of the servers and schedulers that start from now on.
+        processes: the newest process of each server, scheduler and client. Its host is its name.
+        clock_errors_s: how far the clock of each host is ahead.
+    """
+
+    def __init__(self, engine: Engine, setup: Setup, seed: int) -> None:
+        self.engine, self.setup, self.seed, self.loop = engine, setup, seed, Loop()
+        self.network = Network(self.loop, seed, setup.delays_s)
+        self.ips = [f"10.0.0.{number + 1}" for number in range(setup.hosts_count)]
+        self.url = f"sentinel://{','.join(f'{ip}:{sentinel.PORT}' for ip in self.ips)}/main"
+        self.settings = Settings(
+            data_nodes=",".join(f"{ip}:{valkey.PORT}" for ip in self.ips),
+            durability=setup.durability,
+            leader_lease_ms=round(1_000 * setup.leader_lease_s),
+        )
+        self.scripts: Mapping[str, Script] | None = None
+        self.timeline: list[Line] = []
+        self.hosts: list[Host] = []
+        self.processes: dict[str, Process] = {}
+        self.clock_errors_s: defaultdict[str, float] = defaultdict(float)
+        self._mains: dict[str, Callable[[], Coroutine[Any, Any, object]]] = {}
+        self._entropies: dict[str, Entropy] = {}
+
+    def tell(self, who: str, what: str) -> None:
+        """Add an event to the timeline."""
+        self.timeline.append(Line(self.loop.now_s, f"{who} {what}"))
+
+    def run_id(self, name: str) -> str:
+        """Return the run id of a process."""
+        return hashlib.sha256(f"{self.seed} {name}".encode()).hexdigest()[:40]
+
+    def wall_s(self, host: str) -> float:
+        """Return the time on a host's clock."""
+        return EPOCH_S + self.loop.now_s + self.clock_errors_s[host]
+
+    @property
+    def entropy(self) -> Entropy:
+        """Return the random source of the running process."""
+        name = self.loop.current.name
+        if name not in self._entropies:
+            self._entropies[name] = Entropy(f"{self.seed} {name}")
+        return self._entropies[name]
+
+    # The store
+
+    @property
+    def stamp(self) -> Stamp:
+        """Return the newest stamp that any node has."""
+        return max((host.stamp for host in self.hosts), key=lambda each: (each.term, each.count))
+
+    @property
+    def named(self) -> Host:
+        """Return the host that the Sentinel with the newest epoch names."""
+        sentinels = [host.sentinel for host in self.hosts]
+        newest = max(sentinels, key=lambda each: (each.process.is_alive, each.config_epoch))
+        return self.host(newest.named[0])
+
+    @property
+    def leader(self) -> Host:
+        """Return the host whose running or last process has led the newest term, else ``named``."""
+        run_id = self.stamp.leader
+        return next((host for host in self.hosts if host.node.run_id == run_id), None) or self.named
+
+    @property
+    def is_whole(self) -> bool:
+        """Return whether the named node leads, and every other node is in sync and in its term."""
+        leader, stamp = self.named, self.stamp
+        others = [host.node for host in self.hosts if host is not leader]
+        in_sync = all(n.source == leader.address and n.upstream.state == "up" for n in others)
+        in_term = all(host.is_intact and host.stamp.term == stamp.term for host in self.hosts)
+        has_term = not self.setup.has_terms or (in_term and stamp.leader == leader.node.run_id)
+        is_open = all(host.is_open for host in self.hosts)
+        return is_open and in_sync and has_term and leader.node.source is None
+
+    def host(self, ip: str) -> Host:
+        """Return the host with this address."""
+        return self.hosts[self.ips.index(ip)]
+
+    # ddq's processes
+
+    def start(
+        self, name: str, main: Callable[[], Coroutine[Any, Any, object]] | None = None
+    ) -> None:
+        """Start a process on a host of its own, or start it again."""
+        self._mains[name] = main or self._mains[name]
+        self.processes[name] = self.network.add(name, name)
+        self.processes[name].start(self._mains[name]())
+
+    def open_store(self, url: str = "", metrics: Metrics | None = None, **changes: Any) -> Store:
+        """Return a store for the running process, of which no loop runs yet."""
+        topology = open_topology(parse_store_url(url or self.url))
+        settings = replace(self.settings, **changes)
+        return open_store(
+            topology, settings, scripts=self.scripts, entropy=self.entropy, metrics=metrics
+        )
+
+    async def run_server(self) -> None:
+        """Run the loops and the services of ``ddq serve``."""
+        store = self.open_store()
+        service = QueueService(store, ReadyNotifier(store.hints))
+        rpc.serve(self.network, store, service)
+        await _run_loops(store, service.workers.run())
+
+    async def run_scheduler(self) -> None:
+        """Run the loops of ``ddq scheduler``."""
+        store = self.open_store()
+        scheduler = Scheduler(store)
+        await _run_loops(store, scheduler.run(asyncio.Event()), scheduler.worker_gauges.run())
+
+    def close(self) -> None:
+        """Kill every process, and let their tasks end."""
+        stores = [p for host in self.hosts for p in (host.node.process, host.sentinel.process)]
+        for process in (*stores, *self.processes.values()):
+            process.kill()
+        for task in asyncio.all_tasks(self.loop):
+            task.cancel()
+        self.loop.run(self.loop.now_s + 1.0)
+        self.loop.close()
+
+
+async def _run_loops(store: Store, *own: Coroutine[Any, Any, object]) -> None:
+    loops = store.router.topology.run(), store.hints.run(), watch_store(store, Health()), *own
+    async with asyncio.TaskGroup() as group:
+        for each in loops:
+            group.create_task(each)
+
+
+async def _do_nothing(*_: object) -> None:
+    pass
+
+
+@contextmanager
+def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
+    """Yield a store whose hosts have just started. Meanwhile, this process's time is virtual."""
+    engine.clear()
+    world = World(engine, setup, seed)
+    loop = world.loop
+    stand_ins = {
+        "time.time": lambda: world.wall_s(loop.current.host),
+        "time.time_ns": lambda: int(time.time() * 1e6) * 1_000,
+        "time.monotonic_ns": lambda: math.floor(loop.now_s * 1e9),
+        **dict.fromkeys(("time.monotonic", "time.perf_counter"), loop.time),
+        "ddq.store.worker_directory.monotonic": loop.time,
+        "ddq.server.workers.tracker.monotonic": loop.time,
+        "secrets.token_bytes": lambda count: world.entropy.token(count),  # noqa: PLW0108
+        "ddq.node.terms.self_check.DiskProbe": lambda data: DiskProbe(world.host(data.name)),
+        # redis-py reads its version from disk for each connection.
+        "importlib.metadata.version": _version,
+        # It only logs a lack of space.
+        "ddq.node.terms.joining.watch_first_sync": _do_nothing,
+    }
+    loop.set_exception_handler(lambda *_: None)
+    with ExitStack() as stack:
+        # A killed process closes nothing, and a collection would run finalizers at any moment.
+        stack.enter_context(warnings.catch_warnings(action="ignore"))
+        stack.callback(gc.enable if gc.isenabled() else gc.disable)
+        gc.disable()
+        for name, stand_in in stand_ins.items():
+            stack.enter_context(mock.patch(name, stand_in))
+        stack.callback(world.close)
+        world.hosts += [Host(world, ip) for ip in world.ips]
+        yield world
