@@ -1,0 +1,1 @@
+"""Tests of the simulation that runs the whole system in virtual time."""
