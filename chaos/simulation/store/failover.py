@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from chaos.simulation.store.sentinel import Sentinel
 
 ELECTION_TIMEOUT_S = 10.0
-REPOINT_TIMEOUT_S = 10.0
 _END_SESSIONS = (
     ("CONFIG", "REWRITE"),
     ("CLIENT", "KILL", "TYPE", "normal"),
@@ -23,7 +22,9 @@ _END_SESSIONS = (
 
 def point(node: Watch, master: Address | None) -> None:
     """Tell a node to copy a master, or to become a master."""
-    node.send(("MULTI",), ("REPLICAOF", *(master or ("NO", "ONE"))), *_END_SESSIONS, ("EXEC",))
+    abort = [("FAILOVER", "ABORT")] * node.is_failing_over
+    order = ("REPLICAOF", *(master or ("NO", "ONE")))
+    node.send(("MULTI",), *abort, order, *_END_SESSIONS, ("EXEC",))
 
 
 def best_replica(sentinel: Sentinel) -> Watch | None:
@@ -60,6 +61,7 @@ class Failover:
         self._sentinel, self.kind, self.epoch = sentinel, kind, sentinel.epoch
         self.state, self._since_s = "wait_start", sentinel.loop.now_s
         self.chosen: Watch | None = None
+        self.is_coordinated = kind == "coordinated"
 
     @property
     def has_promoted(self) -> bool:
@@ -68,6 +70,7 @@ class Failover:
 
     def _enter(self, state: str) -> None:
         self.state, self._since_s = state, self._sentinel.loop.now_s
+        self._sentinel.publish(f"+failover-state-{state.replace('_', '-')}", "")
 
     def step(self) -> None:
         """Continue, abort or finish the failover."""
@@ -103,7 +106,7 @@ class Failover:
     def _promote(self, chosen: Watch) -> None:
         sentinel = self._sentinel
         sentinel.tell(f"promotes {chosen.address[0]}")
-        if self.kind == "coordinated":
+        if self.is_coordinated:
             timeout_ms = round(sentinel.failover_timeout_s * 1_000)
             order = ("FAILOVER", "TO", *chosen.address, "TIMEOUT", timeout_ms)
             sentinel.master.send(("MULTI",), ("CLIENT", "PAUSE", timeout_ms), order, ("EXEC",))
@@ -121,7 +124,7 @@ class Failover:
             sentinel.tell(f"names {replica.address[0]}")
             for each in (sentinel.master, *sentinel.replicas, *sentinel.peers):
                 each.hello_s = -math.inf
-            for each in (sentinel.master, replica) if self.kind == "coordinated" else ():
+            for each in (sentinel.master, replica) if self.is_coordinated else ():
                 each.send(("MULTI",), *_END_SESSIONS, ("CLIENT", "UNPAUSE"), ("EXEC",))
         if chosen and replica.progress == "sent" and replica.source == chosen.address:
             replica.progress = "syncing"
@@ -131,7 +134,6 @@ class Failover:
     def _repoint(self, chosen: Watch, *, is_late: bool) -> None:
         """Point the other replicas at the new master, one at a time until the timeout."""
         sentinel = self._sentinel
-        now_s = sentinel.loop.now_s
         left = [
             each for each in sentinel.replicas if each is not chosen and each.progress != "done"
         ]
@@ -144,6 +146,6 @@ class Failover:
                 and (not is_busy or (is_late and is_over))
             ):
                 point(replica, chosen.address)
-                replica.progress, replica.sent_s = "sent", now_s
+                replica.progress = "sent"
         if is_over:
             sentinel.switch(chosen.address)

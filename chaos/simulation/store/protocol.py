@@ -109,6 +109,7 @@ class Server:
         self.address = (process.host, port)
         self.sessions: dict[Session, None] = {}
         self.scripted: dict[Words, object] = {}
+        self.connections_count = 0
         self._unflushed: dict[Session, None] = {}
         self._is_flush_due = False
         self._commands: dict[str, Callable[..., object]] = {
@@ -123,6 +124,7 @@ class Server:
         """Serve a new connection."""
         session = Session(end)
         self.sessions[session] = None
+        self.connections_count += 1
 
         def receive(message: Any) -> None:
             session.speaks_resp = type(message) is bytes

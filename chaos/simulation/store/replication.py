@@ -14,8 +14,6 @@ from chaos.simulation.store.protocol import NO_REPLY, Session
 if TYPE_CHECKING:
     from chaos.simulation.store.valkey import Valkey
 
-TIMEOUT_S = 60.0
-PING_INTERVAL_S = 10
 TRANSFER_SHARE = 0.75
 """The share of a full copy in which the master sends. The replica loads in the rest."""
 
@@ -26,6 +24,8 @@ class Replica:
 
     Attributes:
         state: "online", or "wait_bgsave" before and during the transfer of a full copy.
+        periodic_offset: the offset in its last report of each second. FAILOVER needs such a
+            report: a real report for WAIT stops short of the request for that report.
     """
 
     session: Session
@@ -34,6 +34,7 @@ class Replica:
     heard_s: float
     state: str = "online"
     offset: int = 0
+    periodic_offset: int = 0
 
 
 class Downstream:
@@ -41,12 +42,14 @@ class Downstream:
 
     Attributes:
         copy_began_s: when the running transfer began. There is only one transfer at a time.
+        good_count: the replicas that ``min-replicas-to-write`` counts. A report does not update it.
     """
 
     def __init__(self, node: Valkey) -> None:
         self._node = node
         self.replicas: dict[Session, Replica] = {}
         self.copy_began_s: float | None = None
+        self.good_count = self.copies_count = self.resyncs_count = 0
 
     def online(self) -> list[Replica]:
         """Return the replicas that get the node's writes."""
@@ -56,22 +59,36 @@ class Downstream:
         """Return the whole seconds since a replica's last report."""
         return int(self._node.loop.now_s) - int(replica.heard_s)
 
+    def count_good(self) -> None:
+        """Update ``good_count``."""
+        lag_max_s = int(self._node.config["min-replicas-max-lag"])
+        self.good_count = sum(self.lag_s(each) <= lag_max_s for each in self.online())
+
     def admit(
         self, session: Session, upstream: Upstream, login: tuple[str, str], has: Any
     ) -> object:
-        """Serve a replica's handshake; ``has`` is its replication id and its offset."""
-        node, (user, password), (lineage, offset) = self._node, login, has
+        """Serve a replica's handshake.
+
+        Args:
+            has: the replica's replication id, its offset, and whether it hands over in a FAILOVER.
+        """
+        node, (user, password), (lineage, offset, hands_over) = self._node, login, has
         rules = node.users.get(user, set())
         has_password = {"nopass", f"#{hashlib.sha256(password.encode()).hexdigest()}"} & rules
         if node.has_write_error or not (has_password and {"on", "+psync"} <= rules):
             return ReplyError("ERR the login, or the first PING, was rejected")
-        if node.source:
+        if hands_over and lineage is node.lineage:
+            node.follow(None)
+        if node.source or node.successor:
             return ReplyError("NOMASTERLINK")
         replica = Replica(session, upstream.address, user, node.loop.now_s)
         session.is_replica, self.replicas[session] = True, replica
         last_offset = {node.lineage: node.data.offset, node.previous[0]: node.previous[1]}
         if offset <= last_offset.get(lineage, -1):
+            self.resyncs_count += 1
+            self.count_good()
             return "continue", node.lineage, node.data
+        self.copies_count += 1
         replica.state = "wait_bgsave"
         self._begin_copy()
         return NO_REPLY
@@ -94,11 +111,14 @@ class Downstream:
             for replica in receivers:
                 replica.state, replica.heard_s = "online", node.loop.now_s
                 node.reply(replica.session, ("load", node.lineage, node.data))
+            self.count_good()
 
     def forget(self, session: Session) -> None:
         """Remove a replica whose link has closed. A transfer without receivers ends."""
-        if self.replicas.pop(session, None) and len(self.online()) == len(self.replicas):
-            self.copy_began_s = None
+        if self.replicas.pop(session, None):
+            self.count_good()
+            if len(self.online()) == len(self.replicas):
+                self.copy_began_s = None
 
     def drop(self, user: str | None = None) -> None:
         """Close the links of one user, or all links."""
@@ -114,18 +134,15 @@ class Downstream:
     def each_second(self, count: int) -> None:
         """Ping the replicas, drop silent replicas, and begin a transfer that had to wait."""
         node = self._node
-        if (
-            count % PING_INTERVAL_S == 0
-            and self.replicas
-            and not node.source
-            and not node.is_paused
-        ):
+        is_due = count % int(node.config["repl-ping-replica-period"]) == 0
+        if is_due and self.replicas and not (node.source or node.successor):
             node.append(node.data.then(node.loop.now_s))
         for replica in list(self.replicas.values()):
             if replica.state != "online":
                 node.reply(replica.session, ("alive", None, None))
-            elif node.loop.now_s > replica.heard_s + TIMEOUT_S:
+            elif node.loop.now_s > replica.heard_s + int(node.config["repl-timeout"]):
                 node.drop(replica.session)
+        self.count_good()
         self._begin_copy()
 
 
@@ -153,7 +170,8 @@ class Upstream:
             end = self._end = node.network.connect(node.process, node.source)
             end.on_message, end.on_close = self._receive, self.lose
             login = node.config["masteruser"] or "default", node.config["masterauth"]
-            end.send([("PSYNC", self, login, (node.lineage, node.data.offset))])
+            has = node.lineage, node.data.offset, node.successor is not None
+            end.send([("PSYNC", self, login, has)])
 
     def close(self) -> None:
         """End the link."""
@@ -173,18 +191,17 @@ class Upstream:
 
     def each_second(self) -> None:
         """Report to the master, give up on a silent master, and reconnect."""
-        if (
-            self.state not in {"down", "loading"}
-            and self._node.loop.now_s > self.heard_s + TIMEOUT_S
-        ):
+        node = self._node
+        is_silent = node.loop.now_s > self.heard_s + int(node.config["repl-timeout"])
+        if is_silent and self.state not in {"down", "loading"}:
             self.close()
-        self.acknowledge()
+        self.acknowledge(is_periodic=True)
         self.connect()
 
-    def acknowledge(self) -> None:
+    def acknowledge(self, *, is_periodic: bool = False) -> None:
         """Report the node's offset."""
         if self._end and self.state == "up":
-            self._end.send([("REPLCONF", self._node.data.offset)])
+            self._end.send([("REPLCONF", self._node.data.offset, is_periodic)])
 
     def _receive(self, messages: list[Any]) -> None:
         node = self._node
@@ -196,6 +213,8 @@ class Upstream:
                 self.close()
                 return
             kind, lineage, data = message
+            if node.successor:
+                node.end_failover()
             if kind == "copy":
                 self._begin_copy()
             elif kind == "load":

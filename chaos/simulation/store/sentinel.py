@@ -120,7 +120,7 @@ class Sentinel(Server):
         is_urgent, acts = self.is_agreed_down or self.failover is not None, not self.is_tilted
         for each in (self.master, *self.replicas, *self.peers):
             is_master = each is self.master
-            each.poll(now_s, is_urgent=is_urgent and not is_master)
+            each.poll(now_s, is_master=is_master, is_urgent=is_urgent)
             if acts:
                 each.check(now_s, is_master=is_master)
         if acts and (self.master.is_down or is_urgent):
@@ -155,6 +155,7 @@ class Sentinel(Server):
     def begin(self, kind: str) -> None:
         """Begin a failover in a new epoch; see Failover."""
         self.epoch += 1
+        self.publish("+new-epoch", str(self.epoch))
         self.failover, self.tried_s = Failover(self, kind), self.loop.now_s + self._random.random()
         self.tell(f"begins a failover ({kind}, epoch {self.epoch})")
         if kind != "forced":
@@ -178,6 +179,7 @@ class Sentinel(Server):
         if epoch > self.epoch:
             self.epoch = epoch
             self.store()
+            self.publish("+new-epoch", str(epoch))
 
     def hello(self) -> Hello:
         """Return this Sentinel's announcement."""
@@ -199,7 +201,9 @@ class Sentinel(Server):
             each.close()
         self.failover, self.is_agreed_down, self.tried_s = None, False, -math.inf
         self.vote = ("*", self.vote[1])
+        old = self.master
         self._watch(master)
+        self.master.continue_from(old)
         self.store()
 
     def on_info(self, node: Watch) -> None:
@@ -252,6 +256,8 @@ class Sentinel(Server):
             case "FAILOVER" if best_replica(self) is None:
                 return ReplyError("NOGOODSLAVE No suitable replica to promote")
             case "FAILOVER":
+                # The next tick corrects this, unless the Sentinel is in TILT.
+                self.master.is_down, self.master.down_s = True, self.loop.now_s
                 self.begin("coordinated" if words[1:] else "forced")
         return OK
 

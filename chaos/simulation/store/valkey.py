@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from fnmatch import filter as matching
@@ -27,10 +28,13 @@ CONFIG = {
     "min-replicas-to-write": "0",
     "min-replicas-max-lag": "2",
     "repl-diskless-sync-delay": "0",
+    "repl-ping-replica-period": "10",
+    "repl-timeout": "60",
     "replica-priority": "100",
 }
 _LOADING = ReplyError("LOADING Valkey is loading the dataset in memory")
 _MISCONF = ReplyError("MISCONF Errors writing to the AOF file: No space left on device")
+_LINK_STATES = {"down": "connect", "handshake": "connecting", "up": "connected"}
 _ONE_COMMAND = script_of("return redis.pcall(unpack(ARGV))")
 
 
@@ -124,7 +128,7 @@ class Valkey(Server):
             if not self.has_write_error:
                 self.disk.write(self.process, syncs)
                 folder.data = self.data
-                self.upstream.acknowledge()
+            self.upstream.acknowledge()
 
     def _exit(self, why: str) -> None:
         self.tell(f"exits, because it {why}")
@@ -139,7 +143,6 @@ class Valkey(Server):
         self.process.later(1.0, self._each_second, count + 1)
         self.upstream.each_second()
         self.downstream.each_second(count)
-        self._continue_failover()
         self.flush_soon()
 
     def drop(self, session: Session) -> None:
@@ -158,9 +161,7 @@ class Valkey(Server):
             return ReplyError("READONLY You can't write against a read only replica.")
         if self.has_write_error:
             return _MISCONF
-        lag_max_s, downstream = int(self.config["min-replicas-max-lag"]), self.downstream
-        good_count = sum(downstream.lag_s(each) <= lag_max_s for each in downstream.online())
-        if good_count < int(self.config["min-replicas-to-write"]):
+        if self.downstream.good_count < int(self.config["min-replicas-to-write"]):
             return ReplyError("NOREPLICAS Not enough good replicas to write.")
         return None
 
@@ -168,15 +169,15 @@ class Valkey(Server):
         if self.upstream.state == "loading":
             return _LOADING
         rejection = self._rejection() if script.may_write else None
-        if script.declares_writes and self.is_paused and session.queued is None:
-            return rejection or RETRY
         if script.declares_writes and rejection:
             return rejection
+        if script.may_write and script is not _ONE_COMMAND and self.is_paused:
+            return RETRY
         host = self._setting.wall_s(), self.run_id
         reply, data = self._setting.engine.run(self.data, script, words, self.loop.now_s, host)
         if data is not self.data:
-            if rejection:
-                return rejection
+            if rejection or self.is_paused:
+                return rejection or RETRY
             session.offset = data.offset
             self.append(data)
         return reply
@@ -205,13 +206,19 @@ class Valkey(Server):
 
     def do_publish(self, _: Session, channel: str, message: object) -> object:
         """Serve PUBLISH, which a master replicates even after a disk error."""
+        if self.is_paused:
+            return RETRY
         if self.source:
             self.publish(channel, message)
-        elif self.is_paused:
-            return RETRY
         else:
             self.append(self.data.then(self.loop.now_s, [(channel, message)]))
-        return 1
+        return sum(channel in each.channels for each in self.sessions)
+
+    def do_exec(self, session: Session) -> object:
+        """Serve EXEC. A pause holds back the whole transaction if it has a script."""
+        if self.is_paused and any(words[0].startswith("EVAL") for words in session.queued or ()):
+            return RETRY
+        return super().do_exec(session)
 
     def do_ping(self, session: Session) -> object:
         """Serve PING."""
@@ -229,13 +236,15 @@ class Valkey(Server):
         """Serve a replica's whole handshake."""
         return self.downstream.admit(session, *handshake)
 
-    def do_replconf(self, session: Session, offset: int) -> object:
+    def do_replconf(self, session: Session, offset: int, is_periodic: object) -> object:
         """Serve a replica's report."""
         if replica := self.downstream.replicas.get(session):
             replica.offset, replica.heard_s = offset, self.loop.now_s
             for waiting in [each for each in self.sessions if each.waits_until_s]:
                 self.retry(waiting)
-            self._continue_failover()
+            if is_periodic:
+                replica.periodic_offset = offset
+                self._continue_failover()
         return NO_REPLY
 
     def do_wait(self, session: Session, needed: str, timeout_ms: str) -> object:
@@ -243,11 +252,11 @@ class Valkey(Server):
         if self.source:
             return ReplyError("ERR WAIT cannot be used with replica instances.")
         count = sum(each.offset >= session.offset for each in self.downstream.online())
-        if count >= int(needed) or self.loop.now_s >= (session.waits_until_s or float("inf")):
+        if count >= int(needed) or self.loop.now_s >= (session.waits_until_s or math.inf):
             session.waits_until_s = None
             return count
         if session.waits_until_s is None:
-            timer = self.process.later(int(timeout_ms) / 1_000, self.retry, session)
+            timer = self.process.later(int(timeout_ms) / 1_000 or math.inf, self.retry, session)
             session.waits_until_s = timer.when_s
         return RETRY
 
@@ -278,7 +287,7 @@ class Valkey(Server):
         self.upstream.connect()
 
     def do_failover(self, _: Session, verb: str, *words: str) -> object:
-        """Serve FAILOVER ABORT, and FAILOVER TO HOST PORT TIMEOUT MS on a store with terms."""
+        """Serve FAILOVER ABORT, and FAILOVER TO HOST PORT TIMEOUT MS."""
         if verb == "ABORT":
             if not self.successor:
                 return ReplyError("ERR No failover in progress.")
@@ -291,31 +300,36 @@ class Valkey(Server):
             or target not in [r.address for r in self.downstream.online()]
         ):
             return ReplyError("ERR FAILOVER needs a master with this replica online.")
-        self.successor = target, self.loop.now_s + int(words[3]) / 1_000
+        timer = self.process.later(int(words[3]) / 1_000, self._continue_failover)
+        self.successor = target, timer.when_s
         self._continue_failover()
         return OK
 
     def _continue_failover(self) -> None:
-        """Demote the node once its target has caught up. The target then rejects its login."""
+        """Demote the node once its target has caught up. With terms, the login then fails."""
         if self.successor and not self.source:
             target, until_s = self.successor
             if any(
-                r.address == target and r.offset >= self.data.offset
+                r.address == target and r.periodic_offset >= self.data.offset
                 for r in self.downstream.online()
             ):
                 self.follow(target)
-            elif self.loop.now_s > until_s:
+            elif self.loop.now_s >= until_s:
                 self._abort_failover()
 
     def _abort_failover(self) -> None:
-        self.successor = None
         self.follow(None)
+        self.end_failover()
+
+    def end_failover(self) -> None:
+        """Run the commands that FAILOVER has held back."""
+        self.successor = None
         self.process.soon(self._retry_all)
 
     def do_role(self, _: Session) -> object:
         """Serve ROLE."""
         if self.source:
-            state = "connected" if self.upstream.state == "up" else "connect"
+            state = _LINK_STATES.get(self.upstream.state, "sync")
             return ["slave", *self.source, state, self.data.offset]
         online = [
             [r.address[0], str(r.address[1]), str(r.offset)] for r in self.downstream.online()
@@ -331,6 +345,9 @@ class Valkey(Server):
             redis_version="7.2.4",
             run_id=self.run_id,
             role="slave" if self.source else "master",
+            total_connections_received=self.connections_count,
+            sync_full=downstream.copies_count,
+            sync_partial_ok=downstream.resyncs_count,
             connected_slaves=len(downstream.replicas),
             master_repl_offset=self.data.offset,
             master_failover_state=failover if self.successor else "no-failover",
@@ -383,6 +400,7 @@ class Valkey(Server):
             return tuple([word for name in names for word in (name, config[name])])
         if verb == "SET":
             config.update(zip(words[::2], words[1::2], strict=True))
+            self.downstream.count_good()
         elif verb == "REWRITE":
             if not self.disk.replace_file(self.process):
                 return ReplyError("ERR Rewriting config file: No space left on device")

@@ -39,7 +39,7 @@ class Watch:
         self._sentinel, self.address, self.run_id = sentinel, address, run_id
         now_s = sentinel.loop.now_s
         self.info = Info(role=role)
-        self.info_s = self.down_s = self.voted_s = self.hello_s = self.sent_s = _NEVER_S
+        self.info_s = self.down_s = self.voted_s = self.hello_s = _NEVER_S
         self.role_s = self.source_s = self.valid_s = self._pong_s = now_s
         self.asked_s: float | None = now_s
         self.is_down = self.says_down = False
@@ -60,6 +60,11 @@ class Watch:
         """Return the master that the node has last reported."""
         info = self.info
         return (info["master_host"], info["master_port"]) if "master_host" in info else None
+
+    @property
+    def is_failing_over(self) -> bool:
+        """Return whether the node has last reported a running FAILOVER."""
+        return bool(self.info.get("master_failover_state", "no-failover") != "no-failover")
 
     def close(self) -> None:
         """Close both links."""
@@ -129,22 +134,32 @@ class Watch:
             self.source_s = now_s
         self._sentinel.on_info(self)
 
-    def poll(self, now_s: float, *, is_urgent: bool) -> None:
-        """Reconnect, and send the periodic commands. ``is_urgent`` asks for INFO every second."""
+    def continue_from(self, old: Watch) -> None:
+        """Take over the schedule of the old master, which a change of the master does not reset."""
+        self.info_s, self.hello_s, self._tried_s = old.info_s, old.hello_s, old._tried_s
+
+    def poll(self, now_s: float, *, is_master: bool, is_urgent: bool) -> None:
+        """Reconnect, and send the periodic commands; ``is_urgent`` speeds up a replica's INFO."""
         if not self.is_connected:
             if now_s < self._tried_s + PING_S:
                 return
             self._connect(now_s)
-        is_urgent = is_urgent or "master_link_down_since_seconds" in self.info
+        is_cut_off = bool(self.info.get("master_link_down_since_seconds"))
+        is_urgent = (is_urgent or is_cut_off) and not is_master
         is_due = not self.run_id and now_s > self.info_s + (PING_S if is_urgent else INFO_S)
         # The real Sentinel asks again at each tick, which changes nothing.
         if is_due and self._take_info not in self._callbacks:
             self.send(("INFO",), then=self._take_info)
         if now_s > self._pong_s + PING_S and now_s > self._ping_s + PING_S / 2:
             self._ping(now_s)
-        if now_s > self.hello_s + HELLO_S:
+        if now_s > self.hello_s + HELLO_S and not self._is_paused(is_master=is_master):
             self.hello_s = now_s
             self.send(("PUBLISH", HELLO, self._sentinel.hello()))
+
+    def _is_paused(self, *, is_master: bool) -> bool:
+        """Return whether the Sentinel knows that a FAILOVER would block its PUBLISH."""
+        own = self._sentinel.failover if is_master else None
+        return self.is_failing_over or bool(own and own.is_coordinated and not own.has_promoted)
 
     def check(self, now_s: float, *, is_master: bool) -> None:
         """Replace silent links, and decide whether the process is subjectively down."""
