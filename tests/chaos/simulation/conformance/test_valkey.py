@@ -138,7 +138,7 @@ async def test_a_replica_without_its_user_keeps_its_data_and_retries_once_a_seco
 
 
 @on_both
-async def test_only_a_node_that_is_ahead_or_has_restarted_needs_a_full_copy(stage):
+async def test_only_a_node_that_is_ahead_restarted_or_promoted_needs_a_full_copy(stage):
     old, new, other = await stage.store()
     await other(f"REPLICAOF {other.ip} 0")
     await until_acknowledged(old, 1)
@@ -160,6 +160,9 @@ async def test_only_a_node_that_is_ahead_or_has_restarted_needs_a_full_copy(stag
     assert await other(f"GET first; REPLICAOF {new}") == ["1", "OK"]
     await until_acknowledged(new, 2)
     assert await resyncs(new) == [2, 1], "restarted"
+    await other(f"REPLICAOF NO ONE; REPLICAOF {new}")
+    await until_acknowledged(new, 2)
+    assert await resyncs(new) == [3, 1], "promoted, even without a write"
 
 
 @on_both
