@@ -77,8 +77,9 @@ func Connect(options Options) (*Client, error) { return ConnectWith(options) }
 // ConnectWith is [Connect] with dial options, such as a stats handler or a dialer. They apply to every
 // connection of the client and its workers, and override the library's own.
 //
-// An interceptor sees each try of a call. It must pass on the context and the call options, and must
-// not retry; otherwise an error may deny an effect that the call had.
+// An interceptor sees each try of a call, and the health checks of other servers. It must pass on
+// the context and the call options, and must not retry; otherwise an error may deny an effect that
+// the call had.
 //
 // A worker waits out failures of per-RPC credentials, which must return when their context ends.
 func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, error) {
@@ -130,8 +131,12 @@ func (s *shared) duplicate(forWorker bool) (*Client, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
 	}
 	// The last of two options counts, but the first of two resolvers.
-	resolvers := grpc.WithResolvers(promptDNS{resolver.Get("dns")}, s.target.servers)
-	conn, err := grpc.NewClient(s.target.name, append(slices.Concat(defaults, s.dialOptions), resolvers)...)
+	dial := func(more ...grpc.DialOption) (*grpc.ClientConn, error) {
+		return grpc.NewClient(s.target.name, slices.Concat(defaults, s.dialOptions, more)...)
+	}
+	m := &mover{dial: dial}
+	resolvers := grpc.WithResolvers(movable{promptDNS{resolver.Get("dns")}, m}, movable{s.target.servers, m})
+	conn, err := dial(resolvers, grpc.WithChainUnaryInterceptor(m.intercept))
 	if err != nil {
 		return nil, fmt.Errorf("ddq: address %q: %w", s.address, err)
 	}

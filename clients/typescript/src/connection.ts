@@ -6,7 +6,14 @@ import { ATTEMPT_HEADER, Attempts } from "./attempts.js";
 import { Channel } from "./channel.js";
 import { afterFakeClock, nextTurn, performance, type Timer } from "./clock.js";
 import { Context } from "./context.js";
-import { DdqError, type Failure, failureOf, OutcomeUnknownError, RejectedError } from "./errors.js";
+import {
+  DdqError,
+  type Failure,
+  failureOf,
+  lostStore,
+  OutcomeUnknownError,
+  RejectedError,
+} from "./errors.js";
 import { Gate } from "./gate.js";
 import { hedged, type Outcome } from "./hedge.js";
 import type { CallOptions } from "./options.js";
@@ -101,7 +108,15 @@ export class Connection {
         (next) => async (request) => {
           const token = this.#access.token();
           if (token) request.header.set("authorization", `Bearer ${token}`);
-          const response = await next(request);
+          const { movesCount } = this.#channel;
+          const inspect = (outcome: unknown) => {
+            if (lostStore(outcome)) void this.#channel.leaveServer(movesCount);
+          };
+          const response = await next(request).catch((error: unknown) => {
+            inspect(error);
+            throw error;
+          });
+          inspect(response.message);
           attempts.hasSucceeded = true;
           return response;
         },
@@ -119,8 +134,8 @@ export class Connection {
   }
 
   /** Send later calls on a new HTTP/2 connection. The calls in flight continue. */
-  reconnect(): void {
-    this.#channel.retire();
+  reconnect(): Promise<void> {
+    return this.#channel.reconnect();
   }
 
   /** Return another connection to the same server, which stays open when this one is closed. */

@@ -9,17 +9,19 @@ import { aborted, atMost, onAbort, within } from "./time.js";
 const CONNECT_TIMEOUT_MS = 10_000;
 const QUERY_TIMEOUT_MS = 2_000;
 /** How long an address may be silent before the next address is tried beside it. */
-const HEAD_START_MS = 250;
+export const HEAD_START_MS = 250;
 
 /**
  * Connect to the first address of a target whose server sends its HTTP/2 settings. A TCP handshake
- * proves too little, because the kernel of a frozen server still completes it.
+ * proves too little, because the kernel of a frozen server still completes it. The address
+ * with the key `preferred` is tried first.
  */
 export function dial(
   origin: string,
   target: Target,
   options: SecureClientSessionOptions,
   signal: AbortSignal,
+  preferred?: string,
 ): Promise<ClientHttp2Session> {
   return within([signal], async (over, end) => {
     const limit = after(CONNECT_TIMEOUT_MS, () => end(new Error("no response")));
@@ -28,7 +30,9 @@ export function dial(
     const failures: Promise<Error>[] = [];
     let winner: ClientHttp2Session | undefined;
     try {
-      for (const address of (await Promise.race([addressesOf(target, over), ended])) ?? []) {
+      const all = (await Promise.race([addressesOf(target, over), ended])) ?? [];
+      const first = all.filter((each) => keyOf(each) === preferred);
+      for (const address of new Set([...first, ...all])) {
         if (over.aborted) break;
         const session = connect(origin, { ...options, ...routeTo(address, origin) });
         sessions.push(session);
@@ -52,6 +56,21 @@ export function dial(
   });
 }
 
+export function keyOf(address: Endpoint | string): string {
+  return typeof address === "string" ? address : `${address.host} ${address.port}`;
+}
+
+/** Begin to connect to one server, without keeping the process alive. */
+export function dialOne(
+  origin: string,
+  server: Endpoint,
+  options: SecureClientSessionOptions,
+): ClientHttp2Session {
+  const session = connect(origin, { ...options, ...routeTo(server, origin) });
+  session.on("error", () => {}).unref();
+  return session;
+}
+
 /** Return why a session ended. The listener stays, since an unheard error would end the process. */
 function endOf(session: ClientHttp2Session): Promise<Error> {
   return new Promise((resolve) => {
@@ -61,7 +80,7 @@ function endOf(session: ClientHttp2Session): Promise<Error> {
 }
 
 /** Return the target's servers, with the IP addresses of a name instead of the name. */
-async function addressesOf({ servers, nameServer }: Target, signal: AbortSignal) {
+export async function addressesOf({ servers, nameServer }: Target, signal: AbortSignal) {
   const [first] = servers;
   if (typeof first === "string" || isIP(first.host)) return servers;
   const hosts = await (nameServer ? query(nameServer, first.host, signal) : lookUp(first.host));

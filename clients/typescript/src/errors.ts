@@ -95,6 +95,20 @@ const NO_HANDLER = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemen
 const UNCERTAIN = [Code.Unknown, Code.Internal, Code.DataLoss, Code.DeadlineExceeded];
 const RETRYABLE = ["OVERLOADED", "TOPIC_FULL", "STORE_FULL", "TOPIC_CHANGED", "REQUEST_EXPIRED"];
 
+/**
+ * The reasons of a server whose route to the store is closed, is silent, or leads only to a replaced
+ * master. Not ROLLBACK_DETECTED or CLOCK_UNSAFE, which another server might merely fail to notice.
+ */
+const STORE_LOST = ["STORE_UNREACHABLE", "WRITE_OUTCOME_UNKNOWN", "NOT_ENOUGH_REPLICAS"];
+
+/** Return whether an error, or an item of a batch reply, shows that the server has lost the store. */
+export function lostStore(outcome: unknown): boolean {
+  if (outcome instanceof ConnectError) return STORE_LOST.includes(failureOf(outcome).reason);
+  const { results } = Object(outcome);
+  if (!Array.isArray(results)) return false;
+  return outcomes(results.filter((item) => item.status?.code === Code.Unavailable)).some(lostStore);
+}
+
 /** The answers of a proxy without a route. A server that lacks a method has another message. */
 const NO_ROUTE = ["HTTP 404", ""];
 

@@ -78,7 +78,7 @@ export class Keeper {
     const timeoutMs = Math.min(Math.max(...batch.map(({ leftMs }) => leftMs)), REQUEST_MAX_MS);
     const needed = () => batch.filter((lease) => this.#kept.has(lease));
     const extended = this.#extend(needed, { timeoutMs }).then(() => true);
-    if (!(await atMost(longestMs / 3, extended))) this.connection.reconnect();
+    if (!(await atMost(longestMs / 3, extended))) await this.connection.reconnect();
     for (const lease of batch) {
       this.#inFlight.delete(lease);
       this.#watch(lease);

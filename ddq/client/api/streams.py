@@ -91,7 +91,8 @@ class StreamCalls(TaskCalls, LeaseCalls):
         begin = cast("Callable[..., Any]", self._queue.StreamRetrieve)
         metadata = self._metadata()
         renew = functools.partial(self._connection.renew, self._connection.credentials, metadata)
-        return RpcStreamCall(begin(metadata=metadata), renew, self._route)
+        note = partial(self._connection.note_errors, self._connection.moves_count)
+        return RpcStreamCall(begin(metadata=metadata), renew, self._route, note)
 
 
 class RpcStreamCall:
@@ -100,6 +101,7 @@ class RpcStreamCall:
     Args:
         renew: returns whether new credentials may fix an error.
         route: the route of the client that made the call.
+        on_error: gets the error that ends the call.
     """
 
     def __init__(
@@ -107,7 +109,9 @@ class RpcStreamCall:
         call: Any,
         renew: Callable[[DdqError], bool] = lambda _: False,
         route: Route | None = None,
+        on_error: Callable[[DdqError], None] = lambda _: None,
     ) -> None:
+        self._on_error = on_error
         self._route = route or Route()
         self._renew = renew
         self._call = call
@@ -136,6 +140,7 @@ class RpcStreamCall:
             reply = await self._call.read()
         except grpc.aio.AioRpcError as error:
             failure = failure_of_rpc_error(error)
+            self._on_error(failure.error)
             if failure.from_proxy or self._renew(failure.error):
                 why = f"the stream has to be reopened: {failure.error.message}"
                 failure = transport_failure(grpc.StatusCode.UNAVAILABLE, why)

@@ -10,10 +10,11 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from grpc_health.v1.health_pb2 import HealthCheckRequest
+from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from ddq.client.rpc.multiplex import Multiplexer
+from ddq.client.rpc.servers import Server
 from ddq.client.rpc.status import Failure
 from ddq.client.rpc.stream_handle import StreamHandle, drop_frames
 from ddq.spawning import start_soon
@@ -22,6 +23,8 @@ from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceStub
 
 DRAIN_S = 90.0
 """Time for the calls on a replaced channel to finish: more than a long poll or a stream lasts."""
+UNUSED_POLL_S = 0.5
+"""How often a channel that the client has left is checked for calls in flight."""
 WATCH_END_S = 1.0
 """Timeout for gRPC to report that a channel was closed."""
 
@@ -30,7 +33,10 @@ class Channel:
     """Reconnects by itself, always with the same credentials.
 
     Attributes:
+        server: the only server that it connects to; None: gRPC chooses among the address's servers.
         responses_count: calls that succeeded on it.
+        calls_count: unary calls in flight.
+        is_left: it gets no new calls, but stays open for those in flight.
     """
 
     def __init__(
@@ -38,8 +44,10 @@ class Channel:
         address: str,
         credentials: grpc.ChannelCredentials | None,
         options: Sequence[tuple[str, int | str]],
+        server: Server | None = None,
     ) -> None:
         self._address = address
+        self.server = server
         self.credentials = credentials
         self.raw = (
             grpc.aio.insecure_channel(address, options=options)
@@ -56,7 +64,8 @@ class Channel:
             setattr(self.queue, name, _with_handles(getattr(self.queue, name), self._streams))
         self.admin = DelayQueueAdminServiceStub(self.raw)
         self.health: Any = HealthStub(self.raw)
-        self.responses_count = 0
+        self.responses_count = self.calls_count = 0
+        self.is_left = False
         self._multiplexer = Multiplexer(self.raw, self.queue)
         self._watch: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[grpc.aio.AioRpcError | None] | None = None
@@ -87,6 +96,19 @@ class Channel:
             raise
         return None
 
+    async def is_serving(self, timeout_s: float) -> bool:
+        """Return whether the server responds, and does not deny that it can reach the store."""
+        try:
+            reply = await self.health.Check(HealthCheckRequest(), timeout=timeout_s)
+        except grpc.aio.AioRpcError as error:
+            drop_frames(error)
+            # The health service can be turned off.
+            return error.code() is grpc.StatusCode.UNIMPLEMENTED
+        except asyncio.CancelledError as error:
+            drop_frames(error)
+            raise
+        return reply is not None and reply.status == HealthCheckResponse.SERVING
+
     async def responds(self, timeout_s: float) -> bool:
         """Return whether any response arrives in time. Concurrent callers share a health check."""
         before = self.responses_count
@@ -108,9 +130,16 @@ class Channel:
         """Send no more calls on the open StreamCalls streams, whose server may hang."""
         self._multiplexer.leave()
 
+    def _is_used(self) -> bool:
+        return self.calls_count > 0 or not all(stream.done() for stream in self._streams)
+
     async def drain(self) -> None:
         """Accept no more calls, and wait for those in flight."""
         self._multiplexer.leave()
+        # A long poll is cut if its health check fails, as it would once gRPC has begun to close.
+        while self.is_left and self._is_used():  # noqa: ASYNC110 - a stream signals no end
+            await asyncio.sleep(UNUSED_POLL_S)
+        self.is_left = False
         await self._close(DRAIN_S)
 
     async def close(self, failure: Failure) -> None:

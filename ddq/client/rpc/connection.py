@@ -21,6 +21,7 @@ from ddq.client.fork_guard import check_process, claim_process
 from ddq.client.proxy import is_loopback
 from ddq.client.rpc import attempt_limit
 from ddq.client.rpc.channel import Channel
+from ddq.client.rpc.servers import STORE_LOST, Server, Servers
 from ddq.client.rpc.status import (
     AttemptFailedError,
     Failure,
@@ -28,6 +29,7 @@ from ddq.client.rpc.status import (
     not_connected,
     transport_failure,
     unanswered,
+    unavailable_items,
 )
 from ddq.client.rpc.stream_handle import drop_frames
 from ddq.config import MIB
@@ -52,6 +54,12 @@ SPARE_PROBE_S = 1.0
 """How long the spare connection gets for its handshakes and a health check."""
 MOVE_MAX_BYTES = MIB // 4
 """A larger request stays on a silent connection: on a slow link it may still be uploading."""
+SEARCH_MAX_COUNT = 3
+"""Servers that one search tries, when the current server has lost the store."""
+SEARCH_PAUSE_S = 1.0
+"""The pause after a search, because in a failover every server fails."""
+HEALTH_TIMEOUT_S = 3.0
+"""How long each of these servers gets for its handshakes and a health check."""
 
 CHANNEL_OPTIONS: tuple[tuple[str, int], ...] = (
     # A reply may hold 3 MiB of payloads, and a page of tasks with theirs more than that.
@@ -113,6 +121,9 @@ class _CurrentStub:
 class Connection:
     """Connects when a call needs it, and replaces a channel that is silent or has old credentials.
 
+    If its server has lost the store, it moves to another server of its address. gRPC's own health
+    checking needs round_robin, and would fail every call while no server is healthy.
+
     Args:
         address: ``host:port`` of a ddq server, or any target that gRPC understands.
         certificates: for TLS.
@@ -125,6 +136,7 @@ class Connection:
         limits: the time limits of attempts.
         is_of_worker: whether a worker sends its reports on the connection.
         is_closed: whether close() was called.
+        moves_count: how often it has left a server that lost the store.
 
     Raises:
         WrongProcessError: this is a fork of a process that had made a client.
@@ -146,6 +158,9 @@ class Connection:
         self._used_s = time.time()
         self._response_s = 0.0
         self._idle_check: asyncio.Task[None] | None = None
+        self._servers = Servers(address)
+        self._search: asyncio.Task[None] | None = None
+        self.moves_count = 0
         self.limits = attempt_limit.AttemptLimits()
         # The loop that gRPC has just chosen. Outside a coroutine, it is one that may never run.
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -236,6 +251,33 @@ class Connection:
             self._draining.add(channel)
         self._spawn(self._drain(unused))
 
+    def note_errors(self, moves_count: int, *errors: DdqError) -> None:
+        """Search for another server in the background if an error shows that the store is lost.
+
+        Args:
+            moves_count: its value when the call was sent. A late response of the previous server
+                says nothing about the current server.
+        """
+        if not errors or moves_count != self.moves_count:
+            return
+        is_searching = self._search is not None and not self._search.done()
+        if not is_searching and any(isinstance(error, STORE_LOST) for error in errors):
+            self._search = self._spawn(self._move_from(self._channel))
+
+    async def _move_from(self, channel: Channel) -> None:
+        """Move to another server that is serving. Calls use ``channel`` until then."""
+        for server in (await self._servers.others(channel.server))[:SEARCH_MAX_COUNT]:
+            self._servers.tried(server)
+            spare = self._open(server)
+            self._draining.add(spare)
+            if await spare.is_serving(HEALTH_TIMEOUT_S) and channel is self._channel:
+                self._draining.remove(spare)
+                self._leave_for(spare)
+                self.moves_count += 1
+                break
+            self._spawn(self._drain(spare))
+        await asyncio.sleep(SEARCH_PAUSE_S)
+
     async def ready(self, remaining_s: float) -> float:
         """Waits for the connection; returns for how long, in seconds.
 
@@ -288,6 +330,8 @@ class Connection:
             on_overdue = partial(move.reschedule, 0)
         size_bytes, sent_s = request.ByteSize(), time.monotonic()
         self._in_flight_bytes += size_bytes
+        channel.calls_count += 1
+        moves_count = self.moves_count
         stop_timers = self._watch(request, timeout_s, on_overdue)
         if not probes:
             stop_timers()
@@ -316,11 +360,14 @@ class Connection:
         else:
             channel.responses_count += 1
             self._response_s = time.monotonic() - sent_s
+            self.note_errors(moves_count, *unavailable_items(response))
             return response
         finally:
             stop_timers()
             self._in_flight_bytes -= size_bytes
+            channel.calls_count -= 1
             self._used_s = time.time()
+        self.note_errors(moves_count, failure.error)
         if self.renew(channel.credentials, metadata, failure.error):
             failure = replace(failure, repeatable=True)
         raise AttemptFailedError(failure)
@@ -385,8 +432,12 @@ class Connection:
         has_new_token = not set(self._metadata() or ()) <= set(metadata or ())
         return has_new_token or credentials is not self.credentials
 
-    def _open(self) -> Channel:
+    def _open(self, server: Server | None = None) -> Channel:
         options: tuple[tuple[str, int | str], ...] = CHANNEL_OPTIONS
+        if server is not None:
+            # The address uses no proxy, but no_proxy may list only its name.
+            options += (("grpc.default_authority", server.authority), ("grpc.enable_http_proxy", 0))
+            return Channel(server.target, self.certificates.current, options, server)
         scheme, _, addresses = self._address.partition(":")
         if scheme in {"ipv4", "ipv6"} and "," in addresses:
             # gRPC would look for the whole list in a server's certificate.
@@ -396,8 +447,13 @@ class Connection:
             options += (("grpc.enable_http_proxy", 0),)
         return Channel(self._address, self.certificates.current, options)
 
-    def _replace_channel(self) -> None:
-        old, self._channel = self._channel, self._open()
+    def _leave_for(self, channel: Channel) -> None:
+        """Replace a channel whose calls in flight may still succeed."""
+        self._channel.is_left = True
+        self._replace_channel(channel)
+
+    def _replace_channel(self, channel: Channel | None = None) -> None:
+        old, self._channel = self._channel, channel or self._open()
         self._draining.add(old)
         self._spawn(self._drain(old))
 
@@ -428,7 +484,7 @@ class Connection:
         If both are silent, the server or the link is slow, and a retry would only add load.
         """
         timeout_s = max(PROBE_MIN_S, timeout_s)
-        if channel is self._channel and await channel.responds(timeout_s):
+        if (channel is self._channel or channel.is_left) and await channel.responds(timeout_s):
             return
         if channel is self._channel:
             self._replace_channel()
@@ -462,6 +518,10 @@ class Connection:
         if self.is_closed:
             raise self.closed_failure(definite=True)
         state = self._channel.raw.get_state(try_to_connect=True)
+        if state is not grpc.ChannelConnectivity.READY and self._channel.server is not None:
+            # The chosen server has failed, so gRPC chooses among all servers again.
+            self._leave_for(self._open())
+            state = self._channel.raw.get_state(try_to_connect=True)
         # A working connection is kept: the files may hold a new certificate and still the old key.
         if (
             state is grpc.ChannelConnectivity.READY

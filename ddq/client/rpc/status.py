@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import cast
+from typing import Any, cast
 
 import grpc
 import grpc.aio
@@ -202,6 +202,15 @@ def failure_of_rpc_error(error: grpc.aio.AioRpcError) -> Failure:
             if status.code == error.code().value[0]:
                 return failure_of_status(status)
     return transport_failure(error.code(), error.details() or NO_DETAILS)
+
+
+def unavailable_items(reply: Any) -> list[DdqError]:
+    """Return the UNAVAILABLE errors of a batch's items; none for another reply."""
+    # Each error names the domain. Searching the bytes is much faster than visiting every item.
+    if not hasattr(reply, "results") or DOMAIN.encode() not in reply.SerializeToString():
+        return []
+    code = grpc.StatusCode.UNAVAILABLE.value[0]
+    return [failure_of_status(x.status).error for x in reply.results if x.status.code == code]
 
 
 def failure_of_status(status: status_pb2.Status) -> Failure:
