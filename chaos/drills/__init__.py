@@ -1,4 +1,4 @@
-"""Drills of ddq's recovery, which run in virtual time and need no deployment.
+"""Drills of ddq's recovery, which run on chaos/simulation and need no deployment.
 
 A *drill* runs one background loop of the barrier, the topologies, the node or the scheduler alone,
 makes its requests to the store fail, and then stays silent. In a busy process, the next request or

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import math
 
-from chaos.drills.servers import DATA, SENTINELS
-from chaos.drills.stage import Stage, script, until
-from chaos.drills.wire import command
+from chaos.drills.stage import Stage, until
+from chaos.drills.wire import command, script
 from ddq.errors import DdqError
 from ddq.store.barrier import Barrier
 from ddq.store.pipeline.router import Router
@@ -15,7 +13,6 @@ from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.lifecycle import store_call
 from ddq.store.schema.keys import TOPICS, heartbeat_key
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.topology import Node
 from ddq.task import Durability, TopicSettings
 
 _BEATS_COUNT = 3
@@ -50,9 +47,8 @@ async def held_reply(stage: Stage) -> None:
     if request.done():
         assert not request.result(), "a write was confirmed at ALL without two replicas"
         return
-    master = stage.servers.data[DATA[0].port]
-    master.attached += [Node(DATA[0].host, port) for port in (7004, 7005)]
-    master.acked_count = len(master.attached)
+    for _ in range(2):
+        stage.add_node(stage.nodes[0])
     assert await request, "the write failed although all replicas confirmed it"
 
 
@@ -79,8 +75,6 @@ async def chain_topics(stage: Stage) -> None:
     creator, settings = stage.open(), TopicSettings(durability=Durability.QUORUM)
     await creator.topics.create("drill", 1, settings, store_call(creator))
     await creator.close()
-    record = stage.servers.store.hget(TOPICS, "drill")
-    stage.servers.data[DATA[0].port].replies["HSCAN"] = ["0", ["drill", record]]
     store = stage.open()
     stage.wire.fail(command("HSCAN"))
     stage.start(keep_chains(store.router, store.settings))
@@ -119,15 +113,13 @@ async def _fail_heartbeats(stage: Stage) -> None:
 async def _until_heartbeat_is_stored(stage: Stage) -> None:
     """Wait for a write after the errors. Without a write, WAIT shows nothing about the replicas."""
     await stage.wire.failed()
-    stage.servers.store.delete(_KEY)
+    stage.call("DEL", _KEY)
     await stage.wire.retried()
-    await until(lambda: stage.servers.store.exists(_KEY))
+    await until(lambda: stage.call("EXISTS", _KEY))
 
 
 async def _write_without_a_host(stage: Stage, router: Router) -> None:
     """Lose a host, and write. Without a chain, the write would wait longer than the drill may."""
     await asyncio.sleep(_SETTLED_S)
-    master = stage.servers.data[DATA[0].port]
-    master.attached, master.acked_count = [DATA[1]], 1
-    stage.servers.sentinels[SENTINELS[2].port].silent_until_s = math.inf
+    stage.lose_host()
     assert await _request(router, Durability.QUORUM), "a write failed after the loss of one host"

@@ -40,41 +40,41 @@ class Loop(Enum):
     """A background loop, or one request of a loop that sends several.
 
     Attributes:
-        topology: the deployment in which the loop is drilled.
+        topology: the deployment in which the loop is drilled; see ``play`` in stage.py.
         errors_count: how many successive requests to each node fail in the short series.
         silence_max_s: see ``SILENCE_MAX_S``. A periodic check has a longer limit, and gets no long
             series of errors.
     """
 
-    HEARTBEAT = "the barrier's heartbeat", OF_WRITES
-    CHAIN_START = "the barrier's restart of a chain", OF_WRITES
-    HELD_REPLY = "the barrier's wait for a held reply", OF_WRITES
-    ELECTIONS = "the barrier's query for elections", OF_CONNECTIONS
+    HEARTBEAT = "the barrier's heartbeat", OF_WRITES, 2, "sentinel"
+    CHAIN_START = "the barrier's restart of a chain", OF_WRITES, 2, "sentinel"
+    HELD_REPLY = "the barrier's wait for a held reply", OF_WRITES, 2, "sentinel"
+    ELECTIONS = "the barrier's query for elections", OF_CONNECTIONS, 2, "sentinel"
     CHAIN_KEEPER = "the requests that keep a chain", OF_WRITES, 1, "endpoint", 35.0
     CHAIN_TOPICS = "the search for topics that need a chain", OF_READS, 1, "endpoint", 35.0
     MASTER_LOOKUP = "the lookup of the master", OF_CONNECTIONS
-    MASTER_PROBE = "the check of the master's role", OF_READS
+    MASTER_PROBE = "the check of the master's role", OF_READS, 2, "sentinel"
     SENTINEL_EVENTS = "the subscription to a Sentinel", OF_CONNECTIONS, 1
     HINTS = "the subscription to hints", OF_CONNECTIONS, 1
     STANDBY_HINTS = "the second subscription to hints in a Cluster", OF_READS, 2, "cluster"
     HEALTH = "the health check", OF_WRITES, 1, "endpoint"
     REPLICA_CHECK = "the periodic check of the replicas", OF_READS, 1, "endpoint", 11.0
-    SENTINEL_CHECK = "the periodic check of the Sentinels", OF_CONNECTIONS, 1, "sentinel", 11.0
+    SENTINEL_CHECK = "the periodic check of the Sentinels", OF_CONNECTIONS, 1, "terms", 11.0
     SETTINGS_CHECK = "the periodic check of the settings", OF_CONNECTIONS, 1, "endpoint", 125.0
     WORKER_REPORTS = "the server's report of its workers", OF_WRITES, 2, "endpoint"
     ENDPOINT = "the check of the endpoint", OF_READS, 1, "endpoint"
     SLOTS = "the refresh of the slot map", OF_READS, 1, "cluster"
     LINKS = "the check of the Cluster's links", OF_READS, 1, "cluster"
-    ROLE_WAIT = "the node's wait for its role", OF_CONNECTIONS
-    ANNOUNCEMENT = "the loading node's announcement", OF_CONNECTIONS
-    NODE_LOOKUP = "the node's lookup of the master", OF_CONNECTIONS
-    NODE_QUERY = "the node's query to the master", OF_CONNECTIONS, 1
-    NODE_COMPARISON = "the node's read of the master's data", OF_READS, 1
-    OWN_STATE = "the node's query to its own server", OF_OWN_SERVER
-    OWN_SETTINGS = "the node's check of its server's settings", OF_OWN_SERVER
-    OWN_DATA = "the node's read of its own data", OF_OWN_SERVER
-    FOLLOWING = "the node's order to follow the master", OF_OWN_SERVER
-    SYNCHRONIZATION = "the node's wait for its synchronization", OF_OWN_SERVER
+    ROLE_WAIT = "the node's wait for its role", OF_CONNECTIONS, 2, "sentinel"
+    ANNOUNCEMENT = "the loading node's announcement", OF_CONNECTIONS, 2, "sentinel"
+    NODE_LOOKUP = "the node's lookup of the master", OF_CONNECTIONS, 2, "sentinel"
+    NODE_QUERY = "the node's query to the master", OF_CONNECTIONS, 1, "sentinel"
+    NODE_COMPARISON = "the node's read of the master's data", OF_READS, 1, "sentinel"
+    OWN_STATE = "the node's query to its own server", OF_OWN_SERVER, 2, "sentinel"
+    OWN_SETTINGS = "the node's check of its server's settings", OF_OWN_SERVER, 2, "sentinel"
+    OWN_DATA = "the node's read of its own data", OF_OWN_SERVER, 2, "sentinel"
+    FOLLOWING = "the node's order to follow the master", OF_OWN_SERVER, 2, "sentinel"
+    SYNCHRONIZATION = "the node's wait for its synchronization", OF_OWN_SERVER, 2, "sentinel"
     REGISTRY = "the scheduler's read of the registry", OF_WRITES
     TOPIC_LOOKUP = "the scheduler's lookup of a topic", OF_WRITES
     SCAN = "the scheduler's scan", OF_WRITES
@@ -94,7 +94,7 @@ class Loop(Enum):
         title: str,
         errors: tuple[StoreError, ...],
         errors_count: int = 2,
-        topology: str = "sentinel",
+        topology: str = "terms",
         silence_max_s: float = SILENCE_MAX_S,
     ) -> None:
         self.title = title

@@ -1,7 +1,7 @@
 """Drills when writes are confirmed again after an event in the store: neither sooner nor later.
 
-Virtual time and scripted Sentinels allow exact limits on both sides, and elections that a run meets
-only by chance. The limits are in catalogue.py.
+Virtual time and Sentinels with a set state allow exact limits on both sides, and elections that a
+run meets only by chance. The store has no terms. The limits are in catalogue.py.
 """
 
 from __future__ import annotations
@@ -9,21 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any
-from unittest import mock
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 
-from chaos.drills.catalogue import DOWN_AFTER_S, EVENT_PAIRS, Event, Result, StoreError
-from chaos.drills.network import Network
-from chaos.drills.servers import DATA, MASTER_NAME, SENTINELS, Sentinel
-from chaos.drills.stage import Stage
+from chaos.drills.catalogue import DOWN_AFTER_S, EVENT_PAIRS, Event, Result
+from chaos.drills.stage import Stage, play
+from chaos.simulation.store.engine import Engine, script_of
+from chaos.simulation.store.failover import Failover
 from ddq.errors import DdqError
 from ddq.store.barrier import Barrier
 from ddq.store.hints import Hint, TopicHint
 from ddq.store.pipeline.router import Router
-from ddq.store.schema.keys import HINTS, TOPICS
+from ddq.store.schema.keys import HINTS
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.topology import Node
 from ddq.task import Durability
 
 _WRITE_INTERVAL_S = 0.2
@@ -31,36 +29,42 @@ _TIMEOUT_S = 5.0
 _HEALTHY_S = 5.5
 """Longer than the settling time and down-after. An event then begins just after ddq's routine check
 of the master, so that the next check does not hide a missed event."""
-_ELECTION_S = 0.5
 _OUTAGE_S = 21.0
 """Longer than any wait that ends by itself, so that a write must not be confirmed meanwhile."""
 _DRILL_MAX_S = 120.0
-_OLD_MASTER = f"{DATA[0].host} {DATA[0].port}"
+_PRECISION_S = 0.001
 _HINT = TopicHint("drill")
+_SOURCE = "#!lua\nredis.call('INCR', KEYS[1]) return redis.call('INFO', 'server')"
+_WRITE = replace(default_scripts()["heartbeat"], source=_SOURCE, sha1=script_of(_SOURCE).digest)
+"""A script that writes, and returns the run id of its node."""
 
 
 class _Scene:
-    """The hosts of one drill, and a server's writes to them. Host 0 has the first master.
+    """The hosts of one drill, and a server's writes to them.
 
     Attributes:
-        master: the host whose confirmations count.
+        master: the node whose confirmations count.
     """
 
-    def __init__(self, network: Network, stage: Stage, router: Router, mode: Durability) -> None:
-        self.network, self.stage = network, stage
-        self.data, self.sentinels = list(network.data.values()), list(network.sentinels.values())
-        self.master = 0
-        self.begun_s = self.confirmed_s = math.inf
+    def __init__(self, stage: Stage, router: Router, mode: Durability) -> None:
+        self.stage, self.nodes, self.sentinels = stage, stage.nodes, stage.sentinels
+        self.master = self.nodes[0]
+        self._begun_s, self._confirmed = math.inf, list[tuple[float, str]]()
         self._router, self._barrier = router, Barrier(mode)
 
+    @property
+    def confirmed_s(self) -> float:
+        """Return when the master first confirmed a write that began after ``begin``."""
+        run_id = self.master.run_id
+        return next((at_s for at_s, info in self._confirmed if run_id in info), math.inf)
+
     async def write(self) -> None:
-        """Write once, and note the first confirmation of a write that began during the event."""
-        # The fake nodes run no script. Any will do but the heartbeat, which ddq loads by itself.
-        sent_s, script = _now_s(), default_scripts()["enqueue"]
+        """Write once, and note the confirmation."""
+        sent_s = _now_s()
         with contextlib.suppress(DdqError):
-            done = await self._router.run(script, [TOPICS], [], sent_s + _TIMEOUT_S, self._barrier)
-            if sent_s >= self.begun_s and done.reply == DATA[self.master].port:
-                self.confirmed_s = min(self.confirmed_s, _now_s())
+            done = await self._router.run(_WRITE, ["drill"], [], sent_s + _TIMEOUT_S, self._barrier)
+            if sent_s >= self._begun_s:
+                self._confirmed.append((_now_s(), done.reply.decode()))
 
     async def keep_writing(self) -> None:
         """Start writes at intervals, so that several replies can be held at once."""
@@ -70,21 +74,18 @@ class _Scene:
 
     def begin(self) -> None:
         """Let the writes count from now on."""
-        self.begun_s = _now_s()
-
-    def lose_replica(self) -> None:
-        """Detach the replica of host 2."""
-        self.data[0].attached, self.data[0].acked_count = [DATA[1]], 1
-
-    def lose_host(self) -> None:
-        """Detach the replica of host 2, and silence its Sentinel."""
-        self.lose_replica()
-        self.sentinels[2].silent_until_s = math.inf
+        self._begun_s = _now_s()
 
     async def silence_master(self, down_afters: float) -> None:
-        """Hold the master's replies back for this multiple of down-after."""
-        self.data[0].silent_until_s = _now_s() + down_afters * DOWN_AFTER_S
+        """Pause the master for this multiple of down-after."""
+        self.master.process.hold(_now_s() + down_afters * DOWN_AFTER_S)
         await asyncio.sleep(down_afters * DOWN_AFTER_S)
+
+    def promote(self) -> None:
+        """Make the second node the master of the others, as a planned failover does."""
+        self.master = self.nodes[1]
+        for node in self.nodes:
+            node.follow(None if node is self.master else self.master.address)
 
 
 _Play = Callable[[_Scene], Awaitable[None]]
@@ -93,11 +94,11 @@ _Play = Callable[[_Scene], Awaitable[None]]
 
 async def _lost_host(scene: _Scene) -> None:
     scene.begin()
-    scene.lose_host()
+    scene.stage.lose_host()
 
 
 async def _recover_without_a_host(scene: _Scene) -> None:
-    scene.lose_host()
+    scene.stage.lose_host()
     await asyncio.sleep(_HEALTHY_S)
     scene.begin()
 
@@ -108,15 +109,15 @@ async def _broken_connection(scene: _Scene) -> None:
 
 
 def _silence(down_afters: float) -> _Play:
-    async def play(scene: _Scene) -> None:
+    async def event(scene: _Scene) -> None:
         await _recover_without_a_host(scene)
         await scene.silence_master(down_afters)
 
-    return play
+    return event
 
 
 async def _silence_with_all_sentinels(scene: _Scene) -> None:
-    scene.lose_replica()
+    scene.nodes[2].process.kill()
     scene.begin()
     await scene.silence_master(1.5)
 
@@ -124,7 +125,7 @@ async def _silence_with_all_sentinels(scene: _Scene) -> None:
 async def _host_lost_in_settling(scene: _Scene) -> None:
     await scene.silence_master(1.5)
     scene.begin()
-    scene.lose_host()
+    scene.stage.lose_host()
 
 
 async def _host_lost_after_settling(scene: _Scene) -> None:
@@ -133,90 +134,96 @@ async def _host_lost_after_settling(scene: _Scene) -> None:
     await _lost_host(scene)
 
 
-def _while_sentinel(**state: Any) -> _Play:
-    """Return an event in which a host is lost, and one other Sentinel has this state for long."""
+async def _outage(scene: _Scene) -> None:
+    await _lost_host(scene)
+    await asyncio.sleep(_OUTAGE_S)
 
-    async def play(scene: _Scene) -> None:
-        with mock.patch.multiple(scene.sentinels[1], **state):
-            await _lost_host(scene)
-            await asyncio.sleep(_OUTAGE_S)
 
-    return play
+async def _master_doubted(scene: _Scene) -> None:
+    scene.sentinels[1].master.is_down = True
+    await _outage(scene)
+    scene.sentinels[1].master.is_down = False
+
+
+async def _running_failover(scene: _Scene) -> None:
+    sentinel = scene.sentinels[1]
+    sentinel.failover, sentinel.vote = Failover(sentinel, "elected"), (sentinel.run_id, 1)
+    await _outage(scene)
+    sentinel.failover, sentinel.vote = None, ("*", 0)
+
+
+async def _lone_sentinel(scene: _Scene) -> None:
+    scene.sentinels[1].process.hold(_now_s() + _OUTAGE_S)
+    await _outage(scene)
 
 
 async def _vote_for_lost_host(scene: _Scene) -> None:
-    scene.sentinels[1].vote = (f"id-{SENTINELS[2].port}", 1)
-    await _lost_host(scene)
-    await asyncio.sleep(_OUTAGE_S)
-    scene.sentinels[2].silent_until_s = 0.0
+    scene.sentinels[1].vote = (scene.sentinels[2].run_id, 1)
+    await _outage(scene)
+    scene.sentinels[2].process.resume()
 
 
 async def _aborted_election(scene: _Scene) -> None:
     for sentinel in scene.sentinels:
-        sentinel.vote = (f"id-{SENTINELS[1].port}", 1)
+        sentinel.vote = (scene.sentinels[1].run_id, 1)
     await _lost_host(scene)
 
 
 async def _isolated_master(scene: _Scene) -> None:
-    master = scene.data[0]
+    network, (master, *others) = scene.stage.world.network, scene.stage.world.ips
+    paths = [path for ip in others for path in ((master, ip), (ip, master))]
     scene.begin()
-    master.acked_count = 0
-    await asyncio.sleep(DOWN_AFTER_S)
-    master.rejects_writes = True
-    await asyncio.sleep(_TIMEOUT_S)
-    master.acked_count, master.rejects_writes = 2, False
+    network.cut(paths)
+    await asyncio.sleep(DOWN_AFTER_S + _TIMEOUT_S)
+    network.heal(paths)
 
 
 async def _lagging_replica(scene: _Scene) -> None:
     scene.begin()
-    scene.data[0].acked_count = 1
+    scene.nodes[2].process.hold(_now_s() + 2 * _TIMEOUT_S)
     await asyncio.sleep(2 * _TIMEOUT_S)
-    scene.data[0].acked_count = 2
 
 
 async def _unlisted_replica(scene: _Scene) -> None:
-    master = scene.data[0]
     scene.begin()
-    master.attached = [DATA[1], Node(DATA[2].host, 7999)]
+    scene.nodes[2].follow(None)
+    unlisted = scene.stage.add_node(scene.master)
     await asyncio.sleep(2 * _TIMEOUT_S)
-    master.attached = DATA[1:]
+    unlisted.process.kill()
+    scene.nodes[2].follow(scene.master.address)
 
 
 async def _failover(scene: _Scene) -> None:
-    scene.master = 1
+    """Silence the master's host, until the Sentinels have given a new master its replica."""
     scene.begin()
-    scene.data[0].silent_until_s = scene.sentinels[0].silent_until_s = math.inf
-    await asyncio.sleep(DOWN_AFTER_S)
-    for sentinel in scene.sentinels[1:]:
-        scene.network.publish(sentinel, "+odown", f"master {MASTER_NAME} {_OLD_MASTER}")
-    await asyncio.sleep(_ELECTION_S)
-    scene.data[1].attached, scene.data[1].acked_count = [DATA[2]], 1
-    _switch(scene, scene.sentinels[1:])
+    for server in (scene.master, scene.sentinels[0]):
+        server.process.hold(math.inf)
+    while not (masters := [node for node in scene.nodes[1:] if node.downstream.online()]):  # noqa: ASYNC110
+        await asyncio.sleep(_PRECISION_S)
+    (scene.master,) = masters
 
 
 async def _planned_failover(scene: _Scene) -> None:
-    scene.master = 1
     scene.begin()
-    scene.data[0].is_demoted = True
-    _switch(scene, scene.sentinels)
-
-
-def _switch(scene: _Scene, sentinels: Iterable[Sentinel]) -> None:
-    message = f"{MASTER_NAME} {_OLD_MASTER} {DATA[1].host} {DATA[1].port}"
-    for sentinel in sentinels:
-        sentinel.master, sentinel.epoch = DATA[1], 1
-        scene.network.publish(sentinel, "+switch-master", message)
+    scene.promote()
+    for sentinel in scene.sentinels:
+        sentinel.config_epoch = 1
+        sentinel.switch(scene.master.address)
 
 
 async def _moved_endpoint(scene: _Scene) -> None:
-    scene.master = 1
+    """Move the endpoint to another store. The old primary keeps its replicas."""
     scene.begin()
-    scene.network.routes[DATA[0].port] = scene.data[1]
+    scene.master = scene.stage.add_node()
+    for _ in range(2):
+        scene.stage.add_node(scene.master)
+    scene.stage.move_endpoint(scene.master)
 
 
 async def _demoted_primary(scene: _Scene) -> None:
-    await _moved_endpoint(scene)
-    scene.data[0].is_demoted = True
+    scene.begin()
+    scene.promote()
+    scene.stage.move_endpoint(scene.master)
 
 
 _PLAYS: Mapping[Event, _Play] = {
@@ -227,9 +234,9 @@ _PLAYS: Mapping[Event, _Play] = {
     Event.SILENCE_WITH_SENTINELS: _silence_with_all_sentinels,
     Event.HOST_LOST_IN_SETTLING: _host_lost_in_settling,
     Event.HOST_LOST_AFTER_SETTLING: _host_lost_after_settling,
-    Event.MASTER_DOUBTED: _while_sentinel(considers_down=True),
-    Event.RUNNING_FAILOVER: _while_sentinel(leads=True, vote=(f"id-{SENTINELS[1].port}", 1)),
-    Event.LONE_SENTINEL: _while_sentinel(silent_until_s=math.inf),
+    Event.MASTER_DOUBTED: _master_doubted,
+    Event.RUNNING_FAILOVER: _running_failover,
+    Event.LONE_SENTINEL: _lone_sentinel,
     Event.VOTE_FOR_LOST_HOST: _vote_for_lost_host,
     Event.ABORTED_ELECTION: _aborted_election,
     Event.ISOLATED_MASTER: _isolated_master,
@@ -243,16 +250,17 @@ _PLAYS: Mapping[Event, _Play] = {
 }
 
 
-def play_event(pair: str) -> Result:
+def play_event(pair: str, engine: Engine) -> Result:
     """Play one pair of ``EVENT_PAIRS``, and compare the wait of the writes with its limits."""
     event, is_busy = EVENT_PAIRS[pair]
-    network, wait_s, hints = Network(), math.inf, list[Hint]()
+    wait_s, hints = math.inf, list[Hint]()
 
     async def drill(stage: Stage) -> None:
         nonlocal wait_s
-        nodes = ",".join(map(str, DATA))
+        addresses = ",".join(f"{ip}:{port}" for ip, port in (n.address for n in stage.nodes))
+        nodes = "3" if event is Event.MOVED_ENDPOINT else addresses
         store = stage.open(data_nodes=nodes, store_timeout_ms=round(1_000 * _TIMEOUT_S))
-        scene = _Scene(network, stage, store.router, Durability[event.durability.upper()])
+        scene = _Scene(stage, store.router, Durability[event.durability.upper()])
         store.hints.listen(hints.append)
         stage.start(store.hints.run())
         stage.start(store.router.topology.run())
@@ -264,10 +272,16 @@ def play_event(pair: str) -> Result:
             stage.start(scene.keep_writing())
         await asyncio.sleep(event.wait_max_s)
         wait_s = scene.confirmed_s - ended_s
-        network.publish(scene.data[scene.master], HINTS, f"topic {_HINT.topic} 1")
+        scene.master.publish(HINTS, f"topic {_HINT.topic} 1")
         await asyncio.sleep(_WRITE_INTERVAL_S)
 
-    outcome = network.play(drill, StoreError.BROKEN, 0, event.topology, _DRILL_MAX_S)
+    outcome = play(
+        engine,
+        drill,
+        topology=event.topology,
+        silence_max_s=_DRILL_MAX_S,
+        is_supervised=event is Event.FAILOVER,
+    )
     deaf = "" if _HINT in hints else "writes resumed, but the master's hints no longer arrive"
     return Result(pair, problem=outcome.crash or _problem(event, wait_s) or deaf)
 

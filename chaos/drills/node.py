@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import cast
 
-from chaos.drills.servers import DATA, Status
 from chaos.drills.stage import Drill, Stage, until
 from chaos.drills.wire import Matcher, command
+from chaos.simulation.store.protocol import Info, Status
+from chaos.simulation.store.sentinel import MASTER_NAME
+from chaos.simulation.store.valkey import PORT, Valkey
 from ddq.node.decision import Follow
 from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.local.hidden import HiddenServer
@@ -18,76 +20,75 @@ from ddq.node.sentinels import Sentinels
 from ddq.node.without_terms.startup import Startup
 
 ASKS_SENTINEL = command("SENTINEL", "MASTER")
-_MASTER = str(DATA[0])
-_IP, _PORT = "127.0.0.1", 1
+_IP = "10.0.3.1"
 """The node's own address, to which nothing connects."""
+_SOCKET = "node.sock"
 
 
-class _LoadedServer(HiddenServer):
-    """Stands for a server that has loaded its data."""
+class OwnServer(Valkey):
+    """The server that ``ddq node`` has started behind a Unix socket.
 
-    def __init__(self, *, empty: bool) -> None:
-        self.follows: str | None = None
-        self.has_tls = False
-        self._empty = empty
+    Attributes:
+        fields: added to INFO.
+    """
 
-    async def info(self) -> dict[str, Any]:
-        return {"role": "master"}
+    fields: dict[str, object]
 
-    async def position(self, info: dict[str, Any]) -> Position:  # noqa: ARG002
-        return Position(empty=self._empty)
+    def listen(self) -> None:
+        """Open only the Unix socket."""
+        self.fields = {
+            "aof_rewrite_in_progress": 0,
+            "aof_rewrite_scheduled": 0,
+            "aof_last_bgrewrite_status": "ok",
+        }
+        self.scripted["ACL", "GETUSER"] = None
+        self.network.listeners[_SOCKET, 0] = (self.process, self.accept)
 
-    async def settings(self, *patterns: str) -> dict[str, str]:  # noqa: ARG002
-        return dict(line.split(" ", 1) for line in DEFAULTS.splitlines())
-
-    async def rejects(self, name: str, password: str | None) -> bool:  # noqa: ARG002
-        return False
-
-    async def is_open_to_anyone(self) -> bool:
-        return False
-
-    async def follow(self, master: str | None) -> None:
-        self.follows = master
+    def do_info(self, *_: object) -> object:
+        """Serve INFO."""
+        return Info(super().do_info(), **self.fields)  # type: ignore[call-overload]
 
 
 async def role_wait(stage: Stage) -> None:
     """Fail the queries to the Sentinels that precede the start of the server."""
     stage.wire.fail(ASKS_SENTINEL)
-    role = await wait_for_role(NodeOptions(Path(), _IP, _PORT, _sentinels(stage), Path()))
-    assert role == Follow(_MASTER), f"the node chose {role}"
+    role = await wait_for_role(NodeOptions(Path(), _IP, PORT, _sentinels(stage), Path()))
+    assert role == _follow_master(stage), f"the node chose {role}"
 
 
 async def announcement(stage: Stage) -> None:
     """Fail a loading node's queries to new Sentinels. The waiting master must hear of the node."""
-    master = stage.servers.data[DATA[0].port]
-    master.replies["DDQ-POSITION"] = Status(json.dumps({"state": State.LOADING.name}))
-    for sentinel in stage.servers.sentinels.values():
-        sentinel.replicas_count = 0
+    master = stage.nodes[0]
+    master.scripted["DDQ-POSITION",] = Status(json.dumps({"state": State.LOADING.name}))
+    for sentinel in stage.sentinels:
+        sentinel.replicas = []
     stage.wire.fail(ASKS_SENTINEL)
-    stage.start(startup(stage, _LoadedServer(empty=True)).announce_while_loading())
+    stage.start(_startup(stage).announce_while_loading())
     await stage.wire.retried()
-    await until(lambda: f"{_IP}:{_PORT}" in master.heard)
+    hello = master.address, "DDQ-HELLO", f"{_IP}:{PORT}"
+    await until(lambda: hello in [(at, sent[0], sent[-1]) for at, sent in stage.wire.passed])
 
 
 def following(request: Matcher) -> Drill:
     """Return a drill that fails a request of an empty node, which must then follow the master."""
 
     async def drill(stage: Stage) -> None:
-        server = _LoadedServer(empty=True)
         stage.wire.fail(request)
-        stage.start(startup(stage, server).until_chosen())
-        await until(lambda: server.follows == _MASTER)
+        _, server = started_node(stage)
+        await until(lambda: server.source == stage.nodes[0].address)
 
     return drill
 
 
 async def comparison(stage: Stage) -> None:
     """Fail the read with which a node checks the master's data before it gives up its own."""
+    _, server = started_node(stage)
+    server.fields["db0"] = "keys=2"
+    # The node reads its own data before it queries the Sentinels.
+    await stage.wire.sent(ASKS_SENTINEL)
     stage.wire.fail(command("GET"))
-    server = _LoadedServer(empty=False)
-    stage.start(startup(stage, server).until_chosen())
     await stage.wire.retried()
-    await until(lambda: server.follows == _MASTER)
+    await until(lambda: server.source == stage.nodes[0].address)
 
 
 def synchronizing(request: Matcher, after: Matcher | None = None) -> Drill:
@@ -98,33 +99,31 @@ def synchronizing(request: Matcher, after: Matcher | None = None) -> Drill:
     """
 
     async def drill(stage: Stage) -> None:
-        node = started_node(stage)
+        node, server = started_node(stage)
         if after is not None:
             await stage.wire.sent(after)
         stage.wire.fail(request)
         role = await node.until_synchronized()
-        assert role == Follow(_MASTER), f"the node chose {role}"
-        follows = stage.servers.own_server.follows
-        assert follows == _MASTER, f"the server follows {follows or 'no master'}"
+        assert role == _follow_master(stage), f"the node chose {role}"
+        assert server.source == stage.nodes[0].address, f"the server follows {server.source}"
 
     return drill
 
 
-def started_node(stage: Stage) -> Startup:
-    """Start an empty node that has a fake server of its own."""
-    node = startup(stage, HiddenServer(Directives(DEFAULTS), Path()))
+def started_node(stage: Stage) -> tuple[Startup, OwnServer]:
+    """Start an empty node that the store does not know, and its server."""
+    node = _startup(stage)
     stage.start(node.until_chosen())
-    return node
+    return node, cast(OwnServer, stage.add_node(kind=OwnServer))
 
 
-def startup(stage: Stage, server: HiddenServer) -> Startup:
-    """Return the start of a node that the store does not know."""
+def _startup(stage: Stage) -> Startup:
     return Startup(
-        own=f"{_IP}:{_PORT}",
+        own=f"{_IP}:{PORT}",
         origin=Position(),
         sentinels=_sentinels(stage),
         directives=Directives(DEFAULTS),
-        server=server,
+        server=HiddenServer(Directives(DEFAULTS), Path()),
         peers=(),
         tls=None,
         bootstrap=False,
@@ -133,4 +132,8 @@ def startup(stage: Stage, server: HiddenServer) -> Startup:
 
 
 def _sentinels(stage: Stage) -> Sentinels:
-    return Sentinels([(each.host, each.port) for each in stage.url.seeds], stage.url.master_name)
+    return Sentinels([each.address for each in stage.sentinels], MASTER_NAME)
+
+
+def _follow_master(stage: Stage) -> Follow:
+    return Follow(f"{stage.world.ips[0]}:{PORT}")

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from pathlib import Path
-
-import redis
 
 from chaos.drills import barrier, node, scheduler, topologies
 from chaos.drills.catalogue import (
@@ -20,11 +16,9 @@ from chaos.drills.catalogue import (
 )
 from chaos.drills.disks import disk_problem
 from chaos.drills.events import play_event
-from chaos.drills.network import Network
-from chaos.drills.stage import Drill
+from chaos.drills.stage import Drill, play
 from chaos.drills.wire import command
-from ddq.store.runtime.embedded import EmbeddedStore
-from ddq.store.schema.scripts import default_scripts
+from chaos.simulation.store.engine import Engine, started_engine
 
 DRILLS: Mapping[Loop, Drill] = {
     Loop.HEARTBEAT: barrier.heartbeat,
@@ -74,29 +68,33 @@ DRILLS: Mapping[Loop, Drill] = {
 
 def play_all(pairs: Iterable[str], folder: Path) -> Iterator[Result]:
     """Yield the result of each of these pairs. A real store keeps its files in ``folder``."""
-    with _real_store(folder) as store:
+    folder.mkdir(exist_ok=True)
+    with started_engine(folder) as engine:
         for pair in pairs:
             if pair in LOOP_PAIRS:
-                yield play_loop(pair, store)
+                yield play_loop(pair, engine)
             elif pair in DISK_PAIRS:
                 yield Result(pair, problem=disk_problem(*DISK_PAIRS[pair]))
             else:
-                yield play_event(pair)
+                yield play_event(pair, engine)
 
 
-def play_loop(pair: str, store: redis.Redis) -> Result:
-    """Give a loop each series of one error, until the loop fails to resume.
-
-    Args:
-        store: runs the scripts. It is emptied.
-    """
+def play_loop(pair: str, engine: Engine) -> Result:
+    """Give a loop each series of one error, until the loop fails to resume."""
     loop, error = LOOP_PAIRS[pair]
     if loop not in DRILLS:
         return Result(pair, is_reached=False, problem="it has no row in chaos/drills/registry.py")
     for count in loop.series:
-        store.flushall()
-        network = Network(store)
-        outcome = network.play(DRILLS[loop], error, count, loop.topology, loop.silence_max_s)
+        # In the long series, idle guards would take most of the CPU time.
+        is_supervised = loop.topology == "terms" and count != LONG_SERIES_COUNT
+        outcome = play(
+            engine,
+            DRILLS[loop],
+            (error, count),
+            loop.topology,
+            silence_max_s=loop.silence_max_s,
+            is_supervised=is_supervised,
+        )
         if not outcome.errors_count:
             return Result(pair, is_reached=False, problem=outcome.crash)
         if not outcome.resumed:
@@ -108,17 +106,3 @@ def play_loop(pair: str, store: redis.Redis) -> Result:
         if count == LONG_SERIES_COUNT and outcome.pause_s < PAUSE_MIN_S:
             return Result(pair, problem=f"the loop retried every {1_000 * outcome.pause_s:.1f} ms")
     return Result(pair)
-
-
-@contextmanager
-def _real_store(folder: Path) -> Iterator[redis.Redis]:
-    with asyncio.Runner() as runner:
-        embedded = EmbeddedStore(folder, sync_always=False)
-        runner.run(embedded.start())
-        try:
-            with redis.Redis(unix_socket_path=str(embedded.socket_path)) as store:
-                for script in default_scripts().values():
-                    store.script_load(script.source)
-                yield store
-        finally:
-            runner.run(embedded.stop())

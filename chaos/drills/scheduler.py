@@ -1,11 +1,11 @@
-"""Drills the loops of a scheduler. Each drill needs an empty database without other schedulers."""
+"""Drills the loops of a scheduler."""
 
 from __future__ import annotations
 
 import asyncio
 
-from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, script, until
-from chaos.drills.wire import command
+from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, until
+from chaos.drills.wire import command, script
 from ddq.scheduler import Scheduler
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.hints import DueHint, TopicHint
@@ -17,15 +17,14 @@ from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import CancelItem
 from ddq.task import NO_OVERRIDES, Durability, NewTask, Schedule, Topic, TopicSettings
 from ddq.task_options import EXPIRE_AFTER
-from ddq.telemetry.metrics import Metrics
 
 _TOPIC = "drill"
 _TASK = NewTask("task", b"", {}, Schedule(1), NO_OVERRIDES, bytes(16))
-_SETTINGS = TopicSettings(durability=Durability.FAST, tombstone_retention_ms=1)
 _TIMEOUT_S = 5.0
 _SHARD = ShardId(_TOPIC, 0)
 _INDEXES = ("tasks", "ready", "leases", "dead", "finished")
 _DEAD_LEADERS_LEASE_MS = 3_000
+_RENEWAL_S = 2.0
 
 
 def promoting(name: str) -> Drill:
@@ -61,8 +60,7 @@ async def topic_lookup(stage: Stage) -> None:
     """Fail the lookup that follows the only hint about a new topic."""
     store = stage.open()
     scheduler = _start(stage, store)
-    # The scheduler reads the registry's version, its only page, and its version again.
-    await stage.wire.sent(lambda sent: sent[0] == b"EVALSHA", 3)
+    await asyncio.sleep(POLL_S)
     await _enqueue(store)
     stage.wire.fail(script("registry"))
     scheduler.on_hint(TopicHint(_TOPIC))
@@ -72,25 +70,31 @@ async def topic_lookup(stage: Stage) -> None:
 
 async def takeover(stage: Stage) -> None:
     """Fail a standby's requests to lead. Once rejected, it must take over when the lease ends."""
-    leader = stage.open(leader_lease_ms=_DEAD_LEADERS_LEASE_MS)
-    topic = await _enqueue(leader)
-    await leader.scheduler_api.acquire(
-        topic, _SHARD, None, _call(), nonce=bytes(NONCE_BYTES), rank=0, challenge=False
-    )
+    store = stage.open()
+    topic = await _enqueue(store)
+
+    async def lead() -> None:
+        acquire = stage.open(leader_lease_ms=_DEAD_LEADERS_LEASE_MS).scheduler_api.acquire
+        while True:
+            await acquire(topic, _SHARD, None, _call(), nonce=bytes(NONCE_BYTES))
+            await asyncio.sleep(_RENEWAL_S)
+
+    stage.world.start("leader", lead)
+    await asyncio.sleep(POLL_S)
     stage.wire.fail(script("acquire"))
-    _start(stage, stage.open())
+    _start(stage, store)
     await stage.wire.retried()
-    # The store's clock is real, so the lease would outlast the standby's wait in virtual time.
-    stage.servers.store.hset(_SHARD.key("control"), "leader_until_ms", "0")
+    stage.world.processes["leader"].kill()
     await _until_only_in(stage, "ready")
 
 
 async def rescan(stage: Stage) -> None:
     """Lose a task's hint, and fail the subscription. The scheduler must still find the task."""
     store = stage.open()
-    await store.topics.create(_TOPIC, 1, _SETTINGS, _call())
+    await _create_topic(store)
     _start(stage, store)
     await stage.wire.sent(script("survey"))
+    await asyncio.sleep(POLL_S)
     await _enqueue(store)
     stage.wire.fail(command("SUBSCRIBE"))
     stage.start(store.hints.run())
@@ -103,13 +107,10 @@ async def reaping(stage: Stage) -> None:
     store = stage.open()
     topic = await _enqueue(store)
     scheduler = _start(stage, store)
-    while True:
-        leased, *_ = await store.jobs.retrieve(
-            topic, 0, max_tasks=1, max_bytes=1_000, lease_ms=1, call=_call()
-        )
-        if leased:
-            break
-        await asyncio.sleep(POLL_S)
+    await _until_only_in(stage, "ready")
+    leased, *_ = await store.jobs.retrieve(
+        topic, 0, max_tasks=1, max_bytes=1_000, lease_ms=1, call=_call()
+    )
     stage.wire.fail(script("reap"))
     scheduler.on_hint(DueHint(_SHARD, leased[0].expiry_ms))
     await stage.wire.retried()
@@ -129,26 +130,24 @@ async def expiry(stage: Stage) -> None:
 async def cleanup(stage: Stage) -> None:
     """Fail the script that deletes an old tombstone."""
     store = stage.open()
-    topic = await _enqueue(store)
+    await _enqueue(store)
     await store.jobs.remove(_TOPIC, [CancelItem(_TASK.id)], _call())
-    survey = store.scheduler_api.survey
-    while not (await survey(topic, _SHARD, _call())).next_wake_up.collectable:  # noqa: ASYNC110
-        await asyncio.sleep(POLL_S)
+    await asyncio.sleep(POLL_S)
     stage.wire.fail(script("collect"))
     _start(stage, store)
     await stage.wire.retried()
-    await until(lambda: not stage.servers.store.exists(*map(_SHARD.key, ("states", *_INDEXES))))
+    await until(lambda: not stage.call("EXISTS", *map(_SHARD.key, ("states", *_INDEXES))))
 
 
 async def worker_count(stage: Stage) -> None:
     """Fail the read of the workers' directory, and its retry. The gauge must show a worker."""
-    store = stage.open(Metrics(), sweep_interval_ms=250)
-    await store.topics.create(_TOPIC, 1, _SETTINGS, _call())
+    store = stage.open(sweep_interval_ms=250)
+    await _create_topic(store)
     tracker = WorkerTracker(store)
     with tracker.leasing("", [_TOPIC]):
         stage.start(tracker.run())
         # Only the read has no argument after its key.
-        stage.wire.fail(lambda sent: sent[-1] == WORKERS.encode())
+        stage.wire.fail(lambda sent: sent[-1] == WORKERS)
         scheduler = Scheduler(store)
         stage.start(scheduler.worker_gauges.run())
         await stage.wire.retried()
@@ -161,7 +160,7 @@ async def _until_only_in(stage: Stage, *indexes: str) -> None:
     """Wait until the store has the task in one of these indexes, and in no other index."""
 
     def count(names: tuple[str, ...]) -> object:
-        return stage.servers.store.exists(*map(_SHARD.key, names))
+        return stage.call("EXISTS", *map(_SHARD.key, names))
 
     await until(lambda: count(indexes) == 1 and count(_INDEXES) == 1)
 
@@ -172,8 +171,15 @@ def _start(stage: Stage, store: Store) -> Scheduler:
     return scheduler
 
 
+async def _create_topic(store: Store) -> Topic:
+    durability = Durability[store.settings.durability.upper()]
+    settings = TopicSettings(durability=durability, tombstone_retention_ms=1)
+    topic, _ = await store.topics.create(_TOPIC, 1, settings, _call())
+    return topic
+
+
 async def _enqueue(store: Store, *tasks: NewTask) -> Topic:
-    topic, _ = await store.topics.create(_TOPIC, 1, _SETTINGS, _call())
+    topic = await _create_topic(store)
     for outcome in await store.jobs.enqueue(_TOPIC, tasks or [_TASK], _call()):
         if outcome.error is not None:
             raise outcome.error

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from itertools import pairwise
 
-from chaos.drills.servers import DATA, MASTER_NAME, SENTINELS
-from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, script, until
-from chaos.drills.wire import Command, Matcher, command
+from chaos.drills.stage import POLL_S, Drill, Stage, gauge_value, until
+from chaos.drills.wire import Matcher, command, script
+from chaos.simulation.store.protocol import Words
+from chaos.simulation.store.valkey import Valkey
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.hints import Hint, Reset, TopicHint
 from ddq.store.runtime.health import watch_store
@@ -16,7 +16,6 @@ from ddq.store.runtime.open import Store
 from ddq.store.schema.keys import HINTS
 from ddq.store.topology import Node
 from ddq.telemetry.health import Health
-from ddq.telemetry.metrics import Metrics
 
 _FIRST_ROUND_S = 1.0
 _SWITCH_S = 0.3
@@ -31,14 +30,14 @@ def watching(request: Matcher) -> Drill:
         stage.wire.fail(request)
         stage.start(topology.run())
         await stage.wire.retried()
-        await until(lambda: topology.known_node("") == DATA[0])
+        await until(lambda: topology.known_node("") == Node(*stage.nodes[0].address))
 
     return drill
 
 
-def asks_role(sent: Command) -> bool:
+def asks_role(sent: Words) -> bool:
     """Match ROLE, and the command that ddq falls back on if ROLE is rejected."""
-    return sent in {(b"ROLE",), (b"INFO", b"replication")}
+    return sent in {("ROLE",), ("INFO", "replication")}
 
 
 async def sentinel_events(stage: Stage) -> None:
@@ -49,13 +48,23 @@ async def sentinel_events(stage: Stage) -> None:
     await stage.wire.retried()
     await asyncio.sleep(POLL_S)
     # A routine check could find one of the two failovers by chance.
-    for epoch, (old, new) in enumerate(pairwise(DATA), 1):
-        message = f"{MASTER_NAME} {old.host} {old.port} {new.host} {new.port}"
-        for sentinel in stage.servers.sentinels.values():
-            sentinel.master, sentinel.epoch = new, epoch
-            stage.servers.publish(sentinel, "+switch-master", message)
+    for epoch, node in enumerate(stage.nodes[1:], 1):
+        await _fail_over(stage, node, epoch)
         await asyncio.sleep(_SWITCH_S)
-        assert topology.known_node("") == new, "the topology missed an announced failover"
+        known = topology.known_node("")
+        assert known == Node(*node.address), "the topology missed an announced failover"
+
+
+async def _fail_over(stage: Stage, node: Valkey, epoch: int) -> None:
+    """Promote a node without an election, and announce it once the guards have started its term."""
+    node.follow(None)
+    for host in stage.world.hosts:
+        host.guard.resume()
+        host.sentinel.timer.cancel()
+        host.sentinel.master.address, host.sentinel.config_epoch = node.address, epoch
+    await until(lambda: stage.world.is_whole)
+    for sentinel in stage.sentinels:
+        sentinel.switch(node.address)
 
 
 async def endpoint(stage: Stage) -> None:
@@ -64,7 +73,7 @@ async def endpoint(stage: Stage) -> None:
     stage.start(topology.run())
     await asyncio.sleep(_FIRST_ROUND_S)
     stage.wire.fail(command("ROLE"))
-    stage.servers.routes[DATA[0].port] = stage.servers.data[DATA[1].port]
+    stage.move_endpoint(stage.add_node())
     await stage.wire.retried()
     await topology.watch_hints(lambda: None)
 
@@ -76,7 +85,7 @@ async def hints(stage: Stage) -> None:
     await stage.wire.failed()
     heard.clear()
     await until(lambda: Reset() in heard)
-    await _until_heard(stage, heard, DATA[0])
+    await _until_heard(heard, stage.nodes[0])
 
 
 async def standby_hints(stage: Stage) -> None:
@@ -86,8 +95,8 @@ async def standby_hints(stage: Stage) -> None:
     stage.wire.fail(command("SUBSCRIBE"))
     await stage.wire.retried()
     await asyncio.sleep(POLL_S)
-    for master in DATA[:2]:
-        await _until_heard(stage, heard, master)
+    for master in stage.nodes[:2]:
+        await _until_heard(heard, master)
 
 
 async def links(stage: Stage) -> None:
@@ -96,6 +105,7 @@ async def links(stage: Stage) -> None:
     _link_nodes(stage, created_ms=1)
     heard = _listen(stage)
     await stage.wire.retried()
+    await asyncio.sleep(POLL_S)
     heard.clear()
     _link_nodes(stage, created_ms=2)
     await until(lambda: Reset() in heard)
@@ -119,18 +129,18 @@ async def health(stage: Stage) -> None:
 
 async def replica_check(stage: Stage) -> None:
     """Fail a check of the replicas, and detach a replica. The gauge must count the replica."""
-    store = stage.open(Metrics())
+    store = stage.open()
     await _fail_check(stage, store, command("INFO", "replication"))
-    stage.servers.data[DATA[0].port].attached.pop()
+    stage.nodes[2].process.kill()
     await stage.wire.retried()
     await until(lambda: gauge_value(store.metrics.nodes_missing, "replica") == 1)
 
 
 async def sentinel_check(stage: Stage) -> None:
     """Fail a check of the Sentinels, and silence a Sentinel. The gauge must count the Sentinel."""
-    store = stage.open(Metrics())
+    store = stage.open()
     await _fail_check(stage, store, command("SENTINEL", "MASTER"))
-    stage.servers.sentinels[SENTINELS[2].port].silent_until_s = math.inf
+    stage.sentinels[2].process.hold(math.inf)
     await stage.wire.retried()
     await until(lambda: gauge_value(store.metrics.nodes_missing, "sentinel") == 1)
 
@@ -139,7 +149,7 @@ async def settings_check(stage: Stage) -> None:
     """Fail a check of the settings, and allow evictions. The process must stop being ready."""
     store = stage.open(durability="quorum", barrier_keep_ms=0)
     process = await _fail_check(stage, store, command("CONFIG"))
-    stage.servers.data[DATA[0].port].replies["CONFIG"] = ["maxmemory-policy", "allkeys-lru"]
+    stage.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     await stage.wire.retried()
     await until(lambda: "allkeys-lru" in process.readiness().reasons.get("store settings", ""))
 
@@ -162,15 +172,16 @@ def _listen(stage: Stage) -> list[Hint]:
     return heard
 
 
-async def _until_heard(stage: Stage, heard: list[Hint], node: Node) -> None:
-    hint = TopicHint(f"of-{node.port}")
-    stage.servers.publish(stage.servers.data[node.port], HINTS, f"topic {hint.topic} 1")
+async def _until_heard(heard: list[Hint], node: Valkey) -> None:
+    hint = TopicHint(f"of-{node.run_id}")
+    node.publish(HINTS, f"topic {hint.topic} 1")
     await until(lambda: hint in heard)
 
 
 def _link_nodes(stage: Stage, created_ms: int) -> None:
-    for node in stage.servers.data.values():
-        node.links = [["direction", "from", "node", "peer", "create-time", created_ms]]
+    link = ["direction", "from", "node", "peer", "create-time", created_ms]
+    for node in stage.nodes:
+        node.scripted["CLUSTER", "LINKS"] = [link]
 
 
 async def _fail_check(stage: Stage, store: Store, request: Matcher) -> Health:

@@ -1,71 +1,73 @@
-"""Makes chosen commands fail on the connections of one event loop, below ddq and redis-py."""
+"""Makes chosen commands of one simulated process fail, below ddq and redis-py."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
-import hiredis
-
+from chaos.clusters.resp import ReplyError
 from chaos.drills.catalogue import StoreError
-from ddq.store.connection import packed_commands
+from chaos.simulation.machine.loop import Process
+from chaos.simulation.machine.network import Address, End, Network
+from chaos.simulation.store.protocol import Words, encode, parse
+from ddq.store.schema.scripts import default_scripts
 
-Command = tuple[bytes, ...]
-Matcher = Callable[[Command], bool]
+Matcher = Callable[[Words], bool]
 
-ERROR_SCRIPT = b"return redis.error_reply(ARGV[1])"
-"""Replaces a command, so that the error arrives in order among a pipeline's replies."""
-ERROR_REPLIES = {
-    StoreError.LOADING: b"LOADING the dataset is being loaded",
-    StoreError.BUSY: b"BUSY a script is running",
-    StoreError.READONLY: b"READONLY this node is a replica",
-    StoreError.NOREPLICAS: b"NOREPLICAS too few replicas are attached",
-    StoreError.OOM: b"OOM maxmemory is reached",
+ERROR_REPLIES: dict[Words, object] = {
+    (StoreError.LOADING.value,): ReplyError("LOADING the dataset is being loaded"),
+    (StoreError.BUSY.value,): ReplyError("BUSY a script is running"),
+    (StoreError.READONLY.value,): ReplyError("READONLY this node is a replica"),
+    (StoreError.NOREPLICAS.value,): ReplyError("NOREPLICAS too few replicas are attached"),
+    (StoreError.OOM.value,): ReplyError("OOM maxmemory is reached"),
 }
+"""A data node's replies to made-up commands. Such a command replaces a failing command, so that the
+error arrives in order among a pipeline's replies."""
 
 
 def command(*words: str) -> Matcher:
     """Match the commands that begin with these words."""
-    wanted = tuple(word.encode() for word in words)
-    return lambda sent: sent[: len(wanted)] == wanted
+    return lambda sent: sent[: len(words)] == words
 
 
-def parse_commands(data: bytes) -> list[Command]:
-    """Return the commands of one write: a RESP pipeline, or one line of the nodes' protocol."""
-    if not data.startswith(b"*"):
-        return [tuple(data.split())]
-    reader = hiredis.Reader()
-    reader.feed(data)
-    return [tuple(words) for words in iter(reader.gets, False)]
+def script(name: str) -> Matcher:
+    """Match the calls of one of ddq's scripts, by digest or with its source."""
+    found = default_scripts()[name]
+    return lambda sent: sent[:2] in {("EVALSHA", found.sha1), ("EVAL", found.source)}
 
 
 class Wire:
-    """Watches the commands of a drill, and injects one kind of error.
+    """Watches the commands of a process, and injects one kind of error.
 
     Args:
         errors_count: how many matching commands fail at each address.
 
     Attributes:
-        injected_count: the number of errors so far.
+        injected_count, injected_s: the number of errors so far, and the time of the last error.
+        passed: the commands since the last error, with their receivers.
+        has_retried: whether they include the failing command, at an address at which it had failed.
         pause_s: the mean time between the errors of a whole series, at the address where it was
             shortest; infinite until a series is over.
     """
 
-    def __init__(self, error: StoreError, errors_count: int) -> None:
-        self.injected_count = 0
-        self.pause_s = math.inf
-        self._error = error
-        self._errors_count = errors_count
+    def __init__(
+        self, network: Network, process: Process, error: StoreError, errors_count: int
+    ) -> None:
+        self._network, self._process = network, process
+        self._error, self._errors_count = error, errors_count
+        self.injected_count, self.injected_s = 0, network.loop.now_s
+        self.passed: list[tuple[Address, Words]] = []
+        self.has_retried, self.pause_s = False, math.inf
         self._fails: Matcher = lambda _: False
-        self._failed: Counter[object] = Counter()
-        self._first_s: dict[object, float] = {}
-        self._refusing: set[object] = set()
-        self._transports: list[asyncio.Transport] = []
-        self._passed: list[tuple[object, Command]] = []
+        self._failed: Counter[Address] = Counter()
+        self._first_s: dict[Address, float] = {}
+        self._refusing: set[Address] = set()
         self._changed = asyncio.Event()
+        network.interceptors.append(self._intercept)
+        network.loop.create_connection = network.loop.create_unix_connection = self._connect  # type: ignore[method-assign,assignment]
 
     def fail(self, matcher: Matcher) -> None:
         """Make the next matching commands fail."""
@@ -73,8 +75,8 @@ class Wire:
 
     def disconnect(self) -> None:
         """Close every connection."""
-        while self._transports:
-            self._transports.pop().close()
+        for end in self._network.ends_of(self._process):
+            end.reset()
 
     async def failed(self) -> None:
         """Wait for the first error."""
@@ -82,17 +84,7 @@ class Wire:
 
     async def sent(self, matcher: Matcher, count: int = 1) -> None:
         """Wait until ``count`` matching commands have passed since the last error, if any."""
-        await self._until(lambda: sum(matcher(each) for _, each in self._passed) >= count)
-
-    @property
-    def has_retried(self) -> bool:
-        """Return whether the failing command has passed to an address at which it had failed."""
-        return any(self._fails(each) for at, each in self._passed if self._failed[at])
-
-    @property
-    def passed_count(self) -> int:
-        """Return the number of commands that have passed since the last error."""
-        return len(self._passed)
+        await self._until(lambda: sum(matcher(each) for _, each in self.passed) >= count)
 
     async def retried(self) -> None:
         """Wait until ``has_retried`` is true."""
@@ -103,57 +95,40 @@ class Wire:
             self._changed.clear()
             await self._changed.wait()
 
-    async def connect(
-        self, address: object, connect: Callable[[], Awaitable[tuple[Any, Any]]]
-    ) -> tuple[Any, Any]:
-        """Open a connection for the event loop, and return its watched transport and protocol."""
-        if address in self._refusing:
-            self._refusing.remove(address)
-            self.injected_count += 1
+    async def _connect(self, factory: Callable[[], Any], host: str, port: int = 0, **_: Any) -> Any:
+        if self._network.loop.current is self._process and (host, port) in self._refusing:
+            self._refusing.remove((host, port))
+            self._count_error()
             raise ConnectionRefusedError("the drill refused the connection")
-        transport, protocol = await connect()
-        self._transports.append(transport)
-        return _WatchedTransport(
-            transport, lambda data: self._write(address, transport, data)
-        ), protocol
+        return await self._network.create_connection(factory, host, port)
 
-    def _write(self, address: object, transport: asyncio.Transport, data: bytes) -> None:
-        if not transport.is_reading():
-            return
-        commands = parse_commands(data)
+    def _count_error(self) -> None:
+        self.injected_count, self.injected_s = self.injected_count + 1, self._network.loop.now_s
+
+    def _intercept(self, end: End, data: bytes) -> bool:
+        if end.process is not self._process or end.is_dropped:
+            return False
+        address, commands, error = end.address, parse(data), (self._error.value,)
+        if error in commands:
+            return False
         self._changed.set()
-        if self._failed[address] >= self._errors_count or not any(map(self._fails, commands)):
-            self._passed += [(address, each) for each in commands]
-            transport.write(data)
-            return
+        matches = any(map(self._fails, commands))
+        if not matches or self._failed[address] >= self._errors_count:
+            self.passed += [(address, each) for each in commands]
+            self.has_retried |= matches and self._failed[address] > 0
+            return False
+        self._count_error()
         self._failed[address] += 1
-        now_s = asyncio.get_running_loop().time()
-        first_s = self._first_s.setdefault(address, now_s)
+        self.passed, self.has_retried = [], False
+        series_s = self.injected_s - self._first_s.setdefault(address, self.injected_s)
         if self._failed[address] == self._errors_count > 1:
-            self.pause_s = min(self.pause_s, (now_s - first_s) / (self._errors_count - 1))
-        self.injected_count += 1
-        self._passed.clear()
-        if reply := ERROR_REPLIES.get(self._error):
-            failing = (b"EVAL", ERROR_SCRIPT, b"0", reply)
-            commands = [failing if self._fails(each) else each for each in commands]
-            transport.write(packed_commands(commands))
-        elif self._error is StoreError.TIMEOUT:
-            transport.pause_reading()
+            self.pause_s = min(self.pause_s, series_s / (self._errors_count - 1))
+        if error in ERROR_REPLIES:
+            end.send(b"".join(encode(error if self._fails(each) else each) for each in commands))
+        elif self._error is StoreError.TIMEOUT and end.peer:
+            end.is_dropped = end.peer.is_dropped = True
         else:
             if self._error is StoreError.REFUSED:
                 self._refusing.add(address)
-            transport.close()
-
-
-class _WatchedTransport:
-    """A transport whose writes go to a function."""
-
-    def __init__(self, inner: asyncio.Transport, write: Callable[[bytes], None]) -> None:
-        self._inner = inner
-        self.write = write
-
-    def writelines(self, parts: Iterable[bytes]) -> None:
-        self.write(b"".join(parts))
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
+            end.reset()
+        return True

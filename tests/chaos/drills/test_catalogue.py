@@ -44,9 +44,8 @@ def retrying(attempts_count, pause_s):
     """Return a drill whose loop retries a query this often."""
 
     async def loop(stage):
-        sentinel = stage.url.seeds[0]
         for _ in range(attempts_count):
-            _, writer = await asyncio.open_connection(sentinel.host, sentinel.port)
+            _, writer = await asyncio.open_connection(*stage.sentinels[0].address)
             writer.write(b"PING\r\n")
             writer.close()
             await asyncio.sleep(pause_s)
@@ -66,26 +65,24 @@ def retrying(attempts_count, pause_s):
         (99, 15, Result(PAIR, True, "the loop did not resume for 10 s after 1 error(s)")),
         (5, 1, Result(PAIR, True, "the loop did not resume for 10 s after 5 error(s)")),
         (0, 1, Result(PAIR, is_reached=False)),
-        (99, 0.005, Result(PAIR, True, "the loop retried every 5.1 ms")),
+        (99, 0.005, Result(PAIR, True, "the loop retried every 6.0 ms")),
     ],
     ids=["correct", "slow", "gives up", "never asks", "spins"],
 )
-def test_a_loop_must_resume_after_each_series(
-    attempts_count, pause_s, result, monkeypatch, store_server
-):
+def test_a_loop_must_resume_after_each_series(attempts_count, pause_s, result, monkeypatch, engine):
     monkeypatch.setitem(registry.DRILLS, Loop.MASTER_LOOKUP, retrying(attempts_count, pause_s))
-    assert registry.play_loop(PAIR, store_server.sync) == result
+    assert registry.play_loop(PAIR, engine) == result
 
 
-def test_a_crash_names_its_place_in_ddq(monkeypatch, store_server):
+def test_a_crash_names_its_place_in_ddq(monkeypatch, engine):
     monkeypatch.setattr("ddq.store.hints.RECONNECT_MIN_S", None)
-    result = registry.play_loop(f"{Loop.HINTS.title} and {StoreError.BROKEN}", store_server.sync)
+    result = registry.play_loop(f"{Loop.HINTS.title} and {StoreError.BROKEN}", engine)
     assert re.search(r"ended with TypeError\(.*\) at .*/ddq/store/hints.py:\d+", result.problem)
 
 
-def test_hints_that_stay_with_the_old_master_are_found(monkeypatch):
+def test_hints_that_stay_with_the_old_master_are_found(monkeypatch, engine):
     monkeypatch.setattr("ddq.store.hints.HintFeed._on_change", lambda *_: None)
-    result = play_event(f"{Event.PLANNED_FAILOVER.title} and a busy server")
+    result = play_event(f"{Event.PLANNED_FAILOVER.title} and a busy server", engine)
     assert "hints no longer arrive" in result.problem
 
 
@@ -129,11 +126,13 @@ def test_a_last_master_that_trusts_its_damaged_disk_is_found(damage, monkeypatch
         ),
     ],
 )
-def test_a_wait_that_is_too_short_or_too_long_is_found(target, value, event, problem, monkeypatch):
+def test_a_wait_that_is_too_short_or_too_long_is_found(
+    target, value, event, problem, monkeypatch, engine
+):
     pair = f"{event.title} and a busy server"
-    assert play_event(pair) == Result(pair)
+    assert play_event(pair, engine) == Result(pair)
     monkeypatch.setattr(f"ddq.store.{target}", value)
-    assert problem in play_event(pair).problem
+    assert problem in play_event(pair, engine).problem
 
 
 ALL = [Result(pair) for pair in DRILL_PAIRS]

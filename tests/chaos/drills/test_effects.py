@@ -1,13 +1,10 @@
 """Every drill fails if its loop sends the request again, and the request achieves nothing."""
 
-from unittest.mock import AsyncMock, Mock
-
 import pytest
 
-from chaos.drills import servers
 from chaos.drills.catalogue import Loop, StoreError
 from chaos.drills.registry import play_loop
-from chaos.drills.stage import script
+from chaos.simulation.store.engine import script_of
 from ddq.node.decision import Follow
 from ddq.node.local.hidden import HiddenServer
 from ddq.store.schema.keys import WORKERS
@@ -31,72 +28,49 @@ EMPTIED_SCRIPTS = [
     (Loop.EXPIRY, "expire_tasks"),
     (Loop.CLEANUP, "collect"),
 ]
-NOTHING, ASYNC_NOTHING = Mock(return_value=None), AsyncMock(return_value=None)
+
+
+def nothing(*_):
+    """Do nothing. A mock would keep its arguments, and with them their open connections."""
+
+
+async def async_nothing(*_):
+    pass
+
+
 EMPTIED_ACTIONS = [
-    (Loop.HEARTBEAT, "store.timing_rule.Chain.hear", NOTHING),
-    (Loop.CHAIN_START, "store.timing_rule.Chain.hear", NOTHING),
-    (Loop.ELECTIONS, "store.timing_rule.Chain.hear", NOTHING),
-    (Loop.MASTER_LOOKUP, "store.topology.SentinelTopology._master", property(NOTHING, NOTHING)),
-    (Loop.MASTER_PROBE, "store.topology.SentinelTopology._master", property(NOTHING, NOTHING)),
-    (Loop.SENTINEL_EVENTS, "store.topology.SentinelTopology._on_switch", NOTHING),
-    (Loop.HINTS, "store.hints.parse_hint", NOTHING),
+    (Loop.HEARTBEAT, "store.timing_rule.Chain.hear", nothing),
+    (Loop.CHAIN_START, "store.timing_rule.Chain.hear", nothing),
+    (Loop.ELECTIONS, "store.timing_rule.Chain.hear", nothing),
+    (Loop.MASTER_LOOKUP, "store.topology.SentinelTopology._master", property(nothing, nothing)),
+    (Loop.MASTER_PROBE, "store.topology.SentinelTopology._master", property(nothing, nothing)),
+    (Loop.SENTINEL_EVENTS, "store.topology.SentinelTopology._on_switch", nothing),
+    (Loop.HINTS, "store.hints.parse_hint", nothing),
     (Loop.STANDBY_HINTS, "store.hints._Copies.is_copy", lambda _self, _message, side: side < 0),
-    (Loop.HEALTH, "telemetry.health.Health.report", NOTHING),
-    (Loop.REPLICA_CHECK, "telemetry.metrics.Gauge.set", NOTHING),
-    (Loop.SENTINEL_CHECK, "telemetry.metrics.Gauge.set", NOTHING),
-    (Loop.SETTINGS_CHECK, "telemetry.health.Health.report", NOTHING),
-    (Loop.ENDPOINT, "store.topology.endpoint.Destination.replaces", NOTHING),
-    (Loop.SLOTS, "store.topology.ClusterTopology._adopt", NOTHING),
-    (Loop.LINKS, "store.hints.HintFeed._deliver", NOTHING),
-    (Loop.ANNOUNCEMENT, "node.peers.introduce", ASYNC_NOTHING),
-    (Loop.NODE_LOOKUP, "node.without_terms.startup.Startup._follow_if_safe", ASYNC_NOTHING),
-    (Loop.NODE_QUERY, "node.without_terms.startup.Startup._follow_if_safe", ASYNC_NOTHING),
-    (
-        Loop.NODE_COMPARISON,
-        "node.without_terms.startup.objection_to_master",
-        Mock(return_value="it objects"),
-    ),
-    (Loop.OWN_STATE, "node.local.hidden.HiddenServer.follow", ASYNC_NOTHING),
-    (Loop.OWN_SETTINGS, "node.local.hidden.HiddenServer.follow", ASYNC_NOTHING),
-    (Loop.OWN_DATA, "node.local.hidden.HiddenServer.follow", ASYNC_NOTHING),
-    (Loop.SYNCHRONIZATION, "node.without_terms.startup.has_synchronized", NOTHING),
-    (Loop.WORKER_COUNT, "scheduler.worker_gauges.WorkerGauges._show", NOTHING),
+    (Loop.HEALTH, "telemetry.health.Health.report", nothing),
+    (Loop.REPLICA_CHECK, "telemetry.metrics.Gauge.set", nothing),
+    (Loop.SENTINEL_CHECK, "telemetry.metrics.Gauge.set", nothing),
+    (Loop.SETTINGS_CHECK, "telemetry.health.Health.report", nothing),
+    (Loop.ENDPOINT, "store.topology.endpoint.Destination.replaces", nothing),
+    (Loop.SLOTS, "store.topology.ClusterTopology._adopt", nothing),
+    (Loop.LINKS, "store.hints.HintFeed._deliver", nothing),
+    (Loop.ANNOUNCEMENT, "node.peers.introduce", async_nothing),
+    (Loop.NODE_LOOKUP, "node.without_terms.startup.Startup._follow_if_safe", async_nothing),
+    (Loop.NODE_QUERY, "node.without_terms.startup.Startup._follow_if_safe", async_nothing),
+    (Loop.NODE_COMPARISON, "node.without_terms.startup.objection_to_master", lambda *_, **__: "no"),
+    (Loop.OWN_STATE, "node.local.hidden.HiddenServer.follow", async_nothing),
+    (Loop.OWN_SETTINGS, "node.local.hidden.HiddenServer.follow", async_nothing),
+    (Loop.OWN_DATA, "node.local.hidden.HiddenServer.follow", async_nothing),
+    (Loop.SYNCHRONIZATION, "node.without_terms.startup.has_synchronized", nothing),
+    (Loop.WORKER_COUNT, "scheduler.worker_gauges.WorkerGauges._show", nothing),
 ]
 BACKLOGS = [Loop.MANY_TASKS, Loop.LARGE_TASKS]
 MISDIRECTED = [Loop.ROLE_WAIT, Loop.FOLLOWING]
 
 
-class Forgetful:
-    """A store that undoes the writes of one script, whose reply still reports success."""
-
-    def __init__(self, store, name):
-        self._store = store
-        self._matches = (lambda sent: name.encode() in sent) if name == WORKERS else script(name)
-
-    def execute_command(self, verb, *words):
-        if not self._matches((verb.encode(), *words)):
-            return self._store.execute_command(verb, *words)
-        before = {key: self._store.dump(key) for key in self._store.scan_iter()}
-        reply = self._store.execute_command(verb, *words)
-        self._store.flushdb()
-        for key, value in before.items():
-            self._store.restore(key, 0, value)
-        return reply
-
-    def __getattr__(self, name):
-        return getattr(self._store, name)
-
-
-@pytest.fixture
-def store(store_server):
-    for each in default_scripts().values():
-        store_server.sync.script_load(each.source)
-    return store_server.sync
-
-
-def assert_fails(loop, store):
+def assert_fails(loop, engine):
     error = StoreError.OOM if StoreError.OOM in loop.errors else StoreError.BROKEN
-    result = play_loop(f"{loop.title} and {error}", store)
+    result = play_loop(f"{loop.title} and {error}", engine)
     assert result.is_reached, result
     assert "had no effect" in result.problem or "AssertionError" in result.problem, result
 
@@ -109,34 +83,40 @@ def test_every_loop_has_a_case():
 
 
 @pytest.mark.parametrize(("loop", "name"), EMPTIED_SCRIPTS)
-def test_a_script_that_changes_nothing_is_found(loop, name, store, monkeypatch):
+def test_a_script_that_changes_nothing_is_found(loop, name, engine, monkeypatch):
+    run, digest = engine.run, name == WORKERS or default_scripts()[name].sha1
+
+    def forgetful(data, script, words, *rest):
+        """Undo the writes of the script, whose reply still reports success."""
+        reply, after = run(data, script, words, *rest)
+        return reply, data if script.digest == digest or words[1:2] == (name,) else after
+
+    monkeypatch.setattr(engine, "run", forgetful)
     monkeypatch.setattr("chaos.drills.stage._FUTILE_COMMANDS_COUNT", 300)
-    assert_fails(loop, Forgetful(store, name))
+    assert_fails(loop, engine)
 
 
 @pytest.mark.parametrize(("loop", "target", "empty"), EMPTIED_ACTIONS)
-def test_a_loop_that_does_not_act_on_a_reply_is_found(loop, target, empty, store, monkeypatch):
+def test_a_loop_that_does_not_act_on_a_reply_is_found(loop, target, empty, engine, monkeypatch):
     monkeypatch.setattr(f"ddq.{target}", empty, raising=not isinstance(empty, property))
-    assert_fails(loop, store)
+    assert_fails(loop, engine)
 
 
 @pytest.mark.parametrize("loop", MISDIRECTED)
-def test_a_node_that_follows_the_wrong_master_is_found(loop, store, monkeypatch):
-    wrong, follow = str(servers.DATA[1]), HiddenServer.follow
+def test_a_node_that_follows_the_wrong_master_is_found(loop, engine, monkeypatch):
+    wrong, follow = "10.0.0.2:6379", HiddenServer.follow
     monkeypatch.setattr(HiddenServer, "follow", lambda server, _: follow(server, wrong))
     monkeypatch.setattr("ddq.node.run.decide", lambda *_, **__: Follow(wrong))
-    assert_fails(loop, store)
+    assert_fails(loop, engine)
 
 
 @pytest.mark.parametrize("loop", BACKLOGS)
-def test_a_scheduler_that_sleeps_after_its_first_batch_is_found(loop, store):
-    source = default_scripts()["promote"].source
-    sleepy = store.script_load(source.replace("taken = taken + 1", "taken = 1000"))
+def test_a_scheduler_that_sleeps_after_its_first_batch_is_found(loop, engine, monkeypatch):
+    run, promote = engine.run, default_scripts()["promote"]
+    sleepy = script_of(promote.source.replace("taken = taken + 1", "taken = 1000"))
 
-    class Sleepy(Forgetful):
-        def execute_command(self, verb, *words):
-            if self._matches((verb.encode(), *words)):
-                verb, words = "EVALSHA", (sleepy, *words[1:])
-            return self._store.execute_command(verb, *words)
+    def replacing(data, script, *rest):
+        return run(data, sleepy if script.digest == promote.sha1 else script, *rest)
 
-    assert_fails(loop, Sleepy(store, "promote"))
+    monkeypatch.setattr(engine, "run", replacing)
+    assert_fails(loop, engine)

@@ -1,66 +1,69 @@
 """The loops that talk to the store resume in cases that the catalogue of drills does not have."""
 
 import asyncio
+import math
 
 import pytest
 
 from chaos.drills.catalogue import OF_CONNECTIONS, OF_READS, StoreError
-from chaos.drills.network import Network
-from chaos.drills.servers import DATA
-from chaos.drills.stage import script
-from chaos.drills.wire import command
+from chaos.drills.stage import play
+from chaos.drills.topologies import watching
+from chaos.drills.wire import command, script
 from ddq.store.runtime.lifecycle import store_call
+from ddq.store.topology import Node
 
 COUNTS = [1, pytest.param(12, marks=pytest.mark.slow)]
 
 
-def assert_resumes(drill, errors, count, *options):
+def assert_resumes(engine, drill, errors, count, topology):
     for error in errors:
-        outcome = Network().play(drill, error, count, *options)
+        outcome = play(engine, drill, (error, count), topology)
         assert outcome.resumed, (error, outcome)
         assert outcome.errors_count, error
 
 
 @pytest.mark.parametrize("count", COUNTS)
-@pytest.mark.parametrize("topology", ["sentinel", "endpoint", "cluster"])
-def test_a_failed_subscription_to_hints_is_retried(topology, count):
+@pytest.mark.parametrize("topology", ["terms", "sentinel", "endpoint", "cluster"])
+def test_a_failed_subscription_to_hints_is_retried(topology, count, engine):
     async def drill(stage):
         stage.wire.fail(command("SUBSCRIBE"))
         stage.start(stage.open().hints.run())
         await stage.wire.retried()
 
-    assert_resumes(drill, OF_READS, count, topology)
+    assert_resumes(engine, drill, OF_READS, count, topology)
+
+
+@pytest.mark.parametrize("count", COUNTS)
+def test_a_failed_search_for_the_leader_of_a_term_is_retried(count, engine):
+    assert_resumes(engine, watching(command("INFO", "server")), OF_READS, count, "terms")
 
 
 @pytest.mark.parametrize("error", OF_CONNECTIONS)
-def test_a_failover_during_the_errors_is_noticed_without_an_event(error):
-    network = Network()
-
+def test_a_failover_during_the_errors_is_noticed_without_an_event(error, engine):
     async def drill(stage):
         topology, changed = stage.open().router.topology, asyncio.Event()
         topology.on_change(lambda *_: changed.set())
         stage.start(topology.run())
         await stage.wire.sent(command("SUBSCRIBE"))
         stage.wire.fail(command("SENTINEL", "MASTER"))
-        for sentinel in network.sentinels.values():
-            sentinel.master, sentinel.epoch = DATA[1], 1
+        stage.nodes[1].follow(None)
+        for sentinel in stage.sentinels:
+            sentinel.master.address, sentinel.config_epoch = stage.nodes[1].address, 1
         await changed.wait()
-        assert topology.known_node("") == DATA[1]
+        assert topology.known_node("") == Node(*stage.nodes[1].address)
 
-    assert network.play(drill, error, 2).resumed
+    assert play(engine, drill, (error, 2), "sentinel").resumed
 
 
 @pytest.mark.parametrize("error", [StoreError.NOREPLICAS, StoreError.OOM, StoreError.BUSY])
-def test_a_held_reply_is_released_after_rejected_heartbeats(error):
-    network = Network()
-    master = network.data[DATA[0].port]
-
+def test_a_held_reply_is_released_after_rejected_heartbeats(error, engine):
     async def drill(stage):
-        store, master.acked_count = stage.open(durability="all", store_timeout_ms=5_000), 1
+        store = stage.open(durability="all", store_timeout_ms=5_000)
+        stage.nodes[2].process.hold(math.inf)
         stage.wire.fail(script("heartbeat"))
         request = stage.start(store.topics.version(store_call(store)))
         await stage.wire.failed()
-        master.acked_count = 2
+        stage.nodes[2].process.resume()
         await request
 
-    assert network.play(drill, error, 3)[:2] == (3, True)
+    assert play(engine, drill, (error, 3), "sentinel")[:2] == (3, True)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from unittest import mock
 
 import pytest
 
 from chaos.clusters import ClusterError, NodeKind
-from chaos.drills.virtual_time import VirtualLoop
 from chaos.faults import KINDS, Mode
 from chaos.faults.nemesis import Schedule, Step, draw, play
+from chaos.simulation.machine.loop import Loop
 
 
 def test_a_seed_gives_one_schedule_and_what_was_written_plays_again() -> None:
@@ -95,7 +96,7 @@ def test_a_round_ends_on_time_even_if_the_store_never_recovers() -> None:
         mock.patch("chaos.faults.nemesis.kind", return_value=each),
         mock.patch("chaos.faults.nemesis.nodes", return_value=[mock.Mock(kind=NodeKind.DATA)]),
         mock.patch("chaos.faults.nemesis.replicates", return_value=False),
-        asyncio.Runner(loop_factory=VirtualLoop) as runner,
+        closing(Loop()) as loop,
     ):
-        assert runner.run(timed()) == (1, 10)
+        assert loop.finish(timed()) == (1, 10)
     fault.heal.assert_awaited_once()

@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from chaos.drills.virtual_time import VirtualLoop
 from chaos.history.reader import read_history
 from chaos.history.recorder import Recorder
 from chaos.history.writer import HistoryWriter
+from chaos.simulation.machine.loop import Loop
 from chaos.workloads import STORM, aimed_actions, aiming, client_pool, steady, ticks
 from chaos.workloads.actor import Actor, Load, refused
 from ddq.client import Client
@@ -22,10 +22,10 @@ from ddq.errors import OutcomeUnknown
 
 @pytest.fixture
 def run_virtually(monkeypatch):
-    loop = VirtualLoop()
+    loop = Loop()
     for module in (aiming, steady, ticks):
         monkeypatch.setattr(module, "time", SimpleNamespace(time=loop.time))
-    yield loop.run_until_complete
+    yield loop.finish
     loop.close()
 
 
