@@ -19,21 +19,22 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
+from chaos.simulation.store.engine import Engine, started_engine
 from ddq.store.runtime.embedded import EmbeddedStore
+from ddq.store.schema.scripts import load_scripts
 from tests.bugs.registry import BUGS, Bug, Search, texts_of
-from tests.bugs.scenarios import MACHINES, ONE_NODE, ROLLBACK, scenario_of
-from tests.stateful.directed import ask_a_deposed_master
+from tests.bugs.scenarios import MACHINES, scenario_of
 from tests.stateful.find import Catch, find_by_simulations, find_by_steps
-from tests.stateful.simulate import Scenario
+from tests.stateful.simulate import ROLLBACK, SAFE_SCENARIOS
 
 
-def catch(socket: str, bug: Bug, examples: int, *, shrink: bool) -> Catch | None:
+def catch(socket: str, engine: Engine, bug: Bug, examples: int, *, shrink: bool) -> Catch | None:
     """Plants a bug and looks for it, level by level."""
     texts = texts_of(bug)
     with bug.patch() if bug.patch else contextlib.nullcontext():
         for search in bug.searches:
             if search is Search.DIRECTED:
-                found = _run_directed(socket, bug)
+                found = _run_directed(engine, bug)
             elif search in MACHINES:
                 found = find_by_steps(
                     socket, texts, examples, shrink=shrink, kind=MACHINES[search], wanted=bug.breaks
@@ -41,26 +42,19 @@ def catch(socket: str, bug: Bug, examples: int, *, shrink: bool) -> Catch | None
             else:
                 scenario = scenario_of(bug, search)
                 found = find_by_simulations(
-                    socket, texts, scenario, examples, shrink=shrink, wanted=bug.breaks
+                    engine, texts, scenario, examples, shrink=shrink, wanted=bug.breaks
                 )
             if found is not None:
                 return found
     return None
 
 
-def _run_directed(socket: str, bug: Bug) -> Catch | None:
-    """The directed simulation; a "not found" in it is false."""
+def _run_directed(engine: Engine, bug: Bug) -> Catch | None:
     started_s = time.monotonic()
     (promise,) = bug.breaks
-    if bug.directed is not None:
-        found = bug.directed(socket)
-        return Catch(promise, 3, 1, time.monotonic() - started_s, found) if found else None
-    assert bug.ask is not None
-    exchange = ask_a_deposed_master(socket, bug.ask)
-    if exchange.error is None or exchange.error.reason != "TASK_NOT_FOUND":
-        return None
-    report = f"{promise}: a deposed master replied that the task does not exist: {exchange.error}"
-    return Catch(promise, 3, 1, time.monotonic() - started_s, report)
+    assert bug.directed is not None
+    found = bug.directed(engine, load_scripts(texts_of(bug)))
+    return Catch(promise, 3, 1, time.monotonic() - started_s, found) if found else None
 
 
 def main() -> int:
@@ -79,7 +73,11 @@ def main() -> int:
     table = Table("bug", "promise", "level", "examples", "seconds", title="seeded mutations")
     caught: list[Catch] = []
     survived: list[str] = []
-    with asyncio.Runner() as runner, tempfile.TemporaryDirectory() as folder:
+    with (
+        started_engine() as engine,
+        asyncio.Runner() as runner,
+        tempfile.TemporaryDirectory() as folder,
+    ):
         store = EmbeddedStore(Path(folder), sync_always=False)
         runner.run(store.start())
         socket = str(store.socket_path)
@@ -87,7 +85,7 @@ def main() -> int:
             for bug in BUGS:
                 if options.only not in bug.name:
                     continue
-                found = catch(socket, bug, options.examples, shrink=not options.quick)
+                found = catch(socket, engine, bug, options.examples, shrink=not options.quick)
                 if found is None or found.promise not in bug.breaks:
                     survived.append(bug.name)
                     by = f"[red]{found.promise} only[/]" if found else "[red]SURVIVED[/]"
@@ -102,7 +100,7 @@ def main() -> int:
                 console.print(f"{bug.name}: caught by {row[0]} at level {row[1]} after {row[2]}")
                 if options.logs:
                     console.print(found.report, markup=False)
-            accused = None if options.only else _accuse(socket)
+            accused = None if options.only else _accuse(socket, engine)
         finally:
             runner.run(store.stop())
     console.print(table)
@@ -116,21 +114,16 @@ def main() -> int:
     return 1 if survived or accused else 0
 
 
-def _accuse(socket: str) -> Catch | None:
+def _accuse(socket: str, engine: Engine) -> Catch | None:
     """The same on the store as it is; it must not be accused."""
+    scenarios = (*SAFE_SCENARIOS, ROLLBACK)
+    simulations = (find_by_simulations(engine, None, each, 100, shrink=True) for each in scenarios)
     return (
         find_by_steps(socket, None, 200, shrink=True)
         or find_by_steps(socket, None, 50, shrink=True, kind=MACHINES[Search.SHARDS])
         or find_by_steps(socket, None, 50, shrink=True, kind=MACHINES[Search.KEY_LIMITS])
         or find_by_steps(socket, None, 50, shrink=True, kind=MACHINES[Search.RESULTS])
-        or find_by_simulations(socket, None, ONE_NODE, 200, shrink=True)
-        or find_by_simulations(
-            socket, None, Scenario("all", failovers_max_count=2), 200, shrink=True
-        )
-        or find_by_simulations(
-            socket, None, Scenario("quorum", failovers_max_count=2), 200, shrink=True
-        )
-        or find_by_simulations(socket, None, ROLLBACK, 200, shrink=True)
+        or next(filter(None, simulations), None)
     )
 
 

@@ -22,22 +22,20 @@ from ddq.store.barrier import Answer
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
-from ddq.store.schema.scripts import script_texts
 from ddq.store.schema.types import Removed
-from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer, Timing
+from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer
 from ddq.task import Outcome, TaskState
 from models.promises import BY_ID
 from tests.bugs import walks
 from tests.stateful.delivery import late_deliveries
+from tests.stateful.deployment import TIMING
 from tests.stateful.directed import (
-    Ask,
     cancel,
     enqueued_during_an_election,
+    false_denial,
+    lost_enqueue,
     read,
 )
-from tests.stateful.history import Exchange
-from tests.stateful.simulate import simulated_scripts
-from tests.stateful.simulation import TIMING
 
 DIRECTED_SEEDS_COUNT = 10
 ANY = frozenset(BY_ID)
@@ -70,8 +68,7 @@ class Bug:
         patch: a context manager that changes code while it lasts.
         durability: of a simulation with failovers.
         searches: by what it is looked for, in this order.
-        ask: what is asked of a deposed master there.
-        directed: another directed simulation; returns what it found, or nothing.
+        directed: runs a directed simulation with an engine and scripts; returns what it found.
     """
 
     name: str
@@ -81,8 +78,7 @@ class Bug:
     patch: Callable[[], Any] | None = None
     durability: str = "all"
     searches: tuple[Search, ...] = (Search.STEPS, Search.ONE_NODE)
-    ask: Ask | None = None
-    directed: Callable[[str], str] | None = None
+    directed: Callable[[Any, Any], str] | None = None
 
 
 def texts_of(bug: Bug) -> dict[str, str]:
@@ -179,19 +175,14 @@ def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> 
 
 
 @contextmanager
-def _timed(timing: Timing) -> Iterator[None]:
-    with mock.patch("tests.stateful.simulation.TIMING", timing):
-        yield
-
-
-@contextmanager
 def _not_settling() -> Iterator[None]:
     """A majority counts at once: also on a master that came back a moment ago.
 
     The Sentinels are not asked either: beside their answer the settling time is a second line of
     defence (ADR 018).
     """
-    with _timed(replace(TIMING, settle_s=0.0)), _elections_not_asked_for():
+    timing = replace(TIMING, settle_s=0.0)
+    with mock.patch("tests.stateful.deployment.TIMING", timing), _elections_not_asked_for():
         yield
 
 
@@ -207,35 +198,11 @@ def _elections_not_asked_for() -> Iterator[None]:
         yield
 
 
-def _lost_at(simulation: Callable[[str], tuple[Exchange, bool]]) -> Callable[[str], str]:
-    """Finds an acknowledged enqueue in a simulation, whose task the new master lacks."""
-
-    def find(socket: str) -> str:
-        event, held = simulation(socket)
-        return "an enqueue was acknowledged, and its task is gone" if event.ok and not held else ""
-
-    return find
-
-
-@contextmanager
-def _without_hint(script: str, call: str) -> Iterator[None]:
-    """Remove the call with which a script wakes Retrieves."""
-    text = script_texts()[script]
-    without = text.replace(call, "")
-    assert without != text
-    scripts = simulated_scripts({script: without})
-    with mock.patch("tests.stateful.quiet.simulated_scripts", return_value=scripts):
-        yield
-
-
-def _first_of_many(simulation: Callable[[str, int], tuple[list[str], int]]) -> Any:
-    """Runs a simulation with several seeds, up to the first that finds something."""
-
-    def find(socket: str) -> str:
-        found = (simulation(socket, seed)[0] for seed in range(DIRECTED_SEEDS_COUNT))
-        return next((summaries[0] for summaries in found if summaries), "")
-
-    return find
+def _first_late_delivery(engine: Any, scripts: Any, **options: Any) -> str:
+    """Run ``late_deliveries`` with several seeds, up to the first that finds something."""
+    seeds = range(DIRECTED_SEEDS_COUNT)
+    found = (late_deliveries(engine, seed, scripts=scripts, **options)[0] for seed in seeds)
+    return next((summaries[0] for summaries in found if summaries), "")
 
 
 def _without_barrier(*scripts: str) -> Callable[[], AbstractContextManager[None]]:
@@ -1154,7 +1121,7 @@ BUGS: tuple[Bug, ...] = (
         "a Retrieve that was woken for a task found it taken, and slept through the next one",
         patch=_wake_ups_dropped,
         searches=(Search.DIRECTED,),
-        directed=_first_of_many(late_deliveries),
+        directed=_first_late_delivery,
     ),
     Bug(
         "a bound on leases is ignored",
@@ -1173,18 +1140,18 @@ BUGS: tuple[Bug, ...] = (
         "a lease that ended makes no room known",
         _set("G14"),
         "a worker waits beside a ready task until the next safety scan",
-        patch=partial(_without_hint, "prelude/control", "  announce_room()\n"),
+        (("prelude/control", "  announce_room()\n", ""),),
         searches=(Search.DIRECTED,),
-        directed=_first_of_many(lambda socket, seed: late_deliveries(socket, seed, (1, 0))),
+        directed=partial(_first_late_delivery, limits=(1, 0)),
     ),
     *KEY_LIMIT_BUGS,
     Bug(
         "a key's filled slot wakes no worker",
         _set("G14"),
         "a worker waits beside a deliverable task until the next safety scan",
-        patch=partial(_without_hint, "prelude/key_slots", "hint('ready', filled)"),
+        (("prelude/key_slots", "hint('ready', filled)", ""),),
         searches=(Search.DIRECTED,),
-        directed=_first_of_many(partial(late_deliveries, key_limit=1)),
+        directed=partial(_first_late_delivery, key_limit=1),
     ),
     *RESULT_BUGS,
     Bug(
@@ -1232,7 +1199,7 @@ BUGS: tuple[Bug, ...] = (
         "an election that outlives the pause behind it completes where no other Sentinel sees it",
         patch=_elections_not_asked_for,
         searches=(Search.DIRECTED,),
-        directed=_lost_at(enqueued_during_an_election),
+        directed=partial(lost_enqueue, enqueued_during_an_election),
     ),
     Bug(
         "reads do not wait",
@@ -1240,7 +1207,7 @@ BUGS: tuple[Bug, ...] = (
         "a deposed master still knows the task that was cancelled elsewhere",
         patch=_without_barrier("get", "list"),
         searches=(Search.DIRECTED,),
-        ask=read,
+        directed=partial(false_denial, read),
     ),
     Bug(
         "refusals do not wait",
@@ -1248,7 +1215,7 @@ BUGS: tuple[Bug, ...] = (
         "a deposed master does not have the task",
         patch=_refusals_do_not_wait,
         searches=(Search.DIRECTED,),
-        ask=cancel,
+        directed=partial(false_denial, cancel),
     ),
     Bug(
         "no rollback counter",

@@ -7,7 +7,7 @@ from tests.stateful.key_limit_machine import KeyLimitMachine
 from tests.stateful.machine import QueueMachine
 from tests.stateful.result_machine import ResultMachine
 from tests.stateful.sharded_machine import ShardedMachine
-from tests.stateful.simulate import Scenario
+from tests.stateful.simulate import ONE_NODE, ROLLBACK, Scenario
 
 MACHINES = {
     Search.STEPS: QueueMachine,
@@ -15,8 +15,6 @@ MACHINES = {
     Search.KEY_LIMITS: KeyLimitMachine,
     Search.RESULTS: ResultMachine,
 }
-ONE_NODE = Scenario()
-ROLLBACK = Scenario("all", failovers_max_count=1, rollback=True)
 
 
 def scenario_of(bug: Bug, search: Search) -> Scenario:

@@ -41,12 +41,12 @@ def test_the_stateful_machine_is_not_blind(stateful_socket: str, name: str) -> N
 @pytest.mark.parametrize(
     "name", ["lateness rests on hints", "WAIT left out", "no rollback counter"]
 )
-def test_the_interleavings_are_not_blind(stateful_socket: str, name: str) -> None:
+def test_the_interleavings_are_not_blind(engine, name):
     """With the bug they go red, by a promise that the bug breaks."""
     bug = next(bug for bug in BUGS if bug.name == name)
     scenario = scenario_of(bug, bug.searches[0])
     with bug.patch() if bug.patch else contextlib.nullcontext():
-        found = find_by_simulations(stateful_socket, texts_of(bug), scenario, 2_000, shrink=False)
+        found = find_by_simulations(engine, texts_of(bug), scenario, 2_000, shrink=False)
     assert found is not None
     assert found.promise in bug.breaks
 
@@ -54,11 +54,11 @@ def test_the_interleavings_are_not_blind(stateful_socket: str, name: str) -> Non
 @pytest.mark.parametrize(
     "name", ["a key gets one slot too many", "an ack confirms the result without storing it"]
 )
-def test_the_interleavings_judge_key_limits_and_results(stateful_socket: str, name: str) -> None:
+def test_the_interleavings_judge_key_limits_and_results(engine, name):
     bug = next(bug for bug in BUGS if bug.name == name)
     scenario = Scenario("all", failovers_max_count=2, key_limit=1)
     assert find_by_simulations(
-        stateful_socket, texts_of(bug), scenario, 200, shrink=False, wanted=bug.breaks
+        engine, texts_of(bug), scenario, 200, shrink=False, wanted=bug.breaks
     )
 
 

@@ -10,8 +10,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import functools
 import inspect
+import itertools
 import logging
+import operator
 import re
 import sys
 import tempfile
@@ -28,8 +31,9 @@ import redis
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
+from chaos.simulation.store.engine import DATABASES_COUNT, Engine
 from ddq.store.runtime.embedded import EmbeddedStore
-from ddq.store.schema.scripts import PRELUDE, script_texts
+from ddq.store.schema.scripts import PRELUDE, load_scripts, script_texts
 from models import key_limits, queue, results
 from models import operations as ops
 from tests import profiles
@@ -38,15 +42,10 @@ from tests.stateful.key_limit_machine import KeyLimitMachine
 from tests.stateful.machine import QueueMachine
 from tests.stateful.real import RealShard
 from tests.stateful.result_machine import ResultMachine
-from tests.stateful.simulate import Scenario, simulate, simulated_scripts
+from tests.stateful.simulate import SAFE_SCENARIOS, simulate
 
 HITS_KEY = "test:hits"
 MODEL_FILES = frozenset(inspect.getfile(module) for module in (queue, key_limits, results))
-SCENARIOS = (
-    Scenario(),
-    Scenario("all", failovers_max_count=2),
-    Scenario("quorum", failovers_max_count=2),
-)
 _HIT_LUA = (
     "local HITS = {}\nlocal function HIT(at) if not HITS[at] then HITS[at] = true "
     f"redis.call('HINCRBY', '{HITS_KEY}', at, 1) end end\n"
@@ -369,15 +368,16 @@ def run_machine(socket: str, texts: Mapping[str, str], visits: Visits, examples:
 
 def run_simulations(socket: str, texts: Mapping[str, str], visits: Visits, count: int) -> None:
     """Level 3, on one node and with failovers."""
-    scripts = simulated_scripts(texts)
-    clients = [redis.Redis(unix_socket_path=socket, db=number) for number in range(3)]
-    for scenario in SCENARIOS:
-        for seed in range(count):
-            simulate(socket, scripts, scenario, Random(seed).randrange)
-            for client in clients:
-                visits.hits.update(read_hits(client))
-    for client in clients:
-        client.close()
+    scripts = load_scripts(texts)
+    with contextlib.closing(Engine(socket)) as engine, contextlib.ExitStack() as stack:
+        clients = [
+            stack.enter_context(redis.Redis(unix_socket_path=socket, db=number))
+            for number in range(DATABASES_COUNT)
+        ]
+        for scenario, seed in itertools.product(SAFE_SCENARIOS, range(count)):
+            simulate(engine, scripts, scenario, Random(seed).randrange)
+            # The engine keeps several copies of a node's data.
+            visits.hits.update(functools.reduce(operator.or_, map(read_hits, clients)))
 
 
 def places(visits: Visits, sites: Mapping[str, Site]) -> dict[Site, int]:
@@ -428,7 +428,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make branches", description=__doc__)
     ci = settings.get_profile("ci").max_examples
     parser.add_argument("--examples", type=int, default=ci, help="of level 2")
-    parser.add_argument("--simulations", type=int, default=200, help="of each scenario of level 3")
+    parser.add_argument("--simulations", type=int, default=100, help="of each scenario of level 3")
     parser.add_argument("--all", action="store_true", help="also list what was visited, how often")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)

@@ -7,18 +7,14 @@ cancel (G4): each is looked for, shortened until nothing can be left out, and pr
 from __future__ import annotations
 
 import argparse
-import asyncio
 import logging
 import sys
-import tempfile
-from pathlib import Path
 
-from ddq.store.runtime.embedded import EmbeddedStore
+from chaos.simulation.store.engine import started_engine
 from tests.stateful.find import find_by_simulations
-from tests.stateful.simulate import Scenario
+from tests.stateful.simulate import WITHOUT_BARRIER
 
 PROMISES = ("G2", "G3", "G4")
-WITHOUT_BARRIER = Scenario("fast", failovers_max_count=1)
 
 
 def main() -> int:
@@ -29,26 +25,16 @@ def main() -> int:
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
     missing = []
-    with asyncio.Runner() as runner, tempfile.TemporaryDirectory() as folder:
-        store = EmbeddedStore(Path(folder), sync_always=False)
-        runner.run(store.start())
-        try:
-            for promise in PROMISES:
-                found = find_by_simulations(
-                    str(store.socket_path),
-                    None,
-                    WITHOUT_BARRIER,
-                    options.examples,
-                    shrink=True,
-                    seed=options.seed,
-                    wanted=(promise,),
-                )
-                if found is None:
-                    missing.append(promise)
-                    continue
+    with started_engine() as engine:
+        for promise in PROMISES:
+            found = find_by_simulations(
+                engine, None, WITHOUT_BARRIER, options.examples,
+                shrink=True, seed=options.seed, wanted=(promise,),
+            )  # fmt: skip
+            if found is None:
+                missing.append(promise)
+            else:
                 print(f"--- after {found.examples} simulations\n{abridged(found.report)}\n")
-        finally:
-            runner.run(store.stop())
     if missing:
         print(f"not found: {', '.join(missing)}; try more --examples", file=sys.stderr)
     return 1 if missing else 0
@@ -56,7 +42,7 @@ def main() -> int:
 
 def abridged(report: str) -> str:
     """Without what carries no weight: hints, and schedulers that found nothing to do."""
-    idle = ("hint to", ": survey on", ": registry on", ": collect on", "copies")
+    idle = ("hint to", ": survey on", ": registry on", ": collect on", " copy")
     return "\n".join(line for line in report.splitlines() if not any(word in line for word in idle))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -15,10 +15,11 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import seed as with_seed
 from hypothesis.stateful import RuleBasedStateMachine, run_state_machine_as_test
 
-from tests.stateful.judging import PromiseBrokenError
+from chaos.simulation.store.engine import Engine
+from ddq.store.schema.scripts import load_scripts
 from tests.stateful.machine import QueueMachine
 from tests.stateful.sharded_machine import STEPS_COUNT, ShardedMachine
-from tests.stateful.simulate import ClientsHangError, Scenario, simulate, simulated_scripts
+from tests.stateful.simulate import ClientsHangError, PromiseBrokenError, Scenario, simulate
 
 SEEDS_MAX_COUNT = 20
 _PROMISE = re.compile(r"(G\d+) ")
@@ -127,7 +128,7 @@ def _search_steps(
 
 
 def find_by_simulations(
-    socket: str,
+    engine: Engine,
     replace: Mapping[str, str] | None,
     scenario: Scenario,
     examples: int,
@@ -141,12 +142,12 @@ def find_by_simulations(
     Raises:
         Exception: what names no promise.
     """
-    scripts = simulated_scripts(replace)
+    scripts = load_scripts(replace)
 
     def broken_by(choose: Callable[[int], int]) -> tuple[str, str] | None:
         """A broken promise that counts, and the report; None if there is none."""
         try:
-            simulate(socket, scripts, scenario, choose)
+            simulate(engine, scripts, scenario, choose)
         except ClientsHangError:
             # A mutation may also stop clients, but only a broken promise counts as a catch.
             if wanted is None:
@@ -182,7 +183,7 @@ def find_by_simulations(
     return None
 
 
-def replay(choices: list[int]) -> Callable[[int], int]:
+def replay(choices: Iterable[int]) -> Callable[[int], int]:
     """The same choices again; where they have run out, the one that is nothing special."""
     left = iter(choices)
     return lambda ways: next(left, 0) % ways

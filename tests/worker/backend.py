@@ -5,6 +5,7 @@ import functools
 
 import redis
 
+from chaos.simulation.world import Entropy
 from ddq.config import Settings
 from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
@@ -13,26 +14,31 @@ from ddq.server.services.queue import QueueService
 from ddq.server.transport.handler import CallFactory, servicer
 from ddq.store.hints import parse_hint
 from ddq.store.runtime.open import open_store
+from ddq.store.schema.keys import HINTS
+from ddq.store.schema.scripts import load_scripts, script_texts
+from ddq.store.topology import Node
+from ddq.store.topology.single import SingleTopology
 from ddq.v1.delay_queue_admin_service_pb2_grpc import DelayQueueAdminServiceServicer
 from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceServicer
-from tests.stateful.cluster import HINT_KEY
-from tests.stateful.real import CLOCK_KEY
-from tests.stateful.simulate import simulated_scripts
-from tests.stateful.simulation import CountedEntropy
-from tests.stateful.wires import WireTopology
+from tests.stateful.real import CLOCK_KEY, CLOCK_LUA
 from tests.worker.processes import Loop
 
 SETTINGS = Settings(durability="fast", leader_lease_ms=60_000, sweep_interval_ms=30_000)
 """No hint is lost and no scheduler fails here, so frequent visits would only cost real time."""
 
 
-_scripts = functools.cache(simulated_scripts)
+@functools.cache
+def _scripts():
+    """Return scripts that read the virtual clock, and push their hints to a list."""
+    texts = {name: text.replace("'PUBLISH'", "'RPUSH'") for name, text in script_texts().items()}
+    return load_scripts(texts | {"clock": CLOCK_LUA})
 
 
-class Backend(WireTopology):
+class Backend(SingleTopology):
     """One server with its scheduler. It is also their topology and their store connection."""
 
     def __init__(self, socket, clock):
+        super().__init__(Node("the store"), None)
         self._clock = clock
         self._redis = redis.UnixDomainSocketConnection(path=socket, socket_timeout=None)
         self._execute([("FLUSHALL",)])
@@ -41,7 +47,7 @@ class Backend(WireTopology):
         clock.run(0)
 
     def _open(self):
-        entropy = CountedEntropy("server")
+        entropy = Entropy("server")
         store = open_store(self, SETTINGS, scripts=_scripts(), clock=self._clock, entropy=entropy)
         notifier, scheduler = ReadyNotifier(store.hints), Scheduler(store)
         self._listeners = notifier, scheduler
@@ -58,7 +64,7 @@ class Backend(WireTopology):
         if commands[0][0] == "INFO":
             return [b"role:master\r\nrepl_backlog_active:0\r\n"]
         clock = ("SET", CLOCK_KEY, self._clock.now_ms())
-        _, *replies, hints = self._execute([clock, *commands, ("LPOP", HINT_KEY, 10_000)])
+        _, *replies, hints = self._execute([clock, *commands, ("LPOP", HINTS, 10_000)])
         for hint in filter(None, map(parse_hint, hints or ())):
             for listener in self._listeners:
                 self.loop.call_soon(listener.on_hint, hint)

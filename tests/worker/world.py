@@ -7,9 +7,9 @@ import math
 from datetime import timedelta
 from unittest import mock
 
+from chaos.simulation.world import Entropy
 from ddq.client import NewTask, RetryPolicy
 from ddq.worker import DeadLetter, Retry, Snooze, Worker
-from tests.stateful.simulation import CountedEntropy
 from tests.worker.backend import Backend
 from tests.worker.journal import Journal
 from tests.worker.network import Connection, Network, VirtualClient
@@ -163,7 +163,7 @@ class World(contextlib.ExitStack):
         self.processes, self.outages, self.tasks, self.topics = [], [], {}, {}
         replacements = {
             "ddq.client.rpc.invoker.Connection": functools.partial(Connection, self.network),
-            "ddq.client.stream.lease_stream.SystemEntropy": lambda: CountedEntropy("stream"),
+            "ddq.client.stream.lease_stream.SystemEntropy": lambda: Entropy("stream"),
             "ddq.worker.worker.run_in_thread": _run_in_thread,
             "ddq.worker.worker.stop_on_signals": _stop_on_signals,
             "ddq.worker.handlers.DaemonThreads": _threads,
@@ -180,7 +180,7 @@ class World(contextlib.ExitStack):
         self._operator = self._wait(self._connect())
 
     def client(self, name):
-        return VirtualClient("localhost:1", timing=self.clock, entropy=CountedEntropy(name))
+        return VirtualClient("localhost:1", timing=self.clock, entropy=Entropy(name))
 
     async def _connect(self):
         client = self.client("operator")
