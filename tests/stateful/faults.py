@@ -170,12 +170,21 @@ async def fail_over_at_will(it, driver):
     if driver.once_in(2):
         failover.swap()
     new, other = failover.new.ip, failover.other.ip
-    steps = [failover.promote, failover.repoint, failover.demote]
+    steps = [failover.promote, failover.repoint]
     _insert(driver, steps, failover.announce, 1)
     if behind := driver.pick((), (new,), (new, other), (new, other)):
-        _insert(driver, steps, failover.cut(failover.old, *behind), 1)
+        heal = failover.cut(failover.old, *behind)
         await driver.pause(0.03, 0.1, 0.25)
-    await _take(driver, steps)
+        if it.world.setup.has_terms and other in behind and driver.pick(False, True, True):
+            # Guards that reach the old leader keep its data, so only a longer cut forks the store.
+            term = it.world.stamp.term
+            await _take(driver, steps)
+            assert await it.until(lambda: it.world.stamp.term > term), "no new term began"
+            await driver.pause(0.0, 0.1)
+            steps = [heal]
+        else:
+            _insert(driver, steps, heal, 1)
+    await _take(driver, [*steps, failover.demote])
     return True
 
 

@@ -6,6 +6,7 @@ The driver's choices determine the whole run. The checkers of `make chaos` judge
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
@@ -87,7 +88,7 @@ SAFE_SCENARIOS = (ONE_NODE, ANY_FAILOVERS, HOST_FAILOVERS, TERM_FAILOVERS)
 
 @dataclass(frozen=True)
 class SimulationResult:
-    """A simulation that broke no promise: a digest of its messages, and the races it reached."""
+    """A simulation that broke no promise: a digest of its events, and the races it reached."""
 
     trace: str
     races: Counter[str]
@@ -106,13 +107,15 @@ def simulate(engine, scripts, scenario, choose):
         except AssertionError as error:
             error.add_note(_log(it))
             raise
-        return SimulationResult(race.trace, _sides(it.history()) + Counter(race.reached))
+        history = it.history()
+        trace = hashlib.sha256(repr((history, it.world.timeline)).encode()).hexdigest()
+        return SimulationResult(trace, _sides(history) + Counter(race.reached))
 
 
 class _Race:
     def __init__(self, it, scenario, driver):
         self._it, self._scenario, self._driver = it, scenario, driver
-        self.reached, self.trace = set(), ""
+        self.reached = set()
         self._ids = {"due": asyncio.Queue(), "leased": asyncio.Queue()}
         it.key_limit = scenario.key_limit
         if not scenario.rollback:
@@ -135,7 +138,6 @@ class _Race:
         it.finish(self._driver.pause(0.05, 0.1, 0.2, 0.3))
         faults.lose_tail(it, self._driver, offset)
         it.finish(it.until(self._have_returned, limit_s=0.4))
-        self.trace = it.network.digest
         _require_promises(it.history(), None, None, [_SILENCE])
 
     def run_to_the_drain(self):
@@ -153,8 +155,6 @@ class _Race:
         it.start_server("api3")
         is_stopped = it.finish(self._accept_a_loss())
         final = it.finish(self._read_final(is_drained))
-        # Before the journal is read: the ids of its stream come from the real clock.
-        self.trace = it.network.digest
         _require_promises(it.history(), it.journal(), final, CHECKERS)
         # Last: clients also fail after a detected loss, which a promise names better.
         if is_stopped or not have_returned:
@@ -183,6 +183,7 @@ class _Race:
         if not isinstance(await attempt(probe.get_task(TOPIC, "x")), RollbackDetected):
             return False
         store, call = it.stores["api3"], Call(it.loop.now_s + 5.0)
+        await store.recovery_api.accept_rollback_of_registry(call)
         await store.recovery_api.accept_rollback(await store.topics.require(TOPIC, call), call)
         return True
 

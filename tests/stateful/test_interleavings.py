@@ -76,7 +76,7 @@ def test_promises_hold_on_one_node(engine):
 def test_promises_hold_through_failovers(engine, scenario):
     """The store forks. Replies wait for every replica, for a majority while no failover can be in
     progress, or for a majority in the leader's term."""
-    races = simulations(engine, scenario, 0.3)
+    races = simulations(engine, scenario, 0.25)
     assert races["failover"] > races["simulations"] / 4
 
 
@@ -90,7 +90,7 @@ def test_key_limits_and_results_hold_through_failovers(engine, scenario):
 @pytest.mark.search
 def test_a_store_that_lost_what_it_confirmed_is_not_served(engine):
     """All nodes come back without the end of what they had: a server notices the loss."""
-    simulations(engine, ROLLBACK, 0.4)
+    simulations(engine, ROLLBACK, 0.3)
 
 
 @pytest.mark.slow
