@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 
 from ddq.config import MS_PER_SECOND
-from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
+from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked, split_address
+from ddq.store.topology.info import info_fields
 
 _DOWN = frozenset({"s_down", "disconnected"})
 _PROMOTING = ("select_slave", "send_slaveof_noone", "wait_promotion")
@@ -32,7 +33,8 @@ class Choice:
         is_promoting: whether another node is about to be named.
         is_agreed: whether a majority of the Sentinels names that node.
         sentinel: the address of a Sentinel that names that node; an idle Sentinel if possible.
-        is_idle: whether that Sentinel runs no failover.
+        is_idle: whether that Sentinel could run a failover now: it runs none, and is not in TILT.
+        idle_hosts: the host of each idle Sentinel that names that node, by the Sentinel's address.
         rivals: the other nodes that Sentinels name in the same epoch.
         run_id, peers: that Sentinel's id and the other Sentinels; empty if it does not show them.
         replicas: the replicas that it knows, including those that are down.
@@ -49,13 +51,24 @@ class Choice:
     run_id: str = ""
     peers: tuple[Peer, ...] = ()
     replicas: frozenset[str] = frozenset()
+    idle_hosts: Mapping[str, str] = field(default_factory=dict)
+
+    def sentinel_apart_from(self, nodes: Collection[str]) -> str:
+        """Return the Sentinel to ask for a failover; if possible, on no host of these nodes.
+
+        A Sentinel syncs its file when it votes. On a slow disk, it then enters TILT for 30 s.
+        """
+        avoided = {split_address(node)[0] for node in nodes}
+        apart = (at for at, host in self.idle_hosts.items() if host not in avoided)
+        return next(apart, self.sentinel)
 
 
 async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
     """Return one Sentinel's report, or raise LinkError."""
-    address, reply, *identities = await link.send(
+    address, reply, info, *identities = await link.send(
         ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", master_name),
         ("SENTINEL", "MASTER", master_name),
+        ("INFO", "sentinel"),
         ("SENTINEL", "MYID"),
         ("SENTINEL", "SENTINELS", master_name),
         ("SENTINEL", "REPLICAS", master_name),
@@ -63,7 +76,8 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
     )
     state = as_pairs(*checked([reply]))
     run_id, others, replicas = "", [], []
-    # The guard's user may lack the permission for the last three queries.
+    # The guard's user may lack the permission for the last four queries.
+    acts = info_fields(info).get("sentinel_tilt") != "1"
     match identities:
         case [bytes(own), list(sentinels), list(nodes)]:
             run_id = own.decode()
@@ -74,9 +88,9 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
         named=b":".join(address).decode() if has_address else f"{state['ip']}:{state['port']}",
         epoch=int(state["config-epoch"]),
         down_after_s=int(state["down-after-milliseconds"]) / MS_PER_SECOND,
-        is_promoting=state.get("failover-state") in _PROMOTING,
+        is_promoting=acts and state.get("failover-state") in _PROMOTING,
         sentinel=sentinel,
-        is_idle="failover-state" not in state,
+        is_idle=acts and "failover-state" not in state,
         run_id=run_id,
         peers=tuple(
             Peer(
@@ -99,8 +113,15 @@ def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
         reports, key=lambda each: (each.epoch, votes[each.named], each.named, each.is_idle)
     )
     current = [report for report in reports if report.epoch == newest.epoch]
+    # A guard may know a Sentinel by a name, but the other Sentinels list its host as the nodes do.
+    listed = {peer.run_id: peer.address for report in reports for peer in report.peers}
     return replace(
         newest,
+        idle_hosts={
+            each.sentinel: listed.get(each.run_id, each.sentinel).rpartition(":")[0]
+            for each in current
+            if each.is_idle and each.named == newest.named
+        },
         is_promoting=any(each.is_promoting for each in current),
         is_agreed=votes[newest.named] > sentinels_count // 2,
         rivals=frozenset(each.named for each in current) - {newest.named},

@@ -1,12 +1,27 @@
-"""Tells which full copies of the leader's data a new term would waste. Uses no I/O and no clock."""
+"""Tells which links are silent, and which full copies a new term would waste. Uses no I/O."""
 
 from __future__ import annotations
 
 from ddq.node.terms.membership import Group
+from ddq.node.terms.state import NodeState
 from ddq.store.term import is_majority
 
 LONG_COPY_S = 2
 """A younger copy is cheap to repeat. A copy that keeps failing is young again and again."""
+SILENT_S = 2
+"""The leader passes on a message of each Sentinel this often."""
+SILENT_COPY_S = 10
+"""A transfer can pause for seconds, and is costly to repeat."""
+
+
+def has_silent_link(node: NodeState, leader: NodeState) -> bool:
+    """Return whether a replica keeps a link to the leader over which nothing passes."""
+    if node.source != leader.address:
+        return False
+    if node.is_receiving:
+        return int(node.info.get("master_sync_last_io_seconds_ago", 0)) >= SILENT_COPY_S
+    is_unheard = node.is_connected and node.address not in leader.replicas
+    return is_unheard and int(node.info.get("master_last_io_seconds_ago", 0)) >= SILENT_S
 
 
 def has_long_copy(group: Group) -> bool:
@@ -17,7 +32,11 @@ def has_long_copy(group: Group) -> bool:
     is_long = int(leader.info.get("rdb_current_bgsave_time_sec", -1)) >= LONG_COPY_S
     # The leader keeps the link of a lost host for a minute, so the node must show that it runs.
     loading = {*group.loading, *leader.replicas} - group.nodes.keys()
-    receiving = {at for at, node in group.nodes.items() if node.source == leader.address}
+    receiving = {
+        at
+        for at, node in group.nodes.items()
+        if node.source == leader.address and not has_silent_link(node, leader)
+    }
     receiving = receiving if is_long else receiving & leader.replicas
     return bool(group.copying & (loading | receiving) - group.sick)
 

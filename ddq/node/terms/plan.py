@@ -9,13 +9,14 @@ only if the next term can start (see also trial.py) and wastes no copy that writ
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from ddq.node.terms.change import seal
+from ddq.node.terms.change import detach, seal
 from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import has_long_copy, waits_for_copy
+from ddq.node.terms.copies import has_long_copy, has_silent_link, waits_for_copy
 from ddq.node.terms.link import split_address
 from ddq.node.terms.membership import NODES_MIN_COUNT, Group
 from ddq.node.terms.state import PREFIX, NodeState, user_of
@@ -31,16 +32,21 @@ PROMOTION_S = 3.0
 """The time that a Sentinel gets to see the result of its promotion, before a guard undoes it."""
 ELECTION_S = 5.0
 """The time beyond down-after that the Sentinels get to replace a lost master."""
-DETECTION_S = 2.0
-"""The time in which a guard notices that its node's disk is slow."""
+DETECTION_S = 0.75
+"""A guard notices a silent node after a timeout of 1 s, and the node's return within 0.25 s."""
 UNBLOCKED_AFTER_S = 1.5
 """A server responds for a moment between two slow syncs, but not for this long."""
+SILENT_LINK_S = 1.0
+"""A node that was blocked needs a moment to read what its replication links have brought."""
+HANDSHAKE_S = 3.0
+"""The time that a replica gets to log in to the leader."""
 COPYING_S = 10.0
 """The time that the named node gets to copy the leader's data.
 
 After 20 s beyond down-after, the Sentinels would promote another replica under traffic. That
 replica would need a full copy too, and so on without end.
 """
+_DROP_REPLICAS = ("CLIENT", "KILL", "TYPE", "replica")
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,9 +231,27 @@ def _repairs(group: Group) -> Iterator[Repair]:
     if needed != known:
         command = ("ACL", "SETUSER", user_of(term), "resetpass", *sorted(needed))
         yield Repair("a replication password has changed", at, [command])
-    for name, node in nodes.items():
-        if node is not leader and node.source != at:
-            yield Repair(f"{name} does not copy {at}", name, [("REPLICAOF", *split_address(at))])
+    yield from _links(group, leader, {name: n for name, n in nodes.items() if n is not leader})
+
+
+def _links(group: Group, leader: NodeState, replicas: Mapping[str, NodeState]) -> Iterator[Repair]:
+    """Point the replicas at the leader, and renew each link whose packets are silently dropped.
+
+    Both ends would keep such a link for a minute, although a new connection passes.
+    """
+    at, follow = leader.address, ("REPLICAOF", *split_address(leader.address))
+    silent = [name for name, node in replicas.items() if has_silent_link(node, leader)]
+    if silent and not has_long_copy(group):
+        # The old link would hold up the next copy, and count as a second node in WAIT.
+        yield Repair(f"{at} keeps a silent link", at, [_DROP_REPLICAS], SILENT_LINK_S)
+    for name, node in replicas.items():
+        renew = [detach(name), follow]
+        if node.source != at:
+            yield Repair(f"{name} does not copy {at}", name, [follow])
+        elif name in silent:
+            yield Repair(f"nothing passes between {name} and {at}", name, renew, SILENT_LINK_S)
+        elif not (node.is_connected or node.is_receiving or node.sickness or name in group.copying):
+            yield Repair(f"{name} has not logged in to {at}", name, renew, HANDSHAKE_S)
 
 
 def _silencing(group: Group) -> Iterator[Repair]:
@@ -242,7 +266,7 @@ def _silencing(group: Group) -> Iterator[Repair]:
             name for name, node in group.writable.items() if node.position >= master.position
         ]
         if master.replicas and is_majority(current, group.members):
-            yield Repair(f"{at} cannot write", at, [("CLIENT", "KILL", "TYPE", "replica")])
+            yield Repair(f"{at} cannot write", at, [_DROP_REPLICAS])
 
 
 def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
@@ -269,22 +293,26 @@ def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
 def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:
     """Make the Sentinels choose again if their choice is blocked, or is not the working leader."""
     leader, named = group.leader, choice.named
+    sentinel = choice.sentinel_apart_from(group.sick | {*filter(None, [group.blocked])})
     if named and named == group.blocked:
         # The node responds between its syncs, so the Sentinels never consider it down.
         has_others = is_majority(set(group.intact) - group.sick, group.members)
         if has_others and not choice.is_promoting:
+            # A single stall has the whole of down-after, as with the Sentinels. While the node
+            # responds, the action stays planned but is never due, because the stall may be over.
             patience_s = max(UNBLOCKED_AFTER_S, choice.down_after_s - DETECTION_S)
-            yield Failover(f"a slow disk keeps blocking {named}", choice.sentinel, patience_s)
+            patience_s = math.inf if named in group.nodes else patience_s
+            yield Failover(f"a slow disk keeps blocking {named}", sentinel, patience_s)
         return
     if not leader or not group.is_working or choice.is_promoting or named not in group.members:
         return
     if named != leader.address and choice.is_agreed:
         why = f"{named}, which the Sentinels name, still lacks the leader's data"
-        yield Failover(why, choice.sentinel, COPYING_S)
+        yield Failover(why, sentinel, COPYING_S)
     elif choice.epoch and choice.rivals & group.members.keys() and group.is_whole(leader.address):
         # A forced failover needs no votes, so both sides of a partition can use the same epoch.
         why = "the Sentinels name different masters in one epoch"
-        yield Failover(why, choice.sentinel, PROMOTION_S)
+        yield Failover(why, sentinel, PROMOTION_S)
 
 
 def _may_release(group: Group) -> bool:

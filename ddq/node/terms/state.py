@@ -108,6 +108,11 @@ class NodeState:
         return self.info.get("master_link_status") == "up"
 
     @property
+    def is_receiving(self) -> bool:
+        """Return whether the node is a replica that has logged in, and awaits a full copy."""
+        return self.info.get("master_sync_in_progress") == "1"
+
+    @property
     def is_failing_over(self) -> bool:
         """Return whether the command FAILOVER is at work on this node."""
         return self.info["master_failover_state"] != "no-failover"
