@@ -155,7 +155,8 @@ class Scheduler:
         """
         step = [*itertools.islice(self._round, STEP_MAX_COUNT)]
         for shard in step:
-            shard.taken_until_s, shard.spread = LONG_AGO_S, True
+            # The store is back, so the backoff that its outage has built up no longer applies.
+            shard.taken_until_s, shard.spread, shard.failures = LONG_AGO_S, True, 0
             self._queue.at(shard, Kind.SCAN, self._round_s)
         return len(step) == STEP_MAX_COUNT
 

@@ -11,9 +11,10 @@ does not hide the hints of the others.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -27,7 +28,8 @@ from ddq.store.topology import ClusterTopology, Node, Topology
 log = logging.getLogger(__name__)
 
 RECONNECT_MIN_S = 0.05
-RECONNECT_MAX_S = 2.0
+RECONNECT_MAX_S = 1.0
+"""The longest interval between two attempts. The search for a lost leader takes as long."""
 FIND_TIMEOUT_S = 5.0
 COPY_MAX_S = 0.1
 """The copy of a message from the other master is recognized for at most this long."""
@@ -138,6 +140,7 @@ class HintFeed:
         self._topology = topology
         self._listeners: list[Listener] = []
         self._subscription: Subscription | None = None
+        self._opening: asyncio.Timeout | None = None
         self._changes = 0
         topology.on_change(self._on_change)
 
@@ -153,6 +156,22 @@ class HintFeed:
         self._changes += 1
         if self._subscription is not None:
             self._subscription.interrupt()
+        elif self._opening is not None and not self._opening.expired():
+            # The old master's host may be silent, and the attempt would last for its timeout.
+            self._opening.reschedule(asyncio.get_running_loop().time())
+
+    @contextlib.asynccontextmanager
+    async def _subscribed(self) -> AsyncIterator[Subscription]:
+        """Subscribe on the master. A change of the master ends the attempt with TimeoutError."""
+        now_s = asyncio.get_running_loop().time()
+        connection = await self._topology.subscriber(now_s + FIND_TIMEOUT_S)
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                async with asyncio.timeout(None) as self._opening:
+                    subscription = await stack.enter_async_context(subscribed(connection, HINTS))
+            finally:
+                self._opening = None
+            yield subscription
 
     async def _watch(self, subscription: Subscription) -> None:
         await self._topology.watch_hints(lambda: self._deliver(Reset()))
@@ -194,10 +213,9 @@ class HintFeed:
         loop = asyncio.get_running_loop()
         delay_s = RECONNECT_MIN_S
         while True:
-            changes = self._changes
+            changes, began_s = self._changes, loop.time()
             try:
-                connection = await self._topology.subscriber(loop.time() + FIND_TIMEOUT_S)
-                async with subscribed(connection, HINTS) as self._subscription:
+                async with self._subscribed() as self._subscription:
                     if changes != self._changes:
                         # The node was demoted before it could be distinguished from the new one.
                         continue
@@ -212,5 +230,5 @@ class HintFeed:
                 )
             finally:
                 self._subscription = None
-            await asyncio.sleep(delay_s)
+            await asyncio.sleep(max(RECONNECT_MIN_S, began_s + delay_s - loop.time()))
             delay_s = min(2 * delay_s, RECONNECT_MAX_S)
