@@ -172,20 +172,20 @@ class SentinelTopology:
             return None
         if survey.leader:
             if named and survey.leader not in {self._master, *named}:
-                await self._until_promotion_is_seen()
+                await self._until_promotion_is_seen(survey.leader)
             return survey.leader, epoch
         # A leader whose open connections work may only be rejecting new connections.
         if self._master in survey.reports or named - {self._master}:
             self._raise_doubt()
         raise StoreUnreachable(survey.why_no_leader())
 
-    async def _until_promotion_is_seen(self) -> None:
+    async def _until_promotion_is_seen(self, leader: Node) -> None:
         """Wait for a coordinated failover, which ends by closing the leader's connections."""
         loop = asyncio.get_running_loop()
         end_s = loop.time() + PROMOTION_TIMEOUT_S
         while loop.time() < end_s:
             reports = (await self._ask_sentinels()).given.values()
-            if not any(report.is_promoting for report in reports):
+            if not any(report.is_promoting and leader in report.promoted for report in reports):
                 return
             await asyncio.sleep(GAP_S)
 

@@ -61,6 +61,7 @@ class SentinelReport:
         others: the other Sentinels that it knows.
         replicas: the master's replicas that it knows.
         is_promoting: whether it waits to see the promotion of a replica.
+        promoted: that replica.
     """
 
     run_id: bytes
@@ -70,6 +71,7 @@ class SentinelReport:
     others: tuple[Node, ...]
     replicas: tuple[Replica, ...]
     is_promoting: bool = False
+    promoted: tuple[Node, ...] = ()
 
     def __str__(self) -> str:
         return f"{self.master} since epoch {self.epoch}"
@@ -130,6 +132,7 @@ async def ask_sentinel(connection: Connection, sentinel: Node, name: str) -> Sen
             others=tuple(map(_node, peers)),
             replicas=tuple(map(_replica, followers)),
             is_promoting=fields.get("failover-state") == "wait_promotion",
+            promoted=tuple(_node(r) for r in followers if "promoted" in r["flags"].split(",")),
         )
     except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error
