@@ -46,10 +46,10 @@ class VoteRecord:
     async def update(self, recorded: AbstractSet[Vote], aborted: AbstractSet[Vote]) -> None:
         """Make the record match ``aborted``. A failed write is retried at the next query."""
         if added := aborted - recorded:
-            words = (word for vote in added for word in (_field(vote), b""))
+            words = (word for vote in sorted(added) for word in (_field(vote), b""))
             await self._send(("HSET", ABORTED_VOTES, *words))
         if obsolete := recorded - aborted:
-            await self._send(("HDEL", ABORTED_VOTES, *map(_field, obsolete)))
+            await self._send(("HDEL", ABORTED_VOTES, *sorted(map(_field, obsolete))))
 
     async def close(self) -> None:
         """Close the connection."""
