@@ -118,11 +118,9 @@ class SentinelLink:
         choice = self._store.choices[self._host]
         if choice.named is None:
             raise LinkError("is unreachable")
-        if commands[0][1] == "FAILOVER":
-            self._store.wants_failover = True
         state = ["config-epoch", choice.epoch, "down-after-milliseconds", 2000]
         state += ["failover-state", "wait_promotion" if choice.is_promoting else "none"]
-        return [encoded(choice.named.split(":")), encoded(state)]
+        return [encoded(choice.named.split(":")), encoded(state), b""]
 
     def close(self):
         pass

@@ -6,7 +6,7 @@ import hashlib
 from collections import deque
 from dataclasses import dataclass, field, replace
 
-from redis.exceptions import BusyLoadingError, ResponseError
+from redis.exceptions import ResponseError
 
 from ddq.node.terms.change import CALLS, STAMP
 from ddq.node.terms.state import READ_COPY
@@ -54,11 +54,7 @@ SICK_DISKS = {
 
 @dataclass(eq=False)
 class Stream:
-    """A replication link. Data in flight can still arrive after the master has closed its end.
-
-    Attributes:
-        began_s, sent_s, loaded_s: the times of the full copy, if the link begins with a copy.
-    """
+    """A replication link. Data in flight can still arrive after the master has closed its end."""
 
     master: FakeNode
     replica: str
@@ -66,9 +62,6 @@ class Stream:
     in_flight: deque[Data]
     lineage: tuple
     acknowledged: int = -1
-    began_s: float = 0.0
-    sent_s: float = 0.0
-    loaded_s: float = 0.0
 
     @property
     def is_up(self):
@@ -112,11 +105,6 @@ class FakeNode:
         return self.clock() + ROUNDING_S < self.blocked_until_s
 
     @property
-    def is_loading(self):
-        stream = self.upstream
-        return bool(stream) and stream.sent_s <= self.clock() < stream.loaded_s
-
-    @property
     def data(self):
         return self.history[-1]
 
@@ -144,7 +132,7 @@ class FakeNode:
             self.upstream.master.streams.remove(self.upstream)
         self.upstream = None
 
-    def log_in(self, master, copy_s):
+    def log_in(self, master):
         user = self.config["masteruser"]
         is_admitted = {"on", "+psync", _PASSWORD_RULE} <= master.users.get(user, set())
         if master.source or master.has_write_error or not is_admitted:
@@ -152,11 +140,8 @@ class FakeNode:
         stream = Stream(master, self.address, user, deque([master.data]), master.lineage)
         current, previous, last_offset = master.lineage
         is_ancestor = self.lineage[0] is previous and self.data.offset <= last_offset
-        if self.lineage[0] is not current and not is_ancestor:
-            if not self.disk.creates_files:
-                return
-            now_s = stream.began_s = self.clock()
-            stream.sent_s, stream.loaded_s = now_s + 0.75 * copy_s, now_s + copy_s
+        if self.lineage[0] is not current and not is_ancestor and not self.disk.creates_files:
+            return
         self.upstream = stream
         master.streams.append(stream)
 
@@ -193,19 +178,13 @@ class FakeNode:
             f"master_failover_state:{failover}",
             f"aof_last_write_status:{'err' if self.has_write_error else 'ok'}",
         ]
-        now_s = self.clock()
         for index, stream in enumerate(self.streams):
             host, port = stream.replica.split(":")
-            state = "wait_bgsave" if now_s < stream.sent_s else "online"
             offset = stream.acknowledged + 1
-            lines.append(f"slave{index}:ip={host},port={port},state={state},offset={offset},lag=0")
-        ages_s = [now_s - each.began_s for each in self.streams if now_s < each.sent_s]
-        lines.append(f"rdb_current_bgsave_time_sec:{int(max(ages_s, default=-1))}")
+            lines.append(f"slave{index}:ip={host},port={port},state=online,offset={offset},lag=0")
         return "\r\n".join(lines).encode()
 
     def _hgetall(self, client, key):
-        if self.is_loading:
-            return BusyLoadingError("Valkey is loading the dataset in memory")
         return [] if self.data.stamp.enabled is None else encoded(self.data.stamp.words())
 
     def _config(self, client, verb, *words):

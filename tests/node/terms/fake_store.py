@@ -40,9 +40,6 @@ class GuardProcess:
         if not self._is_busy():
             self._task = self._loop.create_task(self.guard.step())
 
-    def run(self):
-        self._task = self._loop.create_task(self.guard.run())
-
     def kill(self):
         if self._is_busy():
             self._task.cancel()
@@ -63,8 +60,6 @@ class FakeStore:
     Attributes:
         members: the hosts that the operator wants as data nodes.
         confirmed: the term of each confirmed write.
-        copy_s: the duration of a full copy.
-        wants_failover: whether a Sentinel was asked for a failover.
     """
 
     def __init__(self, members="ABC"):
@@ -72,7 +67,6 @@ class FakeStore:
         self.members, self.peers = members, dict.fromkeys(members, members)
         self.nodes, self.guards, self.choices, self.confirmed = {}, {}, {}, {}
         self.down, self.cuts = set(), set()
-        self.copy_s, self.wants_failover = 0.0, False
         for host in members:
             self._start(host, [Data()], "default")
             self.point(host, "A")
@@ -196,14 +190,14 @@ class FakeStore:
             if not node.source or not self.reaches(host, node.source[0]):
                 node.drop_upstream()
                 continue
-            stream, master, now_s = node.upstream, self.nodes[node.source[0]], self.loop.time()
+            stream, master = node.upstream, self.nodes[node.source[0]]
             if node.is_blocked or master.is_blocked:
                 continue
-            is_sent = stream and stream.in_flight and now_s >= stream.sent_s
+            is_sent = stream and stream.in_flight
             if not is_sent and stream not in master.streams:
                 node.drop_upstream()
-                node.log_in(master, self.copy_s)
-            if (stream := node.upstream) and now_s >= stream.loaded_s:
+                node.log_in(master)
+            if stream := node.upstream:
                 if node.has_write_error and stream.in_flight:
                     # A replica exits rather than skip a write.
                     self.stop(host)

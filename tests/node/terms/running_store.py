@@ -1,72 +1,135 @@
-"""An in-memory store in which guards, Sentinels and a writer run by themselves, in virtual time."""
+"""A simulated store with one writer, for tests that set its faults by hand. A host is a letter."""
 
-from __future__ import annotations
+import asyncio
+from contextlib import contextmanager, nullcontext, suppress
+from unittest import mock
 
-from tests.node.terms.fake_sentinels import FakeSentinels
-from tests.node.terms.fake_store import FakeStore
+from chaos.simulation.machine.disk import Disk
+from chaos.simulation.setup import Setup
+from chaos.simulation.store.engine import Entry
+from chaos.simulation.store.valkey import Folder
+from chaos.simulation.world import World, simulated
+from ddq.errors import DdqError
+from ddq.store.barrier import Barrier
+from ddq.store.schema.scripts import default_scripts
+from ddq.task import Durability
 
 TICK_S = 0.125
+SICK_DISKS = {
+    "full": {"is_full": True},
+    "no inodes": {"has_inodes": False},
+    "slow": {"sync_s": 1.5},
+    "very slow": {"sync_s": 4.0},
+    "blocking": {"sync_s": 1.75},
+}
+"""With a blocking disk, the node has `appendfsync always`."""
 
 
-class RunningStore(FakeStore):
-    """Measures how long writes pause.
+@contextmanager
+def running_store(engine, order, copy_s=0.5, *, checks_disks=True):
+    """Yield a store that A leads, and check afterwards that it has kept the confirmed writes.
 
     Args:
-        order: see FakeSentinels.
+        order: the hosts by their run ids, which break a Sentinel's tie between replicas.
         checks_disks: whether guards report their own disks, unlike the guards of 0.7.0.
+    """
+    run_id = World.run_id
+
+    def ordered_id(world, name):
+        ranks = [order.index(h) for h, ip in zip("ABCDE", world.ips, strict=False) if ip in name]
+        return f"{3 * ranks[0]:x}{run_id(world, name)[1:]}"
+
+    async def no_check(_):
+        pass
+
+    with (
+        mock.patch.object(World, "run_id", ordered_id),
+        nullcontext()
+        if checks_disks
+        else mock.patch("ddq.node.terms.self_check.SelfCheck.run", no_check),
+    ):
+        setup = Setup(len(order), copy_s=copy_s, shares_disk=False)
+        with simulated(engine, setup, seed=0) as world:
+            store = RunningStore(world)
+            yield store
+            store.check()
+
+
+class RunningStore:
+    """Measures how long writes through the real barrier pause.
 
     Attributes:
         pause_s: the time since the last confirmed write.
     """
 
-    _sentinels = None
+    def __init__(self, world):
+        self.world, self.hosts = world, dict(zip("ABCDE", world.hosts, strict=False))
+        self._confirmed, self._confirmed_s = [], 0.0
+        world.start("api", self._write)
+        assert self.resumes(5)
+        self.run_for(2)
 
-    def __init__(self, order, copy_s=0.5, *, checks_disks=True):
-        super().__init__("".join(sorted(order)))
-        self.copy_s, self._checks_disks, self.pause_s = copy_s, checks_disks, 0.0
-        self._sentinels = self.loop.create_task(FakeSentinels(self, order).run())
-        for guard in self.guards.values():
-            guard.run()
-        self.run_for(1)
+    async def _write(self):
+        store, loop = self.world.open_store(), self.world.loop
+        loop.current.start(store.router.topology.run())
+        script, barrier = default_scripts()["heartbeat"], Barrier(Durability.QUORUM)
+        while True:
+            with suppress(DdqError):
+                key = f"write {loop.now_s}"
+                await store.router.run(script, [key], [], loop.now_s + 5, barrier)
+                self._confirmed.append(key)
+                self._confirmed_s = loop.now_s
+            await asyncio.sleep(TICK_S)
 
-    def restart_guard(self, host):
-        super().restart_guard(host)
-        if self._sentinels:
-            self.guards[host].run()
+    @property
+    def pause_s(self):
+        return max(0.0, self.world.loop.now_s - self._confirmed_s - 2 * TICK_S)
 
-    def stop(self, host):
-        super().stop(host)
-        self.guards[host].kill()
+    @property
+    def down(self):
+        return {name for name, host in self.hosts.items() if not host.node.process.is_alive}
 
     def run_for(self, duration_s):
         """Let time pass, and return the longest pause of writes."""
         longest_s = 0.0
         for _ in range(round(duration_s / TICK_S)):
-            confirmed_count = len(self.confirmed)
-            self.loop.move_to(self.loop.time() + TICK_S)
-            for node in self.nodes.values():
-                if node.streams and not node.is_blocked:
-                    # A master replicates the Sentinels' messages, even after a disk error.
-                    node.append()
-            self.replicate()
-            for host in self.nodes:
-                if self._checks_disks and self.loop.time() % 1 < TICK_S:
-                    self.check_disk(host)
-                self.write(host)
-            self.replicate()
-            self.pause_s = 0.0 if len(self.confirmed) > confirmed_count else self.pause_s + TICK_S
+            self.world.loop.run(self.world.loop.now_s + TICK_S)
             longest_s = max(longest_s, self.pause_s)
-        assert not self._sentinels.done(), self._sentinels.exception()
         return longest_s
 
     def resumes(self, limit_s):
         """Run until a write is confirmed, and return whether that happened in time."""
-        return any(not self.run_for(TICK_S) for _ in range(round(limit_s / TICK_S)))
+        loop, count = self.world.loop, len(self._confirmed)
+        loop.run(loop.now_s + limit_s, lambda: len(self._confirmed) > count)
+        return len(self._confirmed) > count
 
-    def close(self):
-        try:
-            for guard in self.guards.values():
-                guard.kill()
-            self.check()
-        finally:
-            super().close()
+    def set_disk(self, name, disk=None):
+        """Give a host one of SICK_DISKS, or a healthy disk."""
+        host, faults = self.hosts[name], Disk(**SICK_DISKS.get(disk, {}))
+        for field in ("is_full", "has_inodes", "sync_s"):
+            setattr(host.disk, field, getattr(faults, field))
+        host.config["appendfsync"] = "always" if disk == "blocking" else "everysec"
+        host.node.config |= host.config
+
+    def stop(self, name):
+        self.hosts[name].node.process.kill()
+
+    def restart(self, name, lost_count=0, *, empty=False):
+        host = self.hosts[name]
+        self.stop(name)
+        for _ in range(lost_count):
+            host.folder.data = host.folder.data.content.parent or Entry()
+        host.folder = Folder() if empty else host.folder
+        host.start_node()
+
+    def fail_over(self, *words):
+        """Order a failover from the Sentinel of the last host."""
+        self.world.hosts[-1].order_failover(*words)
+
+    def is_led_by(self, name):
+        return self.world.is_whole and self.world.leader is self.hosts[name]
+
+    def check(self):
+        """Check that the leader has every confirmed write, if the store works."""
+        if not self.pause_s and self.world.leader.node.process.runs:
+            assert self.world.leader.command("EXISTS", *self._confirmed) == len(self._confirmed)

@@ -2,32 +2,35 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from ddq.store.term import is_majority
-from tests.node.terms.fake_nodes import HEALTHY, SICK_DISKS
-from tests.node.terms.running_store import RunningStore
+from tests.node.terms.running_store import SICK_DISKS, running_store
 from tests.profiles import LONG
 
 HOST = st.integers(0, 4)
 GAP_S = st.sampled_from([3, 0.25, 1, 12])
 RECOVERY_S = 20
-"""The limit beyond one copy. Waiting for the Sentinels to give up on a replica would exceed it."""
+"""The limit beyond the copies. A wait for the Sentinels to give up on a replica is longer."""
 
 
 class RecoveryMachine(RuleBasedStateMachine):
     """Applies faults to a running store, in which a minority of the disks may be sick."""
 
-    store = None
+    def __init__(self, engine):
+        super().__init__()
+        self.engine, self.stack, self.store = engine, ExitStack(), None
 
     def host(self, index):
-        return self.store.members[index % len(self.store.members)]
+        return "ABCDE"[index % len(self.store.hosts)]
 
     def healthy(self):
-        return {host for host, node in self.store.nodes.items() if node.disk == HEALTHY}
+        return {name for name, host in self.store.hosts.items() if not host.is_sick}
 
     @initialize(
         order=st.sampled_from(["ABC", "ABCDE"]).flatmap(st.permutations),
@@ -35,11 +38,12 @@ class RecoveryMachine(RuleBasedStateMachine):
         checks_disks=st.booleans(),
     )
     def start(self, order, copy_s, checks_disks):
-        self.store = RunningStore(order, copy_s, checks_disks=checks_disks)
+        started = running_store(self.engine, order, copy_s, checks_disks=checks_disks)
+        self.store = self.stack.enter_context(started)
 
-    @rule(host=HOST, disk=st.sampled_from([*SICK_DISKS.values(), HEALTHY]), gap_s=GAP_S)
+    @rule(host=HOST, disk=st.sampled_from([*SICK_DISKS, None]), gap_s=GAP_S)
     def change_disk(self, host, disk, gap_s):
-        if is_majority(self.healthy() - {self.host(host)}, self.store.members):
+        if is_majority(self.healthy() - {self.host(host)}, self.store.hosts):
             self.store.set_disk(self.host(host), disk)
             self.store.run_for(gap_s)
 
@@ -55,37 +59,37 @@ class RecoveryMachine(RuleBasedStateMachine):
 
     @rule(gap_s=GAP_S)
     def fail_over(self, gap_s):
-        self.store.wants_failover = True
+        self.store.fail_over()
         self.store.run_for(gap_s)
 
     @rule(damaged=HOST)
     def lose_power(self, damaged):
         store = self.store
-        is_whole = not store.down and not store.pause_s and all(map(store.is_intact, store.members))
-        for host in store.members:
+        is_whole = store.world.is_whole and not store.pause_s and self.healthy() == {*store.hosts}
+        for host in store.hosts:
             store.restart(host, int(is_whole and host == self.host(damaged)))
         self.writes_resume()
 
     @rule()
     def writes_resume(self):
         """With a healthy, connected, intact majority, writes resume; and so with all nodes."""
-        store = self.store
+        store, hosts = self.store, self.store.hosts
         store.run_for(1)
-        intact = set(filter(store.is_intact, self.healthy() - store.down))
-        has_all = not store.down and not any(node.disk.is_full for node in store.nodes.values())
-        if has_all or is_majority(intact, store.members):
-            assert store.resumes(RECOVERY_S + store.copy_s), "writes do not resume"
+        intact = {name for name in self.healthy() if hosts[name].is_intact}
+        has_all = not store.down and not any(host.disk.is_full for host in hosts.values())
+        if has_all or is_majority(intact, hosts):
+            # A master sends one copy at a time, and five nodes need two replicas.
+            copies_s = len(hosts) // 2 * store.world.setup.copy_s
+            assert store.resumes(RECOVERY_S + copies_s), "\n".join(map(str, store.world.timeline))
 
     def teardown(self):
-        if self.store:
-            try:
+        with self.stack:
+            if self.store:
                 self.writes_resume()
-            finally:
-                self.store.close()
 
 
 @pytest.mark.search
 @LONG
-def test_writes_resume():
+def test_writes_resume(engine):
     share = settings(max_examples=max(1, settings().max_examples // 10), stateful_step_count=8)
-    run_state_machine_as_test(RecoveryMachine, settings=share)
+    run_state_machine_as_test(lambda: RecoveryMachine(engine), settings=share)

@@ -1,13 +1,11 @@
-"""Fixed schedules with a sick node or a long copy, on the in-memory store in virtual time."""
+"""Fixed schedules with a sick node or a long copy, on a simulated store."""
 
-from contextlib import closing
 from functools import cache
 
 import pytest
 
 from ddq.store.sickness import blocked_nodes
-from tests.node.terms.fake_nodes import SICK_DISKS
-from tests.node.terms.running_store import RunningStore
+from tests.node.terms.running_store import SICK_DISKS, TICK_S, running_store
 
 pytestmark = pytest.mark.slow
 COPY_S = 40
@@ -22,7 +20,7 @@ def restart(store):
 
 
 def failover(store):
-    store.wants_failover = True
+    store.fail_over()
 
 
 def crash(store):
@@ -30,9 +28,9 @@ def crash(store):
 
 
 @cache
-def longest_pause_s(order, host, disk, event):
+def longest_pause_s(engine, order, host, disk, event):
     """Return the longest pause if the host gets this disk, or crashes, and the event follows."""
-    with closing(RunningStore(order)) as store:
+    with running_store(engine, order) as store:
         store.set_disk(host, disk) if disk else store.stop(host)
         first_s = store.run_for(8)
         event(store)
@@ -41,6 +39,7 @@ def longest_pause_s(order, host, disk, event):
         return longest_s
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("disk", SICK_DISKS)
 @pytest.mark.parametrize(
     ("order", "host", "event"),
@@ -53,92 +52,169 @@ def longest_pause_s(order, host, disk, event):
         ("ACDEB", "B", crash),
     ],
 )
-def test_a_sick_node_costs_at_most_two_seconds_more_than_its_crash(order, host, event, disk):
-    crashed_s = longest_pause_s(order, host, None, event)
-    assert longest_pause_s(order, host, SICK_DISKS[disk], event) <= crashed_s + 2
+def test_a_sick_node_costs_at_most_two_seconds_more_than_its_crash(
+    engine, order, host, event, disk
+):
+    crashed_s = longest_pause_s(engine, order, host, None, event)
+    assert longest_pause_s(engine, order, host, disk, event) <= crashed_s + 2
 
 
 @pytest.mark.parametrize("checks_disks", [True, False])
 @pytest.mark.parametrize("disk", ["no inodes", "very slow"])
-def test_a_node_joins_beside_a_sick_replica_which_keeps_replicating(disk, checks_disks):
-    with closing(RunningStore("ABC", checks_disks=checks_disks)) as store:
-        store.set_disk("B", SICK_DISKS[disk])
+def test_a_node_joins_beside_a_sick_replica_which_keeps_replicating(engine, disk, checks_disks):
+    with running_store(engine, "ABC", checks_disks=checks_disks) as store:
+        store.set_disk("B", disk)
         store.run_for(2)
         store.restart("C", empty=True)
         store.run_for(30)
-        assert store.is_led_by(store.nodes["A"])
+        assert store.is_led_by("A")
 
 
 @pytest.mark.parametrize("checks_disks", [True, False])
-@pytest.mark.parametrize("event", [restart, lambda store: store.coordinate("C")])
-def test_the_leader_keeps_its_term_if_no_other_term_can_start(event, checks_disks):
-    with closing(RunningStore("ABCDE", checks_disks=checks_disks)) as store:
+@pytest.mark.parametrize(
+    "event",
+    [
+        restart,
+        lambda store: store.hosts["A"].command(
+            "FAILOVER", "TO", *store.hosts["C"].address, "TIMEOUT", 10_000
+        ),
+    ],
+)
+def test_the_leader_keeps_its_term_if_no_other_term_can_start(engine, event, checks_disks):
+    with running_store(engine, "ABCDE", checks_disks=checks_disks) as store:
         store.stop("E")
         for host in "BD":
-            store.set_disk(host, SICK_DISKS["no inodes"])
+            store.set_disk(host, "no inodes")
         store.run_for(2)
         event(store)
         assert store.run_for(15) < 4
-        assert store.nodes["A"].config["masteruser"] == "ddq-term-1"
+        assert store.hosts["A"].node.config["masteruser"] == "ddq-term-1"
 
 
 @pytest.mark.parametrize("disk", ["full", "blocking"])
 @pytest.mark.parametrize("after_s", [0, 0.25, 0.5])
-def test_replacing_a_sick_leader_takes_no_full_copy(disk, after_s):
-    with closing(RunningStore("ABC", COPY_S)) as store:
+def test_replacing_a_sick_leader_takes_no_full_copy(engine, disk, after_s):
+    with running_store(engine, "ABC", COPY_S) as store:
         store.run_for(after_s)
-        store.set_disk("A", SICK_DISKS[disk])
+        store.set_disk("A", disk)
         assert store.run_for(15) < 6
-        assert any(each.replica == "C:1" and each.is_up for each in store.nodes["B"].streams)
+        assert [store.hosts[name].node.upstream.state for name in "BC"].count("up") == 1
+        assert store.world.leader is not store.hosts["A"]
 
 
-def test_a_term_waits_for_a_slow_disk_that_it_needs():
-    with closing(RunningStore("ACB")) as store:
-        store.set_disk("B", SICK_DISKS["very slow"])
+def test_a_term_waits_for_a_slow_disk_that_it_needs(engine):
+    with running_store(engine, "ACB") as store:
+        store.set_disk("B", "very slow")
         store.run_for(2)
         store.stop("A")
         # The Sentinel's own rewrite interrupts the first attempt, so B blocks three times for 8 s.
         assert store.resumes(3 * 8 + 8)
 
 
-def test_a_full_leader_is_replaced_and_rejoins_once_it_has_space():
-    with closing(RunningStore("ABC")) as store:
-        store.set_disk("A", SICK_DISKS["full"])
+def test_a_full_leader_is_replaced_and_rejoins_once_it_has_space(engine):
+    with running_store(engine, "ABC") as store:
+        store.set_disk("A", "full")
         store.run_for(8)
         store.restart("B")
-        assert store.resumes(3)
+        # A restarted leader waits until the Sentinels have replaced it, and then needs a copy.
+        assert store.resumes(5)
         store.set_disk("A")
         store.run_for(5)
         assert not store.down
-        assert store.is_led_by(store.nodes["B"])
+        assert store.is_led_by("C")
 
 
 @pytest.mark.parametrize("order", ["ABC", "ACB", "AEDCB"])
-def test_a_cold_start_with_a_stale_master_takes_one_copy(order):
-    with closing(RunningStore(order, COPY_S)) as store:
+@pytest.mark.long
+def test_a_cold_start_with_a_stale_master_repeats_no_copy(engine, order):
+    with running_store(engine, order, COPY_S) as store:
         for host in order:
             store.restart(host, 2 * (host == "A"))
-        assert store.resumes(COPY_S + 3)
+        # The leader sends one copy at a time, and five nodes need two replicas.
+        assert store.resumes(len(order) // 2 * COPY_S + 3)
         assert store.run_for(5) < 1
-        assert {node.config["replica-priority"] for node in store.nodes.values()} == {"100"}
+        assert {host.node.config["replica-priority"] for host in store.world.hosts} == {"100"}
 
 
 @pytest.mark.parametrize("after_s", [15, 35])
-def test_a_returning_node_does_not_abort_the_awaited_copy(after_s):
-    with closing(RunningStore("ABC", COPY_S)) as store:
+@pytest.mark.long
+def test_a_returning_node_does_not_abort_the_awaited_copy(engine, after_s):
+    with running_store(engine, "ABC", COPY_S) as store:
         store.stop("C")
         store.restart("B")
         store.run_for(after_s)
         store.restart("C")
         assert store.resumes(COPY_S - after_s + 3)
         store.run_for(COPY_S + 3)
-        assert store.is_led_by(store.nodes["A"])
+        assert store.is_led_by("A")
 
 
-def test_the_guard_of_a_blocked_node_reports_on_the_other_nodes():
-    with closing(RunningStore("ABC")) as store:
-        store.set_disk("B", SICK_DISKS["very slow"])
-        store.nodes["B"].rewrite()
-        for blocked in ({"B:1"}, set()):
+def test_the_guard_of_a_blocked_node_reports_on_the_other_nodes(engine):
+    with running_store(engine, "ABC") as store:
+        store.set_disk("B", "very slow")
+        store.hosts["B"].command("CONFIG", "REWRITE")
+        for blocked in ({"10.0.0.2:6379"}, set()):
             store.run_for(6)
-            assert blocked_nodes(" ".join(c.name for c in store.nodes["A"].clients)) == blocked
+            assert blocked_nodes(store.hosts["A"].command("CLIENT", "LIST")) == blocked
+
+
+def drop_links(store, name):
+    """Silence a host's open replication link, and any handshake that it has begun."""
+    for end in store.world.network.ends_of(store.hosts[name].node.process):
+        if end.address == store.hosts["A"].address:
+            for each in filter(None, (end, end.peer)):
+                each.is_dropped = True
+
+
+@pytest.mark.long
+def test_a_copy_whose_link_is_dropped_begins_again(engine):
+    with running_store(engine, "ABC", COPY_S) as store:
+        store.stop("C")
+        store.restart("B")
+        store.run_for(5)
+        drop_links(store, "B")
+        assert store.resumes(COPY_S + 14)
+
+
+def test_a_handshake_whose_link_is_dropped_begins_again(engine):
+    with running_store(engine, "ABC") as store:
+        store.stop("C")
+        store.hosts["B"].command("CLIENT", "KILL", "TYPE", "master")
+        drop_links(store, "B")
+        assert store.run_for(8) < 5
+        assert not store.pause_s
+
+
+@pytest.mark.parametrize("tilted", ["B", "C"])
+def test_a_sentinel_in_tilt_does_not_delay_the_replacement_of_a_blocked_leader(engine, tilted):
+    with running_store(engine, "ABC") as store:
+        store.hosts[tilted].sentinel.tilt_until_s = 60
+        store.set_disk("A", "blocking")
+        assert store.run_for(10) < 6
+        assert store.world.leader is not store.hosts["A"]
+
+
+def test_a_sentinel_that_enters_tilt_in_the_ordered_failover_is_not_awaited(engine):
+    with running_store(engine, "ABC") as store:
+        store.hosts["B"].sentinel.disk = store.hosts["A"].disk
+        store.set_disk("A", "blocking")
+        store.run_for(14)
+        assert store.hosts["B"].sentinel.is_tilted
+        assert store.world.leader is not store.hosts["A"]
+        assert not store.pause_s
+
+
+def test_a_server_does_not_wait_for_the_stuck_promotion_of_another_node(engine):
+    with running_store(engine, "ACB") as store:
+        sentinel, loop = store.hosts["C"].sentinel, store.world.loop
+        store.fail_over("COORDINATED")
+        loop.run(loop.now_s + 5, lambda: sentinel.failover and sentinel.failover.chosen)
+        store.run_for(TICK_S)
+        store.stop("A")
+        for host in store.world.hosts:
+            host.sentinel.timer.cancel()
+        store.hosts["C"].guard.hold(60)
+        store.hosts["B"].command("CONFIG", "SET", "replica-priority", 1)
+        loop.run(loop.now_s + 20, lambda: store.world.stamp.term > 1)
+        assert store.world.leader.address != sentinel.failover.chosen.address
+        assert store.resumes(0.5)
