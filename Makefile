@@ -35,7 +35,7 @@ RUN ?=
 SEED ?= $(shell date +%s)
 
 # `make help` lists these, and `make help-all` every other target that has a description.
-EVERYDAY := run demo tour test fmt lint types gen chaos bench-quick clean
+EVERYDAY := run demo tour test fmt lint types gen simulate chaos bench-quick clean
 
 .PHONY: help
 help:
@@ -362,8 +362,15 @@ endif
 chaos-tools:
 	@for tool in server linearizability; do tools/gotool.sh $$tool >/dev/null; done
 
+.PHONY: simulate
+simulate: $(READY) ## run the whole system under faults in virtual time (a minute; SEED= replays one run)
+	@$(CHAOS) simulate $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) \
+		$(if $(DURABILITY),--durability $(DURABILITY)) $(ARGS)
+
+chaos-simulate: simulate ;
+
 .PHONY: chaos
-chaos: $(READY) chaos-image ## inject faults into a test cluster and check the guarantees (5 minutes; SCENARIO= runs one)
+chaos: $(READY) chaos-image ## inject faults into a test cluster and check the guarantees (6 minutes; SCENARIO= runs one)
 	@$(CHAOS) $(if $(SCENARIO),run $(SCENARIO) $(if $(DURATION),--duration $(DURATION)),short) \
 		$(CHAOS_FLAGS)
 

@@ -149,6 +149,14 @@ def _simulated_mutations(budget: Budget) -> Iterator[Step]:
         yield Step((*_PYTHON, "tests.bugs", "--quick", "--only", bug.name))
 
 
+def _simulation(budget: Budget) -> Iterator[Step]:
+    """Play seeds that no other night plays, at QUORUM and now and then at ALL."""
+    modes = itertools.cycle(("quorum", "quorum", "quorum", "all"))
+    for seed, mode in zip(itertools.count(10_000 * budget.seed, 10), modes):
+        flags = (f"--seed={seed}", "--seeds=10", f"--durability={mode}")
+        yield Step((*_PYTHON, "chaos", "simulate", *flags), "^INVALID ")
+
+
 def _chaos_command(budget: Budget, *words: str, cluster: str = "") -> tuple[str, ...]:
     where = [f"--cluster={chosen}"] if (chosen := cluster or budget.cluster) else []
     return (*_PYTHON, "chaos", *words, f"--seed={budget.seed}", *where)
@@ -243,6 +251,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "terms": (3, _terms),
     "barrier": (3, _barrier),
     "histories": (3, _histories),
+    "simulation": (4, _simulation),
     "simulated-mutations": (4, _simulated_mutations),
     "cluster-mutations": (6, _cluster_mutations),
     "power": (3, _power),

@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,155 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,215 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -60,6 +60,7 @@ jobs:
           - { job: tests, minutes: 120, python: "3.15" }
           - { job: terms, minutes: 40 }
           - { job: histories, minutes: 60 }
+          - { job: simulation, minutes: 60 }
           - { job: simulated-mutations, minutes: 90 }
           - { job: cluster-mutations, minutes: 90 }
           - { job: power, minutes: 20 }

@@ -22,6 +22,7 @@ from chaos.cli.help import name_values
 from chaos.cli.outbox import check_outbox_run, outbox
 from chaos.cli.short import short
 from chaos.cli.shrink import shrink_run
+from chaos.cli.simulate import simulate
 from chaos.clusters import ClusterError
 from chaos.history.reader import BadHistoryError
 from chaos.history.run_folder import Run
@@ -45,6 +46,7 @@ EXIT_CODES = (
     "little evidence), 3 the harness failed."
 )
 app.command(epilog=EXIT_CODES)(short)
+app.command(epilog=EXIT_CODES)(simulate)
 runs.register(app, EXIT_CODES)
 matrix.register(app, EXIT_CODES)
 maintenance.register(app, EXIT_CODES)

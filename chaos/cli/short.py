@@ -1,4 +1,4 @@
-"""The short set: the drills, one storm and a brief outbox run."""
+"""The short set: the simulation, the drills, one storm and a brief outbox run."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from chaos.cli.options import (
 )
 from chaos.cli.outbox import play_outbox_run
 from chaos.cli.runs import DEFAULTS, LEGEND, Durability, FailFast, Fsync, named_plans, new_template
+from chaos.cli.simulate import SEEDS_COUNT
 from chaos.clusters import ClusterError
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.plan.user_config import read_setup
@@ -27,6 +28,8 @@ from chaos.runner.campaign import RunOutcome, exit_code, run_one, show_counts
 from chaos.runner.drills import run_drills
 from chaos.runner.errors import leaves
 from chaos.runner.folders import RUNS
+from chaos.runner.simulation import run_simulation
+from chaos.simulation.request import Request
 from ddq.errors import DdqError
 
 
@@ -45,7 +48,10 @@ def short(
     mutation: MutationName = "",
     fail_fast: FailFast = False,
 ) -> None:
-    """Run the drills, a storm and a brief outbox run. The outbox run takes only the seed."""
+    """Run the simulation, the drills, a storm and a brief outbox run.
+
+    The simulation takes only the seed and the mutation, and the outbox run only the seed.
+    """
     out = Console(highlight=False, soft_wrap=True)
     template = new_template(
         out,
@@ -61,6 +67,7 @@ def short(
     out.print(LEGEND)
     outcomes: list[RunOutcome] = []
     parts: tuple[Callable[[], RunOutcome], ...] = (
+        lambda: run_simulation(out, Request(template.seed, SEEDS_COUNT, mutation=mutation)),
         lambda: run_drills(out, mutation),
         lambda: run_one(storm, out, verbose=verbose),
         lambda: _outbox_outcome(template.seed, out),

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import math
 import traceback
-import warnings
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
@@ -98,7 +96,6 @@ class Stage:
 
     def open(self, **settings: Any) -> Store:
         """Return a store of which no loop is running yet."""
-        # The default metrics would keep the store alive after the drill.
         return self.world.open_store(metrics=Metrics(), **settings)
 
     def start(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
@@ -180,25 +177,14 @@ def play(
         delays_s=(_LATENCY_S, _LATENCY_S),
     )
 
-    def run() -> Outcome:
-        with simulated(engine, setup, seed=0) as world:
-            while not world.is_whole:
-                assert world.loop.now_s < _START_MAX_S, "the simulated store did not start"
-                world.loop.run(world.loop.now_s + POLL_S)
-            for host in () if is_supervised else world.hosts:
-                host.guard.hold(math.inf)
-                host.sentinel.timer.cancel()
-            return Stage(world, topology, *errors).run(drill, silence_max_s)
-
-    # The killed processes leave open connections, whose finalizers would warn at some later time.
-    # With the collector off, they all stay in the youngest generation.
-    with warnings.catch_warnings(action="ignore"):
-        gc.disable()
-        try:
-            return run()
-        finally:
-            gc.collect(0)
-            gc.enable()
+    with simulated(engine, setup, seed=0) as world:
+        while not world.is_whole:
+            assert world.loop.now_s < _START_MAX_S, "the simulated store did not start"
+            world.loop.run(world.loop.now_s + POLL_S)
+        for host in () if is_supervised else world.hosts:
+            host.guard.hold(math.inf)
+            host.sentinel.timer.cancel()
+        return Stage(world, topology, *errors).run(drill, silence_max_s)
 
 
 def _pose_as_cluster(first: Valkey, second: Valkey) -> None:

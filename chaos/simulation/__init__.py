@@ -5,7 +5,7 @@ The clients, RPC handlers, schedulers, topologies, barriers, Lua scripts and gua
     machine/     time, processes, disks and the network
     store/       the simulated Valkey and Sentinel
     world.py     hosts with data nodes, and ddq's processes
-    plan.py      the faults that a seed draws; faults.py injects them
+    plan.py      the faults that a seed draws; rounds.py times them, and faults.py injects them
     traffic.py   the clients, which record a history
     waits.py     when docs/GUARANTEES.md lets writes pause
     run.py       plays a plan, and has chaos/checker judge the history

@@ -11,18 +11,23 @@ from typing import Any
 
 from chaos.simulation.host import Host
 from chaos.simulation.machine.loop import Process
-from chaos.simulation.machine.network import End, Path
-from chaos.simulation.plan import Fault
+from chaos.simulation.machine.network import RETRANSMIT_S, End, Path
+from chaos.simulation.plan import LOSING_DATA, Fault
 from chaos.simulation.store.engine import Entry
-from chaos.simulation.store.protocol import Session
-from chaos.simulation.store.sentinel import MASTER_NAME
 from chaos.simulation.traffic import SCHEDULERS, SERVERS, WORKERS
 from chaos.simulation.world import World
 
 DROPPED_LINKS_S = 6.0
 """A process gives up a silent connection to the store after this time, and so does a guard."""
 _NAMES = {"server": SERVERS, "scheduler": SCHEDULERS, "worker": WORKERS}
-_LOSES_DATA = {"empty-disk", "truncated-log", "full-disk", "restart-then-isolate"}
+
+
+def needs_old_links(fault: Fault) -> bool:
+    """Return whether a single fault waits until the Sentinels would replace their silent links.
+
+    They keep a young link, and then elect another master whatever ddq does.
+    """
+    return (fault.kind, fault.target, fault.pick % 2) == ("dropped-links", "leader", 0)
 
 
 class Injection:
@@ -34,19 +39,19 @@ class Injection:
     Attributes:
         name: the host or process that is hit.
         is_mild: whether ddq must ride it out without a failover or a full copy.
-        wait_s: how long the manual lets it delay writes, besides the waits of waits.py.
+        wait_s, healing_s: how long its start and its end may delay writes, besides waits.py.
     """
 
     def __init__(self, world: World, fault: Fault, damaged: dict[Host, str]) -> None:
         self._world, self._network, self.fault = world, world.network, fault
         self._undo, self._damaged, self._detail = ExitStack(), damaged, ""
-        self._is_of_store, self._is_leader = fault.target not in _NAMES, fault.target == "leader"
+        self.is_of_store, self._is_leader = fault.target not in _NAMES, fault.target == "leader"
         self._leader = world.leader
         self._replicas = [host for host in world.hosts if host is not self._leader]
         self._host = self._leader if self._is_leader else self._pick(self._replicas)
-        self.name = self._host.ip if self._is_of_store else self._pick(_NAMES[fault.target])
-        self.is_mild, self.wait_s = not self._is_leader, 0.0
-        if fault.kind in _LOSES_DATA and not self._may_lose_data():
+        self.name = self._host.ip if self.is_of_store else self._pick(_NAMES[fault.target])
+        self.is_mild, self.wait_s, self.healing_s = not self._is_leader, 0.0, 0.0
+        if fault.kind in LOSING_DATA and not self._may_lose_data():
             self._detail = "left out, because another node has lost data"
         else:
             getattr(self, f"_{fault.kind.replace('-', '_')}")()
@@ -77,7 +82,7 @@ class Injection:
 
     @property
     def _process(self) -> Process:
-        return self._host.node.process if self._is_of_store else self._world.processes[self.name]
+        return self._host.node.process if self.is_of_store else self._world.processes[self.name]
 
     def _set(self, target: object, **values: object) -> None:
         """Change attributes. Healing restores the defaults, even if another fault overlaps."""
@@ -95,7 +100,7 @@ class Injection:
 
     def _kill(self) -> None:
         self._process.kill()
-        if self._is_of_store:
+        if self.is_of_store:
             self.is_mild = False
             self._undo.callback(self._revive, self._host)
         else:
@@ -208,6 +213,7 @@ class Injection:
     def _cut_paths(self, paths: Iterable[Path]) -> None:
         cut = [(source, target) for source, target in paths if source != target]
         self._network.cut(cut)
+        self.healing_s = RETRANSMIT_S
         self._undo.callback(self._network.heal, cut)
 
     def _cut_between(self, side: list[str], others: list[str]) -> None:
@@ -257,8 +263,8 @@ class Injection:
         for end in self._links(self._world.ips):
             for each in filter(None, (end, end.peer)):
                 each.is_dropped = True
-        # The Sentinels keep a young link although it is silent, and may therefore elect.
-        self.is_mild, self.wait_s = not self._is_leader, DROPPED_LINKS_S
+        self.is_mild |= needs_old_links(self.fault)
+        self.wait_s = DROPPED_LINKS_S
 
     def _reset(self) -> None:
         for end in self._links(self._everyone()):
@@ -283,10 +289,8 @@ class Injection:
 
     def _order(self, *words: str) -> None:
         host = self._pick(self._world.hosts)
-        sentinel, self._detail = host.sentinel, f"by the Sentinel {host.ip}"
-        order = ("SENTINEL", "FAILOVER", MASTER_NAME, *words)
-        session = Session(End(self._network, sentinel.process, sentinel.address))
-        sentinel.process.later(0.0, sentinel.execute, session, order)
+        self._detail = f"by the Sentinel {host.ip}"
+        host.order_failover(*words)
 
     def _command(self, *words: object, host: Host | None = None) -> None:
         host = host or self._host

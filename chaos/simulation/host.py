@@ -43,6 +43,10 @@ class Host:
         nodes = [(each, valkey.PORT) for each in world.ips]
         own_id = ids.pop((ip, sentinel.PORT))
         self._sentinel_file = SentinelFile(own_id, nodes[0], nodes, ids, world.setup.down_after_s)
+        self.config = {
+            "appendfsync": "always" if world.setup.syncs_always else "everysec",
+            "min-replicas-to-write": str(len(world.ips) // 2),
+        }
         self.start_sentinel()
         self.start_node(is_first=True)
 
@@ -71,6 +75,11 @@ class Host:
         """Run a command on the data node, as an operator on the host does."""
         return self.node.execute(self._console, tuple(map(str, words)))
 
+    def order_failover(self, *words: str) -> None:
+        """Send SENTINEL FAILOVER to the host's Sentinel."""
+        order = ("SENTINEL", "FAILOVER", sentinel.MASTER_NAME, *words)
+        self.sentinel.process.later(0.0, self.sentinel.execute, self._console, order)
+
     def start_sentinel(self) -> None:
         """Start the Sentinel from its file."""
         world, name = self._world, f"sentinel {self.ip}"
@@ -87,12 +96,8 @@ class Host:
     def start_node(self, *, is_first: bool = False) -> None:
         """Start ``ddq node``. Without terms, the node follows the Sentinels without comparing."""
         world, setup, name = self._world, self._world.setup, f"node {self.ip}"
-        config = {
-            "appendfsync": "always" if setup.syncs_always else "everysec",
-            "min-replicas-to-write": str(len(world.ips) // 2),
-        }
         wall_s, tell = partial(world.wall_s, self.ip), partial(world.tell, name)
-        setting = Setting(world.engine, self.folder, config, setup.copy_s, wall_s, tell)
+        setting = Setting(world.engine, self.folder, self.config, setup.copy_s, wall_s, tell)
         process, run_id = (
             world.network.add(name, self.ip),
             world.run_id(f"{name} {world.loop.now_s}"),

@@ -1,11 +1,12 @@
 """Draws the deployment and the faults of one simulation from a seed. Imports nothing of ddq.
 
-A plan is a series of *rounds*. Most rounds have a single fault, which stays until ddq has recovered
-from it, so the documented wait applies exactly. In a *storm*, several faults overlap.
+A plan is a series of *rounds*. The first rounds have a single fault, which stays until ddq has
+recovered from it, so the documented wait applies exactly. In a *storm*, faults overlap.
 """
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
@@ -15,14 +16,23 @@ from msgspec.structs import replace
 
 from chaos.simulation.setup import Setup
 
-ROUNDS_COUNT = 8
-STORM_SHARE = 0.4
-STORM_DOWN_AFTERS = 4.0
-"""The faults of a storm begin within this multiple of down-after."""
+SINGLES_COUNT = 4
+STORMS_COUNT = 2
+BLOWS_COUNT = 7
+"""A storm hits the leader this often, about once for each failover, among as many other faults."""
+BLOWS = {
+    "failover-plain": 6,
+    "failover": 5,
+    "kill": 3,
+    "partition-host": 3,
+    **dict.fromkeys(("kill-host", "silent-host", "pause", "truncated-log", "one-way-cut"), 1),
+}
+LOSING_DATA = frozenset({"empty-disk", "truncated-log", "full-disk", "restart-then-isolate"})
+_RESTARTING = {*LOSING_DATA, "kill", "kill-host", "silent-host", "power-loss-everywhere"}
 
 
 class Card(NamedTuple):
-    """A kind of fault at one target, and its weight as a single fault and in a storm."""
+    """A kind of fault at a target, and its weight as a single fault and among a storm's others."""
 
     kind: str
     target: str
@@ -35,11 +45,11 @@ def _cards(kinds: str, **weights: tuple[int, int]) -> list[Card]:
 
 
 CARDS = (
-    *_cards("kill kill-host silent-host partition-host", leader=(6, 6), replica=(1, 2)),
-    *_cards("pause one-way-cut slow-disk full-disk", leader=(5, 3), replica=(1, 1)),
+    *_cards("kill kill-host silent-host partition-host", leader=(6, 0), replica=(1, 2)),
+    *_cards("pause one-way-cut slow-disk full-disk", leader=(5, 1), replica=(1, 1)),
     *_cards("disk-stall dropped-links", leader=(4, 2), replica=(1, 1)),
     *_cards("empty-disk truncated-log", leader=(2, 2), replica=(1, 2)),
-    *_cards("failover failover-plain", leader=(5, 8)),
+    *_cards("failover failover-plain", leader=(5, 0)),
     *_cards("no-inodes stop-guard kill-guard sentinel-crash", leader=(1, 1), replica=(1, 1)),
     *_cards("script-flush client-kill cable power-loss-everywhere", leader=(1, 1)),
     *_cards("partition-any writes-rejected restart-then-isolate", leader=(0, 3)),
@@ -72,6 +82,11 @@ class Fault(msgspec.Struct, frozen=True):
     hold_s: float | None = None
     number: int = 0
 
+    @property
+    def restarts(self) -> bool:
+        """Return whether the fault can end a data node's process."""
+        return self.kind in _RESTARTING and self.target in {"leader", "replica"}
+
 
 class Round(msgspec.Struct, frozen=True):
     """A single fault, or the overlapping faults of a storm."""
@@ -100,28 +115,40 @@ class Plan(msgspec.Struct, frozen=True):
         return replace(self, rounds=[each for each in kept if each.faults])
 
 
-def draw_plan(seed: int, durability: str = "quorum") -> Plan:
-    """Return the plan of a seed. The durability changes no fault."""
+def draw_plan(seed: int) -> Plan:
+    """Return the plan of a seed."""
     rng = random.Random(f"simulation {seed}")
     setup = Setup(
-        hosts_count=rng.choice((3, 3, 3, 5)),
-        durability=durability,
-        down_after_s=rng.choice((1.0, 2.0, 2.0, 5.0)),
-        leader_lease_s=rng.choice((2.0, 2.0, 10.0)),
-        copy_s=rng.choice((0.1, 0.1, 0.5, 0.5, 0.5, 0.5, 3.0, 3.0, 3.0, 15.0)),
+        hosts_count=rng.choice((3, 3, 3, 3, 3, 5)),
+        down_after_s=rng.choice((1.0, 1.0, 1.0, 1.0, 2.0, 2.0, 5.0)),
+        leader_lease_s=rng.choice((2.0, 2.0, 2.0, 10.0)),
+        copy_s=rng.choice((*[0.1] * 9, *[0.5] * 8, 3.0, 3.0, 25.0)),
         syncs_always=rng.random() < 0.3,
         shares_disk=rng.random() < 0.7,
     )
-    rounds, number = [], 0
-    for _ in range(ROUNDS_COUNT):
-        is_storm, faults = rng.random() < STORM_SHARE, []
-        weights = [card.in_storm if is_storm else card.alone for card in CARDS]
-        for card in rng.choices(CARDS, weights, k=rng.randint(3, 8) if is_storm else 1):
-            number += 1
-            begin_s = rng.uniform(0, STORM_DOWN_AFTERS * setup.down_after_s if is_storm else 1)
-            # Many faults end around down-after, when the Sentinels have just begun to act.
-            hold_s = rng.uniform(0.2, 3) * setup.down_after_s if is_storm else None
-            pick, strength = rng.randrange(60), rng.random()
-            faults.append(Fault(card.kind, card.target, pick, strength, begin_s, hold_s, number))
-        rounds.append(Round(faults, is_storm))
-    return Plan(seed, setup, rounds)
+    numbers = itertools.count(1)
+
+    def fault(card: Card, begin_s: float, *, is_single: bool = False) -> Fault:
+        # Many faults end around down-after, when the Sentinels have just begun to act.
+        hold_s = None if is_single else rng.uniform(0.5, 2) * (setup.down_after_s + 0.5)
+        return Fault(*card[:2], rng.randrange(60), rng.random(), begin_s, hold_s, next(numbers))
+
+    def single() -> Round:
+        (card,) = rng.choices(CARDS, [card.alone for card in CARDS])
+        return Round([fault(card, rng.random(), is_single=True)])
+
+    def storm(count: int) -> Round:
+        times_s, timed = [0.0], []
+        for kind in rng.choices([*BLOWS], [*BLOWS.values()], k=count):
+            timed.append((times_s[-1], Card(kind, "leader", 0, 0)))
+            failover_s = 1.5 if kind.startswith("failover") else setup.down_after_s + 2
+            times_s.append(times_s[-1] + rng.uniform(0.7, 1.4) * failover_s)
+        others = rng.choices(CARDS, [card.in_storm for card in CARDS], k=count)
+        timed += [(rng.uniform(0, times_s[-2]), card) for card in others]
+        return Round([fault(card, at_s) for at_s, card in sorted(timed)], is_storm=True)
+
+    if setup.copy_s > 10:
+        # With long copies, each round takes a minute.
+        return Plan(seed, setup, [single(), storm(2)])
+    singles = [single() for _ in range(SINGLES_COUNT)]
+    return Plan(seed, setup, [*singles, *(storm(BLOWS_COUNT) for _ in range(STORMS_COUNT))])

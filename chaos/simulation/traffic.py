@@ -10,6 +10,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
+from unittest import mock
 
 from chaos.history.notes import TopicSettings
 from chaos.history.operations import RetrySettings
@@ -28,7 +29,7 @@ SCHEDULERS = ("scheduler1", "scheduler2")
 WORKERS = ("w0", "w1")
 RETRY = RetrySettings(4, 100, 1_000, 2.0, 0.1)
 LEASE = timedelta(seconds=2)
-STEADY_PAUSE_S = 0.4
+STEADY_PAUSE_S = 0.6
 TIMEOUT_S = 3.0
 BACKOFF = Backoff(0.05, 0.1)
 """The library's default would add up to 2 s to a recovery."""
@@ -46,6 +47,14 @@ class Traffic:
         self.is_producing = True
         self._numbers = itertools.count(1)
         self._lives = itertools.count(1)
+
+    @property
+    def producers_count(self) -> int:
+        """Return the number of producers that still run."""
+        processes = self._world.processes
+        return sum(
+            bool(processes[name].tasks) for name in processes if name.startswith(("steady", "p"))
+        )
 
     def client(self, servers: Sequence[str] = SERVERS, timeout_s: float = TIMEOUT_S) -> ddq.Client:
         """Return a client for the running process."""
@@ -92,7 +101,7 @@ class Traffic:
         """Enqueue delayed tasks, some under a key limit; then cancel, move or read them."""
         recorder, recent = Recorder(self._writer, client, name), ["none"]
         while self.is_producing:
-            delay = timedelta(seconds=rng.choice((0.0, 0.1, 0.5, 1.5, 4.0)))
+            delay = timedelta(seconds=rng.choice((0.0, 0.1, 0.5, 1.0, 2.0)))
             task_id, draw = rng.choice(recent[-4:]), rng.random()
             with suppress(DdqError):
                 if draw < 0.5:
@@ -110,7 +119,7 @@ class Traffic:
                     await recorder.reschedule(TOPIC, task_id, delay=delay)
                 else:
                     await recorder.get_task(TOPIC, rng.choice(recent[-12:]))
-            await asyncio.sleep(rng.uniform(0.1, 0.8))
+            await asyncio.sleep(rng.uniform(0.1, 1.2))
 
     async def _poll(self, name: str, client: ddq.Client, rng: random.Random) -> None:
         retrieve = partial(Recorder(self._writer, client, name).retrieve, TOPIC, max_tasks=10)
@@ -125,8 +134,10 @@ class Traffic:
     async def _stream(self, name: str, client: ddq.Client, rng: random.Random) -> None:
         streams = RecordedStreams(self._writer, client, name)
         while True:
+            with mock.patch(f"{ddq.LeaseStream.__module__}.Backoff", return_value=BACKOFF):
+                stream = streams.open([TOPIC], max_tasks=2, lease=LEASE)
             with suppress(DdqError):
-                async with streams.open([TOPIC], max_tasks=2, lease=LEASE) as stream:
+                async with stream:
                     stream.add_credit(2)
                     while not stream.has_ended:
                         leases = await stream.read(TIMEOUT_S)

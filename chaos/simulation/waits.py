@@ -14,10 +14,9 @@ from collections.abc import Iterator
 from chaos.history.notes import RoleNote, RoundNote
 from chaos.history.writer import HistoryWriter
 from chaos.simulation.host import Host
+from chaos.simulation.machine.loop import Step
 from chaos.simulation.outcome import Line
 from chaos.simulation.world import World
-from ddq.node.terms.state import user_of
-from ddq.store.term import awaited, is_majority
 
 TICK_S = 0.05
 ELECTION_S = 5.0
@@ -26,18 +25,24 @@ CRASH_S = 2.0
 """The Sentinels replace a crashed leader this long after down-after."""
 SICK_S = 2.0
 """A sick node costs this much more than its crash."""
+BLOCKING_S = 1.0
+"""A leader is replaced if its disk keeps blocking it for longer at a time."""
 TERM_S = 0.5
 """The pause when a node returns, or a leader hands over."""
+COORDINATED_S = 2.5
+"""In a coordinated failover, Valkey and then the Sentinel each wait for a periodic report."""
 COPY_S = 2.0
 """The time for the Sentinels to choose again, or for a waiting copy to begin."""
 STORM_S = 8.0
 """The time from the end of overlapping faults to the recovery, as in the real storm."""
+_STORM = "overlapping faults"
 
 
 class Waits:
     """Watches the store, and writes each wait into the history as a round.
 
     Attributes:
+        are_judged: False at FAST and without terms, for which the table does not hold.
         until_s: the end of the newest wait.
         dead: the servers that stay down, whose steady producers are not judged.
         failovers_count: how often another node has become the leader.
@@ -45,27 +50,47 @@ class Waits:
 
     def __init__(self, world: World, writer: HistoryWriter) -> None:
         self._world, self._writer = world, writer
+        self.are_judged = world.setup.has_terms and world.setup.durability != "fast"
         self.until_s, self.failovers_count = -math.inf, 0
         self.dead: list[str] = []
-        self._began_s: float | None = None
+        self._began_s, self._reason = 0.0, ""
         self._reasons: defaultdict[str, float] = defaultdict(float)
-        self._reason = ""
-        self._leader, self._named, self._term = world.leader, world.named, world.stamp.term
+        self._leader, self._named, self._term = world.leader, world.named, 1
         self._lost_s: float | None = None
         self._excused_change: object = None
-        writer.note(self._leader.ip, "role", RoleNote("master"))
-        self._timer = world.loop.system.later(TICK_S, self._tick)
+        self._timer: Step | None = None
 
-    def allow(self, reason: str, for_s: float) -> None:
-        """Let writes and tasks wait until this long from now."""
+    @property
+    def is_after_storm(self) -> bool:
+        """Return whether the wait after overlapping faults still runs."""
+        return _STORM in self._reasons and self._world.loop.now_s < self.until_s
+
+    def start(self) -> None:
+        """Begin to watch."""
+        self._writer.note(self._leader.ip, "role", RoleNote("master"))
+        self.begin("the start", 0.0)
+        self._tick()
+
+    def stop(self) -> None:
+        """Stop watching, and record the last wait."""
+        if self._timer:
+            self._timer.cancel()
+        self.end_round()
+
+    def begin(self, reason: str, for_s: float) -> None:
+        """Allow a wait for a new fault, or for its end. The Sentinels get their time again."""
+        self._lost_s = self._excused_change = None
+        self._allow(reason, for_s)
+
+    def _allow(self, reason: str, for_s: float) -> None:
         now_s = self._world.loop.now_s
-        if now_s + for_s <= self.until_s:
+        if not self.are_judged or now_s + for_s <= self.until_s:
             return
         if now_s > self.until_s + 2 * TICK_S:
             self.end_round()
-        if self._began_s is None:
+        if not self._reasons:
             self._began_s = self.until_s = now_s
-        if reason != self._reason:
+        if for_s and reason not in self._reasons:
             self._world.tell("ddq may wait:", reason)
         self._reason = reason
         self._reasons[reason] += now_s + for_s - self.until_s
@@ -73,103 +98,86 @@ class Waits:
 
     def end_round(self) -> None:
         """Record the last wait, and the calm time since."""
-        if self._began_s is not None:
-            began_ns = self._writer.now_ns() - round(1e9 * (self._world.loop.now_s - self._began_s))
+        now_s = self._world.loop.now_s
+        if not self.are_judged:
+            self._reasons["lateness is not judged"] = now_s
+        if self._reasons:
+            began_ns = round(1e9 * self._began_s)
             postponed_ms = {why: round(1_000 * each_s) for why, each_s in self._reasons.items()}
-            note = RoundNote(began_ns, began_ns, self._reason, list(self.dead), postponed_ms)
+            # A request that is in flight when its server dies belongs to the round.
+            note = RoundNote(
+                max(0, began_ns - 10**8), began_ns, self._reason, list(self.dead), postponed_ms
+            )
             self._writer.note("simulation", "round", note)
-            if self.until_s < self._world.loop.now_s:
+            if self._began_s < self.until_s < now_s:
                 self._world.timeline.append(Line(self.until_s, "ddq must have recovered"))
-        self._began_s, self._reasons, self._reason = None, defaultdict(float), ""
-
-    def begin(self, reason: str, for_s: float) -> None:
-        """Like ``allow``, for a new fault or its end. The Sentinels get their time again."""
-        self._lost_s = self._excused_change = None
-        self.allow(reason, for_s)
-
-    def stop(self) -> None:
-        """Stop watching."""
-        self._timer.cancel()
-        self.end_round()
+        self._reasons.clear()
 
     def _tick(self) -> None:
         world = self._world
         self._timer = world.loop.system.later(TICK_S, self._tick)
         stamp, leader = world.stamp, world.leader
-        if stamp.term != self._term:
-            how = f"is led by {leader.ip}" if stamp.leader else "only passes the data on"
-            world.tell(f"term {stamp.term}", how)
-        if stamp.leader == leader.node.run_id and leader is not self._leader:
+        if leader is not self._leader and (stamp.leader == leader.node.run_id or not stamp.term):
             self._leader, self.failovers_count = leader, self.failovers_count + 1
             self._writer.note(leader.ip, "role", RoleNote("master"))
-        self._term = stamp.term
         extra_s = SICK_S if any(host.is_sick for host in world.hosts) else 0.0
-        for reason, for_s in self._causes(leader):
-            self.allow(reason, for_s + TICK_S + (extra_s if for_s else 0.0))
+        for reason, for_s in (
+            self._causes(leader, stamp.term, stamp.leader) if self.are_judged else ()
+        ):
+            self._allow(reason, for_s + TICK_S + (extra_s if for_s else 0.0))
+        self._term = stamp.term
 
-    def _causes(self, leader: Host) -> Iterator[tuple[str, float]]:
+    def _causes(self, leader: Host, term: int, run_id: str) -> Iterator[tuple[str, float]]:
         """Yield each cause of a wait that holds now, and the time that ddq gets after it."""
-        world, now_s = self._world, self._world.loop.now_s
-        named, stamp = world.named, world.stamp
+        world, now_s, named = self._world, self._world.loop.now_s, self._world.named
+        hosts, majority_count = world.hosts, len(world.hosts) // 2 + 1
+        needed_count = len(hosts) if world.setup.durability == "all" else majority_count
+        usable = [host for host in hosts if self._is_usable(host)]
+        leads = leader in usable and leader.node.run_id == run_id
         if named is not self._named:
             self._named, self._lost_s = named, None
             yield f"the Sentinels have chosen {named.ip}", TERM_S
-        usable = [host for host in world.hosts if self._is_usable(host)]
-        leads = leader in usable and leader.node.run_id == stamp.leader
         if leads:
             self._lost_s = None
         elif named not in usable:
             self._lost_s = now_s if self._lost_s is None else self._lost_s
-            is_sick = named.is_sick and named.is_open
-            beyond_s = CRASH_S + SICK_S if is_sick else ELECTION_S
+            beyond_s = CRASH_S + SICK_S if named.is_sick and named.is_open else ELECTION_S
             if now_s < self._lost_s + world.setup.down_after_s + beyond_s:
                 yield f"{named.ip} is lost or blocked, and no master has been chosen", 0.0
-        present = [f"{host.ip}:{host.address[1]}" for host in usable]
-        intact = [at for at, host in zip(present, usable, strict=True) if host.is_intact]
-        if not leads and awaited(stamp.members, present, intact):
-            yield "no term can start without a missing host", TERM_S
-        in_sync = [
-            h
-            for h in usable
-            if h is leader or (h.node.upstream.state == "up" and h.node.source == leader.address)
-        ]
-        is_copying = any(
-            h.node.upstream.state in {"transfer", "loading"} for h in world.hosts if h.is_open
-        )
-        needs_all = world.setup.durability == "all"
-        is_enough = (
-            len(in_sync) == len(world.hosts)
-            if needs_all
-            else is_majority([h.ip for h in in_sync], world.ips)
-        )
-        if is_copying and (not is_enough or not stamp.leader):
-            yield "too few nodes are in sync, and a full copy runs", COPY_S
-        if (
-            len(usable) < len(world.hosts)
-            if needs_all
-            else not is_majority([h.ip for h in usable], world.ips)
-        ):
+        if len(usable) < needed_count:
             yield "too few nodes are up", TERM_S
+        elif (
+            not leads
+            and len(usable) < len(hosts)
+            and sum(h.is_intact for h in usable) < majority_count
+        ):
+            yield "no term can start without a missing host", TERM_S
+        for failover in (host.sentinel.failover for host in hosts if host.sentinel.process.runs):
+            if not failover or not failover.chosen or failover.has_promoted:
+                continue
+            is_ordered = failover.is_coordinated and now_s < failover.since_s + COORDINATED_S
+            if is_ordered or (not leads and failover.kind != "forced"):
+                yield "a Sentinel is promoting a replica", 0.0
+        states = [host.node.upstream.state for host in usable]
+        is_copying = "transfer" in states or "loading" in states
+        if is_copying and (1 + states.count("up") < needed_count or not run_id):
+            yield "too few nodes are in sync, and a full copy runs", COPY_S
         if leads and leader.disk.sync_s and world.setup.syncs_always:
             yield "each write waits for the leader's slow disk", 0.0
         # One term change is due for each set of running nodes, and each choice of the Sentinels.
-        promises = {host.node.config["masteruser"] for host in world.hosts if host.is_intact}
-        is_changing = (
-            leader.node.is_paused or leader.node.source or promises - {user_of(stamp.term)}
-        )
-        cause = stamp.leader, named, [host.node.run_id for host in usable]
-        if (is_changing or stamp.term != self._changed_term) and cause != self._excused_change:
+        promises = {host.node.config["masteruser"] for host in usable if host.is_intact}
+        is_fenced = leader.node.source or promises - {f"ddq-term-{term}"}
+        cause = run_id, named, [host.node.run_id for host in usable]
+        if (
+            leader.node.is_paused or is_fenced or term != self._term
+        ) and cause != self._excused_change:
             self._excused_change = cause
             yield "a node returns, or the leader hands over", TERM_S
-        self._changed_term = stamp.term
-
-    _changed_term = 1
 
     def _is_usable(self, host: Host) -> bool:
         """Return whether a node responds, can write, and reaches a majority of the hosts."""
         world = self._world
-        if not (host.is_open and host.node.process.runs) or host.disk.is_full:
+        keeps_blocking = world.setup.syncs_always and host.disk.sync_s > BLOCKING_S
+        if not (host.is_open and host.node.process.runs) or host.disk.is_full or keeps_blocking:
             return False
-        return is_majority(
-            [ip for ip in world.ips if world.network.reaches(ip, host.ip)], world.ips
-        )
+        return 2 * sum(world.network.reaches(ip, host.ip) for ip in world.ips) > len(world.ips)

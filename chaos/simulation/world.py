@@ -9,7 +9,6 @@ import importlib.metadata
 import math
 import random
 import time
-import warnings
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -17,6 +16,8 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 from unittest import mock
+
+from redis.asyncio.connection import AbstractConnection
 
 from chaos.simulation import rpc
 from chaos.simulation.host import DiskProbe, Host
@@ -80,6 +81,7 @@ class World:
         )
         self.scripts: Mapping[str, Script] | None = None
         self.timeline: list[Line] = []
+        self.connections: list[AbstractConnection] = []
         self.hosts: list[Host] = []
         self.processes: dict[str, Process] = {}
         self.clock_errors_s: defaultdict[str, float] = defaultdict(float)
@@ -132,6 +134,9 @@ class World:
         leader, stamp = self.named, self.stamp
         others = [host.node for host in self.hosts if host is not leader]
         in_sync = all(n.source == leader.address and n.upstream.state == "up" for n in others)
+        downstream = leader.node.downstream
+        heard = {each.address for each in downstream.online() if downstream.lag_s(each) <= 2}
+        in_sync = in_sync and len(heard) == len(others)
         in_term = all(host.is_intact and host.stamp.term == stamp.term for host in self.hosts)
         has_term = not self.setup.has_terms or (in_term and stamp.leader == leader.node.run_id)
         is_open = all(host.is_open for host in self.hosts)
@@ -180,6 +185,10 @@ class World:
         for task in asyncio.all_tasks(self.loop):
             task.cancel()
         self.loop.run(self.loop.now_s + 1.0)
+        # A killed process closes nothing, and redis-py warns when it finds an open connection.
+        for connection in self.connections:
+            if connection.is_connected:
+                self.loop.finish(connection.disconnect(nowait=True))
         self.loop.close()
 
 
@@ -200,11 +209,20 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
     engine.clear()
     world = World(engine, setup, seed)
     loop = world.loop
+    create = AbstractConnection.__init__
+
+    def remember(connection: AbstractConnection, **options: Any) -> None:
+        create(connection, **options)
+        world.connections.append(connection)
+
     stand_ins = {
+        "redis.asyncio.connection.AbstractConnection.__init__": remember,
         "time.time": lambda: world.wall_s(loop.current.host),
         "time.time_ns": lambda: int(time.time() * 1e6) * 1_000,
         "time.monotonic_ns": lambda: math.floor(loop.now_s * 1e9),
         **dict.fromkeys(("time.monotonic", "time.perf_counter"), loop.time),
+        "time.clock_gettime": lambda _: loop.now_s,
+        "ddq.client.rpc.clock.SystemTiming.monotonic_s": loop.time,
         "ddq.store.worker_directory.monotonic": loop.time,
         "ddq.server.workers.tracker.monotonic": loop.time,
         "secrets.token_bytes": lambda count: world.entropy.token(count),  # noqa: PLW0108
@@ -216,8 +234,7 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
     }
     loop.set_exception_handler(lambda *_: None)
     with ExitStack() as stack:
-        # A killed process closes nothing, and a collection would run finalizers at any moment.
-        stack.enter_context(warnings.catch_warnings(action="ignore"))
+        # A collection would run finalizers at any moment.
         stack.callback(gc.enable if gc.isenabled() else gc.disable)
         gc.disable()
         for name, stand_in in stand_ins.items():

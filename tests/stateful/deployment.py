@@ -299,7 +299,6 @@ def deployed(engine, setup, seed=0, scripts=None, limits=(0, 0)):
             # To the checker, a call that begins at the very time of a reply is concurrent with it.
             "time.monotonic_ns": lambda: round(loop.now_s * 1e9) + next(events),
             "time.clock_gettime": lambda _: loop.now_s,
-            "ddq.client.rpc.clock.SystemTiming.monotonic_s": loop.time,
         }
         for name, stand_in in stand_ins.items():
             stack.enter_context(mock.patch(name, stand_in))

@@ -246,6 +246,7 @@ class Loop(asyncio.SelectorEventLoop):
                 continue
             steps_count += 1
             if steps_count > INSTANT_STEPS_MAX_COUNT:
+                ready.appendleft(step)
                 raise SpinError(f"{process.name} spins without letting time pass")
             if step.context is None:
                 step.callback(*step.args)

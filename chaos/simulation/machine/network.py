@@ -122,7 +122,7 @@ class Network:
         self.listeners: dict[Address, tuple[Process, Callable[[End], object]]] = {}
         self.sent_counts: Counter[tuple[str, str]] = Counter()
         self._randoms: dict[tuple[str, str], random.Random] = {}
-        self._digest = hashlib.sha256()
+        self._digest, self.is_traced = hashlib.sha256(), True
         loop.create_connection = loop.create_unix_connection = self.create_connection  # type: ignore[method-assign,assignment]
 
     @property
@@ -132,9 +132,10 @@ class Network:
 
     def trace(self, receiver: Process, message: object) -> None:
         """Add a delivery to the digest."""
-        self._digest.update(f"{self.loop.now_s.hex()} {receiver.name}".encode())
-        if type(message) is bytes:
-            self._digest.update(message)
+        if self.is_traced:
+            self._digest.update(f"{self.loop.now_s.hex()} {receiver.name}".encode())
+            if type(message) is bytes:
+                self._digest.update(message)
 
     def latency_s(self, sender: Process, receiver: Process) -> float:
         """Draw the latency of a message."""

@@ -24,7 +24,9 @@ from chaos.simulation.store.protocol import TEXT, Words
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.keys import TERM
 
-DATABASES_COUNT = 8
+DATABASES_COUNT = 5
+SNAPSHOT_EVERY = 100
+"""After this many writes, an entry keeps a snapshot, from which later entries are replayed."""
 _pack: Callable[[Any], bytes] = hiredis.pack_command
 _WRAPPER = """
 local real, published, has_written = redis, {}, false
@@ -50,9 +52,9 @@ return {reply or false, published, has_written and 1, KEYS[1] == 'TERM' and real
 """Gives a script the virtual time and a single database, and reports the script's effects."""
 _WRITES = "HSET HINCRBY HINCRBYFLOAT INCRBY DECRBY DECR ZADD ZINCRBY SETBIT"
 """These change a key even if they return 0. Any other command has then changed nothing."""
-_COPY = """for _, key in ipairs(redis.call('KEYS', '*')) do
-  redis.call('COPY', key, key, 'DB', ARGV[1])
-end"""
+_DUMP = """local dumps = {}
+for i, key in ipairs(redis.call('KEYS', '*')) do dumps[i] = {key, 0, redis.call('DUMP', key)} end
+return dumps"""
 _SETTINGS = {
     "appendonly": "no",
     # A hash table's order differs from process to process, and a listpack's does not.
@@ -88,6 +90,7 @@ class Entry:
     Attributes:
         write: the request to the real server that made this entry, if a key was changed.
         content: the last entry up to this entry that has a write.
+        writes_count, snapshot: for such an entry, the writes so far, and perhaps each key's DUMP.
         stamp: the reply to HGETALL of the term's stamp.
         published: the channels and messages that the entry carries to the replicas.
     """
@@ -99,6 +102,8 @@ class Entry:
     content: Entry | None = field(default=None, repr=False)
     stamp: tuple[bytes, ...] = ()
     published: Sequence[tuple[str, object]] = ()
+    writes_count: int = 0
+    snapshot: list[Any] | None = field(default=None, repr=False)
 
     def then(self, at_s: float, published: Sequence[tuple[str, object]] = ()) -> Entry:
         """Return the next entry, with the same keys."""
@@ -165,7 +170,10 @@ class Engine:
         if has_written or published:
             data = data.then(now_s, [(channel.decode(), message) for channel, message in published])
         if has_written:
+            data.writes_count = data.content.writes_count + 1 if data.content else 1
             data.write, data.content = request, data
+            if data.writes_count % SNAPSHOT_EVERY == 0:
+                data.snapshot = self._call("EVAL", _DUMP, 0)
             data.stamp = data.stamp if stamp is None else tuple(stamp)
             self._contents[self._selected] = data
         return reply, data
@@ -176,30 +184,17 @@ class Engine:
             return
         holders = {held: number for number, held in contents.items()}
         writes, base = [], content
-        while base is not None and base not in holders:
+        while base is not None and base not in holders and base.snapshot is None:
             writes.append(base.write)
             base = base.parent.content if base.parent else None
-        oldest = next(iter(contents))
-        number = holders.get(base, oldest)
-        requests = [_pack(("SELECT", number))]
-        requests += [] if base in holders else [_pack(("FLUSHDB",))]
-        requests += reversed(writes)
+        number = self._selected = holders.get(base, next(iter(contents)))
+        commands: list[tuple[Any, ...]] = [("SELECT", number)]
+        if base not in holders:
+            dumps = base.snapshot or [] if base else []
+            commands += [("FLUSHDB",), *(("RESTORE", *each) for each in dumps)]
         del contents[number]
-        if writes:
-            # Keep a copy, from which the next fork is replayed.
-            spare = next(iter(contents))
-            del contents[spare]
-            contents[spare] = content
-            commands = [
-                ("SELECT", spare),
-                ("FLUSHDB",),
-                ("SELECT", number),
-                ("EVAL", _COPY, 0, spare),
-            ]
-            requests += map(_pack, commands)
-        contents[number], self._selected = content, number
-        for first in range(0, len(requests), 200):
-            self._exchange(requests[first : first + 200])
+        contents[number] = content
+        self._exchange([*map(_pack, commands), *reversed(writes)])
 
     def _call(self, *words: Any) -> Any:
         return self._exchange([_pack(words)])[0]

@@ -54,12 +54,12 @@ class Failover:
         kind: "elected"; "forced", which needs no votes; or "coordinated".
 
     Attributes:
-        state: as SENTINEL MASTER shows it.
+        state, since_s: its state as SENTINEL MASTER shows it, and when that state began.
     """
 
     def __init__(self, sentinel: Sentinel, kind: str) -> None:
         self._sentinel, self.kind, self.epoch = sentinel, kind, sentinel.epoch
-        self.state, self._since_s = "wait_start", sentinel.loop.now_s
+        self.state, self.since_s = "wait_start", sentinel.loop.now_s
         self.chosen: Watch | None = None
         self.is_coordinated = kind == "coordinated"
 
@@ -69,14 +69,14 @@ class Failover:
         return self.state == "reconf_slaves"
 
     def _enter(self, state: str) -> None:
-        self.state, self._since_s = state, self._sentinel.loop.now_s
+        self.state, self.since_s = state, self._sentinel.loop.now_s
         self._sentinel.publish(f"+failover-state-{state.replace('_', '-')}", "")
 
     def step(self) -> None:
         """Continue, abort or finish the failover."""
         sentinel, chosen = self._sentinel, self.chosen
         now_s = sentinel.loop.now_s
-        is_late = now_s > self._since_s + sentinel.failover_timeout_s
+        is_late = now_s > self.since_s + sentinel.failover_timeout_s
         if self.state == "wait_start":
             if self._count_votes() or self.kind == "forced":
                 self._enter("select_slave")

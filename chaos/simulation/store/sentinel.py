@@ -248,7 +248,7 @@ class Sentinel(Server):
                     flat(p.fields("sentinel", *["master_down"] * p.says_down)) for p in self.peers
                 ]
             case "REPLICAS" | "SLAVES":
-                return [*map(_describe_replica, self.replicas)]
+                return [*map(self._describe_replica, self.replicas)]
             case "IS-MASTER-DOWN-BY-ADDR":
                 return self._judge((words[0], int(words[1])), int(words[2]), words[3])
             case "FAILOVER" if self.failover:
@@ -282,9 +282,8 @@ class Sentinel(Server):
         }
         return flat(fields | {"failover-state": failover.state} if failover else fields)
 
-
-def _describe_replica(replica: Watch) -> object:
-    fields = replica.fields("slave")
-    fields["master-link-status"] = "ok" if replica.info.get("master_link_status") == "up" else "err"
-    fields["slave-priority"] = replica.info.get("slave_priority", 100)
-    return flat(fields)
+    def _describe_replica(self, replica: Watch) -> object:
+        is_chosen = self.failover is not None and self.failover.chosen is replica
+        fields, info = replica.fields("slave", *["promoted"] * is_chosen), replica.info
+        fields["master-link-status"] = "ok" if info.get("master_link_status") == "up" else "err"
+        return flat(fields | {"slave-priority": info.get("slave_priority", 100)})

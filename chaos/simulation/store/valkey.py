@@ -361,6 +361,9 @@ class Valkey(Server):
             info["master_host"], info["master_port"] = self.source
             info["master_link_status"] = "up" if is_up else "down"
             info["master_last_io_seconds_ago"] = int(now_s - upstream.heard_s) if is_up else -1
+            info["master_sync_in_progress"] = int(upstream.state in {"transfer", "loading"})
+            if info["master_sync_in_progress"]:
+                info["master_sync_last_io_seconds_ago"] = int(now_s - upstream.heard_s)
             info["slave_repl_offset"] = self.data.offset
             info["slave_priority"] = int(self.config["replica-priority"])
             if not is_up:

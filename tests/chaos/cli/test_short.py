@@ -1,4 +1,4 @@
-"""The short set runs its three parts, and reports the worst verdict and the storm's counts."""
+"""The short set runs its four parts, and reports the worst verdict and the storm's counts."""
 
 from unittest import mock
 
@@ -32,6 +32,7 @@ def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, sum
     run_one = mock.Mock(return_value=RunOutcome("storm", storm, measured=COUNTS))
     with mock.patch.multiple(
         "chaos.cli.short",
+        run_simulation=lambda *_: RunOutcome("simulation", "VALID"),
         run_drills=lambda *_: RunOutcome("drills", "VALID"),
         run_one=run_one,
         play_outbox_run=mock.Mock(side_effect=[outbox]),
@@ -40,7 +41,7 @@ def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, sum
     plan = run_one.call_args.args[0]
     assert (plan.scenario, plan.seed, plan.mode) == ("storm", 7, Mode.ALL)
     *_, verdicts, counts = capsys.readouterr().out.splitlines()
-    assert verdicts.startswith(f"drills VALID, {summary}")
+    assert verdicts.startswith(f"simulation VALID, drills VALID, {summary}")
     assert (
         counts
         == "counted: 40 faults verified, 13 failovers, 7 recoveries judged, 6 deposed schedulers, "

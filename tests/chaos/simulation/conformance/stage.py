@@ -255,7 +255,7 @@ def on_both(script):
             await script(stage)
         await asyncio.sleep(0.01)
 
-    @pytest.mark.parametrize("side", [pytest.param("real", marks=pytest.mark.slow), "simulated"])
+    @pytest.mark.parametrize("side", [pytest.param("real", marks=pytest.mark.long), "simulated"])
     def test(side, request, tmp_path):
         if side == "real":
             with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:

@@ -129,6 +129,7 @@ async def test_a_coordinated_failover_with_a_rejected_login_leaves_the_master_bl
     events, began_s = await subscribe(only, "+odown"), now_s()
     assert await only("SENTINEL FAILOVER main COORDINATED") == "OK"
     await until(lambda: field(only, "failover-state"), "wait_promotion")
+    assert "promoted" in as_pairs((await only("SENTINEL REPLICAS main"))[0])["flags"]
     while (state := as_pairs(await only("SENTINEL MASTER main"))).get("failover-state"):
         assert "s_down" not in state["flags"], "it sends no announcement to the paused master"
         await asyncio.sleep(0.05)

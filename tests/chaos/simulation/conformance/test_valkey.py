@@ -173,6 +173,8 @@ async def test_a_master_sends_one_copy_at_a_time_and_the_replica_loads_it_afterw
     await first(f"REPLICAOF {master}")
     await master.until("sync_full", 1)
     assert await master.info("rdb_current_bgsave_time_sec") != "-1"
+    await first.until("master_sync_in_progress", 1)
+    assert int(await first.info("master_sync_last_io_seconds_ago")) >= 0
     await second(f"REPLICAOF {master}")
     await master.until("connected_slaves", 2)
     info, count = await master("INFO; WAIT 0 0")

@@ -1,0 +1,51 @@
+"""What a search is asked to play. Imports nothing of ddq."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from chaos.simulation.plan import Plan, draw_plan
+
+
+class Request(msgspec.Struct, frozen=True):
+    """Consecutive seeds, and what is changed in each simulation.
+
+    Attributes:
+        seeds_count, failovers_count: the search ends once it has reached both.
+        faults: the numbers of the faults to keep; None keeps all.
+        mutation: the name of the seeded mutation that the process runs with.
+        stall: the process that stalls after each failover; see stalls.py.
+        folder: where the files of the last simulation are saved.
+    """
+
+    seed: int
+    seeds_count: int = 1
+    failovers_count: int = 0
+    faults: list[int] | None = None
+    durability: str = "quorum"
+    has_terms: bool = True
+    mutation: str = ""
+    stall: str = ""
+    shrinks: bool = True
+    verbose: bool = False
+    folder: str = ""
+
+    def plan(self, seed: int) -> Plan:
+        """Return the plan of one seed."""
+        plan = draw_plan(seed)
+        setup = replace(plan.setup, durability=self.durability, has_terms=self.has_terms)
+        plan = replace(plan, setup=setup)
+        if not self.has_terms:
+            # Such a node compares its data before it starts, which is not simulated.
+            plan = plan.only([f.number for r in plan.rounds for f in r.faults if not f.restarts])
+        return plan if self.faults is None else plan.only(self.faults)
+
+    def replay(self, plan: Plan) -> str:
+        """Return the command that plays exactly this plan."""
+        options = [f"--faults={','.join(map(str, plan.numbers))}"]
+        options += [] if self.has_terms else ["--no-terms"]
+        options += [f"--mutation={self.mutation}"] if self.mutation else []
+        options += [f"--stall={self.stall}"] if self.stall else []
+        durability = "" if self.durability == "quorum" else f" DURABILITY={self.durability}"
+        return f"make simulate SEED={plan.seed}{durability} ARGS='{' '.join(options)}'"

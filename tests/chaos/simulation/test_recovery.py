@@ -1,0 +1,46 @@
+"""ddq recovers in time from the single faults whose handling is the most delicate."""
+
+import pytest
+
+from chaos.simulation.plan import Fault, Plan, Round
+from chaos.simulation.run import play
+from chaos.simulation.setup import Setup
+
+pytestmark = pytest.mark.long
+RUNBOOK = Setup(down_after_s=5.0, leader_lease_s=10.0)
+SYNCING = Setup(down_after_s=5.0, syncs_always=True)
+
+
+@pytest.fixture
+def single(engine, tmp_path):
+    def play_single(setup, *fault, seed=0, **options):
+        rounds = [Round([Fault(*fault, begin_s=0.37 * seed % 1, **options)])]
+        outcome = play(engine, Plan(seed, setup, rounds), tmp_path)
+        assert not outcome.findings, "\n".join(map(str, [*outcome.timeline, *outcome.findings]))
+        return outcome
+
+    return play_single
+
+
+def test_a_slow_leader_is_replaced_by_a_sentinel_on_another_disk(single):
+    outcome = single(SYNCING, "slow-disk", strength=0.5)
+    assert outcome.failovers_count == 1
+    assert not [line for line in outcome.timeline if "sentinel 10.0.0.1 begins" in line.text]
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("setup", [RUNBOOK, SYNCING], ids=["everysec", "always"])
+def test_one_stall_below_down_after_deposes_no_leader(single, setup, seed):
+    assert not single(setup, "disk-stall", strength=0.99, seed=seed).failovers_count
+
+
+@pytest.mark.parametrize("hosts_count", [3, 5])
+@pytest.mark.parametrize("target", ["leader", "replica"])
+def test_silently_dropped_links_are_renewed(single, target, hosts_count):
+    outcome = single(Setup(hosts_count, down_after_s=5.0), "dropped-links", target)
+    assert outcome.virtual_s < 40, "the nodes have waited for repl-timeout"
+
+
+@pytest.mark.parametrize("kind", ["kill", "silent-host", "full-disk"])
+def test_tasks_are_on_time_right_after_a_long_failover(single, kind):
+    assert single(RUNBOOK, kind).failovers_count == 1
