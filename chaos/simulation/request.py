@@ -43,7 +43,8 @@ class Request(msgspec.Struct, frozen=True):
 
     def replay(self, plan: Plan) -> str:
         """Return the command that plays exactly this plan."""
-        options = [f"--faults={','.join(map(str, plan.numbers))}"]
+        is_whole = plan == replace(self, faults=None).plan(plan.seed)
+        options = ["--no-shrink" if is_whole else f"--faults={','.join(map(str, plan.numbers))}"]
         options += [] if self.has_terms else ["--no-terms"]
         options += [f"--mutation={self.mutation}"] if self.mutation else []
         options += [f"--stall={self.stall}"] if self.stall else []

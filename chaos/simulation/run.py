@@ -8,7 +8,7 @@ import re
 import traceback
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from redis.asyncio import Redis
@@ -28,12 +28,13 @@ from chaos.simulation.store.engine import Engine
 from chaos.simulation.traffic import SCHEDULERS, SERVERS, TOPIC, Traffic
 from chaos.simulation.world import EPOCH_S, World, simulated
 from chaos.systems.ddq.journal import write_journal
-from ddq.errors import DdqError
+from ddq.errors import DdqError, RollbackDetected
+from ddq.store.runtime.lifecycle import store_call
 
 BOUNDS = Bounds(recovery_ms=250, takeover_ms=0, store_timeout_ms=0)
 """With the checker's own 250 ms, ddq has half a second after each wait of waits.py."""
 DRAIN_S = 30.0
-SPIN_RATE = 100
+SPIN_RATE = 200
 SPIN_S = 2
 """A process spins if it sends one peer over SPIN_RATE messages a second for longer than this."""
 _OF_LATENESS = {"G6", "G14"}
@@ -97,7 +98,7 @@ async def _play(world: World, plan: Plan, run: Run, rounds: Rounds, writer: Hist
     traffic.start()
     await rounds.play(plan.rounds)
     traffic.is_producing = False
-    is_drained = await _drain(world, traffic)
+    is_drained = await _drain(world, traffic, rounds.findings)
     rounds.waits.stop()
     writer.note("simulation", "phase", PhaseNote(REPAIRED))
     for name, process in world.processes.items():
@@ -115,15 +116,29 @@ async def _play(world: World, plan: Plan, run: Run, rounds: Rounds, writer: Hist
         raise NoRecoveryError(f"the workers had not finished the tasks after {DRAIN_S:g} s")
 
 
-async def _drain(world: World, traffic: Traffic) -> bool:
+async def _drain(world: World, traffic: Traffic, findings: list[Finding]) -> bool:
     client, end_s = traffic.client(), world.loop.now_s + DRAIN_S
     while world.loop.now_s < end_s:
         await asyncio.sleep(0.5)
-        with suppress(DdqError):
+        try:
             counts = (await client.stats(TOPIC)).shards[0].counts
+        except RollbackDetected as error:
+            findings.append(Finding(world.loop.now_s, "G2", f"G2 no loss: {error}"))
+            await _accept_rollback(world)
+        except DdqError:
+            continue
+        else:
             if not (counts.scheduled or counts.ready or counts.leased or traffic.producers_count):
                 return True
     return False
+
+
+async def _accept_rollback(world: World) -> None:
+    """Let the store serve again after a loss, so that the checker can name the lost tasks."""
+    store = world.open_store()
+    await store.recovery_api.accept_rollback_of_registry(store_call(store))
+    topic = await store.topics.require(TOPIC, store_call(store))
+    await store.recovery_api.accept_rollback(topic, store_call(store))
 
 
 async def _watch_for_spins(world: World) -> None:

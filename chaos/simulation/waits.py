@@ -152,15 +152,16 @@ class Waits:
             and sum(h.is_intact for h in usable) < majority_count
         ):
             yield "no term can start without a missing host", TERM_S
+        states = [host.node.upstream.state for host in usable]
+        is_in_sync = 1 + states.count("up") >= needed_count
         for failover in (host.sentinel.failover for host in hosts if host.sentinel.process.runs):
             if not failover or not failover.chosen or failover.has_promoted:
                 continue
             is_ordered = failover.is_coordinated and now_s < failover.since_s + COORDINATED_S
-            if is_ordered or (not leads and failover.kind != "forced"):
+            if is_ordered or (not (leads and is_in_sync) and failover.kind != "forced"):
                 yield "a Sentinel is promoting a replica", 0.0
-        states = [host.node.upstream.state for host in usable]
         is_copying = "transfer" in states or "loading" in states
-        if is_copying and (1 + states.count("up") < needed_count or not run_id):
+        if is_copying and not (is_in_sync and run_id):
             yield "too few nodes are in sync, and a full copy runs", COPY_S
         if leads and leader.disk.sync_s and world.setup.syncs_always:
             yield "each write waits for the leader's slow disk", 0.0

@@ -226,6 +226,8 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
         "ddq.store.worker_directory.monotonic": loop.time,
         "ddq.server.workers.tracker.monotonic": loop.time,
         "secrets.token_bytes": lambda count: world.entropy.token(count),  # noqa: PLW0108
+        "ddq.entropy.SystemEntropy.token": lambda _, count: world.entropy.token(count),
+        "ddq.entropy.SystemEntropy.random": lambda _: world.entropy.random(),
         "ddq.node.terms.self_check.DiskProbe": lambda data: DiskProbe(world.host(data.name)),
         # redis-py reads its version from disk for each connection.
         "importlib.metadata.version": _version,
