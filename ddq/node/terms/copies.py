@@ -16,7 +16,8 @@ SILENT_COPY_S = 10
 
 def has_silent_link(node: NodeState, leader: NodeState) -> bool:
     """Return whether a replica keeps a link to the leader over which nothing passes."""
-    if node.source != leader.address:
+    if node.source != leader.address or node.info.get("async_loading") == "1":
+        # With repl-diskless-load swapdb, a replica does not count the data that it loads.
         return False
     if node.is_receiving:
         return int(node.info.get("master_sync_last_io_seconds_ago", 0)) >= SILENT_COPY_S

@@ -34,8 +34,11 @@ ELECTION_S = 5.0
 """The time beyond down-after that the Sentinels get to replace a lost master."""
 DETECTION_S = 0.75
 """A guard notices a silent node after a timeout of 1 s, and the node's return within 0.25 s."""
-UNBLOCKED_AFTER_S = 1.5
-"""A server responds for a moment between two slow syncs, but not for this long."""
+BLOCKED_MIN_S = 1.5
+"""However short down-after is, a leader may stay blocked for this long."""
+UNBLOCKED_AFTER_S = 3.5
+"""A server on a slow disk responds between its syncs and while its clients back off, but not for
+this long."""
 SILENT_LINK_S = 1.0
 """A node that was blocked needs a moment to read what its replication links have brought."""
 HANDSHAKE_S = 3.0
@@ -120,9 +123,17 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
     for node in group.nodes.values():
         if node.is_failing_over and node.source:
             return [*actions, *_complete_failover(node, group, may_change=may_change)]
+        if node.is_failing_over and group.members.keys() - {node.address, *node.replicas}:
+            # The master pauses writes until its target has caught up, and the target may be lost.
+            actions.append(_abort_failover(node))
     change = _change(group, choice) if may_change else None
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
-    following: list[Action] = [*filter(None, [change]), *_repairs(group)]
+    repairs = list(_repairs(group))
+    named = group.writable.get(choice.named or "")
+    if named and named is not group.leader and named.source is None and not delay_s:
+        # The promoted node's term is due. Copying the old leader again would cost a full copy.
+        repairs = [replace(each, patience_s=each.patience_s + PROMOTION_S) for each in repairs]
+    following: list[Action] = [*filter(None, [change]), *repairs]
     if may_change:
         following += _failovers(group, choice)
     return actions + [replace(each, patience_s=each.patience_s + delay_s) for each in following]
@@ -201,6 +212,9 @@ def _join(group: Group, leader: NodeState) -> Change | None:
     if group.is_working and not is_complete and not group.can_start(quick):
         # Writes would pause for a slow disk, so wait for the missing node.
         return None
+    if waits_for_copy(group) and group.copying - group.sick and group.sick & set(joining):
+        # The master sends one copy at a time, and the sick node could get its copy first.
+        return None
     why = f"the term lacks {', '.join(joining)}"
     return Change(why, leader.address, joining=joining) if joining else None
 
@@ -209,8 +223,12 @@ def _complete_failover(node: NodeState, group: Group, *, may_change: bool) -> It
     """Finish a coordinated failover, in which the old master cannot log in to its target."""
     if may_change and node.source in group.writable:
         yield Change(f"{node.address} hands over to {node.source}", node.source, hands_over=True)
+    yield _abort_failover(node)
+
+
+def _abort_failover(node: NodeState) -> Repair:
     commands = [("FAILOVER", "ABORT"), ("CLIENT", "UNPAUSE")]
-    yield Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
+    return Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
 
 
 def _repairs(group: Group) -> Iterator[Repair]:
@@ -300,7 +318,7 @@ def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:
         if has_others and not choice.is_promoting:
             # A single stall has the whole of down-after, as with the Sentinels. While the node
             # responds, the action stays planned but is never due, because the stall may be over.
-            patience_s = max(UNBLOCKED_AFTER_S, choice.down_after_s - DETECTION_S)
+            patience_s = max(BLOCKED_MIN_S, choice.down_after_s - DETECTION_S)
             patience_s = math.inf if named in group.nodes else patience_s
             yield Failover(f"a slow disk keeps blocking {named}", sentinel, patience_s)
         return

@@ -4,7 +4,7 @@ from functools import cache
 
 import pytest
 
-from ddq.store.sickness import blocked_nodes
+from ddq.store.sickness import REPORT_SETTING, Sickness, blocked_nodes
 from tests.node.terms.running_store import SICK_DISKS, TICK_S, running_store
 
 pytestmark = pytest.mark.slow
@@ -218,3 +218,47 @@ def test_a_server_does_not_wait_for_the_stuck_promotion_of_another_node(engine):
         loop.run(loop.now_s + 20, lambda: store.world.stamp.term > 1)
         assert store.world.leader.address != sentinel.failover.chosen.address
         assert store.resumes(0.5)
+
+
+@pytest.mark.parametrize("hosts", ["ABC", "ABCDE"])
+def test_a_coordinated_failover_to_a_lost_replica_is_aborted(engine, hosts):
+    with running_store(engine, hosts) as store:
+        sentinel, loop = store.world.hosts[-1].sentinel, store.world.loop
+        store.fail_over("COORDINATED")
+        loop.run(loop.now_s + 5, lambda: sentinel.failover and sentinel.failover.chosen)
+        store.world.host(sentinel.failover.chosen.address[0]).node.process.hold(60)
+        assert 2 < store.run_for(9) < 6
+        assert not store.pause_s
+
+
+def test_a_promotion_is_not_undone_while_the_sentinels_have_yet_to_agree(engine):
+    with running_store(engine, "ABCDE", COPY_S) as store:
+        world, hosts = store.world, store.hosts
+        for name in "ABCD":
+            hosts[name].sentinel.process.hold(world.loop.now_s + 5)
+        store.fail_over()
+        world.loop.run(world.loop.now_s + 5, lambda: world.named is not hosts["A"])
+        promoted = world.named
+        store.run_for(0.875)
+        assert promoted is not hosts["A"]
+        assert promoted.node.source is None
+
+
+def test_a_leader_that_blocks_only_now_and_then_is_replaced(engine):
+    with running_store(engine, "ABC") as store:
+        store.set_disk("A", "slow")
+        for _ in range(3):
+            store.hosts["A"].node.process.hold(store.world.loop.now_s + 1.7)
+            store.run_for(1.7 + 2)
+        assert store.world.named is not store.hosts["A"]
+
+
+def test_a_sick_node_does_not_take_the_awaited_copy_away(engine):
+    with running_store(engine, "ABC", COPY_S) as store:
+        store.set_disk("C", "slow")
+        store.stop("C")
+        store.restart("B")
+        store.world.loop.run(30, lambda: store.hosts["B"].node.upstream.state == "transfer")
+        store.restart("C")
+        store.hosts["C"].node.config[REPORT_SETTING] = Sickness.SLOW_DISK.report
+        assert store.resumes(COPY_S + 1)
