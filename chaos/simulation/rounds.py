@@ -14,7 +14,7 @@ from chaos.simulation.host import Host
 from chaos.simulation.outcome import Finding
 from chaos.simulation.plan import Fault, Round
 from chaos.simulation.store.watch import LINK_AGE_MIN_S
-from chaos.simulation.waits import STORM_S, Waits
+from chaos.simulation.waits import RETURN_S, STORM_S, TERM_S, Waits
 from chaos.simulation.world import World
 
 CALM_S = 1.2
@@ -113,7 +113,10 @@ class Rounds:
         # A fault may also make ddq wait for its end.
         await self._until(self._is_calm, setup.down_after_s + setup.leader_lease_s + 10)
         self._heal(injection)
-        waits.begin("the end of the fault", injection.healing_s)
+        is_awaited = injection.healing_s and self._loop.now_s < waits.until_s
+        waits.begin(
+            "the end of the fault", RETURN_S + TERM_S if is_awaited else injection.healing_s
+        )
         await self.until_whole()
         if waits.dead:
             waits.end_round()

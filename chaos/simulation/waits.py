@@ -31,6 +31,8 @@ TERM_S = 0.5
 """The pause when a node returns, or a leader hands over."""
 COORDINATED_S = 2.5
 """In a coordinated failover, Valkey and then the Sentinel each wait for a periodic report."""
+RETURN_S = 2.0
+"""The time in which the guards notice that a cut-off host is back."""
 COPY_S = 2.0
 """The time for the Sentinels to choose again, or for a waiting copy to begin."""
 STORM_S = 8.0
