@@ -38,6 +38,7 @@ SPIN_RATE = 200
 SPIN_S = 2
 """A process spins if it sends one peer over SPIN_RATE messages a second for longer than this."""
 _OF_LATENESS = {"G6", "G14"}
+_DEADLINE_S = re.compile(r"the deadline was at ([\d.]+) s")
 _STORE_MS = re.compile(r"\b(\d{13}) ms")
 
 
@@ -195,11 +196,12 @@ def _broken_promises(judgement: Judgement) -> Iterator[Finding]:
         for anomaly in promise.anomalies:
             times_s = [ends_ns[index] / 1e9 for index in anomaly["events"] if index in ends_ns]
             times_s += [entries[at].at_ms / 1e3 - EPOCH_S for at in anomaly["entries"]]
-            at_s = max(times_s, default=anomaly.get("at_ns", view.history.end_ns) / 1e9)
             # The store's clock is the virtual time, after the first digits.
             summary = _STORE_MS.sub(
                 lambda ms: f"{int(ms[1]) / 1e3 - EPOCH_S:.3f} s", anomaly["summary"]
             )
+            times_s += map(float, _DEADLINE_S.findall(summary))
+            at_s = max(times_s, default=anomaly.get("at_ns", view.history.end_ns) / 1e9)
             yield Finding(at_s, promise.id, summary)
 
 

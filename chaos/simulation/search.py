@@ -41,11 +41,12 @@ def shrink(plan: Plan, outcome: Outcome, replay: Callable[[Plan], Outcome]) -> t
     for count in (1, 2, len(begun)):
         if keep([fault.number for each in begun[-count:] for fault in each.faults]):
             break
-    is_smaller = True
-    while is_smaller:
-        is_smaller = False
-        for number in reversed(plan.numbers):
-            is_smaller |= keep([each for each in plan.numbers if each != number])
+    size = len(plan.numbers) // 2
+    while size:
+        numbers = plan.numbers
+        chunks = [numbers[first : first + size] for first in range(0, len(numbers), size)]
+        results = [keep([n for n in plan.numbers if n not in chunk]) for chunk in chunks[::-1]]
+        size = size // 2 or int(any(results))
     return plan, outcome
 
 
@@ -89,7 +90,8 @@ def _explain(
     say: Callable[[str], None],
 ) -> None:
     if request.shrinks and request.faults is None and outcome.findings[0].rule != NOT_JUDGED:
-        say(f"    {outcome.findings[0]}\n    shrinking {len(plan.numbers)} faults ...")
+        say(f"    {outcome.findings[0]}\n    to repeat all of it: {request.replay(plan)}")
+        say(f"    shrinking {len(plan.numbers)} faults ...")
         plan, outcome = shrink(plan, outcome, replay)
         if request.folder:
             replay(plan)
