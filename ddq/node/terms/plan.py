@@ -10,7 +10,7 @@ only if the next term can start (see also trial.py) and wastes no copy that writ
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
@@ -128,15 +128,26 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
             actions.append(_abort_failover(node))
     change = _change(group, choice) if may_change else None
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
-    repairs = list(_repairs(group))
-    named = group.writable.get(choice.named or "")
-    if named and named is not group.leader and named.source is None and not delay_s:
-        # The promoted node's term is due. Copying the old leader again would cost a full copy.
-        repairs = [replace(each, patience_s=each.patience_s + PROMOTION_S) for each in repairs]
-    following: list[Action] = [*filter(None, [change]), *repairs]
-    if may_change:
-        following += _failovers(group, choice)
-    return actions + [replace(each, patience_s=each.patience_s + delay_s) for each in following]
+    repair_s = PROMOTION_S if _may_undo_promotion(group, choice) else 0.0
+    failovers = _failovers(group, choice) if may_change else ()
+    return [
+        *actions,
+        *_delayed(filter(None, [change]), delay_s),
+        *_delayed(_repairs(group), repair_s),
+        *_delayed(failovers, delay_s),
+    ]
+
+
+def _delayed(actions: Iterable[Action], delay_s: float) -> list[Action]:
+    return [replace(each, patience_s=each.patience_s + delay_s) for each in actions]
+
+
+def _may_undo_promotion(group: Group, choice: Choice) -> bool:
+    """Return whether a repair could make a promoted node copy the old leader, and in full."""
+    settled = {at for at, node in group.nodes.items() if node.source or node is group.leader}
+    if choice.is_promoting and group.members.keys() - settled:
+        return True
+    return choice.named is None or choice.named in group.writable.keys() - settled
 
 
 def _adoption(group: Group, choice: Choice) -> list[Action]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.simulation.plan import Fault, Plan, Round
+from chaos.simulation.plan import Fault, Plan, Round, draw_plan
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
 
@@ -44,3 +44,9 @@ def test_silently_dropped_links_are_renewed(single, target, hosts_count):
 @pytest.mark.parametrize("kind", ["kill", "silent-host", "full-disk"])
 def test_tasks_are_on_time_right_after_a_long_failover(single, kind):
     assert single(RUNBOOK, kind).failovers_count == 1
+
+
+def test_a_sentinel_that_demotes_the_promoted_leader_is_corrected_at_once(engine, tmp_path):
+    outcome = play(engine, draw_plan(8).only([1, 2, 3]), tmp_path)
+    assert any("runs as a replica" in line.text for line in outcome.timeline)
+    assert not outcome.findings

@@ -73,7 +73,7 @@ def simulate(capsys, *words):
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_failure_is_shrunk_and_replays_in_another_process(capsys, monkeypatch):
-    status, said = simulate(capsys, "--seed=3", "--stall=guard")
+    status, said = simulate(capsys, "--seed=100", "--stall=guard")
     assert status == 1
     replay = re.search(r"replay: make simulate SEED=(\d+) ARGS='(.*)'  # digest (\w+)", said)
     assert re.fullmatch(r"--faults=\d+ --stall=guard", replay[2])
