@@ -34,7 +34,7 @@ ELECTION_S = 5.0
 """The time beyond down-after that the Sentinels get to replace a lost master."""
 DETECTION_S = 0.75
 """A guard notices a silent node after a timeout of 1 s, and the node's return within 0.25 s."""
-BLOCKED_MIN_S = 1.5
+BLOCKED_MIN_S = 1.0
 """However short down-after is, a leader may stay blocked for this long."""
 UNBLOCKED_AFTER_S = 3.5
 """A server on a slow disk responds between its syncs and while its clients back off, but not for

@@ -48,5 +48,5 @@ def test_tasks_are_on_time_right_after_a_long_failover(single, kind):
 
 def test_a_sentinel_that_demotes_the_promoted_leader_is_corrected_at_once(engine, tmp_path):
     outcome = play(engine, draw_plan(8).only([1, 2, 3]), tmp_path)
-    assert any("runs as a replica" in line.text for line in outcome.timeline)
+    assert any("points 10.0.0.1 at" in line.text for line in outcome.timeline)
     assert not outcome.findings
