@@ -194,7 +194,9 @@ class Injection:
         sync_s = self._scaled((0.05, 0.4, 1.3, 1.3, 4.0))
         self._set(self._host.disk, sync_s=sync_s)
         self._detail = f"{sync_s:g} s for a sync"
-        self.is_mild |= sync_s < 0.5 or not self._world.setup.syncs_always
+        # A PING can wait for two syncs, and a Sentinel reconnects after half of down-after.
+        setup = self._world.setup
+        self.is_mild |= sync_s < min(0.5, setup.down_after_s / 4) or not setup.syncs_always
 
     def _full_disk(self) -> None:
         self.is_mild = False

@@ -165,7 +165,9 @@ class Waits:
         is_copying = "transfer" in states or "loading" in states
         if is_copying and not (is_in_sync and run_id):
             yield "too few nodes are in sync, and a full copy runs", COPY_S
-        if leads and leader.disk.sync_s and world.setup.syncs_always:
+        # Such a leader can be in a sync at every tick, although it responds between two syncs.
+        is_slowed = world.setup.syncs_always and 0 < leader.disk.sync_s <= BLOCKING_S
+        if is_slowed and leader.is_open and leader.node.run_id == run_id:
             yield "each write waits for the leader's slow disk", 0.0
         # One term change is due for each set of running nodes, and each choice of the Sentinels.
         promises = {host.node.config["masteruser"] for host in usable if host.is_intact}
