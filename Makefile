@@ -35,7 +35,7 @@ RUN ?=
 SEED ?= $(shell date +%s)
 
 # `make help` lists these, and `make help-all` every other target that has a description.
-EVERYDAY := run demo tour test fmt lint types simulate chaos bench-quick clean
+EVERYDAY := run demo tour test fmt lint types gen simulate chaos clean
 
 .PHONY: help
 help:
