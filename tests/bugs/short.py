@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import logging
-import tempfile
 import time
-from pathlib import Path
 
 from rich.console import Console
 
-from ddq.store.runtime.embedded import EmbeddedStore
 from tests.bugs.registry import BUGS, Bug, Search, texts_of
 from tests.stateful.dump import DisagreementError
-from tests.stateful.short_search import search
+from tests.stateful.short_search import search, started_store
 
 
 def is_found(socket: str, bug: Bug, number: int = 0) -> bool:
@@ -34,16 +30,11 @@ def main() -> None:
     logging.disable(logging.CRITICAL)
     console = Console()
     bugs = [bug for bug in BUGS if bug.edits and Search.STEPS in bug.searches]
-    with asyncio.Runner() as runner, tempfile.TemporaryDirectory() as folder:
-        store = EmbeddedStore(Path(folder), sync_always=False)
-        runner.run(store.start())
-        try:
-            socket, started_s = str(store.socket_path), time.process_time()
-            search(socket, number=number)
-            console.print(f"one search takes {time.process_time() - started_s:.1f} s of CPU")
-            missed = [bug for bug in bugs if not is_found(socket, bug, number)]
-        finally:
-            runner.run(store.stop())
+    with started_store() as socket:
+        started_s = time.process_time()
+        search(socket, number=number)
+        console.print(f"one search takes {time.process_time() - started_s:.1f} s of CPU")
+        missed = [bug for bug in bugs if not is_found(socket, bug, number)]
     for bug in missed:
         console.print(f"missed: {bug.name}")
     console.print(f"found {len(bugs) - len(missed)} of {len(bugs)} mutations")

@@ -9,9 +9,9 @@ import pytest
 from models import operations as ops
 from tests.bugs.registry import ANY, BUGS, texts_of
 from tests.bugs.scenarios import scenario_of
-from tests.bugs.short import is_found
 from tests.profiles import LONG
 from tests.stateful import short_search
+from tests.stateful.dump import DisagreementError
 from tests.stateful.find import find_by_simulations, find_by_steps
 from tests.stateful.simulate import Scenario
 
@@ -77,4 +77,16 @@ def test_mixed_batches_show_a_leak_between_items(stateful_socket, monkeypatch, n
     monkeypatch.setattr(short_search, "KINDS", [kind])
     monkeypatch.setattr(short_search, "STEPS_COUNT", 2)
     monkeypatch.setattr(short_search, "EXAMPLES_COUNT", 100)
-    assert is_found(stateful_socket, next(bug for bug in BUGS if bug.name == name))
+    bug = next(bug for bug in BUGS if bug.name == name)
+    with pytest.raises(DisagreementError):
+        short_search.run_examples(stateful_socket, texts_of(bug), shrink=False)
+
+
+@pytest.mark.parametrize(
+    "name", ["a key's freed slot is not filled", "an ack ignores the result budget"]
+)
+def test_the_crossing_judges_slots_and_results(stateful_socket, monkeypatch, name):
+    monkeypatch.setattr(short_search, "ROLES", ["slot and waiter"])
+    bug = next(bug for bug in BUGS if bug.name == name)
+    with pytest.raises(DisagreementError, match="|".join(bug.breaks)):
+        short_search.run_crossing(stateful_socket, texts_of(bug))

@@ -14,9 +14,14 @@ from typing import Any
 import redis
 
 from ddq.store.schema.keys import ShardId
+from ddq.store.schema.records import pack_headers
 from models.key_limits import WAITING_MS, fill_slots, has_slot, is_waiting, within_limits
 from models.operations import HELD, Configure, Enqueue, Policy, State
 from models.queue import Shard, Successor, Task
+
+HEADERS = {"h": "v"}
+HEADERS_MARK = b"H" * len(pack_headers(HEADERS))
+"""A content that begins with this mark stands for HEADERS and the payload behind the mark."""
 
 _POLICY = struct.Struct(">IQQII")
 _WIDE = struct.Struct(">BQQQ28s16sI")
@@ -252,7 +257,8 @@ def _read_payload(record: bytes, policies: bytes) -> tuple[int, int, int, Policy
     """Incarnation, times of enqueue and first due time, policy and content."""
     if record[0] < 128:
         _, incarnation, created_ms, due_ms, packed, _, size = _WIDE.unpack_from(record)
-        return incarnation, created_ms, due_ms, _policy(packed), record[_WIDE.size + size :]
+        content = _content(record[_WIDE.size :], size)
+        return incarnation, created_ms, due_ms, _policy(packed), content
     created_ms, incarnation, wait_ms = (
         int.from_bytes(record[first:end], "big") for first, end in ((1, 6), (6, 11), (12, 17))
     )
@@ -265,7 +271,13 @@ def _read_payload(record: bytes, policies: bytes) -> tuple[int, int, int, Policy
     if record[0] & 64:
         size = int.from_bytes(record[at : at + 4], "big")
         at += 4
-    return incarnation, created_ms, created_ms + wait_ms, _policy(packed), record[at + size :]
+    content = _content(record[at:], size)
+    return incarnation, created_ms, created_ms + wait_ms, _policy(packed), content
+
+
+def _content(stored: bytes, headers_bytes: int) -> bytes:
+    headers, payload = stored[:headers_bytes], stored[headers_bytes:]
+    return HEADERS_MARK + payload if headers == pack_headers(HEADERS) else payload
 
 
 def _policy(packed: bytes) -> Policy:

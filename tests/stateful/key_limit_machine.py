@@ -229,7 +229,4 @@ class KeyLimitMachine(QueueMachine):
         self._fill_key(limits)
         self.retrieve_some(2, 1_000)
         self.ask(ops.Ack(*self._lease_of(UUID), b"result"))
-        self.real.recreate()
-        self.spec = read_shard(self.real.redis, self.real.id)
-        if self.spec.tasks or self.spec.results_until_us:
-            raise DisagreementError(f"G4 cancel is final: a deleted topic left {self.spec}")
+        self.delete_topic()

@@ -869,6 +869,13 @@ class QueueMachine(RuleBasedStateMachine):
             self.ask(replace(settings, interval_us=interval_us))
             self.retrieve_some(1, 40)
 
+    def delete_topic(self) -> None:
+        """Delete the topic and create it again. The specification continues from the store."""
+        self.real.recreate()
+        self.spec = read_shard(self.real.redis, self.real.id)
+        if self.spec.tasks or self.spec.results_until_us:
+            raise DisagreementError(f"G4 cancel is final: a deleted topic left {self.spec}")
+
     # The format of the shard ---------------------------------------------------------------
 
     @initialize(form=FORMATS)

@@ -40,6 +40,7 @@ from ddq.task import (
 )
 from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 from models import operations as ops
+from tests.stateful.dump import HEADERS, HEADERS_MARK
 from tests.support.store import scripts_with
 
 T = TypeVar("T")
@@ -249,13 +250,13 @@ def _schedule(when: ops.When) -> Schedule:
 
 
 def new_task(op: ops.Enqueue) -> NewTask:
-    """A task for JobStore: its content is the payload, and the digest is made of it."""
+    """A task for JobStore: its content gives the headers, the payload and the digest."""
     policy = op.policy
     options = {EXPIRE_AFTER: op.expire_after_ms, KEY: op.key, KEY_LIMIT: op.key_limit}
     return NewTask(
         id=op.id,
-        payload=op.content,
-        headers={},
+        payload=op.content.removeprefix(HEADERS_MARK),
+        headers=HEADERS if op.content.startswith(HEADERS_MARK) else {},
         schedule=_schedule(op.when),
         retry_policy=RetryOverrides(
             policy.max_attempts,

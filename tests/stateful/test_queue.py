@@ -14,8 +14,8 @@ pytestmark = LONG
 
 
 def test_a_short_search_finds_no_difference(stateful_socket):
-    """The share of the search below that `make test` runs."""
-    short_search.search(stateful_socket)
+    """The share of the search below that `make test` runs, beside test_crossing.py."""
+    short_search.run_examples(stateful_socket)
 
 
 @pytest.mark.search
