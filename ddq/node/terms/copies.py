@@ -21,8 +21,12 @@ def has_silent_link(node: NodeState, leader: NodeState) -> bool:
         return False
     if node.is_receiving:
         return int(node.info.get("master_sync_last_io_seconds_ago", 0)) >= SILENT_COPY_S
-    is_unheard = node.is_connected and node.address not in leader.replicas
-    return is_unheard and int(node.info.get("master_last_io_seconds_ago", 0)) >= SILENT_S
+    return node.is_connected and node.address not in leader.replicas and not hears_master(node)
+
+
+def hears_master(node: NodeState) -> bool:
+    """Return whether a replica has just heard from its master. A silent link stays up for long."""
+    return node.is_connected and int(node.info.get("master_last_io_seconds_ago", 0)) < SILENT_S
 
 
 def has_long_copy(group: Group) -> bool:

@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 from ddq.node.terms.change import detach, seal
 from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import has_long_copy, has_silent_link, waits_for_copy
+from ddq.node.terms.copies import has_long_copy, has_silent_link, hears_master, waits_for_copy
 from ddq.node.terms.link import split_address
 from ddq.node.terms.membership import NODES_MIN_COUNT, Group
 from ddq.node.terms.state import PREFIX, NodeState, user_of
@@ -179,7 +179,7 @@ def _change(group: Group, choice: Choice) -> Change | None:
         if named:
             return Change("the store has no leader", named.address)
         failing = group.nodes.keys() - group.writable.keys()
-        if any(node.is_connected and node.source not in failing for node in group.nodes.values()):
+        if any(hears_master(node) and node.source not in failing for node in group.nodes.values()):
             # Only this guard may be cut off from the leader.
             return None
         # The Sentinels never promote a replica that has been without a master for long.

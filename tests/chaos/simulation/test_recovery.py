@@ -1,5 +1,7 @@
 """ddq recovers in time from the single faults whose handling is the most delicate."""
 
+import logging
+
 import pytest
 
 from chaos.simulation.plan import Fault, Plan, Round, draw_plan
@@ -50,3 +52,18 @@ def test_a_sentinel_that_demotes_the_promoted_leader_is_corrected_at_once(engine
     outcome = play(engine, draw_plan(8).only([1, 2, 3]), tmp_path)
     assert any("points 10.0.0.1 at" in line.text for line in outcome.timeline)
     assert not outcome.findings
+
+
+@pytest.mark.parametrize("kind", ["silent-host", "partition-host"])
+def test_the_guards_replace_a_lost_leader_that_the_sentinels_cannot_replace(engine, tmp_path, kind):
+    """The replicas keep their links to a silent leader for a minute."""
+    logging.disable(logging.NOTSET)  # The timeline gets the guards' terms from their log.
+    faults = [
+        Fault("sentinel-crash", "replica", hold_s=17.0),
+        Fault(kind, begin_s=1.0, hold_s=16.0, number=1),
+    ]
+    outcome = play(engine, Plan(0, RUNBOOK, [Round(faults, is_storm=True)]), tmp_path)
+    lost_s = next(line.at_s for line in outcome.timeline if "FAULT 1" in line.text)
+    terms_s = [line.at_s for line in outcome.timeline if "started term" in line.text]
+    waited_s = min(at_s for at_s in terms_s if at_s > lost_s) - lost_s
+    assert RUNBOOK.down_after_s + 5 <= waited_s < RUNBOOK.down_after_s + 7.5
