@@ -347,15 +347,17 @@ CHAOS_FLAGS = $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(RATE),--rate $(RAT
 # Containers run what is built in, so it is built first: always the code of this folder. Without
 # CLUSTER the program takes containers where an engine answers, and says what is missing where not.
 # Local processes need Toxiproxy, which Go builds; without it the program names the faults that it lacks.
+# Nothing is built that this machine cannot use, so that the program says so within seconds.
+REACHES_CONTAINERS := $(BIN)/python -m chaos.clusters.docker
 .PHONY: chaos-image
-chaos-image:
+chaos-image: $(READY)
 ifeq ($(CLUSTER),docker)
-	@tools/image.sh chaos=ddq-chaos:local
+	@! $(REACHES_CONTAINERS) || tools/image.sh chaos=ddq-chaos:local
 else ifeq ($(CLUSTER),)
-	@tools/image.sh --if-engine chaos=ddq-chaos:local || true
+	@! $(REACHES_CONTAINERS) || tools/image.sh --if-engine chaos=ddq-chaos:local || true
 endif
 ifneq ($(CLUSTER),docker)
-	@! command -v go >/dev/null || tools/gotool.sh server >/dev/null || true
+	@[ "$$(uname)" != Linux ] || ! command -v go >/dev/null || tools/gotool.sh server >/dev/null || true
 endif
 
 .PHONY: chaos-tools

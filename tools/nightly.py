@@ -199,6 +199,13 @@ def _storms(*flags: str) -> Callable[[Budget], Iterable[Step]]:
     return steps
 
 
+def _storm_control(budget: Budget) -> Iterator[Step]:
+    """Play storms at FAST. A storm that loses no task there has not tested the barrier."""
+    for seed in itertools.count(budget.seed):
+        command = _chaos_command(replace(budget, seed=seed), "run", "storm", "--durability=fast")
+        yield Step(command, passes=r"INVALID .*lost or wrong: [^;]*\bG2\b")
+
+
 def _procedure(name: str) -> Callable[[Budget], Iterable[Step]]:
     """Return a job of one step, so that the procedure runs whatever the budget is."""
     broken = r"\bINVALID\b|requests failed$"
@@ -258,6 +265,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "compare": (3, _compare),
     "storm": (5, _storms()),
     "storm-five-hosts": (5, _storms("--variant=five-hosts")),
+    "storm-control": (2, _storm_control),
     "chaos-full": (20, _full_set),
     "chaos": (20, _chaos),
 }
@@ -267,7 +275,8 @@ _ON_REQUEST = ("audit", "barrier", "failover", "wagtail", "kubernetes", "full", 
 
 They run only when they are named.
 """
-_IN_CONTAINERS = {"chaos", "chaos-full", "cluster-mutations", "storm", "storm-five-hosts"}
+_STORMS = ("storm", "storm-five-hosts", "storm-control")
+_IN_CONTAINERS = {"chaos", "chaos-full", "cluster-mutations", *_STORMS}
 
 
 def run_step(step: Step, log: Path, timeout_s: float, findings: Findings | None = None) -> str:

@@ -8,9 +8,8 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from chaos.checker import end_to_end
+from chaos.checker.judge import CHECKS
 from chaos.plan.preflight import DEFAULT_STORE, LEFT_OUT
-from models.promises import BY_ID
 from tools.report_failure import add_to_summary
 
 FINDINGS_MAX_COUNT = 10
@@ -59,8 +58,7 @@ def _blocks(lines: list[str], headline: str) -> Iterator[int]:
 
 def _promises(lines: list[str]) -> list[str]:
     named = re.findall(r"\w+", "\n".join(line for line in lines if "INVALID" in line))
-    known = {each.id: f"**{each.id} {each.name}**. {each.sentence}" for each in BY_ID.values()}
-    known[end_to_end.ID] = f"**{end_to_end.ID}**. {end_to_end.SENTENCE}"
+    known = {each: f"**{each} {name}**. {sentence}" for each, (name, sentence) in CHECKS.items()}
     return [f"Broken: {text}" for promise, text in known.items() if promise in named]
 
 

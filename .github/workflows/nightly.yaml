@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,215 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,230 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -68,6 +68,7 @@ jobs:
           - { job: storm, minutes: 40, store: valkey-9 }
           - { job: storm, minutes: 40, store: "redis:7.0-bookworm" }
           - { job: storm-five-hosts, minutes: 40 }
+          - { job: storm-control, minutes: 15 }
           - { job: chaos-full, minutes: 30 }
           - { job: chaos, minutes: 60, store: valkey-9 }
           - { job: chaos, minutes: 60, store: valkey-8 }

@@ -16,6 +16,7 @@ from chaos.clusters import ClusterError
 from chaos.clusters.process.launch import Child
 from chaos.eventually import eventually
 from chaos.history.application import End, Output, Ready, Request, Signalled, Start
+from chaos.history.logs import note_exit
 from ddq.child import launched
 
 _STOP_TIMEOUT_S = 30.0
@@ -91,6 +92,7 @@ class DriverProcess:
         self.ready, self.running = False, {}
         if child is self._child:
             self._fail(f"exited with status {status}: {child.last_words()}")
+            note_exit(self._log, status)
 
     def _fail(self, what: str) -> None:
         self.problem = self.problem or f"the driver {self.name} {what}"

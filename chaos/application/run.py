@@ -53,6 +53,7 @@ class Application:
         declarations: the first lines of the log.
         streams: further traffic, for a driver that understands ``call`` lines.
         sigterms: the seconds before each SIGTERM, which the workers get in turn.
+        calms_down: whether the streams and the SIGTERMs end when the faults are healed.
     """
 
     def __init__(
@@ -66,10 +67,12 @@ class Application:
         declarations: Sequence[Declaration] = (),
         streams: Sequence[Stream] = (),
         sigterms: Iterable[float] = (),
+        calms_down: bool = False,
     ) -> None:
         self._declarations = declarations
         self._streams = streams
         self._sigterms = sigterms
+        self._calms_down, self._is_calm = calms_down, False
         self._path = log
         self._traffic = traffic
         self._rate = rate
@@ -142,6 +145,10 @@ class Application:
         """Multiply the gaps between bursts and between stories by ``factor`` from now on."""
         self._slowdown = factor
 
+    def heal(self) -> None:
+        """Note that the faults are over."""
+        self._is_calm = self._calms_down
+
     def stop_producing(self) -> None:
         """Enqueue no further tasks."""
         self._draining.set()
@@ -199,7 +206,7 @@ class Application:
         for wait_s, worker in zip(self._sigterms, itertools.cycle(self.workers)):
             await self._pause(wait_s)
             await self._until_busy(worker)
-            if self._draining.is_set():
+            if self._draining.is_set() or self._is_calm:
                 return
             if all(each.ready for each in self.workers):
                 worker.terminate()
@@ -209,7 +216,7 @@ class Application:
         async with asyncio.TaskGroup() as group:
             for story, gap_s in stream.stories:
                 await slots.acquire()
-                if self._draining.is_set():
+                if self._draining.is_set() or self._is_calm:
                     return
                 told = self._tell_and_wait(story) if stream.awaits_handlers else self._tell(story)
                 group.create_task(told).add_done_callback(lambda _: slots.release())

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from chaos.checker.end_to_end.calm import LONG_HANDLERS, STARTS_JUDGED
+from chaos.checker.end_to_end.endings import ENDINGS
 from chaos.checker.excuses.calm import FREE_SHARE
 from chaos.checker.facts.availability import served, served_share
 from chaos.checker.facts.timeline import MS, Quiet
@@ -199,10 +200,13 @@ _APPLICATION_COUNTS = (
     "occurrences handled",
     STARTS_JUDGED,
     LONG_HANDLERS,
+    *ENDINGS,
 )
 
 DEPOSED = "deposed schedulers"
 """Counts leaders that were cut off alone, replaced by a standby, and then rejected by the store."""
+STRANDED = "stranded leaders"
+"""Counts leaders that applied enqueues, cancels and acks which the next term discarded."""
 RECOVERIES = "recoveries judged"
 """Counts the rounds of a storm that reached their deadline with a lasting fault in place."""
 
@@ -228,6 +232,7 @@ GATES: dict[str, Callable[[Material], float]] = {
     "late acks refused": lambda given: sum(not accepted for accepted in _expired_acks(given)),
     "stale tokens refused": _stale_tokens,
     DEPOSED: lambda given: sum(w.kind == "depose" for w in given.view.timeline.faults),
+    STRANDED: lambda given: sum(w.kind == "strand" for w in given.view.timeline.faults),
     RECOVERIES: lambda given: sum(
         each.is_judged and bool(each.note.lasting) for each in given.view.excuses.rounds
     ),

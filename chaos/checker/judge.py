@@ -15,7 +15,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from chaos.checker import end_to_end
+from chaos.checker import crashes, end_to_end
 from chaos.checker.bounds import Bounds
 from chaos.checker.clock_step import ClockStep, doubts
 from chaos.checker.cross_checks.links import inconsistent_entries
@@ -30,13 +30,14 @@ from chaos.checker.gates import Gate, measure, required_gates
 from chaos.checker.inference.resolve import Resolution, resolve
 from chaos.checker.promises import CHECKERS, Checker, Need
 from chaos.checker.promises.g06_bounded_lateness import excused_share, longest_recovery_ms
-from chaos.checker.rules.recoveries import round_results
+from chaos.checker.rules.recoveries import round_results, starved_faults
 from chaos.checker.search.explained import unexplained
 from chaos.checker.search.search import TooLargeError
 from chaos.checker.verdict import Anomaly, Found, Verdict
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.application import Event, read_events
 from chaos.history.journal import Journal, read_journal
+from chaos.history.logs import Logs, read_logs
 from chaos.history.notes import TopicSettings
 from chaos.history.reader import BadHistoryError, History, read_history
 from chaos.history.replies import Replies, read_replies
@@ -49,6 +50,12 @@ MAX_LISTED_ANOMALIES = 100
 
 _NO_GATES: Mapping[str, float] = MappingProxyType({})
 _OF_LATENESS = frozenset({"G6", "G14"})
+CHECKS: Mapping[str, tuple[str, str]] = {
+    **{each.id: (each.name, each.sentence) for each in BY_ID.values()},
+    end_to_end.ID: (end_to_end.NAME, end_to_end.SENTENCE),
+    crashes.ID: (crashes.NAME, crashes.SENTENCE),
+}
+"""The name and the sentence of each promise, and of the two checks that have no number."""
 
 
 class PromiseResult(msgspec.Struct):
@@ -95,6 +102,7 @@ class Results(msgspec.Struct):
     excused_share: float = 0.0
     recovery_ms: int = 0
     rounds: list[dict[str, Any]] = msgspec.field(default_factory=list)
+    left_out: list[str] = msgspec.field(default_factory=list)
 
     @property
     def exit_code(self) -> int:
@@ -109,15 +117,18 @@ class Results(msgspec.Struct):
     @property
     def lost_or_wrong(self) -> list[str]:
         """Return the ids of the promises that have an anomaly other than lateness."""
-        return [each.id for each in self.promises if each.anomaly_count > each.late_count]
+        wrong = (each.id for each in self.promises if each.anomaly_count > each.late_count)
+        return [each for each in wrong if each != crashes.ID]
 
     @property
     def harm(self) -> str:
         """Summarize the anomalies, as in ``lost or wrong: G2; late: G6``; "" if there are none."""
         late, wrong = ", ".join(self.late), ", ".join(self.lost_or_wrong)
-        if not wrong:
-            return f"only late: {late}" if late else ""
-        return f"lost or wrong: {wrong}" + (f"; late: {late}" if late else "")
+        has_crashed = any(each.id == crashes.ID and each.anomaly_count for each in self.promises)
+        graver = [f"lost or wrong: {wrong}"] * bool(wrong) + [
+            f"crashed: {crashes.ID}"
+        ] * has_crashed
+        return "; ".join(graver + [f"{'' if graver else 'only '}late: {late}"] * bool(late))
 
 
 def write_results(run: Run, results: Results) -> None:
@@ -161,6 +172,7 @@ def judge(
             application=read_events(run.application) if run.application.exists() else None,
             limited_journal=read_journal(limited) if limited.exists() else None,
             replies=read_replies(run.replies),
+            logs=read_logs(run, history.run.wall_ms),
         )
         judgement.results.seconds = round(time.perf_counter() - started, 3)
     return judgement
@@ -179,6 +191,7 @@ def judge_history(
     application: Iterable[Event] | None = None,
     limited_journal: Journal | None = None,
     replies: Replies | None = None,
+    logs: Logs | None = None,
 ) -> Judgement:
     """Judge a history that is already in memory.
 
@@ -191,9 +204,10 @@ def judge_history(
         application: the log of the end-to-end application; None if the run had none.
         limited_journal: the journal of the application's topics with delivery limits, or None.
         replies: the log of the replies that were lost and the leases that servers sent, or None.
+        logs: the lines that the run's processes logged, or None.
     """
     view = RunView(history, journal, final, bounds, waits=waits)
-    view.limited_journal, view.replies = limited_journal, replies
+    view.limited_journal, view.replies, view.logs = limited_journal, replies, logs or {}
     if application is not None:
         # If a fault shifted a clock, it may be behind at the enqueue and ahead at the delivery, so
         # a task may appear early by twice the allowed clock error.
@@ -263,7 +277,7 @@ def _results(
     history, step = view.history, ClockStep(view)
     for one in found.values():
         step.set_aside(one)
-    problems = [*step.problems, *history.problems, *of_the_run]
+    problems = [*step.problems, *history.problems, *of_the_run, *starved_faults(view)]
     if view.journal is not None:
         problems += view.journal.problems
     if not view.journal_alone and all(served(op) is not True for op in history.ops):
@@ -271,6 +285,8 @@ def _results(
     promises = [_promise(promise, one) for promise, one in found.items()]
     if view.application is not None:
         promises.append(_end_to_end(view, view.application, step))
+    if view.logs:
+        promises.append(_promise(crashes.ID, crashes.check(view)))
     verdict = max([Verdict.VALID, *(Verdict[promise.verdict] for promise in promises)])
     if problems or not all(gate.met for gate in gates):
         verdict = max(verdict, Verdict.UNKNOWN)
@@ -298,6 +314,7 @@ def _results(
         excused_share=excused_share(view),
         recovery_ms=max([longest_recovery_ms(view), *map(_recovery_ms, rounds)]),
         rounds=rounds,
+        left_out=[note.value.what for note in history.notes if note.op == "left_out"],
     )
 
 
@@ -390,7 +407,7 @@ def _name_rejected_requests(unasked: Iterable[Anomaly], found: dict[str, Found])
 def _promise(promise: str, found: Found) -> PromiseResult:
     return PromiseResult(
         id=promise,
-        name=BY_ID[promise].name,
+        name=CHECKS[promise][0],
         verdict=_name(found.verdict),
         judged=found.looked_at,
         anomaly_count=len(found.anomalies),
@@ -445,7 +462,7 @@ def _end_to_end(view: RunView, found: end_to_end.Findings, step: ClockStep) -> P
 
 def format_anomaly(anomaly: Anomaly) -> dict[str, Any]:
     """Return an anomaly in the form that ``results.json`` and the reports use."""
-    name = BY_ID[anomaly.promise].name
+    name, _ = CHECKS[anomaly.promise]
     return {
         "summary": f"{anomaly.promise} {name}: {anomaly.summary}",
         "topic": anomaly.topic,
@@ -479,6 +496,7 @@ def _collector_off() -> Iterator[None]:
 
 
 __all__ = [
+    "CHECKS",
     "BadHistoryError",
     "Judgement",
     "PromiseResult",

@@ -23,6 +23,7 @@ from chaos.checker.facts.store_clock import StoreClock, clock_error_ms
 from chaos.checker.facts.timeline import MS, Quiet, Timeline, timeline
 from chaos.checker.verdict import Anomaly
 from chaos.history.journal import Entry, Journal
+from chaos.history.logs import Logs
 from chaos.history.notes import TopicSettings
 from chaos.history.operations import (
     RetrySettings,
@@ -53,6 +54,7 @@ class RunView:
         limited_journal: the journal of the application's topics with delivery limits, or None.
         replies: the replies that were lost and the leases that servers sent; None if ddq's
             processes did not log them.
+        logs: the lines that the run's processes logged.
         known_orders: the search's cache of valid orders of operations, which tasks with the same
             requests and replies share (chaos/checker/search/known_orders.py).
     """
@@ -86,6 +88,7 @@ class RunView:
         self.application: Findings | None = None
         self.limited_journal: Journal | None = None
         self.replies: Replies | None = None
+        self.logs: Logs = {}
         self.order_breaks: dict[str, list[Anomaly]] | None = None
         self.chain_breaks: dict[str, list[Anomaly]] | None = None
         self.successor_breaks: list[Anomaly] | None = None

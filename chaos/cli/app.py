@@ -28,6 +28,7 @@ from chaos.history.reader import BadHistoryError
 from chaos.history.run_folder import Run
 from chaos.outbox.evidence import EVIDENCE_FILE
 from chaos.plan.plan import saved_bounds
+from chaos.report.cause import first_clues
 from chaos.report.failure import first_anomaly
 from chaos.report.page import write_report
 from chaos.report.terminal import show
@@ -100,7 +101,7 @@ def check(  # noqa: PLR0917 - typer calls it by name
     else:
         raise typer.BadParameter("name a run's folder, or a journal with --journal")
     show(judgement.results, Console())
-    for line in first_anomaly(judgement) if run else ():
+    for line in (*first_anomaly(judgement), *first_clues(judgement)) if run else ():
         print(line)
     raise typer.Exit(judgement.results.exit_code)
 

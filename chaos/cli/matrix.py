@@ -143,6 +143,7 @@ def durability_matrix(  # noqa: PLR0917 - typer calls it by name
     _cluster: LocalCluster = None,
 ) -> None:
     """Measure the writes lost at each durability level under each fault; takes hours."""
+    choose_backend("process")
     plan = MatrixPlan(
         _rows(rows),
         _columns(column),

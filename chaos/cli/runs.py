@@ -29,6 +29,7 @@ from chaos.cli.options import (
     Verbose,
     WorkloadName,
 )
+from chaos.clusters import SIMULATE
 from chaos.drills.catalogue import DRILL_PAIRS
 from chaos.faults import Mode
 from chaos.history.run_folder import Run
@@ -140,6 +141,8 @@ def _warn_untestable(plans: list[RunPlan], consequence: str, out: Console) -> No
     for what, names in affected.items():
         line = f"cannot test {what}, so these {consequence}: {', '.join(sorted(names))}"
         out.print(line, style="yellow", highlight=False, soft_wrap=True)
+    if affected:
+        out.print(SIMULATE, highlight=False, soft_wrap=True)
 
 
 def _with_setup(plan: RunPlan, setup: Setup, out: Console) -> RunPlan:
@@ -412,6 +415,7 @@ def replay(
     """Repeat a saved run with the same faults, seed and settings."""
     plan = read_plan(Run(folder).schedule)
     plan = replace(plan, mode=durability or plan.mode, cluster=cluster or plan.cluster)
+    choose_backend(plan.cluster)
     if terms is not None:
         plan = with_rule(plan.with_terms(terms))
     raise typer.Exit(exit_code(run_all([plan], Console(), verbose=verbose)))

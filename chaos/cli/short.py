@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import typer
 from rich.console import Console
 
@@ -28,7 +26,7 @@ from chaos.runner.campaign import RunOutcome, exit_code, run_one, show_counts
 from chaos.runner.drills import run_drills
 from chaos.runner.errors import leaves
 from chaos.runner.folders import RUNS
-from chaos.runner.simulation import run_simulation
+from chaos.runner.simulation import started_simulation
 from chaos.simulation.request import Request
 from ddq.errors import DdqError
 
@@ -65,23 +63,24 @@ def short(
     )
     (storm,) = named_plans([STORM.name], template, out, durability)
     out.print(LEGEND)
-    outcomes: list[RunOutcome] = []
-    parts: tuple[Callable[[], RunOutcome], ...] = (
-        lambda: run_simulation(out, Request(template.seed, SEEDS_COUNT, mutation=mutation)),
-        lambda: run_drills(out, mutation),
-        lambda: run_one(storm, out, verbose=verbose),
-        lambda: _outbox_outcome(template.seed, out),
-    )
-    for part in parts:
-        outcomes.append(part())
-        if fail_fast and outcomes[-1].verdict == "INVALID":
-            break
+    # The simulation takes one core. Only the storm judges real times, so it runs alone.
+    with started_simulation(Request(template.seed, SEEDS_COUNT, mutation=mutation)) as finish:
+        outcomes = [run_drills(out, mutation)]
+        if not (fail_fast and _has_invalid(outcomes)):
+            outcomes.append(_outbox_outcome(template.seed, out))
+        outcomes.insert(0, finish(out))
+    if not (fail_fast and _has_invalid(outcomes)):
+        outcomes.insert(2, run_one(storm, out, verbose=verbose))
     verdicts = (
         f"{each.name} {each.verdict}{f' ({each.harm})' if each.harm else ''}" for each in outcomes
     )
     out.print(f"\n{', '.join(verdicts)}; reports are in {RUNS}")
     show_counts(outcomes, out)
     raise typer.Exit(exit_code(outcomes))
+
+
+def _has_invalid(outcomes: list[RunOutcome]) -> bool:
+    return any(each.verdict == "INVALID" for each in outcomes)
 
 
 def _outbox_outcome(seed: int, out: Console) -> RunOutcome:

@@ -18,6 +18,7 @@ from chaos.history.run_folder import Run
 from chaos.plan.plan import read_plan, saved_bounds
 from chaos.plan.shrink import Schedules, faults, shrink
 from chaos.runner.campaign import replay_command, run_one
+from chaos.runner.deployment import choose_backend
 
 
 class _OutOfTimeError(Exception):
@@ -38,6 +39,7 @@ def shrink_run(
     run = Run(folder)
     plan = read_plan(run.schedule)
     plan = replace(plan, cluster=cluster or plan.cluster)
+    choose_backend(plan.cluster)
     results = judge(run, saved_bounds(run.schedule)).results
     broken = {promise.id for promise in results.promises if promise.verdict == "INVALID"}
     if not broken:

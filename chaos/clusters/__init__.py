@@ -6,6 +6,8 @@ cluster offers those that its machine allows, and says of each other one why not
 
 from __future__ import annotations
 
+import platform
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -21,6 +23,18 @@ class ClusterError(Exception):
 
 class NotAvailableError(ClusterError):
     """This cluster has no such ability here; the message says why, and what would help."""
+
+
+SIMULATE = "`make simulate` tests the whole system under faults, and needs no cluster"
+
+
+def require_linux() -> None:
+    """Raise NotAvailableError on any other system."""
+    if sys.platform != "linux" or platform.system() != "Linux":
+        raise NotAvailableError(
+            "a chaos cluster needs Linux, even with Docker; run this command in a Linux virtual "
+            f"machine, or in WSL 2. {SIMULATE}"
+        )
 
 
 class NodeKind(StrEnum):

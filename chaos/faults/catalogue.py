@@ -46,6 +46,7 @@ from chaos.faults.signals import (
     PauseUntilReplacedFault,
     StutterFault,
 )
+from chaos.faults.stranding import STRAND, StrandFault
 
 _SIGNAL_TARGETS = {
     "master": QUORUM,
@@ -166,6 +167,17 @@ KINDS: tuple[Kind, ...] = (
         strengths={"direction": ("both", "in", "out"), "clients": SIDES},
         hold=(1.0, 12.0),
         topologies=_WITHOUT_ENDPOINT,
+    ),
+    Kind(
+        STRAND,
+        FaultRow.PARTITION,
+        "the leader's host is cut off while it applies enqueues, cancels and acks, until the next "
+        "term has discarded them",
+        {"master-host": QUORUM},
+        StrandFault,
+        needs=frozenset({Ability.PARTITION}),
+        hold=(0.0, 0.0),
+        topologies=frozenset(),
     ),
     Kind(
         "packet-loss",

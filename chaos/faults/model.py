@@ -170,6 +170,19 @@ class Operated(Protocol):
         """Open one client per server; without ``failover`` each uses only its own server."""
 
 
+class Stakes(Protocol):
+    """Recorded writes that a fault can send at the moment of its choice.
+
+    Attributes:
+        topic: their topic, which has one shard and a journal.
+    """
+
+    topic: str
+
+    async def prepare(self) -> Sequence[Callable[[], Awaitable[object]]]:
+        """Return functions that each send an enqueue, a cancel or an ack, and do not raise."""
+
+
 @dataclass(frozen=True, slots=True)
 class FaultContext:
     """The parts of a run that faults act on.
@@ -186,6 +199,7 @@ class FaultContext:
         endpoint: None unless ddq reaches the store through a primary endpoint.
         mode: the durability of the run's topics.
         confirmed_write: returns when ddq next confirms a write; None if the run sends no probes.
+        stakes: None unless the run has the storm's workload.
     """
 
     cluster: Cluster
@@ -197,6 +211,7 @@ class FaultContext:
     endpoint: PrimaryEndpoint | None = None
     mode: Mode = Mode.QUORUM
     confirmed_write: Callable[[], Awaitable[None]] | None = None
+    stakes: Stakes | None = None
 
 
 class Fault(Protocol):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Protocol, cast
 
-from chaos.clusters import Cut, NodeKind, Partition, StoreNode
+from chaos.clusters import Cluster, Cut, NodeKind, Partition, StoreNode
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
 from chaos.faults.network import find
 from chaos.faults.operator.runbook import operated
@@ -168,6 +168,11 @@ def sides(context: FaultContext, strength: Strength) -> dict[str, str]:
         for names in operated(context).process_names
         for name, side in zip(rng.sample(names, len(names)), itertools.cycle(SIDES))
     }
+
+
+def isolating(cluster: Cluster, inside: list[StoreNode]) -> list[Cut]:
+    """Return the cuts between these nodes and the rest of the store, which clients do not feel."""
+    return _directed(_ips(inside), _ips(node for node in cluster.nodes if node not in inside), {})
 
 
 def _beside(context: FaultContext, master: StoreNode) -> StoreNode:

@@ -28,16 +28,23 @@ _FAILPOINT_TIMEOUT_S = 30.0
 
 
 class KillFault:
-    """Ends processes at once, and starts them again when healed."""
+    """Ends processes at once, and starts them again when healed.
 
-    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:  # noqa: ARG002
+    Strength:
+        busy: the fault counts only if its target, a worker, was running a handler.
+    """
+
+    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:
         self._context = context
         self._target = target
+        self._needs_handler = bool(strength.get("busy"))
         self._targets: list[Target] = []
+        self._was_busy = False
 
     async def inject(self) -> Evidence:
         """SIGKILL."""
         self._targets = await find_targets(self._context, self._target)
+        self._was_busy = any(getattr(target, "running", ()) for target in self._targets)
         for target in self._targets:
             await target.kill()
         return {"killed": [target.name for target in self._targets]}
@@ -46,6 +53,8 @@ class KillFault:
         """They are gone."""
         if undead := [target.name for target in self._targets if target.alive()]:
             raise DidNotHappenError(f"{', '.join(undead)} runs though it was killed")
+        if self._needs_handler and not self._was_busy:
+            raise DidNotHappenError("the worker was running no handler")
         return {}
 
     async def heal(self) -> None:

@@ -72,6 +72,7 @@ class Enqueue(Line):
         topic: "": the driver chooses.
         client: which client sends it, from 1; 0: any.
         on_conflict: the name of an ``OnConflict``; "": the default.
+        at_most_once: the task's handler must not start twice.
         options: further options for the driver, on which no verdict depends.
     """
 
@@ -85,6 +86,7 @@ class Enqueue(Line):
     on_conflict: str = ""
     key: str = ""
     expire_after_ms: int = 0
+    at_most_once: bool = False
     options: dict[str, Any] = {}
 
 

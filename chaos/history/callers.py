@@ -11,6 +11,10 @@ import re
 from functools import cache
 
 SERVERS_COUNT = 3
+STEADY, INSPECTOR = "steady", "inspector"
+"""The callers with these prefixes move to no other server."""
+INSPECTED = "-inspected"
+"""The suffix of the inspectors' topic, which has workers only in the calm seconds of a round."""
 _CALLER = re.compile(r"[a-z]+(?P<number>\d+)(?P<server>api\d+)?")
 
 
@@ -31,8 +35,10 @@ def first_server(process: str) -> str:
 
 @cache
 def only_server(process: str) -> str:
-    """Return the server of a steady producer, which moves to no other server; otherwise ""."""
-    return first_server(process) if process.startswith("steady") else ""
+    """Return the server of a caller that moves to no other server; otherwise ""."""
+    found = _CALLER.match(process)
+    is_pinned = found and process.startswith((STEADY, INSPECTOR)) and not found["server"]
+    return first_server(process) if is_pinned else ""
 
 
 def describe_caller(process: str) -> str:

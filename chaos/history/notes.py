@@ -180,6 +180,12 @@ class RoundNote(Value):
     postponed_ms: dict[str, int] = msgspec.field(default_factory=dict)
 
 
+class LeftOutNote(Value):
+    """Faults that the run does not inject, followed by the reason in parentheses."""
+
+    what: str
+
+
 class PhaseNote(Value):
     """The part of the run that begins: load, fault, heal, calm, drain, end."""
 
@@ -197,6 +203,7 @@ NOTES: dict[str, type[Value]] = {
     "credit": CreditNote,
     "stop": StopNote,
     "round": RoundNote,
+    "left_out": LeftOutNote,
     "phase": PhaseNote,
 }
 """Events of type ``info`` that are not operations; their content is in their reply."""

@@ -71,7 +71,7 @@ class Op(msgspec.Struct, gc=False):
         end_ns: FOREVER_NS for ``info``.
         closed_ns: when the caller stopped waiting, also for ``info``.
         reply: of an ``ok``.
-        error: reason of a ``fail`` or ``info``.
+        error, message: the reason of a ``fail`` or ``info``, and the start of the error's text.
         fate: of an ``info``, where something later proved it (chaos/checker/inference/resolve.py).
         timeout_ms: the request's timeout, for an ``info``; 0 if it was not recorded.
     """
@@ -89,6 +89,7 @@ class Op(msgspec.Struct, gc=False):
     error: str = ""
     fate: Fate = ""
     timeout_ms: int = 0
+    message: str = ""
 
     @property
     def ok(self) -> bool:
@@ -229,7 +230,9 @@ def _complete(open_ops: dict[str, Op | list[Op]], event: HistoryEvent) -> None:
         if event.type == "ok":
             _end(begun, event, "ok", _REPLY[begun.op].decode(event.reply), "")
         else:
-            _end(begun, event, event.type, None, _FAILED.decode(event.reply).error)
+            failed = _FAILED.decode(event.reply)
+            _end(begun, event, event.type, None, failed.error)
+            begun.message = failed.message
         return
     if isinstance(begun, list) and (not begun or begun[0].op + "_batch" == event.op):
         _end_batch(begun, event)
@@ -301,9 +304,10 @@ def _end(op: Op, event: HistoryEvent, outcome: Type, reply: Any, error: str) -> 
 
 def _end_batch(ops: list[Op], event: HistoryEvent) -> None:
     if event.type != "ok":
-        error = _FAILED.decode(event.reply).error
+        failed = _FAILED.decode(event.reply)
         for op in ops:
-            _end(op, event, event.type, None, error)
+            _end(op, event, event.type, None, failed.error)
+            op.message = failed.message
         return
     results = _BATCH_REPLY.decode(event.reply).items
     if len(results) != len(ops):
@@ -311,6 +315,7 @@ def _end_batch(ops: list[Op], event: HistoryEvent) -> None:
     for op, result in zip(ops, results, strict=True):
         reply = _REPLY[op.op].decode(result.reply) if result.type == "ok" else None
         _end(op, event, result.type, reply, result.error)
+        op.message = result.message
 
 
 __all__ = [

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,6 +15,9 @@ from chaos.history.operations import (
     Value,
 )
 from chaos.history.reader import BadHistoryError
+
+_LOG_FOLDERS = ("", "ddq/", "store/")
+_LOGS_OF_TOOLS = frozenset({"toxiproxy.log", "endpoint.log", "waits.log"})
 
 
 class FinalTopic(Value):
@@ -95,6 +100,21 @@ class Run:
     def clients_log(self) -> Path:
         """Warnings of the clients of the run."""
         return self.folder / "clients.log"
+
+    @property
+    def log_times(self) -> Path:
+        """When each log grew; see chaos/history/logs.py."""
+        return self.folder / "log-times.jsonl"
+
+    def log_sizes(self) -> dict[str, int]:
+        """Return the size of each log by its relative path, except for the harness's tools."""
+        sizes = {}
+        for folder in _LOG_FOLDERS:
+            with contextlib.suppress(FileNotFoundError), os.scandir(self.folder / folder) as files:
+                for file in files:
+                    if file.name.endswith(".log") and file.name not in _LOGS_OF_TOOLS:
+                        sizes[folder + file.name] = file.stat().st_size
+        return sizes
 
     @property
     def journal(self) -> Path:

@@ -40,6 +40,8 @@ class WaitSample(Value):
 
 
 _SAMPLE = msgspec.json.Decoder(WaitSample)
+_TAIL_BYTES = 4_000_000
+"""More than the samples of two minutes."""
 
 
 def read_waits(path: Path) -> list[WaitSample]:
@@ -54,4 +56,13 @@ def read_waits(path: Path) -> list[WaitSample]:
     return [sample for _, sample in decoded_lines(path, _SAMPLE, [])]
 
 
-__all__ = ["WaitSample", "read_waits"]
+def read_recent_waits(path: Path, since_ms: int) -> list[WaitSample]:
+    """Read the samples since a recent time from a file that is still being written."""
+    with path.open("rb") as file:
+        file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
+        # The first and the last line may be incomplete.
+        lines = file.read().split(b"\n")[1:-1]
+    return [each for each in map(_SAMPLE.decode, lines) if each.at_ms >= since_ms - PERIOD_MS]
+
+
+__all__ = ["WaitSample", "read_recent_waits", "read_waits"]

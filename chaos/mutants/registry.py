@@ -19,6 +19,7 @@ from chaos.mutants.operations import OPERATIONS
 from chaos.mutants.options import OPTIONS
 from chaos.mutants.progress import PROGRESS
 from chaos.mutants.stalls import STALLS
+from chaos.mutants.storm import STORM_MISTAKES
 from chaos.mutants.successors import SUCCESSORS
 from chaos.mutants.tenants import TENANTS
 from ddq.client.codec import batch
@@ -382,6 +383,10 @@ MUTATIONS: Mapping[str, SeededMutation] = {
         *(
             SeededMutation(name, doc, frozenset({"G6"}), "storm", Durability.QUORUM, patch)
             for name, (doc, patch) in STALLS.items()
+        ),
+        *(
+            SeededMutation(name, doc, frozenset({by}), "storm", Durability.QUORUM, patch, only=only)
+            for name, (doc, by, only, patch) in STORM_MISTAKES.items()
         ),
         *(
             SeededMutation(name, doc, breaks, "reminders-master-killed", Durability.QUORUM, patch)

@@ -8,6 +8,7 @@ GATE_LABELS = {
     "operations": "operations, without cancelled calls and the harness's own writes",
     "failovers": "failovers with confirmed writes before and after",
     "faults verified": "faults that were seen to take effect",
+    "stranded leaders": "leaders whose enqueues, cancels and acks the next term discarded",
     "kinds of faults": "different kinds of faults injected",
     "operations during faults": "successful operations during faults",
     "served share when healthy": "share of requests served while no fault was active",

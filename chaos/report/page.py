@@ -11,10 +11,9 @@ from typing import Any
 
 import msgspec
 
-from chaos.checker import end_to_end
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.timeline import Span, Window
-from chaos.checker.judge import Judgement
+from chaos.checker.judge import CHECKS, Judgement
 from chaos.checker.promises.g06_bounded_lateness import Sample, judged_waits, quantile
 from chaos.checker.view import RunView
 from chaos.history.operations import (
@@ -22,10 +21,10 @@ from chaos.history.operations import (
 )
 from chaos.history.reader import Op
 from chaos.history.run_folder import Run
+from chaos.report.cause import REPORT_MAX_COUNT, Clue, Clues
 from chaos.report.failure import anomalies_in_order, first_anomaly, on_run_scale
 from chaos.report.labels import LABELS
 from chaos.report.lateness import excuses, late_tasks
-from models.promises import BY_ID
 
 ASSETS = Path(__file__).parent / "assets"
 BINS = 240
@@ -61,14 +60,10 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
     for promise in results["promises"]:
         for anomaly in promise.get("anomalies", ()):
             anomaly["summary"] = on_run_scale(view, anomaly["summary"])
-        is_promise = promise["id"] != end_to_end.ID
-        promise["sentence"] = BY_ID[promise["id"]].sentence if is_promise else end_to_end.SENTENCE
+        _, promise["sentence"] = CHECKS[promise["id"]]
     for gate, shown in zip(judgement.results.gates, results["gates"], strict=True):
         shown["met"] = gate.met
-    anomalies = [
-        anomaly | {"at": at_ns / 1e9, "summary": on_run_scale(view, anomaly["summary"])}
-        for at_ns, anomaly in anomalies_in_order(judgement)
-    ]
+    anomalies, clues = _anomalies(judgement)
     waits = judged_waits(view)
     return {
         "results": results,
@@ -76,6 +71,7 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
         "harm": judgement.results.harm,
         "first": first_anomaly(judgement),
         "anomalies": anomalies,
+        "clues": [each._asdict() for each in clues],
         "run": plain(view.run),
         "duration": view.history.end_ns / 1e9,
         "windows": [
@@ -101,6 +97,23 @@ def page_data(judgement: Judgement) -> dict[str, Any]:
         "curves": _curves(view, waits),
         "timelines": _timelines(view, anomalies),
     }
+
+
+def _anomalies(judgement: Judgement) -> tuple[list[dict[str, Any]], list[Clue]]:
+    """Return the anomalies by time, and the clues to which they refer by position."""
+    view, anomalies = judgement.view, []
+    if not (ordered := anomalies_in_order(judgement)):
+        return [], []
+    clues, positions = Clues(view), dict[Clue, int]()
+    for at_ns, anomaly in ordered:
+        own = clues.around(anomaly, at_ns, REPORT_MAX_COUNT)
+        shown = {
+            "at": at_ns / 1e9,
+            "summary": on_run_scale(view, anomaly["summary"]),
+            "clues": [positions.setdefault(each, len(positions)) for each in own],
+        }
+        anomalies.append(anomaly | shown)
+    return anomalies, list(positions)
 
 
 def _in_place_until_ns(view: RunView, fault: Window) -> int:
@@ -204,7 +217,7 @@ def _row(view: RunView, case: Case, op: Op) -> dict[str, Any]:
     if reply is not None:
         detail["reply"] = plain(reply)
     if op.error:
-        detail["error"] = op.error
+        detail |= {"error": op.error, "message": op.message}
     if op.fate:
         detail["later proved"] = op.fate
     return {

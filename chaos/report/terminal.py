@@ -46,6 +46,8 @@ def show(results: Results, console: Console) -> None:
         console.print(describe_gate(gate), style=None if gate.met else "yellow", soft_wrap=True)
     for problem in results.problems:
         console.print(f"[yellow]problem[/]: {escape(problem)}", soft_wrap=True)
+    for what in results.left_out:
+        console.print(f"left out: {what}", soft_wrap=True, highlight=False, markup=False)
     asked = sum(results.operations.values())
     console.print(
         f"{results.events:,} events, {asked:,} operations on {results.tasks:,} tasks, "

@@ -4,8 +4,8 @@ The application runs beside the recorded workload. Its *drivers* are its process
 two workers, and are unrelated to the driver of lifecycle.py. Its *gates* are the minimum counts of
 events that a VALID run needs.
 
-Every scripted scenario runs the same simple application. A generated run draws a ``Design``, the
-application's topics and features, from the seed.
+Every scripted scenario runs the same simple application, to which a storm adds attempts that end in
+every way. A generated run draws a ``Design``, the application's topics and features, from the seed.
 """
 
 from __future__ import annotations
@@ -28,17 +28,19 @@ from chaos.application.generator import (
     streams,
 )
 from chaos.application.generator.design import MAIN_TOPIC
+from chaos.application.generator.endings import ending_design, ending_streams
 from chaos.application.run import Application
 from chaos.application.traffic import bursts
 from chaos.checker.end_to_end import Calm, check
 from chaos.checker.end_to_end.calm import LONG_HANDLERS, STARTS_JUDGED
+from chaos.checker.end_to_end.endings import ENDINGS
 from chaos.history import notes
 from chaos.history.application import Declaration, Series, Topic, read_events
 from chaos.history.run_folder import Run
 from chaos.mutants import LAUNCH_MODULE
 from chaos.plan.features import RETENTION_MS
 from chaos.plan.plan import RunPlan
-from chaos.plan.scenarios.catalogue import scenario
+from chaos.plan.scenarios.catalogue import STORM, scenario
 from chaos.systems.ddq.processes import ProcessSystem
 from chaos.workloads.actor import ms
 from ddq.client import Client, TopicSettings
@@ -75,7 +77,8 @@ def application_gates(plan: RunPlan) -> dict[str, int]:
     design = generated_design(plan)
     drawn = [gate for name, gate in _FEATURE_GATES.items() if design and name in design.features]
     large = ["large payloads"] if "large-payloads" in plan.variant else []
-    return _GATES | dict.fromkeys([*drawn, *large], 1)
+    endings = ENDINGS if _storm_design(plan) else ()
+    return _GATES | dict.fromkeys([*drawn, *large, *endings], 1)
 
 
 def meets_gates(plan: RunPlan, run: Run, calm_since_ms: float) -> bool:
@@ -91,8 +94,15 @@ def application_topics(plan: RunPlan) -> dict[str, TopicSettings | None]:
 
 
 def _topics(plan: RunPlan) -> list[TopicDesign]:
-    if (design := generated_design(plan)) is not None:
-        return design.topics
+    design = generated_design(plan) or _storm_design(plan)
+    return design.topics if design else _main_topics(plan)
+
+
+def _storm_design(plan: RunPlan) -> Design | None:
+    return ending_design(plan.seed, _main_topics(plan)) if plan.scenario == STORM.name else None
+
+
+def _main_topics(plan: RunPlan) -> list[TopicDesign]:
     tuned = TopicSettings()
     if "short-retention" in plan.variant:
         tuned = replace(tuned, tombstone_retention=timedelta(milliseconds=RETENTION_MS))
@@ -127,7 +137,8 @@ def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Applicati
     program = [sys.executable, "-m", DRIVER_MODULE]
     if plan.mutation:
         program[1:1] = ["-m", LAUNCH_MODULE, plan.mutation]
-    design = generated_design(plan)
+    of_storm = _storm_design(plan)
+    design = generated_design(plan) or of_storm
     if design and plan.mutation:
         # The children of `ddq work` would run without the mutation, and could hide it.
         design.processes = 0
@@ -142,12 +153,20 @@ def ddq_application(plan: RunPlan, system: ProcessSystem, run: Run) -> Applicati
     # servers, and the seed decides whether the sync or the async worker loses its server.
     workers = [command("sync-worker", plan.seed % 2), command("async-worker", 1 - plan.seed % 2)]
     producer, large = command("producer", 0), "large-payloads" in plan.variant
-    if design is not None:
+    if design is not None and of_storm is None:
         return generated_application(design, run.application, producer, workers, large=large)
-    traffic = bursts(f"{plan.scenario}/{plan.seed}", large_payloads=large)
-    declarations = list(_declared(_topics(plan)))
-    rate = RATE * scenario(plan.scenario).rate_share
-    return Application(run.application, producer, workers, traffic, rate, declarations=declarations)
+    on_stop = of_storm.on_stop if of_storm else ()
+    return Application(
+        run.application,
+        producer,
+        workers,
+        bursts(f"{plan.scenario}/{plan.seed}", large_payloads=large, on_stop=on_stop),
+        RATE * scenario(plan.scenario).rate_share,
+        declarations=list(_declared(_topics(plan))),
+        streams=ending_streams(of_storm) if of_storm else (),
+        sigterms=sigterms(of_storm) if of_storm else (),
+        calms_down=True,
+    )
 
 
 def save_design(design: Design, path: Path) -> list[str]:

@@ -15,7 +15,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from chaos.checker.gates import DEPOSED, GATES, RECOVERIES, Gate, measure
+from chaos.checker.gates import DEPOSED, GATES, RECOVERIES, STRANDED, Gate, measure
 from chaos.checker.inference.resolve import resolve
 from chaos.checker.judge import Judgement
 from chaos.checker.race_counts import CANCEL_RACES
@@ -30,6 +30,7 @@ from chaos.plan.generator import playable
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import LEFT_OUT, left_out
 from chaos.plan.scenarios.catalogue import STORM
+from chaos.report.cause import first_clues
 from chaos.report.failure import first_anomaly
 from chaos.report.labels import describe_gate
 from chaos.report.rounds import round_lines
@@ -76,6 +77,7 @@ class RunOutcome(msgspec.Struct):
         pairs: which application features met which rare situations, such as a snooze whose reply
             was lost; see chaos/checker/situations.py.
         harm: which promises were only late, and which lost something or gave a wrong result.
+        left_out: the faults that the run did not inject, each with the reason in parentheses.
     """
 
     name: str
@@ -92,6 +94,7 @@ class RunOutcome(msgspec.Struct):
     recovery_ms: int = 0
     pairs: list[str] = []
     harm: str = ""
+    left_out: list[str] = []
 
     @property
     def exit_code(self) -> int:
@@ -189,6 +192,7 @@ def _explain(folder: Path, judgement: Judgement) -> list[str]:
     ]
     return [
         *(first_anomaly(judgement) or ([] if results.problems else doubts)),
+        *first_clues(judgement),
         *(f"problem: {problem}" for problem in results.problems),
         f"report: {Run(folder).report}",
         f"replay: {replay_command(folder)}",
@@ -209,6 +213,7 @@ def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
         results.failovers,
         problem="; ".join(results.problems),
         harm=results.harm,
+        left_out=results.left_out,
         excused_share=results.excused_share,
         recovery_ms=results.recovery_ms,
         measured={gate.name: gate.measured for gate in gates},
@@ -261,8 +266,15 @@ def run_all(
         counts = Counter(outcome.verdict for outcome in outcomes)
         counts["not finished"] = len(plans) - len(outcomes)
         summary = ", ".join(f"{count} {verdict}" for verdict, count in counts.items() if count)
-        console.print(f"{summary or 'no runs'}; reports are in {runs}", highlight=False)
+        line = f"{summary or 'no runs'}; reports are in {runs}{omissions(outcomes)}"
+        console.print(line, highlight=False, soft_wrap=True, markup=False)
     return outcomes
+
+
+def omissions(outcomes: Iterable[RunOutcome]) -> str:
+    """Return the end of a last line, which names the faults that any of the runs left out."""
+    names = dict.fromkeys(each.partition(" (")[0] for one in outcomes for each in one.left_out)
+    return f"; not tested: {', '.join(names)}" if names else ""
 
 
 def _kept(path: Path) -> Iterator[RunOutcome]:
@@ -311,11 +323,15 @@ def show_whole(outcomes: Sequence[RunOutcome], console: Console, *, verbose: boo
 
 def show_counts(outcomes: Sequence[RunOutcome], console: Console) -> None:
     """Print how hard the runs hit ddq, as totals of their most important events."""
-    totals = (
-        f"{sum(outcome.measured.get(name, 0.0) for outcome in outcomes):,.0f} {name}"
-        for name in ("faults verified", "failovers", RECOVERIES, DEPOSED, CANCEL_RACES)
-    )
-    console.print(f"counted: {', '.join(totals)}", highlight=False, soft_wrap=True)
+    totals: Counter[str] = Counter()
+    for outcome in outcomes:
+        totals.update(outcome.measured)
+    names = ("faults verified", "failovers", STRANDED, RECOVERIES, DEPOSED, CANCEL_RACES)
+    counts = [f"{totals[name]:,.0f} {name}" for name in names if name in totals]
+    if stopped_count := totals["handlers stopped"]:
+        counts.append(f"{stopped_count:,.0f} handlers stopped")
+    line = f"counted: {', '.join(counts) or 'nothing'}{omissions(outcomes)}"
+    console.print(line, highlight=False, soft_wrap=True, markup=False)
 
 
 def show_unreached(outcomes: Sequence[RunOutcome], console: Console) -> bool:

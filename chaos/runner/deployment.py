@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from chaos.clusters import Ability, Cluster
-from chaos.clusters.process import SentinelCluster, ShardedCluster
+from chaos.clusters import SIMULATE, Ability, Cluster, NotAvailableError, require_linux
+from chaos.clusters.process import SentinelCluster, ShardedCluster, privileges
 from chaos.clusters.process.launch import Child, launch
 from chaos.faults import FaultContext
 from chaos.faults.endpoint import primary_endpoint
@@ -58,13 +58,27 @@ def docker_missing() -> str | None:
 
 
 def choose_backend(asked: str | None) -> tuple[str, str]:
-    """Return the backend to use, and a line that explains the choice."""
-    if asked is not None:
-        return asked, f"cluster: {asked}, as asked for"
-    why = docker_missing()
-    if why is None:
-        return "docker", "cluster: docker, since a Docker engine is running"
-    return "process", f"cluster: local processes ({why})"
+    """Return the backend to use, and a line that explains the choice.
+
+    For local processes, the program may restart in a user namespace; so call this first.
+
+    Raises:
+        NotAvailableError: the backend cannot work on this machine.
+    """
+    require_linux()
+    if asked == "docker":
+        from chaos.clusters.docker import why_unreachable  # noqa: PLC0415 - slow to load
+
+        if why := why_unreachable():
+            raise NotAvailableError(f"{why}. CLUSTER=process needs no containers. {SIMULATE}")
+        return asked, "cluster: docker, as asked for"
+    line = "cluster: process, as asked for"
+    if asked is None and not privileges.is_inside():
+        if (why := docker_missing()) is None:
+            return "docker", "cluster: docker, since a Docker engine is running"
+        line = f"cluster: local processes ({why})"
+    line = privileges.acquire(line)
+    return "process", f"{line}, in a user namespace" if privileges.is_inside() else line
 
 
 @dataclass(frozen=True, slots=True)

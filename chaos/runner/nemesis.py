@@ -10,14 +10,15 @@ import time
 from collections.abc import Iterable
 
 from chaos.checker.excuses import calm
-from chaos.checker.gates import RECOVERIES
+from chaos.checker.gates import RECOVERIES, STRANDED
 from chaos.clusters import ClusterError
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.resp import ReplyError
 from chaos.faults import kind
 from chaos.faults.nemesis import Schedule, play
+from chaos.faults.stranding import STRAND
 from chaos.plan.plan import RunPlan
-from chaos.plan.preflight import LEFT_OUT
+from chaos.plan.preflight import left_out
 from chaos.plan.scenarios.catalogue import scenario
 from chaos.plan.scenarios.scenario import SCHEDULES_FOR_FAILOVERS_MAX_COUNT, Scenario
 from chaos.runner.application import application_gates
@@ -54,6 +55,7 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
         calm=True,
         all_retry=chosen.application(plan) is None,
         rate_share=chosen.rate_share,
+        left_out=left_out(plan),
     )
 
 
@@ -74,6 +76,10 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
     if RECOVERIES in gates and steps and not any(step.round for step in steps):
         # The replay of a storm that release 0.7.0 has saved keeps the gates of that release.
         gates |= {RECOVERIES: 0, "faults verified": 30}
+    is_replay = any(schedule.seed is None for schedule in plan.schedules)
+    if STRANDED in gates and is_replay and all(step.kind != STRAND for step in steps):
+        # Release 0.8.0 stranded no leader.
+        gates[STRANDED] = 0
     return gates
 
 
@@ -134,8 +140,7 @@ async def _schedules(
         if name == "failover" and not coordinates:
             why = "a coordinated failover needs Valkey 9"
         if why is not None:
-            line = f"{LEFT_OUT}{name} {target} in {plan.name} ({why})"
-            session.console.print(line, highlight=False, soft_wrap=True, markup=False)
+            session.leave_out(f"{name} {target}", why)
         return why is None
 
     kept = (each.only(lambda step: possible(step.kind, step.target)) for each in plan.schedules)

@@ -11,11 +11,15 @@ from chaos.clusters.process.terms import have_joined
 from chaos.eventually import NotYetError
 from chaos.faults.model import Evidence
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
+from chaos.faults.stranding import STRAND
 from chaos.history.notes import RoundNote
+from chaos.history.run_folder import Run
 from chaos.plan.scenarios.decks import LASTING, RESTART_BEFORE
 from chaos.plan.scenarios.storm import faults_ms, takes_a_node
+from chaos.runner.background import in_background
 from chaos.runner.recovery_clock import CALM_MS, RecoveryClock
 from chaos.runner.session import RecordedSession
+from chaos.runner.starvation import was_starved
 
 _IN_SYNC_TIMEOUT_S = 0.5
 _HAND_OVER_S = 3.0
@@ -25,9 +29,10 @@ class Rounds:
     """Plays rounds, and records them for chaos/checker/excuses/rounds.py.
 
     Attributes:
-        judged_count: the rounds that had a lasting fault, and reached their deadline.
+        judged_count: the rounds that had a lasting fault and enough CPU, up to their deadline.
         verified: the steps that have had their effect; a lasting fault must also be judged.
         unjudged: the names of the lasting faults that were injected, but never judged.
+        starved: the lasting fault of the last round, if that round lacked CPU.
     """
 
     def __init__(self, session: RecordedSession) -> None:
@@ -38,15 +43,20 @@ class Rounds:
         self.judged_count = 0
         self.verified: list[Step] = []
         self.unjudged: set[str] = set()
+        self.starved: Step | None = None
 
     async def play(self, schedule: Schedule) -> Schedule:
-        """Play the steps of one round with the first lasting fault, and return the played steps."""
+        """Play one round with its first stranding and lasting fault; return the played steps."""
         session, context = self._session, self._session.deployment.context
         lasting = next((step for step in schedule.steps if step.stays), None)
         # While a node lacks data, another damaged disk would exceed what ddq promises.
         brief = schedule.only(lambda step: not step.stays and self._is_whole)
+        stranding = next((step for step in brief.steps if step.kind == STRAND), None)
+        played = await play(brief.only(lambda step: step is stranding), context, self._record)
+        brief = brief.only(lambda step: step.kind != STRAND)
         length_ms = faults_ms(schedule.down_after_ms, session.plan.leader_lease_ms)
-        played = await play(brief, context, self._record, length_ms=length_ms)
+        played = played.then(await play(brief, context, self._record, length_ms=length_ms))
+        self.starved = None
         if lasting and takes_a_node(lasting.target):
             await self._prepare_loss(schedule, lasting)
         if session.has_stalled:
@@ -106,8 +116,17 @@ class Rounds:
             lost=frozenset() if is_slow else nodes,
             slow=nodes if is_slow else frozenset(),
         )
-        await clock.run()
-        return await self._end_round(clock, lasting, hit)
+        now_ns = session.writer.now_ns
+        session.inspect_while(lambda: now_ns() >= clock.deadline_ns)
+        try:
+            await clock.run()
+        finally:
+            session.inspect_while(bool)
+        is_judged = await self._end_round(clock, lasting, hit)
+        waits = Run(session.deployment.folder).waits
+        if is_judged and await in_background(was_starved, waits, now_ns() - clock.started_ns):
+            self.starved, is_judged = lasting, False
+        return is_judged
 
     async def _let_nodes_rejoin(self) -> None:
         """Give restarted nodes the recovery limit to catch up; until then they count as lost.

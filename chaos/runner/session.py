@@ -29,11 +29,12 @@ from chaos.eventually import eventually
 from chaos.faults.nemesis import Schedule
 from chaos.faults.targets import NEXT_WORKER, NEXT_WORKER_TIMEOUT_S
 from chaos.history.final import collect_final
-from chaos.history.notes import PhaseNote, RunNote, TopicSettings
+from chaos.history.notes import LeftOutNote, PhaseNote, RunNote, TopicSettings
 from chaos.history.run_folder import Final, Run
 from chaos.history.writer import HistoryWriter
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan, save_plan
+from chaos.plan.preflight import LEFT_OUT
 from chaos.runner.application import create_topics, ddq_application, generated_design, meets_gates
 from chaos.runner.background import in_background
 from chaos.runner.calm_pace import (
@@ -48,6 +49,7 @@ from chaos.runner.deployment import Deployment
 from chaos.runner.last_fault import is_last, play_last
 from chaos.runner.lifecycle import Driver, Timing
 from chaos.runner.monitors.faults import PROBE_TOPIC, FaultRecorder
+from chaos.runner.monitors.logs import timing_logs
 from chaos.runner.monitors.processor_waits import processor_waits
 from chaos.runner.monitors.rollback import lasting_rollback
 from chaos.runner.monitors.store import watching
@@ -91,6 +93,7 @@ class Experiment:
         rate_share: the fraction of the plan's rate at which the workload runs.
         all_retry: whether every recorded producer retries its requests.
         calm: whether a calm phase follows the faults; see chaos/checker/excuses/calm.py.
+        left_out: the faults that this machine or topology cannot have, each with the reason.
     """
 
     title: str
@@ -105,6 +108,7 @@ class Experiment:
     calm: bool = False
     all_retry: bool = True
     rate_share: float = 1.0
+    left_out: Sequence[str] = ()
 
 
 class RecordedSession:
@@ -171,7 +175,10 @@ class RecordedSession:
             targets = dict(deployment.context.processes)
             targets.update(workers)
             context = replace(
-                deployment.context, processes=targets, confirmed_write=self.faults.probe
+                deployment.context,
+                processes=targets,
+                confirmed_write=self.faults.probe,
+                stakes=self._pool.stakes,
             )
             self.deployment = replace(deployment, context=context)
             if (design := generated_design(plan)) is not None:
@@ -236,6 +243,8 @@ class RecordedSession:
                 store=await store_version(self.deployment.cluster),
             ),
         )
+        for what in self._experiment.left_out:
+            self.writer.note("harness", "left_out", LeftOutNote(what))
 
     @contextlib.asynccontextmanager
     async def load(self) -> AsyncIterator[None]:
@@ -292,6 +301,8 @@ class RecordedSession:
         Once the faults are over, a long delay would only make the run wait for that task.
         """
         self._pool.load.healed = True
+        if self._application is not None:
+            self._application.heal()
         # ``probe`` waits for a confirmed write, and never times out while a fault counts as active.
         # If a schedule ends early, its faults are healed without a HEALED event, so they would
         # count as active forever.
@@ -409,6 +420,16 @@ class RecordedSession:
 
     # For drivers -----------------------------------------------------------------------------
 
+    def leave_out(self, fault: str, why: str) -> None:
+        """Say on the terminal and in the report that the run does not test a fault."""
+        self.writer.note("harness", "left_out", LeftOutNote(f"{fault} ({why})"))
+        line = f"{LEFT_OUT}{fault} in {self.plan.name} ({why})"
+        self.console.print(line, highlight=False, soft_wrap=True, markup=False)
+
+    def inspect_while(self, is_calm: Callable[[], bool]) -> None:
+        """Let the workload's inspectors call every server whenever the function returns True."""
+        self._pool.load.is_calm = is_calm
+
     async def repair(self, *, waits: bool = True) -> None:
         """Heal the faults that were left in place; see ``FaultRecorder.step`` for ``waits``."""
         async with self.faults.step("repair", "fault left in place", waits=waits):
@@ -521,6 +542,7 @@ async def open_session(
     detail = console if verbose else Console(quiet=True)
     async with (
         processor_waits(folder, run.waits),
+        timing_logs(run),
         _logging_to(run.clients_log),
         open_deployment(plan, folder, experiment.needs) as deployment,
         deployment.system.connect() as clients,

@@ -6,10 +6,11 @@ import time
 from dataclasses import replace
 
 from chaos.checker.excuses.rounds import REPAIRED
-from chaos.checker.gates import DEPOSED, RECOVERIES
+from chaos.checker.gates import DEPOSED, RECOVERIES, STRANDED
 from chaos.faults.nemesis import Schedule, play
-from chaos.plan.preflight import LEFT_OUT
+from chaos.faults.stranding import STRAND
 from chaos.plan.scenarios.catalogue import STORM
+from chaos.plan.scenarios.storm import TRIES_COUNT
 from chaos.runner.rounds import Rounds
 from chaos.runner.sentinel_rest import until_elections_end
 from chaos.runner.session import RecordedSession
@@ -52,14 +53,12 @@ async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule
             return played
         if schedule.seed is None:
             continue
-        missed = dealt.only(lambda step: step.tries > 0 and step not in rounds.verified)
-        missed = _with_try_used(missed, tried)
+        missed = _missed(dealt, tried, rounds)
         owed = missed.only(lambda step: step.tries > 0)
         for step in missed.only(lambda step: not step.tries).steps:
-            line = f"{LEFT_OUT}{step.kind} {step.target} in {plan.name} (it never had its effect)"
-            session.console.print(line, highlight=False, soft_wrap=True, markup=False)
+            session.leave_out(f"{step.kind} {step.target}", "it never had its effect")
         took_s = time.monotonic() - began_s
-        is_complete = not owed.steps and _has_counts(session, rounds)
+        is_complete = not owed.steps and _has_counts(session, rounds, schedule)
         if took_s >= plan.duration_s and (is_complete or took_s > longest_s):
             break
     if schedule.seed is not None:
@@ -69,10 +68,19 @@ async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule
     return played
 
 
-def _with_try_used(missed: Schedule, tried: Schedule) -> Schedule:
-    """Count a try of each played step. A lasting fault that waited for its turn keeps its tries."""
+def _missed(dealt: Schedule, tried: Schedule, rounds: Rounds) -> Schedule:
+    """Return the cards without effect and a starved lasting fault, with their remaining tries.
+
+    A fault that waited for its turn keeps its tries.
+    """
+    missed = dealt.only(
+        lambda step: step is rounds.starved or (step.tries > 0 and step not in rounds.verified)
+    )
     tracks = (
-        tuple(replace(step, tries=step.tries - (step in tried.steps)) for step in track)
+        tuple(
+            replace(step, tries=(step.tries or TRIES_COUNT) - (step in tried.steps))
+            for step in track
+        )
         for track in missed.tracks
     )
     return replace(missed, tracks=tuple(tracks))
@@ -84,13 +92,15 @@ def _round(owed: Schedule, schedule: Schedule, number: int) -> Schedule:
     return replace(owed, tracks=again).then(schedule.only(lambda step: step.round == number))
 
 
-def _has_counts(session: RecordedSession, rounds: Rounds) -> bool:
+def _has_counts(session: RecordedSession, rounds: Rounds, schedule: Schedule) -> bool:
     verified = session.faults.verified
     # Without Toxiproxy, more time would not depose a scheduler.
     deposed_count = STORM.gates[DEPOSED] if session.deployment.context.links else 0
+    can_strand = any(step.kind == STRAND for step in schedule.steps)
     return (
         rounds.judged_count >= STORM.gates[RECOVERIES]
         and session.failovers_count >= STORM.failovers
         and verified.total() >= STORM.gates["faults verified"]
         and verified["depose"] >= deposed_count
+        and verified[STRAND] >= STORM.gates[STRANDED] * can_strand
     )

@@ -44,6 +44,8 @@ class Load:
         key_topic: the topic of the crews with key limits, which has one shard; empty without them.
         polled: the ids in ``key_topic`` that were leased last.
         stale: task id in ``key_topic`` → an earlier lease, whose holder has yet to ack.
+        inspected_topic: the topic of the crew that inspects, which has one shard; empty without it.
+        is_calm: returns whether a storm's round is past its deadline.
     """
 
     topics: Sequence[str]
@@ -59,6 +61,8 @@ class Load:
     key_topic: str = ""
     polled: deque[str] = field(default_factory=lambda: deque(maxlen=100))
     stale: dict[str, Lease] = field(default_factory=dict)
+    inspected_topic: str = ""
+    is_calm: Callable[[], bool] = bool
 
 
 @dataclass(eq=False, slots=True)
@@ -162,6 +166,8 @@ class Crew:
         pinned: an actor's ``recorder`` never switches to another server.
         has_key_limits: the actors use the load's ``key_topic`` instead of its ``crew_topic``.
             Their share comes on top of the load's rate.
+        inspects: the actors use the load's ``inspected_topic``. An actor's ``recorder`` is pinned,
+            and never retries.
     """
 
     name: str
@@ -171,6 +177,7 @@ class Crew:
     drains: bool = False
     pinned: bool = False
     has_key_limits: bool = False
+    inspects: bool = False
 
 
 @dataclass(frozen=True, slots=True)

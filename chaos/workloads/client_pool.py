@@ -10,12 +10,13 @@ from collections.abc import AsyncIterator, Sequence
 from typing import cast
 
 from chaos.eventually import eventually
+from chaos.history.callers import INSPECTED
 from chaos.history.library import BlockingClient, WorkersClient
 from chaos.history.notes import WRITE_PROBE
 from chaos.history.recorder import Recorder
 from chaos.history.streams import RecordedStreams
 from chaos.history.writer import HistoryWriter
-from chaos.workloads import Actor, Load, Workload
+from chaos.workloads import Actor, Load, Workload, stakes
 from chaos.workloads.actor import Crew, Part
 from chaos.workloads.write_probe import keep_writing
 from ddq.client import Access, Backoff, Client
@@ -38,6 +39,9 @@ class ClientPool:
         seed: with an actor's name, the source of its random numbers.
         access: of ``clients``, for the further ones that the pool creates.
         all_retry: if False, some producers send each request only once.
+
+    Attributes:
+        stakes: the writes for a stranded leader; None unless the workload has inspectors.
     """
 
     def __init__(
@@ -57,10 +61,11 @@ class ClientPool:
             load.crew_topic = f"{workload.name}0"
         if any(crew.has_key_limits for crew in workload.crews):
             load.key_topic = f"{workload.name}-keys"
-        self.topics = [name for name in (load.crew_topic, load.key_topic, *topics) if name]
-        self.shards = {
-            name: 1 if name == load.key_topic else workload.shards for name in self.topics
-        }
+        if any(crew.inspects for crew in workload.crews):
+            load.inspected_topic = workload.name + INSPECTED
+        unsharded = (load.key_topic, load.inspected_topic)
+        self.topics = [name for name in (load.crew_topic, *unsharded, *topics) if name]
+        self.shards = {name: 1 if name in unsharded else workload.shards for name in self.topics}
         self._workload = workload
         self._numbers = itertools.count(1)
         self._blocking = [BlockingClient(each, access) for each in clients if workload.blocking]
@@ -89,6 +94,18 @@ class ClientPool:
         self._pinned = [
             Client(each.address.partition(",")[0], access=access) for each in clients if pins
         ]
+        self._inspecting = [
+            Client(each.address.partition(",")[0], access=access, backoff=NO_RETRY)
+            for each in clients
+            if load.inspected_topic
+        ]
+        holders_count = len(stakes.KINDS) * len(self._inspecting)
+        self._holders = [
+            self._actor(f"stake{n}", n, writer, clients, seed) for n in range(holders_count)
+        ]
+        self.stakes = (
+            stakes.StakeHolders(load.inspected_topic, self._holders) if self._holders else None
+        )
         self._crews = [
             (crew, self._actor(f"{crew.name}{n}", n, writer, clients, seed, crew=crew))
             for crew in workload.crews
@@ -110,7 +127,8 @@ class ClientPool:
         *,
         crew: Crew | None = None,
     ) -> Actor:
-        client = (self._pinned if crew and crew.pinned else clients)[number % len(clients)]
+        own = self._pinned if crew and crew.pinned else clients
+        client = (self._inspecting if crew and crew.inspects else own)[number % len(clients)]
         if crew is None:
             taken = sum(each.share for each in self._workload.crews if not each.has_key_limits)
             share = (1 - taken) / self._workload.producers
@@ -152,6 +170,7 @@ class ClientPool:
                 *self._operators,
                 *self._probes,
                 *self._observers,
+                *self._holders,
                 *(actor for _, actor in self._crews),
             )
         )
@@ -167,7 +186,7 @@ class ClientPool:
         async with contextlib.AsyncExitStack() as stack, asyncio.TaskGroup() as group:
             for client in self._blocking:
                 stack.push_async_callback(client.close)
-            for own in (*self._impatient, *self._pinned):
+            for own in (*self._impatient, *self._pinned, *self._inspecting):
                 stack.push_async_callback(own.close)
             workers = [
                 group.create_task(

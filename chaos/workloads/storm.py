@@ -16,6 +16,7 @@ from chaos.workloads import (
 from chaos.workloads.actor import Actor, Workload, refused
 from chaos.workloads.aiming import AIMING
 from chaos.workloads.batches import BATCHES
+from chaos.workloads.inspection import INSPECTORS
 from chaos.workloads.revivals import REVIVALS
 from chaos.workloads.steady import STEADY
 from chaos.workloads.ticks import TICKS
@@ -65,5 +66,5 @@ STORM = Workload(
     operate=operate,
     dead_retention_ms=reminders.REMINDERS.dead_retention_ms,
     calm_rate_min=20.0,  # Many tasks are cancelled or expire before a worker gets them.
-    crews=(AIMING, BATCHES, REVIVALS, STEADY, TICKS, *tenants.CREWS),
+    crews=(AIMING, BATCHES, REVIVALS, STEADY, TICKS, INSPECTORS, *tenants.CREWS),
 )

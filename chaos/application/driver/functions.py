@@ -1,4 +1,4 @@
-"""The App of the application: two task functions and a recurring task."""
+"""The App of the application: sync and async task functions, and a recurring task."""
 
 from __future__ import annotations
 
@@ -28,6 +28,14 @@ def make_app(
     async def coroutine(text: str) -> None:  # noqa: ARG001 - the handler reads it from the job
         await handlers.coroutine(current_job())
 
+    @app.task(at_most_once=True)
+    def blocking_once(text: str) -> None:  # noqa: ARG001 - the handler reads it from the job
+        handlers.blocking(current_job())
+
+    @app.task(at_most_once=True)
+    async def coroutine_once(text: str) -> None:  # noqa: ARG001 - the handler reads it from the job
+        await handlers.coroutine(current_job())
+
     if design.every_ms:
 
         @app.recurring(every=timedelta(milliseconds=design.every_ms), skip_stale=design.skip_stale)
@@ -36,7 +44,8 @@ def make_app(
 
     if "hooks" in design.features:
         _add_hooks(app)
-    return app, {"blocking": blocking, "coroutine": coroutine}
+    once = {"blocking_once": blocking_once, "coroutine_once": coroutine_once}
+    return app, {"blocking": blocking, "coroutine": coroutine, **once}
 
 
 def _add_hooks(app: App) -> None:

@@ -100,7 +100,7 @@ class Stories:
         """Return each story that is allowed, and a plain story with each ending."""
         endings = [each for each in ENDINGS if each in self.design.features]
         # A slow handler is still running when the caller stops a process.
-        slow = [self._ending(ending, sleep_ms=400, delay_ms=0) for ending in endings]
+        slow = [self.ending(ending, sleep_ms=400, delay_ms=0) for ending in endings]
         return [*slow, *(story() for story in self._allowed())]
 
     def _allowed(self) -> list[Callable[[], Story]]:
@@ -113,7 +113,7 @@ class Stories:
             self._racing: "racing-calls" in features and role == "general",
             self._conditional: "racing-calls" in features and role == "general",
             self._reused: "reused-ids" in features and role == "general",
-            self._overrun: bool(self.settings.max_run) and role in {"general", "functions"},
+            self.overrun: bool(self.settings.max_run) and role in {"general", "functions"},
             self._expiring: "expiry" in features and role != "operated",
             self._keyed: "keys" in features and role in {"general", "functions"},
             self._dead: bool({"redrive", "delete-dead"} & {*features}) and role == "operated",
@@ -133,9 +133,10 @@ class Stories:
         endings = [each for each in ENDINGS if each in self.design.features]
         ending = self.rng.choice(["", *endings])
         sleep_ms = 0 if self.topic.role == "polled" else self.rng.choice((0, 0, 50, 400))
-        return self._ending(ending, sleep_ms, self.rng.choice((0, self.rng.randrange(1_500))))
+        return self.ending(ending, sleep_ms, self.rng.choice((0, self.rng.randrange(1_500))))
 
-    def _ending(self, ending: str, sleep_ms: int, delay_ms: int) -> Story:
+    def ending(self, ending: str, sleep_ms: int, delay_ms: int) -> Story:
+        """Return a story whose handler has one of ``ENDINGS``, or simply returns."""
         rng, is_polled = self.rng, self.topic.role == "polled"
         orders: dict[str, Any] = {"sleep_ms": sleep_ms}
         if ending in {"raise", "exhaust"}:
@@ -200,7 +201,8 @@ class Stories:
         revoke = [self.call("revoke", first.task, 1)] if rng.random() < 0.5 else []
         return [Step([first]), Step([*revoke, again()], 0.25), Step([again()], 0.9)]
 
-    def _overrun(self) -> Story:
+    def overrun(self) -> Story:
+        """Return a story whose first attempt exceeds ``max_run``."""
         return [Step([self.enqueue(0, sleep_ms=3 * MAX_RUN_MS, slow_attempts=1)])]
 
     def _expiring(self) -> Story:

@@ -8,14 +8,16 @@ line or field is skipped for logs that lack it.
     safety.py   rules that hold at all times
     drain.py    rules for the queue's contents at the end of the run
     calm.py     rules for the calm phase, in which no fault excuses a delay or a duplicate
+    endings.py  counts the ways in which attempts ended
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from chaos.checker.end_to_end import calm as calm_rules
 from chaos.checker.end_to_end import drain, safety
+from chaos.checker.end_to_end.endings import endings_of
 from chaos.checker.end_to_end.findings import Calm, Findings, Kind, Violation
 from chaos.checker.end_to_end.log import Log, Task
 from chaos.checker.facts.spans import Spans
@@ -50,6 +52,7 @@ def check(
     found = Findings(counts=log.counts, complete=log.inventory is not None)
     for task in log.tasks.values():
         found.counts.update(_counts(task))
+        found.counts.update(endings_of(log, task))
         is_exact = shifted_ms is not None and not _existed_during(task, shifted_ms)
         found.violations += safety.wrong_runs(log, task, ROUNDING_MS if is_exact else early_ms)
     found.violations += safety.wrong_orders(log)
@@ -60,7 +63,20 @@ def check(
         found.violations += safety.unstopped_handlers(log, calm)
         found.violations += calm_rules.violations(log, calm)
     found.violations.sort()
+    for name in {each.task for each in found.violations} & log.tasks.keys():
+        found.troubles[name] += _troubles(log.tasks[name])
     return found
+
+
+def _troubles(task: Task) -> Iterator[tuple[float, str, str]]:
+    for call in (task.request, *task.calls):
+        if call is not None and (result := call.result) is not None and not call.ok:
+            op = "enqueue" if call.op.isupper() else call.op
+            yield result.at_ms, result.process, f"{op} of {task.name}: {result.error}"
+    for number, run in enumerate(task.runs, 1):
+        ending = f"ended as {run.end.outcome}" if run.end else "never ended"
+        text = f"run {number} of {task.name} {ending}; verdict: {run.verdict or 'none'}"
+        yield run.end.at_ms if run.end else run.start.at_ms, run.start.process, text
 
 
 def _existed_during(task: Task, spans_ms: Spans) -> bool:

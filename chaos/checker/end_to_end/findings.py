@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -84,8 +84,12 @@ class Findings:
         violations: sorted by time.
         counts: the numbers of permitted events, such as duplicate runs.
         complete: whether the queue was inspected after the drain. If not, lost tasks go undetected.
+        troubles: by task, the time, process and text of each failed call and unfinished attempt.
     """
 
     violations: list[Violation] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     complete: bool = False
+    troubles: defaultdict[str, list[tuple[float, str, str]]] = field(
+        default_factory=lambda: defaultdict(list)
+    )

@@ -150,6 +150,7 @@ class Task:
     request: Request | None = None
     crc: int = 0
     optional: bool = False
+    at_most_once: bool = False
     runs: list[Run] = field(default_factory=list)
     ends: list[lines.End] = field(default_factory=list)
     acks: list[lines.Acked] = field(default_factory=list)
@@ -234,6 +235,14 @@ class Log:
         """Return whether a task was enqueued in the calm phase."""
         return bool(self._calm and task.request and task.request.sent_ms in self._calm)
 
+    def was_stopping(self, run: Run) -> bool:
+        """Return whether a run's worker got a signal between the lease and the end of the run."""
+        begun_ms = run.start.leased_ms or run.start.at_ms
+        return any(
+            isinstance(note, lines.Signalled) and begun_ms <= note.at_ms <= run.ended_ms
+            for note in self.processes[run.start.process]
+        )
+
     def may_return(self, task: Task) -> bool:
         """Return whether a retried enqueue may have recreated the task after a topic deletion."""
         return not self.is_in_calm(task) and bool(task.reached_by({"delete_topic"}))
@@ -287,7 +296,7 @@ class Log:
                 request.client, request.key = event.client, event.key
                 request.expire_after_ms = event.expire_after_ms
                 task = self._task(event.id)
-                task.request, task.crc = request, event.crc
+                task.request, task.crc, task.at_most_once = request, event.crc, event.at_most_once
             case lines.Cancel():
                 kind, request = "cancel", Request(event.id, "cancel", "", event.id, event.at_ms)
             case lines.Call():

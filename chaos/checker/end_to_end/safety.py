@@ -9,7 +9,6 @@ from collections.abc import Iterator
 
 from chaos.checker.end_to_end.findings import WITH_LEASE, Calm, Kind, Violation
 from chaos.checker.end_to_end.log import REVOKING, Log, Request, Task
-from chaos.history.application import Signalled
 
 REMEMBERED_MS = 15_000
 """The queue still knows a finished task's id for at least this long (``tombstone_retention``),
@@ -19,7 +18,7 @@ under any of the harness's settings. Until then, a call on that id must not get 
 def wrong_runs(log: Log, task: Task, early_ms: float) -> Iterator[Violation]:
     """Yield the runs and acks of a task that should not have happened."""
     yield from _unfinished_acks(task)
-    yield from _failed_by_a_stop(log, task)
+    yield from _second_starts(task) if task.at_most_once else _failed_by_a_stop(log, task)
     if not task.runs:
         return
     if task.request is None:
@@ -43,6 +42,12 @@ def _unfinished_acks(task: Task) -> Iterator[Violation]:
             yield Violation(ack.at_ms, Kind.UNFINISHED_ACKED, task.name, detail)
 
 
+def _second_starts(task: Task) -> Iterator[Violation]:
+    for first, second in itertools.pairwise(task.runs):
+        detail = f"has at_most_once, and started again after the verdict {first.verdict or 'none'}"
+        yield Violation(second.start.at_ms, Kind.DUPLICATE, task.name, detail)
+
+
 def _failed_by_a_stop(log: Log, task: Task) -> Iterator[Violation]:
     """Yield the runs that a stopping worker counted as failed, instead of releasing their task."""
     max_run_ms = (topic.max_run_ms if (topic := log.topics.get(task.topic)) else 0) or math.inf
@@ -50,11 +55,7 @@ def _failed_by_a_stop(log: Log, task: Task) -> Iterator[Violation]:
         if run.verdict not in {"nacked", "dead"} or run.end is None or run.end.outcome != "stopped":
             continue
         begun_ms = run.start.leased_ms or run.start.at_ms
-        is_stopping = any(
-            isinstance(note, Signalled) and begun_ms <= note.at_ms <= run.ended_ms
-            for note in log.processes[run.start.process]
-        )
-        if is_stopping and run.settled_ms - begun_ms < max_run_ms:
+        if log.was_stopping(run) and run.settled_ms - begun_ms < max_run_ms:
             detail = "was interrupted by its worker's stop, and lost an attempt"
             yield Violation(run.settled_ms, Kind.NOT_RELEASED, task.name, detail)
 

@@ -4,7 +4,8 @@ The deadline is the recovery limit after the harness has healed the round's faul
 postponements of chaos/runner/recovery_clock.py. The rest of the round is calm. In a storm, this
 rule takes the place of writes.py, faults.py and servers.py, so a failing write excuses nothing.
 
-A round in which ddq mostly waited for a CPU is not judged, and does not count towards a VALID run.
+A round in which ddq mostly waited for a CPU is not judged. The run can then be VALID only if a
+later round is judged with the same lasting fault.
 """
 
 from __future__ import annotations

@@ -37,6 +37,7 @@ from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval
 from chaos.checker.inference.lease_ends import lease_ends_ms
 from chaos.checker.rules.chain import PAST
+from chaos.checker.rules.partial_outages import partial_outages
 from chaos.checker.rules.recoveries import missed_deadlines
 from chaos.checker.rules.successors import broken_successions
 from chaos.checker.verdict import Anomaly, Found
@@ -98,6 +99,7 @@ def check(view: RunView) -> Found:
         }
     beyond = [sample for sample in samples if sample.exceeds(bound_ms)]
     missed_deadlines(view, found)
+    partial_outages(view, found)
     if beyond:
         _too_late(view, found, beyond, bound_ms)
     _slow_recoveries(view, found)

@@ -17,8 +17,11 @@ from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.inference.slots import key_waits
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
-from chaos.history.callers import describe_caller, only_server
+from chaos.history.callers import INSPECTED, STEADY, describe_caller, only_server
 from chaos.history.reader import Op
+
+TOLERATED = "the usual lateness, CPU waits or busy workers"
+"""Why a wait that began before a round's deadline may have ended after it."""
 
 
 class _Stall(NamedTuple):
@@ -44,6 +47,24 @@ def missed_deadlines(view: RunView, found: Found) -> None:
             found.late_spans.append((begin_ns, end_ns))
 
 
+def starved_faults(view: RunView) -> Iterator[str]:
+    """Yield a problem for each lasting fault whose last recovery was starved of CPU.
+
+    A busy loop can cause those CPU waits itself, and must not excuse its own stall.
+    """
+    starved: dict[str, int] = {}
+    for number, each in enumerate(view.excuses.rounds, 1):
+        if each.is_judged:
+            starved.pop(each.note.lasting, None)
+        elif each.is_starved and each.note.lasting:
+            starved[each.note.lasting] = number
+    for lasting, number in starved.items():
+        yield (
+            f"ddq mostly waited for a CPU in round {number} ({lasting}), and no later round was "
+            "judged with that fault; the machine is overloaded, or a process spins"
+        )
+
+
 def round_results(view: RunView, late: Spans) -> list[dict[str, Any]]:
     """Return a row per round, for results.json and the reports.
 
@@ -54,6 +75,14 @@ def round_results(view: RunView, late: Spans) -> list[dict[str, Any]]:
     for number, (each, stalls) in enumerate(_stalls_by_round(view), 1):
         note = each.note
         outcome = "late" if late.covered(each.deadline_ns, each.ended_ns) else "recovered"
+        waits = [[(one.begin_ns, one.end_ns) for one in stalls], overdue]
+        times_s = [_until_over_s(each, own) for own in waits]
+        postponed_s = {reason: added_ms / 1_000 for reason, added_ms in note.postponed_ms.items()}
+        limit_s = (each.deadline_ns - note.healed_ns) // MS / 1_000
+        if each.is_judged and outcome == "recovered":
+            times_s = [_recovery_s(each, own) for own in waits]
+            if (longest_s := max(time_s or 0.0 for time_s in times_s)) > limit_s:
+                postponed_s[TOLERATED], limit_s = round(longest_s - limit_s, 3), longest_s
         rows.append(
             {
                 "round": number,
@@ -62,13 +91,13 @@ def round_results(view: RunView, late: Spans) -> list[dict[str, Any]]:
                 "began_ns": note.began_ns,
                 "healed_ns": note.healed_ns,
                 "ended_ns": each.ended_ns,
-                "writes_s": _until_over_s(each, [(one.begin_ns, one.end_ns) for one in stalls]),
-                "delivery_s": _until_over_s(each, overdue),
+                "writes_s": times_s[0],
+                "delivery_s": times_s[1],
                 "has_journal": view.journal is not None,
-                "limit_s": (each.deadline_ns - note.healed_ns) // MS / 1_000,
+                "limit_s": limit_s,
                 "postponed": [
-                    {"reason": reason, "seconds": added_ms / 1_000}
-                    for reason, added_ms in note.postponed_ms.items()
+                    {"reason": reason, "seconds": added_s}
+                    for reason, added_s in postponed_s.items()
                 ],
                 "outcome": outcome if each.is_judged else "not judged",
             }
@@ -97,7 +126,7 @@ def _failing_servers(
     view: RunView, is_ignored: Callable[[Op], bool]
 ) -> Iterator[tuple[str, Interval, Op]]:
     """Yield each series of steady enqueues that one server has failed, however quickly."""
-    steady = [op for op in view.history.ops if only_server(op.process)]
+    steady = [op for op in view.history.ops if op.process.startswith(STEADY)]
     steady.sort(key=lambda op: (only_server(op.process), op.begin_ns))
     series = groupby(steady, lambda op: (only_server(op.process), op.ok or is_ignored(op)))
     for (server, is_fine), group in series:
@@ -127,12 +156,13 @@ def _is_late(view: RunView, each: Round, stall: _Stall) -> bool:
 
 
 def _overdue(view: RunView) -> Iterator[Interval]:
-    """Yield each long wait from a due time to a lease, in the topics that are never paused.
+    """Yield each long wait from a due time to a lease, in the topics that always have workers.
 
     The time in which other tasks took the slots of a task's key is left out.
     """
     for case in view.cases if view.clock.known else ():
-        entries = [] if case.topic in view.grouped.pauses else case.entries
+        has_workers = case.topic not in view.grouped.pauses and not case.topic.endswith(INSPECTED)
+        entries = case.entries if has_workers else []
         for (_, before), (position, promote), (_, lease) in zip(
             entries, entries[1:], entries[2:], strict=False
         ):
@@ -142,6 +172,13 @@ def _overdue(view: RunView) -> Iterator[Interval]:
                 wait = Spans([(view.store_ns(due_ms), view.store_ns(lease.at_ms))])
                 parts = wait.without(key_waits(view, position)).intervals
                 yield from (part for part in parts if part[1] - part[0] > LONG_NS)
+
+
+def _recovery_s(each: Round, waits: list[Interval]) -> float:
+    """Return the time from the healing to the end of the last wait that began in the recovery."""
+    healed_ns = each.note.healed_ns
+    ends_ns = (end_ns for begin_ns, end_ns in waits if begin_ns < each.deadline_ns)
+    return (min(max([healed_ns, *ends_ns]), each.ended_ns) - healed_ns) // MS / 1_000
 
 
 def _until_over_s(each: Round, waits: list[Interval]) -> float | None:

@@ -10,12 +10,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import docker.types
-
 from chaos.clusters import Ability, Cut, NodeKind, NotAvailableError, StoreNode
 from chaos.clusters.docker.cleanup import sweep
 from chaos.clusters.docker.container import ContainerChild, launch_container
-from chaos.clusters.docker.engine import IMAGE, Engine, why_unavailable
+from chaos.clusters.docker.engine import IMAGE, Engine, create_network, why_unavailable
 from chaos.clusters.docker.hosts import Hosts
 from chaos.clusters.docker.net import ContainerNet
 from chaos.clusters.process import SentinelCluster, ShardedCluster
@@ -135,16 +133,8 @@ class ContainerCluster(ProcessCluster):
         await super()._start()
 
     async def _make_network(self) -> None:
-        pool = docker.types.IPAMPool(subnet=self.net.subnet, gateway=self.net.watcher_ip)
-        await self.engine.call(
-            self.engine.client.networks.create,
-            self.prefix,
-            driver="bridge",
-            # The containers cannot reach any other network.
-            internal=True,
-            labels=self.engine.labels,
-            ipam=docker.types.IPAMConfig(pool_configs=[pool]),
-        )
+        engine = self.engine
+        await engine.call(create_network, engine.client, self.prefix, self.net, engine.labels)
 
     async def _need_host(self, host: str) -> None:
         if host not in self.hosts:

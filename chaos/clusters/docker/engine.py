@@ -7,7 +7,9 @@ import concurrent.futures
 import contextlib
 import getpass
 import hashlib
+import os
 import platform
+import secrets
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -15,9 +17,11 @@ from typing import Any, ParamSpec, TypeVar
 
 import docker
 import docker.errors
+import docker.types
 import requests.exceptions
 
 from chaos.clusters import ClusterError, NotAvailableError
+from chaos.clusters.docker.net import ContainerNet
 
 # The run that a container, network or volume belongs to: the number of its net, whose lock
 # shows whether the run is alive; see net.py.
@@ -28,7 +32,12 @@ SOURCE_LABEL = "ddq.source"
 
 IMAGE = "ddq-chaos:local"
 _TIMEOUT_S = 60
+_PROBE_TIMEOUT_S = 10
 _WORKERS = 8
+_UNREACHABLE = (
+    "this machine cannot reach the engine's containers, as with a rootless or remote engine; use "
+    "Docker Engine on this machine"
+)
 _INSTALL = "install Debian's docker.io and iptables and start dockerd as root"
 
 P = ParamSpec("P")
@@ -40,18 +49,50 @@ def owner() -> str:
     return f"{getpass.getuser()}@{socket.gethostname()}"
 
 
-def why_unavailable(image: str = IMAGE) -> str | None:
-    """Return why containers cannot be used here, with the remedy; None if they can."""
+def why_unreachable() -> str | None:
+    """Return why the engine's containers cannot be reached; None if they can, or without engine."""
     if platform.system() != "Linux":
         return f"the addresses of containers cannot be reached from {platform.system()}; use Linux"
     try:
-        client = docker.from_env(timeout=_TIMEOUT_S)
-        try:
+        with contextlib.closing(docker.from_env(timeout=_PROBE_TIMEOUT_S)) as client:
             if client.info().get("OperatingSystem") == "Docker Desktop":
                 return "Docker Desktop hides the addresses of containers; use Docker Engine"
+            return None if _shares_our_network(client) else _UNREACHABLE
+    except docker.errors.APIError as error:
+        return f"the container engine refuses: {error.explanation}"
+    except (docker.errors.DockerException, requests.exceptions.RequestException):
+        return None
+
+
+def _shares_our_network(client: Any) -> bool:
+    """Return whether the gateway of a new network is an address of this process's own machine."""
+    net = ContainerNet.take(Path(os.devnull))
+    with contextlib.ExitStack() as stack:
+        stack.callback(net.release)
+        labels = {RUN_LABEL: str(net.number), OWNER_LABEL: owner()}
+        name = f"ddq-chaos-{net.number}-{secrets.token_hex(3)}"
+        stack.callback(create_network(client, name, net, labels).remove)
+        try:
+            socket.create_server((net.watcher_ip, 0)).close()
+        except OSError:
+            return False
+    return True
+
+
+def create_network(client: Any, name: str, net: ContainerNet, labels: Mapping[str, str]) -> Any:
+    """Create a run's network, whose containers cannot reach any other network."""
+    pool = docker.types.IPAMPool(subnet=net.subnet, gateway=net.watcher_ip)
+    ipam = docker.types.IPAMConfig(pool_configs=[pool])
+    return client.networks.create(name, driver="bridge", internal=True, labels=labels, ipam=ipam)
+
+
+def why_unavailable(image: str = IMAGE) -> str | None:
+    """Return why containers cannot be used here, with the remedy; None if they can."""
+    if why := why_unreachable():
+        return why
+    try:
+        with contextlib.closing(docker.from_env(timeout=_TIMEOUT_S)) as client:
             found = client.images.get(image)
-        finally:
-            client.close()
     except docker.errors.ImageNotFound:
         return f"there is no image {image}; run `make image`"
     except (docker.errors.DockerException, requests.exceptions.RequestException) as error:

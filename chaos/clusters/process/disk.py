@@ -10,6 +10,7 @@ import subprocess
 from pathlib import Path
 
 from chaos.clusters import ClusterError
+from chaos.clusters.process.privileges import Capability, why_denied
 
 FILLER = "filler"
 _COMMAND = re.compile(rb"^\*\d+\r$", re.MULTILINE)
@@ -17,9 +18,10 @@ _COMMAND = re.compile(rb"^\*\d+\r$", re.MULTILINE)
 
 def why_not_small() -> str | None:
     """Why no disk can be run full here, and what would help; None if one can."""
-    if os.geteuid() != 0 or shutil.which("mount") is None:
-        return "a small disk is a tmpfs of its own, and mounting one needs root; run this as root"
-    return None
+    if shutil.which("mount") is None:
+        return "mount is not installed; install the package mount"
+    why = why_denied(Capability.SYS_ADMIN)
+    return why and f"mounting a small disk {why}"
 
 
 def empty(folder: Path) -> None:

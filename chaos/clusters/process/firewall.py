@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 from collections.abc import Callable, Iterable, Sequence
 
 from chaos.clusters import ClusterError, Cut
+from chaos.clusters.process.loopback import registry
+from chaos.clusters.process.privileges import Capability, find_program, is_inside, why_denied
 
 # Each rule carries the net of its run, so that one that was left behind is known as such.
 MARK = "ddq-chaos"
@@ -19,11 +20,10 @@ _RULE = re.compile(r"^\[(?P<packets>\d+):\d+\] -A (?P<rule>INPUT .*)$")
 
 def why_unavailable() -> str | None:
     """Why packets cannot be dropped here, and what would help; None if they can."""
-    if shutil.which("iptables") is None or shutil.which("iptables-restore") is None:
+    if find_program("iptables-save") is None or find_program("iptables-restore") is None:
         return "iptables is not installed; install the package iptables"
-    if os.geteuid() != 0:
-        return "iptables needs root; run this as root"
-    return None
+    why = why_denied(Capability.NET_ADMIN)
+    return why and f"iptables {why}"
 
 
 def drop_rule(chain: str, cut: Cut, name: str) -> str:
@@ -98,8 +98,12 @@ async def _restore(lines: Iterable[str]) -> None:
 
 
 async def _run(command: Sequence[str], stdin: str = "") -> str:
+    # The legacy iptables keeps its lock in a folder that only root can write to.
+    lock = {"XTABLES_LOCKFILE": str(registry() / "xtables.lock")} if is_inside() else {}
     process = await asyncio.create_subprocess_exec(
-        *command,
+        find_program(command[0]) or command[0],
+        *command[1:],
+        env=os.environ | lock,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,

@@ -5,12 +5,11 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
-import sys
 import tempfile
 from pathlib import Path
 from typing import IO
 
-from chaos.clusters import ClusterError
+from chaos.clusters import ClusterError, require_linux
 
 _NETS = range(1, 255)
 # 127.0.0.0/16 is where others expect to be alone: resolvers, and programs that take 127.0.0.2.
@@ -30,8 +29,7 @@ def _claim(number: int) -> socket.socket | None:
     """Reserve a net against the runs of other users, which do not see this user's marks."""
     claim = socket.socket(socket.AF_UNIX)
     try:
-        if sys.platform == "linux":
-            claim.bind(f"\0ddq-chaos-{_MARK_PREFIX}{number}")
+        claim.bind(f"\0ddq-chaos-{_MARK_PREFIX}{number}")
     except OSError:
         claim.close()
         return None
@@ -55,8 +53,9 @@ class LoopbackNet:
         """Takes a free net, and notes in its mark where the files of the run are.
 
         Raises:
-            ClusterError: none is free.
+            ClusterError: none is free, or this system has no such addresses.
         """
+        require_linux()
         # Start where another process is unlikely to look, else all fight for the first one.
         start = os.getpid() % len(_NETS)
         for number in (*_NETS[start:], *_NETS[:start]):

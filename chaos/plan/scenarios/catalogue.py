@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from chaos.checker.gates import DEPOSED, RECOVERIES
+from chaos.checker.gates import DEPOSED, RECOVERIES, STRANDED
 from chaos.checker.race_counts import STORM_GATES
 from chaos.checker.tenant_counts import FULL_AT_FAILOVER, TENANT_GATES
 from chaos.clusters import NotAvailableError
 from chaos.plan.scenarios.connections import CONNECTIONS
+from chaos.plan.scenarios.decks import STRANDINGS_COUNT
 from chaos.plan.scenarios.generated import GeneratedScenario
 from chaos.plan.scenarios.hosts import HOSTS
 from chaos.plan.scenarios.scenario import Scenario, ScriptedScenario, step, times
@@ -495,6 +496,7 @@ STORM = StormScenario(
     gates={
         "faults verified": 50,
         DEPOSED: 5,
+        STRANDED: STRANDINGS_COUNT,
         RECOVERIES: 6,
         "batches with mixed results": 30,
         **STORM_GATES,

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from chaos.faults import KINDS, FaultRow
 from chaos.faults.model import LEADER_LINK
+from chaos.faults.stranding import STRAND
 
 Choice = tuple[str, str]
 """The kind and the target of a fault."""
@@ -33,6 +34,9 @@ STORE_CARDS = (
     _row(FaultRow.SETTINGS, "master replica"),
     RESTART_THEN_ISOLATE,
 )
+STRANDING = (STRAND, "master-host")
+STRANDINGS_COUNT = 2
+"""How many of a deck's rounds begin with a stranded leader, before their overlapping faults."""
 SECOND_CARDS = (
     _row(FaultRow.CLOCK, "master replica master-host"),
     _card("pause", "master replica"),

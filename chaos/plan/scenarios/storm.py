@@ -3,8 +3,8 @@
 Three tracks run in parallel: the faults of the store, of the schedulers, and of the servers and
 workers. A track has one fault at a time, and opens each round with a card of its deck (decks.py).
 With terms, a fourth track adds partitions and forced promotions, so two hosts can fail at once, but
-only one node at a time loses data. The last track has the lasting faults. Times are multiples of
-Sentinel's down-after.
+only one node at a time loses data. The last track has the lasting faults. Some rounds begin with
+a stranded leader, which the first track holds. Times are multiples of Sentinel's down-after.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from chaos.faults.events import Event
 from chaos.faults.model import LEADER_LINK, LINK_TARGETS, PROCESS_TARGETS, Strength
 from chaos.faults.nemesis import Schedule, Step
 from chaos.faults.partitions import SPLIT
+from chaos.faults.stranding import STRAND
 from chaos.plan.features import BEYOND, FEATURES, FIVE_HOSTS, STORM_FEATURES
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
@@ -117,7 +118,7 @@ class StormScenario(Scenario):
             if each.row not in _NEED_A_WHOLE_STORE and not each.needs & unused
             for target, modes in each.targets.items()
             if covering in modes or (each.name, target) in uncovered
-            if possible(each, target)
+            if possible(each, target) and (each.name, target) != decks.STRANDING
         ]
         limit_ms = LIMIT_MS + self.leader_lease_ms + 2 * down_after_ms
         has_links = any(target in LINK_TARGETS for _, target in choices)
@@ -144,6 +145,8 @@ class StormScenario(Scenario):
             tracks.append(dice.deal(decks.SECOND_CARDS, steps, skipped=aimed, wait=1.0))
         # ALL needs every node. Without terms, QUORUM may wait long for a lost host's Sentinel.
         tracks.append(dice.lasting(of_nodes=self.beyond and mode is not Mode.ALL))
+        if possible(kind(STRAND), decks.STRANDING[1]):
+            tracks[0] = sorted([*dice.strandings(), *tracks[0]], key=lambda step: step.round)
         return Schedule(tuple(map(tuple, tracks)), down_after_ms, seed)
 
     def needs(self, plan: RunPlan) -> Needs:
@@ -161,8 +164,8 @@ class StormScenario(Scenario):
         return
 
     def required_steps(self) -> list[Step]:
-        """Return the fault without which a storm cannot be VALID."""
-        return [Step("depose", LEADER_LINK)]
+        """Return the faults without which a storm cannot be VALID."""
+        return [Step("depose", LEADER_LINK), Step(*decks.STRANDING)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +206,15 @@ class _Dice:
                 steps = chain(hand[position :: len(numbers)], islice(drawn, STEPS_COUNT))
                 track += [replace(step, round=number) for step in steps]
         return track
+
+    def strandings(self) -> Iterator[Step]:
+        """Yield the steps that strand the leader."""
+        for first in range(1, self.rounds_count + 1, DECK_ROUNDS_COUNT):
+            numbers = range(first, first + DECK_ROUNDS_COUNT)
+            for number in self.rng.sample(numbers, decks.STRANDINGS_COUNT):
+                tries = TRIES_COUNT if first == 1 else 0
+                step = Step(*decks.STRANDING, settle=False, limit_ms=self.limit_ms)
+                yield replace(step, round=number, tries=tries)
 
     def lasting(self, *, of_nodes: bool) -> list[Step]:
         """Return the lasting fault of each round. Each further deck opens with a lost host."""
@@ -275,6 +287,8 @@ class _Dice:
     def _step(self, chosen: Kind, target: str) -> Step:
         rng = self.rng
         strength = {name: rng.choice(values) for name, values in chosen.strengths.items()}
+        if target == "worker":
+            strength["busy"] = True
         if "clients" in strength and self.has_links:
             strength |= {"clients": SPLIT, "seed": rng.randrange(1_000)}
         shortest, longest = chosen.hold

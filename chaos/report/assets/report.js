@@ -57,6 +57,7 @@
   const run = data.run;
   $("subtitle").textContent = [
     data.harm,
+    results.left_out.length && "some faults were left out",
     run.scenario && `scenario ${run.scenario}`,
     run.durability && `durability ${run.durability}`,
     run.seed && `seed ${run.seed}`,
@@ -85,6 +86,9 @@
     $("problems").hidden = false;
     $("problems").querySelector("ul").append(...results.problems.map((text) => el("li", { text })));
   }
+
+  $("left-out").hidden = !results.left_out.length;
+  $("left-out").querySelector("ul").append(...results.left_out.map((text) => el("li", { text })));
 
   // Rounds ----------------------------------------------------------------------------------
   const OUTCOMES = {
@@ -152,13 +156,22 @@
     const name = `${anomaly.topic}/${anomaly.task}`;
     const steps = data.timelines[name];
     article.replaceChildren(el("h3", { text: anomaly.task ? `Task ${name}` : anomaly.topic || "The run" }), el("p", { text: anomaly.summary }));
-    if (!steps) {
-      article.append(el("p", { class: "quiet", text: "This anomaly has no timeline here. The .jsonl files in the run's folder have its events." }));
-      return;
-    }
+    if (steps) article.append(timeline(anomaly, steps));
+    if (anomaly.clues.length) article.append(el("h4", { text: "Errors and log lines around it" }), clues(anomaly));
+    else if (!steps) article.append(el("p", { class: "quiet", text: "This anomaly has no timeline here. The .jsonl files in the run's folder have its events." }));
+  }
+  function clues(anomaly) {
+    const own = anomaly.clues.map((position) => data.clues[position]);
+    const lines = own.map((clue) => el("li", { class: `rank${clue.rank}` },
+      el("time", { text: seconds(clue.at_ns / 1e9) }), el("b", { text: clue.source }), el("span", { text: clue.text })));
+    const mark = el("li", { class: "mark" }, el("time", { text: seconds(anomaly.at) }), el("b", { text: "the anomaly" }));
+    lines.splice(own.filter((clue) => clue.at_ns / 1e9 <= anomaly.at).length, 0, mark);
+    return el("ol", { class: "clues" }, ...lines);
+  }
+  function timeline(anomaly, steps) {
     const witnesses = new Set(anomaly.events);
     const entries = new Set(anomaly.entries);
-    article.append(el("ol", { class: "steps" }, ...steps.map((step) => {
+    return el("ol", { class: "steps" }, ...steps.map((step) => {
       const witness = step.events.some((event) => witnesses.has(event)) || (step.entry !== undefined && entries.has(step.entry));
       const took = step.end - step.begin;
       const line = el("summary", {}, el("time", { text: seconds(step.begin) }), el("b", { text: step.what }), ` ${headline(step)} `,
@@ -166,7 +179,7 @@
       if (step.lost) line.append(el("span", { class: "quiet", text: " · lost write" }));
       return el("li", { class: `${step.outcome}${witness ? " witness" : ""}` },
         el("details", {}, line, el("pre", { text: JSON.stringify(step.detail, null, 1) })));
-    })));
+    }));
   }
   function headline(step) {
     const detail = step.detail;

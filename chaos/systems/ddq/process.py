@@ -13,6 +13,7 @@ from chaos.clusters import Ability, ClusterError, NotAvailableError
 from chaos.clusters.process.fakeclock import FakeClock
 from chaos.clusters.process.launch import Child, launch
 from chaos.eventually import eventually
+from chaos.history.logs import note_exit
 from chaos.systems.ddq.http import ask_http, offset_ms
 
 METRICS_PORT = 9_100
@@ -32,8 +33,8 @@ class Launcher(Protocol):
 class DdqProcess:
     """One process of ddq; a ``Target``, and ``Clocked``.
 
-    As under any supervisor, one that ends by itself is started again: ddq does not start while the
-    store is away.
+    As under any supervisor, a process that exits by itself is started again. The exit is noted in
+    its log, where chaos/checker/crashes.py judges it.
 
     Attributes:
         command: starts it, the same each time.
@@ -88,7 +89,7 @@ class DdqProcess:
 
     async def _keep(self, child: Child) -> None:
         while True:
-            await child.wait()
+            note_exit(self.log, await child.wait())
             await asyncio.sleep(_RESTART_PAUSE_S)
             child = await self._launch()
             self.ended_count += 1
@@ -125,14 +126,17 @@ class DdqProcess:
             ClusterError: it did not exit in time, and was killed.
         """
         await self._stop_keeping()
-        if self._child is not None:
+        if self._child is not None and self._child.alive:
+            was_ready = self.ready()
             await self._child.send(signal.SIGTERM)
             try:
-                await asyncio.wait_for(self._child.wait(), _STOP_TIMEOUT_S)
+                status = await asyncio.wait_for(self._child.wait(), _STOP_TIMEOUT_S)
             except TimeoutError:
                 await self._child.kill()
                 problem = f"{self.name} still ran {_STOP_TIMEOUT_S:g} s after SIGTERM"
                 raise ClusterError(f"{problem} (see {self.log})") from None
+            if status and was_ready:
+                note_exit(self.log, status)
 
     async def pause(self) -> None:
         """SIGSTOP; returns when the kernel has stopped it."""

@@ -137,3 +137,44 @@ def test_a_server_that_fails_every_write_quickly_has_not_recovered(tmp_path, fai
     history.note("harness", "round", RoundNote(0, 0, "gone"))
     results = judged(tmp_path, history, drained=False)
     assert ("the server api1 confirmed no write" in explanation(results)) == is_late
+
+
+def with_waits(run, since_s, until_s, share):
+    samples = (
+        WaitSample(
+            WALL_MS + n, "server", "1", int(share * (min(max(n / 1e3, since_s), until_s) * 1e3))
+        )
+        for n in range(0, 80_000, 50)
+    )
+    run.waits.write_bytes(msgspec.json.Encoder().encode_lines(samples))
+    return run
+
+
+@pytest.mark.parametrize("starved", [0, 1])
+def test_a_starved_fault_needs_a_later_round_that_is_judged(tmp_path, starved):
+    history, round_s = SyntheticHistory(), FAULTS_S + LIMIT_S + CALM_S
+    for _ in range(2):
+        play_round(history)
+    run = write_run(tmp_path, history, drained=False)
+    results = judge(with_waits(run, starved * round_s, (starved + 1) * round_s, 0.9)).results
+    assert results.rounds[starved]["outcome"] == "not judged"
+    assert any("in round 2 (gone), and no later" in each for each in results.problems) == starved
+    assert len(results.problems) == starved
+
+
+@pytest.mark.parametrize("begin_s", [LIMIT_S - 1, LIMIT_S + 1])
+def test_a_recovered_round_shows_no_time_beyond_its_limit(tmp_path, begin_s):
+    history = SyntheticHistory()
+    write_for(history, begin_s)
+    history.enqueue("slow", process="p0", delay_ms=HOUR_MS)
+    history.wait(1.5)
+    history.events[-1]["time_ns"] = history.now_ns
+    write_for(history, 5)
+    history.note("harness", "round", RoundNote(0, 0, "gone"))
+    run = with_waits(write_run(tmp_path, history, drained=False), begin_s, begin_s + 1.6, 1.0)
+    (row,) = judge(run).results.rounds
+    assert row["outcome"] == "recovered"
+    assert row["writes_s"] <= row["limit_s"]
+    added_s = sum(each["seconds"] for each in row["postponed"])
+    assert row["limit_s"] == pytest.approx(LIMIT_S + added_s)
+    assert bool(added_s) == (begin_s < LIMIT_S)

@@ -1,5 +1,6 @@
 """The short set runs its four parts, and reports the worst verdict and the storm's counts."""
 
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
@@ -10,6 +11,7 @@ from chaos.clusters import ClusterError
 from chaos.faults import Mode
 from chaos.runner.campaign import RunOutcome
 
+LEFT_OUT = ["partition faults (iptables is not installed)"]
 COUNTS = {
     "faults verified": 40,
     "failovers": 13,
@@ -25,14 +27,14 @@ COUNTS = {
         ("VALID", Verdict.VALID, [], 0, "storm VALID, outbox VALID;"),
         ("VALID", Verdict.INVALID, [], 1, "storm VALID, outbox INVALID;"),
         ("INVALID", ClusterError("no start"), [], 1, "storm INVALID, outbox FAILED;"),
-        ("INVALID", Verdict.VALID, ["--fail-fast"], 1, "storm INVALID;"),
+        ("INVALID", Verdict.VALID, ["--fail-fast"], 1, "storm INVALID, outbox VALID;"),
     ],
 )
 def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, summary, capsys):
-    run_one = mock.Mock(return_value=RunOutcome("storm", storm, measured=COUNTS))
+    run_one = mock.Mock(return_value=RunOutcome("storm", storm, measured=COUNTS, left_out=LEFT_OUT))
     with mock.patch.multiple(
         "chaos.cli.short",
-        run_simulation=lambda *_: RunOutcome("simulation", "VALID"),
+        started_simulation=lambda _: nullcontext(lambda _: RunOutcome("simulation", "VALID")),
         run_drills=lambda *_: RunOutcome("drills", "VALID"),
         run_one=run_one,
         play_outbox_run=mock.Mock(side_effect=[outbox]),
@@ -45,5 +47,5 @@ def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, sum
     assert (
         counts
         == "counted: 40 faults verified, 13 failovers, 7 recoveries judged, 6 deposed schedulers, "
-        "1,200 cancel races"
+        "1,200 cancel races; not tested: partition faults"
     )

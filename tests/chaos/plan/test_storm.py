@@ -78,6 +78,7 @@ def test_the_first_six_rounds_have_every_class_of_faults(seed):
     assert {"restart-then-isolate", "full-disk", "slow-disk", "stop-guard"} < {
         s.kind for s in steps
     }
+    assert len({step.round for step in steps if step.kind == "strand"}) == 2
     lasting = [step for step in steps if step.stays]
     assert [step.round for step in lasting] == [1, 2, 3, 4, 5, 6]
     assert "master-host" in {step.target for step in lasting}

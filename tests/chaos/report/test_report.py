@@ -8,7 +8,7 @@ import pytest
 from chaos.checker.gates import GATES
 from chaos.checker.judge import judge
 from chaos.cli.app import main
-from chaos.history.notes import FaultNote, LeaderNote, RoleNote
+from chaos.history.notes import FaultNote, LeaderNote, LeftOutNote, RoleNote
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import SyntheticHistory, write_run
 from chaos.report.junit import write_junit
@@ -45,6 +45,14 @@ def test_the_page_begins_with_the_anomaly_that_the_terminal_names_first(tmp_path
     assert first.startswith("G5")
     assert data["first"][0].endswith(first)
     assert "\n".join(data["first"]) in capsys.readouterr().out
+
+
+def test_the_page_and_the_terminal_name_the_faults_that_were_left_out(tmp_path, capsys):
+    history = SyntheticHistory()
+    history.note("harness", "left_out", LeftOutNote("cable faults (why)"))
+    history.enqueue("a")
+    assert page(tmp_path, history)["results"]["left_out"] == ["cable faults (why)"]
+    assert "left out: cable faults (why)" in capsys.readouterr().out
 
 
 def test_a_task_with_several_reports_is_one_broken_task(tmp_path, capsys):

@@ -1,16 +1,21 @@
 """How many rounds a storm plays, and what it saves for a replay."""
 
+import time
 from collections import Counter
 from dataclasses import replace
+from pathlib import Path
 from unittest import mock
 
+import msgspec
 import pytest
 
-from chaos.checker.gates import RECOVERIES
+from chaos.checker.gates import RECOVERIES, STRANDED
 from chaos.faults.nemesis import Schedule, Step
+from chaos.history.waits import WaitSample
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.runner.nemesis import required_gates
 from chaos.runner.rounds import Rounds
+from chaos.runner.starvation import was_starved
 from chaos.runner.storm import play_storm
 from tests.chaos.plan.test_storm import planned
 
@@ -18,7 +23,9 @@ ROUND_S = 25
 STEPS = tuple(Step("kill", "master", round=number) for number in range(1, 31))
 
 
-async def played(steps=STEPS, *, seed=1, duration_s=0, failovers=99, stalls=False, **verified):
+async def played(
+    steps=STEPS, *, seed=1, duration_s=0, failovers=99, stalls=False, starves=(), **verified
+):
     session = mock.Mock(
         plan=replace(planned(), duration_s=duration_s),
         has_lost_writes=False,
@@ -34,6 +41,8 @@ async def played(steps=STEPS, *, seed=1, duration_s=0, failovers=99, stalls=Fals
         rounds.judged_count += 1
         lasting = [step for step in schedule.steps if step.stays]
         rounds.unjudged |= {step.target for step in lasting}
+        rounds.starved = lasting[0] if lasting and rounds.judged_count in starves else None
+        rounds.verified += lasting if starves and not rounds.starved else []
         return schedule.only(lambda step: step not in lasting[1:])
 
     rounds.play = play_round
@@ -68,7 +77,29 @@ async def test_a_storm_saves_the_rounds_that_it_needed(run, count):
 async def test_a_card_without_effect_is_dealt_again_and_then_reported():
     steps, session = await played((Step("kill", "worker", round=6, tries=3), *STEPS))
     assert [step.round for step in steps if step.target == "worker"] == [6, 7, 8]
-    assert session.console.print.call_args.args[0].startswith("left out: kill worker")
+    session.leave_out.assert_called_once_with("kill worker", "it never had its effect")
+
+
+@pytest.mark.parametrize(("starves", "numbers"), [({6}, [6, 7]), (range(6, 99), [6, 7, 8])])
+async def test_a_starved_round_is_dealt_again_with_its_lasting_fault(starves, numbers):
+    steps, _ = await played((Step("kill", "api", stays=True, round=6), *STEPS), starves=starves)
+    assert [step.round for step in steps if step.stays] == numbers
+
+
+@pytest.mark.parametrize(("strand", "count"), [(2, 6), (1, 20)])
+async def test_a_storm_continues_until_it_has_stranded_two_leaders(strand, count):
+    steps, _ = await played((Step("strand", "master-host", round=1), *STEPS), strand=strand)
+    assert max(step.round for step in steps) == count
+
+
+@pytest.mark.parametrize(("share", "is_starved"), [(0.8, True), (0.5, False)])
+def test_the_runner_sees_a_starved_round_in_the_samples_so_far(tmp_path, share, is_starved):
+    now_ms = time.time_ns() // 10**6
+    samples = (
+        WaitSample(now_ms + n, "server", "1", int(n * share)) for n in range(-20_000, 9_000, 50)
+    )
+    (path := tmp_path / "waits").write_bytes(msgspec.json.Encoder().encode_lines(samples) + b'{"at')
+    assert was_starved(path, 11 * 10**9) == is_starved
 
 
 async def test_a_storm_without_rounds_replays_with_its_own_gates():
@@ -77,7 +108,12 @@ async def test_a_storm_without_rounds_replays_with_its_own_gates():
     assert steps == list(old)
     assert required_gates(planned(), STORM)[RECOVERIES] == 6
     gates = required_gates(replace(planned(), schedules=(Schedule((old,), 2_000),)), STORM)
-    assert (gates[RECOVERIES], gates["faults verified"]) == (0, 30)
+    assert (gates[RECOVERIES], gates["faults verified"], gates[STRANDED]) == (0, 30, 0)
+
+
+def test_a_storm_without_partitions_keeps_the_gate_of_stranded_leaders():
+    drawn = STORM.schedule(1, 2_000, planned().mode, lambda each, _: each.name != "strand")
+    assert required_gates(replace(planned(), schedules=(drawn,)), STORM)[STRANDED] == 2
 
 
 async def test_a_lasting_fault_that_is_never_judged_gets_its_tries_and_rules_out_valid():
@@ -95,7 +131,8 @@ async def test_a_replica_of_a_whole_store_restarts_before_the_leader_is_lost(
     target, has_rejoined, before
 ):
     session = mock.AsyncMock(plan=planned(), has_stalled=False, writer=mock.Mock(now_ns=int))
-    session.sentinel.nodes = []
+    session.sentinel.nodes, session.deployment.folder = [], Path()
+    session.inspect_while = mock.Mock()
     clock = mock.Mock(run=mock.AsyncMock(return_value=has_rejoined), deadline_ns=1, postponed_ms={})
     with (
         mock.patch("chaos.runner.rounds.RecoveryClock", return_value=clock),

@@ -1,0 +1,109 @@
+"""Finds the exits and tracebacks in a run's logs that no fault explains.
+
+A restart hides a crash from every other check, because ddq is built to survive one. Only these are
+explained:
+
+- an exit at a failpoint, and a guard's exit on the harness's SIGKILL;
+- a process that gives up its start for lack of a store or a server, during or soon after a fault;
+- the error of a handler that fails on purpose.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from chaos.checker.verdict import Anomaly, Found
+from chaos.checker.view import MS, RunView
+from chaos.history.logs import LogLine
+
+ID = "CRASH"
+NAME = "no crash"
+SENTENCE = (
+    "No server, scheduler, guard or worker exits or logs a traceback, unless a fault explains it."
+)
+
+_EXIT = re.compile(
+    r"^harness: the process exited with status (?P<own>-?\d+)"
+    r"|the guard of this data node exited with status (?P<guard>-?\d+)"
+    r"|(ended with exit status (?P<child>\d+)|was killed by [\w ]+); starting a replacement"
+)
+"""The harness writes the first form, a guard's keeper the second, and a parent process the last."""
+_TRACEBACK = "Traceback (most recent call last):"
+_FATAL = re.compile(r"^(Fatal Python error|panic): ")
+_ON_PURPOSE = re.compile(r"^\w+Error: (.* fails on purpose|asked to stop)$")
+_NO_STORE = re.compile(r"the store at .* cannot be used")
+_NO_SERVER_STATUS = "5"
+_MARGIN = " |+"
+"""An exception group draws these characters in front of its tracebacks."""
+_FRAME = ('File "', "[Previous line")
+_LAST_WORDS_COUNT = 8
+
+
+def check(view: RunView) -> Found:
+    """Return an anomaly for each distinct crash of each process."""
+    found = Found(looked_at=len(view.logs))
+    for lines in view.logs.values():
+        crashes: dict[str, list[LogLine]] = {}
+        for line, what in (*_tracebacks(lines), *_exits(view, lines)):
+            crashes.setdefault(what, []).append(line)
+        for what, (first, *others) in crashes.items():
+            again = f", {len(others) + 1} times" if others else ""
+            summary = f"{first.process} {what} ({first.file}, line {first.number}){again}"
+            found.anomalies.append(Anomaly(ID, summary, at_ns=first.at_ns or 0))
+    return found
+
+
+def _tracebacks(lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:
+    for position, line in enumerate(lines):
+        if _FATAL.match(line.text):
+            yield line, f"logged {line.text}"
+        elif _TRACEBACK in line.text:
+            error = _error(lines, position)
+            if not _ON_PURPOSE.match(error):
+                yield line, f"logged a traceback: {error}"
+
+
+def _error(lines: Sequence[LogLine], position: int) -> str:
+    """Return the line that names the exception of the traceback at this position."""
+    header = lines[position].text
+    if not header.endswith(_TRACEBACK):
+        # A log in JSON has the whole traceback in one line.
+        return header.rpartition("\\n")[2].partition('", "')[0].removesuffix('"}')
+    indent = len(header) - len(header.lstrip(_MARGIN))
+    for following in range(position + 1, len(lines)):
+        whole = lines[following].text
+        text = whole.lstrip(_MARGIN)
+        if len(whole) - len(text) <= indent and not text.startswith(_FRAME):
+            return text
+    return "its end is missing"
+
+
+def _exits(view: RunView, lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:
+    near_faults = view.timeline.quiet(view.bounds.recovery_limit_ms * MS)
+    killed_guards = Counter(
+        re.findall(r"node (\w+), signal SIGKILL", " ".join(w.detail for w in view.timeline.windows))
+    )
+    start = 0
+    for position, line in enumerate(lines):
+        if "exit" not in line.text and "killed" not in line.text:
+            continue
+        if (found := _EXIT.search(line.text)) is None:
+            continue
+        last_words = lines[max(start, position - _LAST_WORDS_COUNT) : position]
+        start = position + 1
+        if found["guard"]:
+            killed_guards[line.process] -= found["guard"] == "-9"
+            if found["guard"] != "-9" or killed_guards[line.process] < 0:
+                yield line, f"lost its guard, which exited with status {found['guard']}"
+            continue
+        if last_words and last_words[-1].text.startswith("FAILPOINT "):
+            continue
+        has_given_up = found["child"] == _NO_SERVER_STATUS or any(
+            _NO_STORE.search(each.text) for each in last_words
+        )
+        if has_given_up and (line.at_ns is None or near_faults.troubled(line.at_ns, line.at_ns)):
+            continue
+        child = f"lost a child, which {found[0].partition(';')[0]}"
+        yield line, f"exited with status {found['own']}" if found["own"] else child

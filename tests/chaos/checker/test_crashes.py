@@ -1,0 +1,107 @@
+"""An exit or a traceback that no fault explains makes a run INVALID."""
+
+import json
+import traceback
+
+import pytest
+
+from chaos.checker.judge import judge
+from chaos.history.logs import note_exit
+from chaos.history.notes import FaultNote
+from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
+from ddq.telemetry.logs import within_one_event
+
+GAVE_UP = "ddq: the store at sentinel://s1/mymaster cannot be used, after 60 s: no leader\n"
+GUARD = "ERROR keeper: the guard of this data node exited with status {}, and is restarted\n"
+CHILD = "ERROR ddq.processes: process 1 {}; starting a replacement in 0.1 s\n"
+
+
+def crashes(folder, file, text, *, status=None, fault=None, at_s=1):
+    history = SyntheticHistory()
+    history.enqueue("a", delay_ms=3_600_000)
+    if fault:
+        history.note("nemesis", "fault", FaultNote("some", "master", "inject"))
+        history.note("nemesis", "fault", FaultNote("some", "master", "heal", detail=fault))
+    history.wait(100)
+    history.get("a")
+    run = write_run(folder, history, drained=False)
+    (log := folder / file).parent.mkdir(exist_ok=True)
+    log.write_text(text)
+    if status is not None:
+        note_exit(log, status)
+    at_ms = WALL_MS + 1_000 * at_s
+    growth = {"since_ms": at_ms, "until_ms": at_ms + 100, "sizes": {file: log.stat().st_size}}
+    run.log_times.write_text(json.dumps(growth) + "\n")
+    results = judge(run).results
+    found = [each["summary"] for promise in results.promises for each in promise.anomalies]
+    assert (results.verdict == "INVALID") == (results.harm == "crashed: CRASH") == bool(found)
+    return found
+
+
+def formatted(error):
+    try:
+        raise error
+    except BaseException:  # noqa: BLE001
+        return traceback.format_exc()
+
+
+FORMS = {
+    "plain": str,
+    "ddq's console": lambda text: within_one_event(f"2027-01-01T00:00:00Z ERROR ddq: bad\n{text}"),
+    "JSON": lambda text: json.dumps({"exception": text.rstrip(), "level": "error"}),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("file", ["ddq/api1.log", "store/d1.log", "sync-worker.log", "clients.log"])
+def test_a_traceback_is_a_crash_even_during_a_fault(tmp_path, file, form):
+    text = FORMS[form](formatted(KeyError("k"))) + "\n"
+    (summary,) = crashes(tmp_path, file, 2 * text, fault="any")
+    assert f"logged a traceback: KeyError: 'k' ({file}, line " in summary
+    assert summary.endswith("2 times")
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_handler_may_fail_on_purpose(tmp_path, form):
+    text = FORMS[form](formatted(RuntimeError("this attempt fails on purpose")))
+    assert crashes(tmp_path, "sync-worker.log", text) == []
+
+
+def test_an_error_beside_a_deliberate_one_is_a_crash(tmp_path):
+    error = ExceptionGroup("two", [RuntimeError("this attempt fails on purpose"), KeyError("k")])
+    assert "ExceptionGroup: two" in crashes(tmp_path, "sync-worker.log", formatted(error))[0]
+    (chained := KeyError("k")).__context__ = RuntimeError("asked to stop")
+    assert "KeyError" in crashes(tmp_path, "sync-worker.log", formatted(chained))[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "is_crash"),
+    [
+        ("ready\n", {"status": 0}, True),
+        ("ready\n", {"status": -11, "fault": "any"}, True),
+        ("FAILPOINT after-send\n", {"status": -9}, False),
+        ("FAILPOINT after-send\nready\n", {"status": -9}, True),
+        (GAVE_UP, {"status": 5, "fault": "any"}, False),
+        (GAVE_UP, {"status": 5}, True),
+        (GAVE_UP, {"status": 5, "fault": "any", "at_s": 60}, True),
+        (CHILD.format("was killed by SIGSEGV"), {"fault": "any"}, True),
+        (CHILD.format("ended with exit status 1"), {"fault": "any"}, True),
+        (CHILD.format("ended with exit status 5"), {"fault": "any"}, False),
+    ],
+)
+def test_only_a_failpoint_or_a_missing_store_explains_an_exit(tmp_path, text, options, is_crash):
+    assert bool(crashes(tmp_path, "ddq/api1.log", text, **options)) == is_crash
+
+
+@pytest.mark.parametrize(
+    ("text", "fault", "is_crash"),
+    [
+        (GUARD.format(-9), "node d1, signal SIGKILL", False),
+        (2 * GUARD.format(-9), "node d1, signal SIGKILL", True),
+        (GUARD.format(1), "node d1, signal SIGKILL", True),
+        (GUARD.format(-9), "node d2, signal SIGKILL", True),
+        (GUARD.format(-9), "node d1, signal SIGSTOP", True),
+    ],
+)
+def test_each_kill_of_a_guard_explains_one_exit(tmp_path, text, fault, is_crash):
+    assert bool(crashes(tmp_path, "store/d1.log", text, fault=fault)) == is_crash
