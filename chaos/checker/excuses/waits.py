@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Sequence
+from functools import cache
 from typing import NamedTuple
 
 from chaos.checker.excuses.bystanders import Bystanders
@@ -62,6 +63,8 @@ class ProcessorWaits:
         self._bystanders = bystanders
         self._with_brief: ProcessorWaits | None = None
         self._processes: dict[str, dict[str, _Series]] = {}
+        # The checks, the gates and the report all ask about the same waits of tasks.
+        self._waited_ms = cache(self._measure_ms)
         latest: dict[tuple[str, str], WaitSample] = {}
         for sample in samples:
             of_kind = self._processes.setdefault(sample.kind, {})
@@ -99,7 +102,7 @@ class ProcessorWaits:
     def promotion_ms(self, begin_ns: int, end_ns: int) -> int:
         """Return how much of an interval a promotion may have spent waiting for a CPU."""
         unneeded = self._bystanders.of_promotion(begin_ns, end_ns) if self._bystanders else set()
-        return self._waited_ms(_PROMOTION, unneeded, begin_ns, end_ns)
+        return self._waited_ms(_PROMOTION, frozenset(unneeded), begin_ns, end_ns)
 
     def delivery_ms(self, begin_ns: int, end_ns: int, workers: Iterable[str] = ()) -> int:
         """Return how much of an interval a delivery may have spent waiting for a CPU.
@@ -108,7 +111,7 @@ class ProcessorWaits:
             workers: the callers that waited, if they are known.
         """
         unneeded = self._beside_delivery(begin_ns, end_ns, workers)
-        return self._waited_ms(_DELIVERY, unneeded, begin_ns, end_ns)
+        return self._waited_ms(_DELIVERY, frozenset(unneeded), begin_ns, end_ns)
 
     def start_ms(
         self,
@@ -127,7 +130,7 @@ class ProcessorWaits:
         if workers:
             drivers = self._processes.get("driver", {}).values()
             unneeded |= {each.name for each in drivers} - {"", *workers}
-        return self._waited_ms(kinds, unneeded, begin_ns, end_ns)
+        return self._waited_ms(tuple(kinds), frozenset(unneeded), begin_ns, end_ns)
 
     def free_share(self, begin_ns: int, end_ns: int) -> float:
         """Return the share of an interval without CPU waits, for the stage that waited longer.
@@ -146,7 +149,7 @@ class ProcessorWaits:
             return set()
         return self._bystanders.of_delivery(begin_ns, end_ns, workers)
 
-    def _waited_ms(
+    def _measure_ms(
         self, kinds: Sequence[str], unneeded: Collection[str], begin_ns: int, end_ns: int
     ) -> int:
         if self.is_overloaded:
