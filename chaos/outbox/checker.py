@@ -26,6 +26,7 @@ class Violation(StrEnum):
     STALE = "an older debounce won"
     NOT_CANCELLED = "not cancelled"
     LEFT = "left in the outbox"
+    CRASHED = "crashed"
 
 
 _Violations = Iterator[tuple[Violation, str]]
@@ -95,6 +96,7 @@ def check(evidence: Evidence) -> Found:
         for rule in (_wrong_starts, _wrong_effects, _survivors, _missing_timers, _wrong_end)
         for kind, detail in rule(evidence, facts)
     ]
+    anomalies += (Anomaly(Violation.CRASHED, each) for each in evidence.crashes)
     counts = _situations(evidence, facts)
     unknown = [
         *evidence.problems,

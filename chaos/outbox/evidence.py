@@ -86,6 +86,7 @@ class Evidence(msgspec.Struct):
         outbox: a description of each row that is left in the outbox.
         problems: the failures of the run itself.
         samples: in order; None if the run did not sample.
+        crashes: a description of each exit and traceback; see chaos/checker/crashes.py.
     """
 
     requests: list[Request] = msgspec.field(default_factory=list)
@@ -96,3 +97,4 @@ class Evidence(msgspec.Struct):
     faults: list[Fault] = msgspec.field(default_factory=list)
     problems: list[str] = msgspec.field(default_factory=list)
     samples: list[Sample] | None = None
+    crashes: list[str] = msgspec.field(default_factory=list)

@@ -12,12 +12,16 @@ from pathlib import Path
 
 import msgspec
 
+from chaos.checker.crashes import crashes_in
+from chaos.checker.facts.timeline import Timeline
 from chaos.clusters import ClusterError
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
+from chaos.history.logs import read_logs
 from chaos.history.operations import RetrySettings
 from chaos.history.reader import decoded_lines
+from chaos.history.run_folder import Run
 from chaos.outbox.checker import has_met_all_situations
 from chaos.outbox.database import Database
 from chaos.outbox.evidence import (
@@ -112,11 +116,9 @@ async def run_outbox(
             await system.wait_until_serving(_TIMEOUT_S)
             evidence.held = await _drain(client, database)
     evidence.committed, evidence.outbox = database.committed(), database.outbox()
-    evidence.problems += [
-        f"{each.name} exited by itself (see {each.log})"
-        for each in (*workers, *producers)
-        if each.ended_count
-    ]
+    # No fault of this run makes a process exit.
+    crashes = crashes_in(read_logs(Run(folder), 0), Timeline())
+    evidence.crashes = [each.summary for each in crashes]
     return _with_events(evidence, folder)
 
 

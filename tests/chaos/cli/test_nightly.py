@@ -169,6 +169,21 @@ def test_files_written_under_sudo_go_to_the_calling_user(is_root, monkeypatch, t
     assert owners == dict.fromkeys(paths, (1001, 118))
 
 
+@pytest.mark.parametrize(
+    ("line", "outcome"),
+    [
+        ("1/1 INVALID storm-fast-7; lost or wrong: G2, G4; late: G6", "passed"),
+        ("1/1 INVALID storm-fast-7; only late: G6", "harness"),
+        ("1/1 VALID   storm-fast-7", "harness"),
+    ],
+)
+def test_only_a_lost_task_passes_the_control_of_the_storms(line, outcome, tmp_path):
+    control = next(iter(nightly.JOBS["storm-control"][1](nightly.Budget(1, 7, "", tmp_path))))
+    assert {"storm", "--durability=fast", "--seed=7"} <= set(control.command)
+    step = nightly.Step(("echo", line), control.defect, control.passes)
+    assert nightly.run_step(step, tmp_path / "log", 60) == outcome
+
+
 def test_the_issue_names_the_command_of_each_failed_job(monkeypatch, tmp_path):
     step = nightly.Step(("sh", "-c", "echo INVALID; false"), "INVALID")
     monkeypatch.setattr(nightly, "JOBS", {"power": (1, lambda _: [step])})

@@ -61,6 +61,7 @@ PLANTED = [
     (Violation.NOT_CANCELLED, with_timer("by-id0")),
     (Violation.NOT_CANCELLED, with_timer("by-key0")),
     (Violation.LEFT, lambda run: run.outbox.append("7 rejected enqueue mail0")),
+    (Violation.CRASHED, lambda run: run.crashes.append("api1 exited with status 1")),
 ]
 
 
