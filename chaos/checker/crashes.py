@@ -5,7 +5,8 @@ explained:
 
 - an exit at a failpoint, and a guard's exit on the harness's SIGKILL;
 - a process that gives up its start for lack of a store or a server, during or soon after a fault;
-- the error of a handler that fails on purpose.
+- the error of a handler that fails on purpose;
+- gRPC's late report to the event loop of a worker that has stopped (ddq/client/rpc/channel.py).
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from chaos.checker.facts.timeline import Timeline
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
-from chaos.history.logs import LogLine
+from chaos.history.logs import LogLine, Logs
 
 ID = "CRASH"
 NAME = "no crash"
@@ -33,6 +35,8 @@ _EXIT = re.compile(
 _TRACEBACK = "Traceback (most recent call last):"
 _FATAL = re.compile(r"^(Fatal Python error|panic): ")
 _ON_PURPOSE = re.compile(r"^\w+Error: (.* fails on purpose|asked to stop)$")
+_LOOP_CLOSED = "RuntimeError: Event loop is closed"
+_OF_GRPC = "handle: <Handle PollerCompletionQueue._handle_events("
 _NO_STORE = re.compile(r"the store at .* cannot be used")
 _NO_SERVER_STATUS = "5"
 _MARGIN = " |+"
@@ -43,16 +47,24 @@ _LAST_WORDS_COUNT = 8
 
 def check(view: RunView) -> Found:
     """Return an anomaly for each distinct crash of each process."""
-    found = Found(looked_at=len(view.logs))
-    for lines in view.logs.values():
+    found = list(crashes_in(view.logs, view.timeline, view.bounds.recovery_limit_ms))
+    return Found(found, looked_at=len(view.logs))
+
+
+def crashes_in(logs: Logs, timeline: Timeline, recovery_ms: int = 0) -> Iterator[Anomaly]:
+    """Yield the crashes that the faults of a timeline do not explain.
+
+    Args:
+        recovery_ms: for how long after a fault the store may be away.
+    """
+    for lines in logs.values():
         crashes: dict[str, list[LogLine]] = {}
-        for line, what in (*_tracebacks(lines), *_exits(view, lines)):
+        for line, what in (*_tracebacks(lines), *_exits(lines, timeline, recovery_ms)):
             crashes.setdefault(what, []).append(line)
         for what, (first, *others) in crashes.items():
             again = f", {len(others) + 1} times" if others else ""
             summary = f"{first.process} {what} ({first.file}, line {first.number}){again}"
-            found.anomalies.append(Anomaly(ID, summary, at_ns=first.at_ns or 0))
-    return found
+            yield Anomaly(ID, summary, at_ns=first.at_ns or 0)
 
 
 def _tracebacks(lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:
@@ -61,7 +73,9 @@ def _tracebacks(lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:
             yield line, f"logged {line.text}"
         elif _TRACEBACK in line.text:
             error = _error(lines, position)
-            if not _ON_PURPOSE.match(error):
+            before = lines[position - 1].text if position else ""
+            is_late_report = error == _LOOP_CLOSED and before.startswith(_OF_GRPC)
+            if not (is_late_report or _ON_PURPOSE.match(error)):
                 yield line, f"logged a traceback: {error}"
 
 
@@ -80,10 +94,12 @@ def _error(lines: Sequence[LogLine], position: int) -> str:
     return "its end is missing"
 
 
-def _exits(view: RunView, lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:
-    near_faults = view.timeline.quiet(view.bounds.recovery_limit_ms * MS)
+def _exits(
+    lines: Sequence[LogLine], timeline: Timeline, recovery_ms: int
+) -> Iterator[tuple[LogLine, str]]:
+    near_faults = timeline.quiet(recovery_ms * MS)
     killed_guards = Counter(
-        re.findall(r"node (\w+), signal SIGKILL", " ".join(w.detail for w in view.timeline.windows))
+        re.findall(r"node (\w+), signal SIGKILL", " ".join(w.detail for w in timeline.windows))
     )
     start = 0
     for position, line in enumerate(lines):

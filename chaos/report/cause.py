@@ -19,6 +19,8 @@ REPORT_MAX_COUNT, TERMINAL_MAX_COUNT = 150, 12
 _TEXT_MAX_LENGTH = 400
 _TERMINAL_MAX_LENGTH = 180
 _STAMP = re.compile(r"^(\d{4}-\d\d-\d\d[T ]\S+|\d+:[A-Z] \d\d \w{3} \d{4} \S+) ")
+_TASK = re.compile(r" [\w-]+/[\w-]+(?=: )")
+"""The same error of another task is no further clue."""
 _GRAVE = re.compile(r"ERROR |CRITICAL |harness: |# \+(sdown|odown|switch-master)|INFO ddq\.node")
 _ROUTINE = re.compile(r"INFO |DEBUG |[*.-] |\s|.*on purpose|.* failed in attempt |Traceback ")
 
@@ -109,6 +111,6 @@ def _distinct(clues: Iterable[Clue]) -> Iterator[Clue]:
     """Yield the first clue of each text, so that a repeated error does not crowd out the others."""
     seen = set()
     for clue in clues:
-        if clue.text not in seen:
-            seen.add(clue.text)
+        if (text := _TASK.sub("", clue.text)) not in seen:
+            seen.add(text)
             yield clue

@@ -67,6 +67,19 @@ def test_a_handler_may_fail_on_purpose(tmp_path, form):
     assert crashes(tmp_path, "sync-worker.log", text) == []
 
 
+@pytest.mark.parametrize(
+    ("callback", "error", "is_crash"),
+    [
+        ("PollerCompletionQueue._handle_events(", "Event loop is closed", False),
+        ("PollerCompletionQueue._handle_events(", "something else", True),
+        ("Mailbox._take(", "Event loop is closed", True),
+    ],
+)
+def test_only_grpc_may_report_to_a_closed_loop(tmp_path, callback, error, is_crash):
+    text = f"handle: <Handle {callback})>\n{formatted(RuntimeError(error))}"
+    assert bool(crashes(tmp_path, "sync-worker.log", text)) == is_crash
+
+
 def test_an_error_beside_a_deliberate_one_is_a_crash(tmp_path):
     error = ExceptionGroup("two", [RuntimeError("this attempt fails on purpose"), KeyError("k")])
     assert "ExceptionGroup: two" in crashes(tmp_path, "sync-worker.log", formatted(error))[0]
