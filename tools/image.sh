@@ -33,7 +33,11 @@ if ! command -v docker >/dev/null; then
     exit 1
 fi
 if ! problem=$(docker version 2>&1 >/dev/null); then
-    say "no container engine answers: ${problem##*$'\n'}; start Docker (as root: dockerd &)"
+    case $problem in
+        *"ermission denied"*) remedy="join the group docker" ;;
+        *) remedy="start Docker (as root: dockerd &)" ;;
+    esac
+    say "no container engine answers: ${problem##*$'\n'}; $remedy. A chaos run needs none with CLUSTER=process"
     exit 1
 fi
 

@@ -11,6 +11,7 @@ explained:
 
 from __future__ import annotations
 
+import json
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -18,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from chaos.checker.facts.timeline import Timeline
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
-from chaos.history.logs import LogLine, Logs
+from chaos.history.logs import NO_GUARD, LogLine, Logs, printable
 
 ID = "CRASH"
 NAME = "no crash"
@@ -30,19 +31,25 @@ _EXIT = re.compile(
     r"^harness: the process exited with status (?P<own>-?\d+)"
     r"|the guard of this data node exited with status (?P<guard>-?\d+)"
     r"|(ended with exit status (?P<child>\d+)|was killed by [\w ]+); starting a replacement"
+    r"|was killed by SIG(SEGV|ABRT|BUS|ILL|FPE)"
 )
-"""The harness writes the first form, a guard's keeper the second, and a parent process the last."""
+"""The harness writes the first form, a guard's keeper the second, and a parent process the rest."""
 _TRACEBACK = "Traceback (most recent call last):"
-_FATAL = re.compile(r"^(Fatal Python error|panic): ")
-_ON_PURPOSE = re.compile(r"^\w+Error: (.* fails on purpose|asked to stop)$")
+_FATAL = re.compile(
+    rf"^Fatal Python error: .*|^{NO_GUARD}|\w+ [\d.]+ crashed by signal.*|=== ASSERTION FAILED ==="
+)
+_FATAL_WORDS = ("Fatal Python", NO_GUARD, "crashed by", "ASSERTION")
+"""A search for these words is much quicker than the pattern."""
+ON_PURPOSE = re.compile(r"^\w+Error: (.* fails on purpose|asked to stop)$")
 _LOOP_CLOSED = "RuntimeError: Event loop is closed"
 _OF_GRPC = "handle: <Handle PollerCompletionQueue._handle_events("
 _NO_STORE = re.compile(r"the store at .* cannot be used")
-_NO_SERVER_STATUS = "5"
+_UNAVAILABLE_STATUS = "5"
 _MARGIN = " |+"
 """An exception group draws these characters in front of its tracebacks."""
 _FRAME = ('File "', "[Previous line")
 _LAST_WORDS_COUNT = 8
+_TEXT_MAX_LENGTH = 300
 
 
 def check(view: RunView) -> Found:
@@ -60,7 +67,7 @@ def crashes_in(logs: Logs, timeline: Timeline, recovery_ms: int = 0) -> Iterator
     for lines in logs.values():
         crashes: dict[str, list[LogLine]] = {}
         for line, what in (*_tracebacks(lines), *_exits(lines, timeline, recovery_ms)):
-            crashes.setdefault(what, []).append(line)
+            crashes.setdefault(printable(what[:_TEXT_MAX_LENGTH]), []).append(line)
         for what, (first, *others) in crashes.items():
             again = f", {len(others) + 1} times" if others else ""
             summary = f"{first.process} {what} ({first.file}, line {first.number}){again}"
@@ -69,22 +76,30 @@ def crashes_in(logs: Logs, timeline: Timeline, recovery_ms: int = 0) -> Iterator
 
 def _tracebacks(lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:
     for position, line in enumerate(lines):
-        if _FATAL.match(line.text):
-            yield line, f"logged {line.text}"
-        elif _TRACEBACK in line.text:
+        if any(word in line.text for word in _FATAL_WORDS) and (fatal := _FATAL.search(line.text)):
+            yield line, f"logged: {fatal[0]}"
+        elif _TRACEBACK in line.text and line.text.startswith("{"):
+            yield from _tracebacks(_unpacked(line))
+        elif line.text.endswith(_TRACEBACK):
             error = _error(lines, position)
             before = lines[position - 1].text if position else ""
             is_late_report = error == _LOOP_CLOSED and before.startswith(_OF_GRPC)
-            if not (is_late_report or _ON_PURPOSE.match(error)):
+            if not (is_late_report or ON_PURPOSE.match(error)):
                 yield line, f"logged a traceback: {error}"
+
+
+def _unpacked(line: LogLine) -> list[LogLine]:
+    """Return the lines of the texts in an event of a JSON log."""
+    try:
+        texts = [each for each in json.loads(line.text).values() if isinstance(each, str)]
+    except ValueError:
+        texts = [_TRACEBACK]
+    return [line._replace(text=each) for text in texts for each in text.splitlines() if each]
 
 
 def _error(lines: Sequence[LogLine], position: int) -> str:
     """Return the line that names the exception of the traceback at this position."""
     header = lines[position].text
-    if not header.endswith(_TRACEBACK):
-        # A log in JSON has the whole traceback in one line.
-        return header.rpartition("\\n")[2].partition('", "')[0].removesuffix('"}')
     indent = len(header) - len(header.lstrip(_MARGIN))
     for following in range(position + 1, len(lines)):
         whole = lines[following].text
@@ -116,8 +131,9 @@ def _exits(
             continue
         if last_words and last_words[-1].text.startswith("FAILPOINT "):
             continue
-        has_given_up = found["child"] == _NO_SERVER_STATUS or any(
-            _NO_STORE.search(each.text) for each in last_words
+        has_given_up = found["child"] == _UNAVAILABLE_STATUS or (
+            found["own"] == _UNAVAILABLE_STATUS
+            and any(_NO_STORE.search(each.text) for each in last_words)
         )
         if has_given_up and (line.at_ns is None or near_faults.troubled(line.at_ns, line.at_ns)):
             continue

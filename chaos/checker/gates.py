@@ -24,6 +24,7 @@ from chaos.checker.gate_counts import USES
 from chaos.checker.inference.resolve import Resolution
 from chaos.checker.promises.g06_bounded_lateness import waits_in_calm
 from chaos.checker.race_counts import STORM_GATES, count_races
+from chaos.checker.rules.partial_outages import inspections
 from chaos.checker.tenant_counts import TENANT_GATES, count_tenant_cases
 from chaos.checker.view import RunView
 from chaos.history.notes import WRITE_PROBE
@@ -207,6 +208,7 @@ DEPOSED = "deposed schedulers"
 """Counts leaders that were cut off alone, replaced by a standby, and then rejected by the store."""
 STRANDED = "stranded leaders"
 """Counts leaders that applied enqueues, cancels and acks which the next term discarded."""
+INSPECTIONS = "calls of inspectors judged"
 RECOVERIES = "recoveries judged"
 """Counts the rounds of a storm that reached their deadline with a lasting fault in place."""
 
@@ -233,6 +235,7 @@ GATES: dict[str, Callable[[Material], float]] = {
     "stale tokens refused": _stale_tokens,
     DEPOSED: lambda given: sum(w.kind == "depose" for w in given.view.timeline.faults),
     STRANDED: lambda given: sum(w.kind == "strand" for w in given.view.timeline.faults),
+    INSPECTIONS: lambda given: inspections(given.view),
     RECOVERIES: lambda given: sum(
         each.is_judged and bool(each.note.lasting) for each in given.view.excuses.rounds
     ),

@@ -37,7 +37,7 @@ from chaos.checker.verdict import Anomaly, Found, Verdict
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.application import Event, read_events
 from chaos.history.journal import Journal, read_journal
-from chaos.history.logs import Logs, read_logs
+from chaos.history.logs import Logs, missing_logs, read_logs
 from chaos.history.notes import TopicSettings
 from chaos.history.reader import BadHistoryError, History, read_history
 from chaos.history.replies import Replies, read_replies
@@ -167,7 +167,7 @@ def judge(
             bounds=bounds or Bounds(),
             checkers=checkers,
             required=required_gates(run.schedule),
-            problems=run.read_problems(),
+            problems=[*run.read_problems(), *missing_logs(run)],
             waits=read_waits(run.waits),
             application=read_events(run.application) if run.application.exists() else None,
             limited_journal=read_journal(limited) if limited.exists() else None,

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import signal
 import sys
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
+from tempfile import gettempdir
 from typing import Annotated
 
 import typer
@@ -32,6 +34,7 @@ from chaos.report.cause import first_clues
 from chaos.report.failure import first_anomaly
 from chaos.report.page import write_report
 from chaos.report.terminal import show
+from chaos.runner.folders import RUNS
 from ddq.config import ConfigurationError
 
 app = typer.Typer(
@@ -159,7 +162,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except typer.TyperException as error:
         problem = f"{error.format_message()} (try --help)"
     except (BadHistoryError, ClusterError, ConfigurationError, OSError) as error:
-        problem = str(error)
+        is_full = isinstance(error, OSError) and error.errno == errno.ENOSPC
+        problem = f"{error}; make room for {RUNS} and {gettempdir()}" if is_full else str(error)
     except (KeyboardInterrupt, typer.Abort):
         problem = "interrupted"
     except Exception:  # noqa: BLE001 - the last resort: a bug of the harness

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import signal
 from collections.abc import Iterable
 from typing import cast
 
 from chaos.clusters import Ability, Cluster, NodeKind, StoreNode
+from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.nodes import ProcessCluster
+from chaos.eventually import eventually
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
 from chaos.faults.targets import named_master
+from chaos.history.logs import NO_GUARD, append_line
+
+_RESTART_TIMEOUT_S = 10.0
 
 
 async def signal_guards_of(
@@ -22,6 +28,25 @@ async def signal_guards_of(
     data = (node for node in nodes if node.kind is NodeKind.DATA)
     # A guard is the only grandchild of its server.
     return [node for node in data if await processes.child(node).signal_grandchildren(number)]
+
+
+async def note_missing_guards(cluster: Cluster) -> None:
+    """Write into the log of each running node that has lost its guard. Call this without faults.
+
+    A keeper logs the exit of its guard, but nothing logs the exit of a keeper.
+    """
+    if not (isinstance(cluster, SentinelCluster) and cluster.has_terms):
+        return
+    missing = {node for node in cluster.guarded if cluster.alive(node)}
+
+    async def are_found() -> bool:
+        missing.difference_update(await signal_guards_of(cluster, list(missing), signal.SIGCONT))
+        return not missing
+
+    with contextlib.suppress(TimeoutError):
+        await eventually(are_found, _RESTART_TIMEOUT_S, poll_s=0.5)
+    for node in missing:
+        append_line(cluster.log(node), NO_GUARD)
 
 
 class GuardFault:

@@ -20,6 +20,7 @@ from chaos.history.operations import Value
 from chaos.history.reader import BadHistoryError, decoded_lines
 from chaos.history.run_folder import Run
 
+NO_GUARD = "harness: the guard of this data node is gone"
 _MS = 1_000_000
 _STAMP_MAX_LENGTH = 48
 _MINUTE_MS = 60_000
@@ -61,8 +62,35 @@ Logs = dict[str, list[LogLine]]
 
 def note_exit(log: Path, status: int) -> None:
     """Append to a process's log that the process has exited, and the harness had not killed it."""
+    append_line(log, f"harness: the process exited with status {status}")
+
+
+def append_line(log: Path, line: str) -> None:
+    """Append a line of the harness to a log, whose last line may be incomplete."""
     with log.open("a") as file:
-        print(f"\nharness: the process exited with status {status}", file=file)
+        print(f"\n{line}", file=file)
+
+
+def printable(text: str) -> str:
+    """Return a log's text without the characters that would control a terminal."""
+    return "".join(char if char.isprintable() else " " for char in text)
+
+
+def missing_logs(run: Run) -> list[str]:
+    """Return a problem for each log that is shorter than the harness last saw it."""
+    sizes = run.log_sizes()
+    noted = {name: size for each in _growths(run) for name, size in each.sizes.items()}
+    return [
+        f"{name} is missing or cut short, and may hide a crash; copy the whole folder again"
+        for name, size in noted.items()
+        if sizes.get(name, 0) < size
+    ]
+
+
+def _growths(run: Run) -> list[Growth]:
+    if not run.log_times.exists():
+        return []
+    return [each for _, each in decoded_lines(run.log_times, msgspec.json.Decoder(Growth), [])]
 
 
 def read_logs(run: Run, wall_ms: int) -> Logs:
@@ -74,11 +102,7 @@ def read_logs(run: Run, wall_ms: int) -> Logs:
     Raises:
         BadHistoryError: a file cannot be read.
     """
-    growths = []
-    if run.log_times.exists():
-        decoder = msgspec.json.Decoder(Growth)
-        growths = [each for _, each in decoded_lines(run.log_times, decoder, [])]
-    logs = {}
+    growths, logs = _growths(run), {}
     for name in sorted(run.log_sizes()):
         try:
             content = (run.folder / name).read_bytes()

@@ -7,15 +7,19 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from chaos.checker.crashes import ON_PURPOSE
 from chaos.checker.facts.availability import served
 from chaos.checker.judge import Judgement
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.callers import caller_of
+from chaos.history.logs import LogLine, printable
 from chaos.history.reader import Op
 from chaos.report.failure import anomalies_in_order
 
 BEFORE_NS, AFTER_NS = 3_000 * MS, 1_000 * MS
 REPORT_MAX_COUNT, TERMINAL_MAX_COUNT = 150, 12
+_SIDE_MAX_COUNT = 2_000
+"""Only this many clues on each side of an anomaly are ranked, in case a process floods its log."""
 _TEXT_MAX_LENGTH = 400
 _TERMINAL_MAX_LENGTH = 180
 _STAMP = re.compile(r"^(\d{4}-\d\d-\d\d[T ]\S+|\d+:[A-Z] \d\d \w{3} \d{4} \S+) ")
@@ -65,6 +69,8 @@ class Clues:
         since_ns = min([at_ns, *(op.begin_ns for op in witnesses)])
         first = bisect_left(self._every, since_ns - BEFORE_NS, key=_time_ns)
         last = bisect_right(self._every, until_ns + AFTER_NS, key=_time_ns)
+        middle = bisect_left(self._every, at_ns, key=_time_ns)
+        first, last = max(first, middle - _SIDE_MAX_COUNT), min(last, middle + _SIDE_MAX_COUNT)
         near = sorted(self._every[first:last], key=lambda c: (c.rank, abs(c.at_ns - at_ns)))
         kept = [*_distinct(own)][: count // 2]
         return sorted([*_distinct([*kept, *near])][:count], key=_time_ns)
@@ -80,12 +86,9 @@ def first_clues(judgement: Judgement) -> list[str]:
     for at_ns, anomaly in anomalies_in_order(judgement)[:1]:
         if clues := Clues(judgement.view).around(anomaly, at_ns, TERMINAL_MAX_COUNT):
             lines = (f"  {seconds(each.at_ns):>9} {each.source}: {each.text}" for each in clues)
-            return ["errors and log lines around it:", *(_printable(line) for line in lines)]
+            shown = (printable(line[:_TERMINAL_MAX_LENGTH]) for line in lines)
+            return ["errors and log lines around it:", *shown]
     return []
-
-
-def _printable(line: str) -> str:
-    return "".join(char if char.isprintable() else " " for char in line[:_TERMINAL_MAX_LENGTH])
 
 
 def _time_ns(clue: Clue) -> int:
@@ -100,11 +103,23 @@ def _of_call(op: Op, rank: int) -> Clue:
 
 def _of_logs(view: RunView) -> Iterator[Clue]:
     for lines in view.logs.values():
-        for line in lines:
+        for line in _without_planned_errors(lines):
             if line.at_ns is not None:
                 text = _STAMP.sub("", line.text[:_TEXT_MAX_LENGTH])
                 rank = GRAVE if _GRAVE.match(text) else ROUTINE if _ROUTINE.match(text) else NOTABLE
                 yield Clue(line.at_ns, line.process, text, rank)
+
+
+def _without_planned_errors(lines: Iterable[LogLine]) -> list[LogLine]:
+    """Leave out the tracebacks of the handlers that fail on purpose."""
+    kept: list[LogLine] = []
+    for line in lines:
+        if ON_PURPOSE.match(line.text):
+            while kept and kept[-1].text.startswith((" ", "Traceback ")):
+                kept.pop()
+        else:
+            kept.append(line)
+    return kept
 
 
 def _distinct(clues: Iterable[Clue]) -> Iterator[Clue]:

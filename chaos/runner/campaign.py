@@ -102,6 +102,14 @@ class RunOutcome(msgspec.Struct):
         return {"VALID": 0, "UNKNOWN": 2, "INVALID": 1}.get(self.verdict, HARNESS_FAILED)
 
 
+class RunInterrupted(KeyboardInterrupt):
+    """Ctrl-C has stopped a run, whose partial history has this outcome."""
+
+    def __init__(self, outcome: RunOutcome) -> None:
+        super().__init__()
+        self.outcome = outcome
+
+
 def run_one(
     plan: RunPlan, console: Console, runs: Path = RUNS, *, verbose: bool = False, label: str = ""
 ) -> RunOutcome:
@@ -142,7 +150,7 @@ def run_one(
     for line in [*omitted, *(lines if verbose or outcome.exit_code else ()), *rounds]:
         console.print(f"    {line}", soft_wrap=True, highlight=False, markup=False, emoji=False)
     if interrupted:
-        raise KeyboardInterrupt
+        raise RunInterrupted(outcome)
     return outcome
 
 
@@ -242,6 +250,7 @@ def run_all(
         fail_fast: no further run starts after an INVALID one.
     """
     outcomes: list[RunOutcome] = []
+    unfinished: list[RunOutcome] = []
     known = {outcome.name: outcome for outcome in _kept(resume)} if resume else {}
     plans, deadline_s = list(plans), time.monotonic() + budget_s
     try:
@@ -260,13 +269,16 @@ def run_all(
                 resume.parent.mkdir(parents=True, exist_ok=True)
                 with resume.open("ab") as file:
                     file.write(msgspec.json.encode(outcome) + b"\n")
+    except RunInterrupted as interrupted:
+        unfinished = [interrupted.outcome]
+        raise
     finally:
         if verbose:
             show_outcomes(outcomes, console)
         counts = Counter(outcome.verdict for outcome in outcomes)
         counts["not finished"] = len(plans) - len(outcomes)
         summary = ", ".join(f"{count} {verdict}" for verdict, count in counts.items() if count)
-        line = f"{summary or 'no runs'}; reports are in {runs}{omissions(outcomes)}"
+        line = f"{summary or 'no runs'}; reports are in {runs}{omissions(outcomes + unfinished)}"
         console.print(line, highlight=False, soft_wrap=True, markup=False)
     return outcomes
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable
 
 from chaos.checker.excuses import calm
-from chaos.checker.gates import RECOVERIES, STRANDED
+from chaos.checker.gates import INSPECTIONS, RECOVERIES, STRANDED
 from chaos.clusters import ClusterError
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.resp import ReplyError
@@ -75,7 +75,7 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
     steps = [step for schedule in plan.schedules for step in schedule.steps]
     if RECOVERIES in gates and steps and not any(step.round for step in steps):
         # The replay of a storm that release 0.7.0 has saved keeps the gates of that release.
-        gates |= {RECOVERIES: 0, "faults verified": 30}
+        gates |= {RECOVERIES: 0, INSPECTIONS: 0, "faults verified": 30}
     is_replay = any(schedule.seed is None for schedule in plan.schedules)
     if STRANDED in gates and is_replay and all(step.kind != STRAND for step in steps):
         # Release 0.8.0 stranded no leader.

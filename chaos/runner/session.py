@@ -26,6 +26,7 @@ from chaos.clusters import Cluster, ClusterError, NodeKind
 from chaos.clusters.process import SentinelCluster, ShardedCluster
 from chaos.clusters.process.sentinel import has_terms
 from chaos.eventually import eventually
+from chaos.faults.guards import note_missing_guards
 from chaos.faults.nemesis import Schedule
 from chaos.faults.targets import NEXT_WORKER, NEXT_WORKER_TIMEOUT_S
 from chaos.history.final import collect_final
@@ -401,6 +402,9 @@ class RecordedSession:
         except (RedisError, OSError) as error:
             self.problems.append(f"the nodes of the store could not be compared: {error}")
         self._run.write_final(final)
+        if self._drained and not self.problems:
+            # Otherwise a node may still be waiting to start, and have no guard yet.
+            await note_missing_guards(self.deployment.cluster)
         if self._pool.load.key_topic and self._drained:
             await self._collect_slots(final)
             self._run.write_final(final)

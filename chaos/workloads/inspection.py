@@ -30,8 +30,9 @@ async def inspect(actor: Actor) -> None:
     """Make each call once if a round is calm. In the drain, finish the remaining tasks."""
     load = actor.load
     if load.is_calm():
-        await _produce(actor)
-        await _work(actor)
+        # A call is judged only if it begins early enough, so no kind may always come last.
+        for part in actor.rng.sample((_produce, _work), 2):
+            await part(actor)
         return
     await asyncio.sleep(IDLE_S)
     if load.draining:

@@ -57,6 +57,12 @@ def partial_outages(view: RunView, found: Found) -> None:
             found.late_spans += ((op.begin_ns, op.closed_ns + 1) for op in failed)
 
 
+def inspections(view: RunView) -> int:
+    """Return how many calls of inspectors the rule has judged."""
+    rounds = (each for each in view.excuses.rounds if each.is_judged)
+    return sum(op.process.startswith(INSPECTOR) for each in rounds for op in _ops(view, each))
+
+
 def _calls(view: RunView, each: Round) -> _Calls:
     calls: _Calls = defaultdict(dict)
     for op in _ops(view, each):
@@ -67,9 +73,12 @@ def _calls(view: RunView, each: Round) -> _Calls:
 
 
 def _ops(view: RunView, each: Round) -> Iterator[Op]:
-    """Yield the finished calls of a round's calm seconds, except those to a dead server."""
+    """Yield the calls of a round's calm seconds, except those to a dead server."""
     for op in view.history.ops:
-        is_inside = each.deadline_ns <= op.begin_ns and op.closed_ns <= each.ended_ns
+        # A call that hangs ends in the next round. An inspector's calls never wait by design.
+        long_ns = op.begin_ns + TIMEOUT_MIN_MS * MS
+        until_ns = min(op.closed_ns, long_ns) if op.process.startswith(INSPECTOR) else op.closed_ns
+        is_inside = each.deadline_ns <= op.begin_ns and until_ns <= each.ended_ns
         if (
             is_inside
             and served(op) is not None

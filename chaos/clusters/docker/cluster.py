@@ -91,7 +91,7 @@ class ContainerCluster(ProcessCluster):
         **options: Any,
     ) -> None:
         if why := why_unavailable(image):
-            raise NotAvailableError(why)
+            raise NotAvailableError(f"{why}. CLUSTER=process needs no containers")
         self.image = image
         super().__init__(
             folder=folder, server=_SERVER, clocks=clocks, disk_bytes=disk_bytes, **options

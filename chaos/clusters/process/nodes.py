@@ -62,6 +62,9 @@ class ProcessCluster(NodeWatcher):
         clocks: give each node a clock that can be shifted.
         disk_bytes: give each data node a small disk, in memory, that can be run full.
         power: note what each data node has on its disk, so that it can lose the rest.
+
+    Attributes:
+        guarded: the nodes whose last start went through ``ddq node``.
     """
 
     def __init__(
@@ -85,6 +88,7 @@ class ProcessCluster(NodeWatcher):
         self._disk_bytes = disk_bytes
         self._power = power
         self._mounts: list[Path] = []
+        self.guarded: set[StoreNode] = set()
 
     def _take_net(self) -> Net:
         return LoopbackNet.take(self.folder)
@@ -169,6 +173,7 @@ class ProcessCluster(NodeWatcher):
 
     async def launch(self, node: StoreNode) -> None:
         """Starts the bare server with the configuration that the node has."""
+        self.guarded.discard(node)
         mode = ["--sentinel"] if node.kind is NodeKind.SENTINEL else []
         program = self.sentinel_program if mode else self.server
         await self._run(node, [str(program), str(self.config(node)), *mode])
@@ -231,6 +236,7 @@ class ProcessCluster(NodeWatcher):
             await self.launch(node)
         else:
             await self._run(node, entrypoint)
+            self.guarded.add(node)
 
     def entrypoint(self, node: StoreNode) -> Sequence[str] | None:  # noqa: ARG002
         """The command that guards a node's start; None if nothing has to."""

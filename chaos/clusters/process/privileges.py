@@ -47,7 +47,7 @@ def why_denied(capability: Capability) -> str | None:
     """Return why this process lacks a capability and what would help; None if it has it."""
     if (os.geteuid() == 0 or is_inside()) and _has(capability):
         return None
-    return f"needs root{_why_not}; run this as root"
+    return f"needs root{_why_not}; {'or ' * bool(_why_not)}run this as root"
 
 
 def _has(capability: Capability) -> bool:
@@ -92,7 +92,7 @@ def is_inside() -> bool:
 
 def _why_no_namespace() -> str:
     if os.environ.get(SWITCH) == "no":
-        return f"{SWITCH}=no rules that out"
+        return f"{SWITCH}=no rules that out; unset it"
     if shutil.which(_UNSHARE[0]) is None:
         return "unshare is missing; install the package util-linux"
     # Some systems allow the namespace, and deny its capabilities.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from chaos.checker.gates import DEPOSED, RECOVERIES, STRANDED
+from chaos.checker.gates import DEPOSED, INSPECTIONS, RECOVERIES, STRANDED
 from chaos.checker.race_counts import STORM_GATES
 from chaos.checker.tenant_counts import FULL_AT_FAILOVER, TENANT_GATES
 from chaos.clusters import NotAvailableError
@@ -498,6 +498,7 @@ STORM = StormScenario(
         DEPOSED: 5,
         STRANDED: STRANDINGS_COUNT,
         RECOVERIES: 6,
+        INSPECTIONS: 200,
         "batches with mixed results": 30,
         **STORM_GATES,
         **TENANT_GATES,

@@ -2,12 +2,16 @@
 
 import json
 import traceback
+from unittest import mock
 
 import pytest
 
 from chaos.checker.judge import judge
-from chaos.history.logs import note_exit
+from chaos.clusters.process import SentinelCluster
+from chaos.faults.guards import note_missing_guards
+from chaos.history.logs import NO_GUARD, note_exit
 from chaos.history.notes import FaultNote
+from chaos.history.run_folder import Run
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from ddq.telemetry.logs import within_one_event
 
@@ -80,6 +84,38 @@ def test_only_grpc_may_report_to_a_closed_loop(tmp_path, callback, error, is_cra
     assert bool(crashes(tmp_path, "sync-worker.log", text)) == is_crash
 
 
+@pytest.mark.parametrize("form", FORMS)
+def test_a_deliberate_error_does_not_hide_its_cause(tmp_path, form):
+    (error := RuntimeError("asked to stop")).__cause__ = KeyError("k")
+    formatted(error.__cause__)
+    assert "KeyError" in crashes(tmp_path, "clients.log", FORMS[form](formatted(error)))[0]
+
+
+def test_a_summary_is_short_and_plain(tmp_path):
+    (summary,) = crashes(tmp_path, "clients.log", formatted(ValueError("\x1b[2J" + "x" * 3_000)))
+    assert summary.isprintable()
+    assert len(summary) < 400
+
+
+def test_a_missing_log_rules_out_valid(tmp_path):
+    assert crashes(tmp_path, "ddq/api1.log", "ready\n") == []
+    assert judge(Run(tmp_path)).results.problems == []
+    (tmp_path / "ddq/api1.log").unlink()
+    assert "ddq/api1.log is missing" in judge(Run(tmp_path)).results.problems[0]
+
+
+async def test_a_running_node_without_a_guard_is_noted(tmp_path, monkeypatch):
+    monkeypatch.setattr("chaos.faults.guards._RESTART_TIMEOUT_S", 0.1)
+    cluster = SentinelCluster(folder=tmp_path, terms=True)
+    cluster.net.release()
+    cluster.guarded, cluster.alive = set(cluster.data), lambda node: node.name != "d3"
+    cluster.child = lambda node: mock.Mock(
+        signal_grandchildren=mock.AsyncMock(return_value=node.name == "d1")
+    )
+    await note_missing_guards(cluster)
+    assert {log.name: log.read_text().strip() for log in tmp_path.iterdir()} == {"d2.log": NO_GUARD}
+
+
 def test_an_error_beside_a_deliberate_one_is_a_crash(tmp_path):
     error = ExceptionGroup("two", [RuntimeError("this attempt fails on purpose"), KeyError("k")])
     assert "ExceptionGroup: two" in crashes(tmp_path, "sync-worker.log", formatted(error))[0]
@@ -95,7 +131,15 @@ def test_an_error_beside_a_deliberate_one_is_a_crash(tmp_path):
         ("FAILPOINT after-send\n", {"status": -9}, False),
         ("FAILPOINT after-send\nready\n", {"status": -9}, True),
         (GAVE_UP, {"status": 5, "fault": "any"}, False),
+        (GAVE_UP, {"status": -11, "fault": "any"}, True),
         (GAVE_UP, {"status": 5}, True),
+        (
+            "7:M 04 Jan 2027 01:00:00.000 # valkey 9.1.2 crashed by signal: 11\n",
+            {"fault": "a"},
+            True,
+        ),
+        ("ERROR ddq.processes: process 1 (pid 5) was killed by SIGSEGV\n", {}, True),
+        (f"{NO_GUARD}\n", {}, True),
         (GAVE_UP, {"status": 5, "fault": "any", "at_s": 60}, True),
         (CHILD.format("was killed by SIGSEGV"), {"fault": "any"}, True),
         (CHILD.format("ended with exit status 1"), {"fault": "any"}, True),

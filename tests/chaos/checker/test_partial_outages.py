@@ -72,6 +72,22 @@ def test_a_call_must_allow_the_server_a_second(tmp_path, timeout_ms, late):
     assert judged(tmp_path, history, drained=False).late == late
 
 
+@pytest.mark.parametrize(("left_s", "late"), [(0.5, False), (1.2, True)])
+def test_a_call_that_hangs_beyond_the_end_of_its_round_has_failed(tmp_path, left_s, late):
+    history = SyntheticHistory()
+    for number in range(3):
+        began_ns = history.now_ns
+        history.wait(LIMIT_S + CALM_S - left_s)
+        history.cancel("a", process=f"inspector1.{number}", lost=True, arrives=False)
+        timed_out = history.events.pop()
+        history.wait(left_s)
+        history.note("harness", "round", RoundNote(began_ns, began_ns, "gone"))
+        history.wait(2 - left_s)
+        history.events.append(timed_out | {"time_ns": history.now_ns, "timeout_ms": 2_000})
+    said = explanation(judged(tmp_path, history, drained=False))
+    assert ("api2 failed 3 of 3 calls of cancel" in said) == late
+
+
 def test_a_server_that_stays_dead_may_fail(tmp_path):
     history = SyntheticHistory()
     play_round(history, lambda server, *_: server == "api2", target="api2")

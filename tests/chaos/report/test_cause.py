@@ -73,6 +73,8 @@ def test_the_terminal_and_the_page_show_errors_and_logs_by_time(tmp_path, capsys
         (1, "ddq/api2.log", "WARNING long before"),
         (LIMIT_S - 1, "store/d1.log", "WARNING just before"),
         *((LIMIT_S + 1, "ddq/api1.log", f"INFO routine {n}") for n in range(30)),
+        (LIMIT_S, "sync-worker.log", "Traceback (most recent call last):\n  File 1\n    raise"),
+        (LIMIT_S, "sync-worker.log", "RuntimeError: this attempt fails on purpose"),
         (LIMIT_S + 2, "ddq/api2.log", "WARNING meanwhile"),
     )
     data = page(tmp_path, history)
