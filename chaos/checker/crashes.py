@@ -4,7 +4,8 @@ A restart hides a crash from every other check, because ddq is built to survive 
 explained:
 
 - an exit at a failpoint, and a guard's exit on the harness's SIGKILL;
-- a process that gives up its start for lack of a store or a server, during or soon after a fault;
+- a process that gives up its start during or soon after a fault, because the store or the server is
+  away, or because the fault has given the store an unsafe setting;
 - the error of a handler that fails on purpose;
 - gRPC's late report to the event loop of a worker that has stopped (ddq/client/rpc/channel.py).
 """
@@ -43,12 +44,12 @@ _FATAL_WORDS = ("Fatal Python", NO_GUARD, "crashed by", "ASSERTION")
 ON_PURPOSE = re.compile(r"^\w+Error: (.* fails on purpose|asked to stop)$")
 _LOOP_CLOSED = "RuntimeError: Event loop is closed"
 _OF_GRPC = "handle: <Handle PollerCompletionQueue._handle_events("
-_NO_STORE = re.compile(r"the store at .* cannot be used")
+_NO_STORE = re.compile(r"the store at .* (cannot be used|could lose confirmed writes)")
 _UNAVAILABLE_STATUS = "5"
 _MARGIN = " |+"
 """An exception group draws these characters in front of its tracebacks."""
 _FRAME = ('File "', "[Previous line")
-_LAST_WORDS_COUNT = 8
+_LAST_WORDS_COUNT = 20
 _TEXT_MAX_LENGTH = 300
 
 

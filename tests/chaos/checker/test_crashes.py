@@ -16,6 +16,7 @@ from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from ddq.telemetry.logs import within_one_event
 
 GAVE_UP = "ddq: the store at sentinel://s1/mymaster cannot be used, after 60 s: no leader\n"
+REFUSED = "ddq: the store at sentinel://s1/mymaster could lose confirmed writes, which ...\n"
 GUARD = "ERROR keeper: the guard of this data node exited with status {}, and is restarted\n"
 CHILD = "ERROR ddq.processes: process 1 {}; starting a replacement in 0.1 s\n"
 
@@ -133,6 +134,8 @@ def test_an_error_beside_a_deliberate_one_is_a_crash(tmp_path):
         (GAVE_UP, {"status": 5, "fault": "any"}, False),
         (GAVE_UP, {"status": -11, "fault": "any"}, True),
         (GAVE_UP, {"status": 5}, True),
+        (REFUSED, {"status": 5, "fault": "any"}, False),
+        (REFUSED, {"status": 5}, True),
         (
             "7:M 04 Jan 2027 01:00:00.000 # valkey 9.1.2 crashed by signal: 11\n",
             {"fault": "a"},
