@@ -118,19 +118,30 @@ class Application:
             stack.callback(self._producing.cancel)
             yield
 
-    async def busy_worker(self, timeout_s: float = BUSY_TIMEOUT_S) -> DriverProcess:
+    async def busy_worker(self) -> DriverProcess:
         """Return the next worker in turn, if possible in the middle of a slow handler."""
         worker = next(self._victims)
-        await self._until_busy(worker, timeout_s)
+        await self._until_busy(worker)
         return worker
 
-    async def _until_busy(self, worker: DriverProcess, timeout_s: float = BUSY_TIMEOUT_S) -> None:
+    async def busiest_worker(self, timeout_s: float) -> DriverProcess:
+        """Return the worker with the most slow handlers, as soon as any worker runs one."""
+
+        def slow_count(worker: DriverProcess) -> int:
+            latest_ms = time.time() * 1_000 - 0.1 * SLOW_HANDLER_MS
+            return sum(at_ms < latest_ms for at_ms in worker.running.values())
+
+        with contextlib.suppress(TimeoutError):
+            await eventually(lambda: any(map(slow_count, self.workers)), timeout_s)
+        return max(self.workers, key=slow_count)
+
+    async def _until_busy(self, worker: DriverProcess) -> None:
         def is_busy() -> bool:
             ages_ms = (time.time() * 1_000 - at_ms for at_ms in worker.running.values())
             return any(0.1 < age_ms / SLOW_HANDLER_MS < 0.7 for age_ms in ages_ms)
 
         with contextlib.suppress(TimeoutError):
-            await eventually(lambda: is_busy() or self._draining.is_set(), timeout_s)
+            await eventually(lambda: is_busy() or self._draining.is_set(), BUSY_TIMEOUT_S)
 
     async def terminate_a_worker(self) -> None:
         """Send SIGTERM to the worker with the most running handlers, unless one is restarting."""

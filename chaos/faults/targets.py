@@ -21,7 +21,7 @@ from chaos.faults.model import FAILOVER_TIMEOUT_S, FaultContext, Target
 
 NEXT_WORKER = "next-worker"
 NEXT_WORKER_TIMEOUT_S = 2.0
-"""The next worker gets only this time to start a slow handler, since the store may be down."""
+"""The workers get only this time to start a slow handler, since the store may be down."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,8 +52,10 @@ class Rounds:
         # While a node lacks data, another damaged disk would exceed what ddq promises.
         brief = schedule.only(lambda step: not step.stays and self._is_whole)
         stranding = next((step for step in brief.steps if step.kind == STRAND), None)
-        played = await play(brief.only(lambda step: step is stranding), context, self._record)
-        brief = brief.only(lambda step: step.kind != STRAND)
+        # A stranded leader's outage stops all handlers, so a card that needs one cannot wait.
+        opening = [stranding, *filter(_needs_a_handler, brief.steps)] if stranding else []
+        played = await play(brief.only(lambda step: step in opening), context, self._record)
+        brief = brief.only(lambda step: step.kind != STRAND and step not in opening)
         length_ms = faults_ms(schedule.down_after_ms, session.plan.leader_lease_ms)
         played = played.then(await play(brief, context, self._record, length_ms=length_ms))
         self.starved = None
@@ -165,6 +167,10 @@ class Rounds:
         writer.note("harness", "round", note)
         self._began_ns = writer.now_ns()
         return is_judged
+
+
+def _needs_a_handler(step: Step) -> bool:
+    return step.tries > 0 and bool(step.strength.get("busy"))
 
 
 def _described(step: Step) -> str:

@@ -171,10 +171,9 @@ class RecordedSession:
         self._stops: CalmStops | None = None
         if experiment.end_to_end:
             self._application = ddq_application(plan, self.ddq, self._run)
-            busy = self._application.busy_worker
-            workers = {"worker": partial(busy), NEXT_WORKER: partial(busy, NEXT_WORKER_TIMEOUT_S)}
             targets = dict(deployment.context.processes)
-            targets.update(workers)
+            targets["worker"] = self._application.busy_worker
+            targets[NEXT_WORKER] = partial(self._application.busiest_worker, NEXT_WORKER_TIMEOUT_S)
             context = replace(
                 deployment.context,
                 processes=targets,

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import time
 
 import msgspec
 import pytest
@@ -139,3 +140,12 @@ async def test_a_failing_driver_is_no_verdict_on_the_queue(tmp_path, mistake, me
 async def test_a_driver_that_cannot_start_fails_the_run(tmp_path):
     with pytest.raises(ClusterError, match="No module named 'missing'"):
         await drained(tmp_path / "log", "import missing")
+
+
+@pytest.mark.parametrize("busy", [0, 1])
+async def test_the_worker_to_kill_is_the_one_with_a_slow_handler(tmp_path, busy):
+    commands = [DriverCommand(name, ["true"]) for name in ("producer", "first", "second")]
+    application = Application(tmp_path / "log", commands[0], commands[1:], [], 1)
+    application.workers[busy].running["slow"] = time.time() * 1_000 - 3_000
+    application.workers[1 - busy].running["just started"] = time.time() * 1_000 + 3_000
+    assert await application.busiest_worker(0.1) is application.workers[busy]

@@ -141,3 +141,15 @@ async def test_a_replica_of_a_whole_store_restarts_before_the_leader_is_lost(
     ):
         await Rounds(session).play(Schedule(((Step("kill", target, stays=True),),), 2_000))
     assert [call.args[0].target for call in play_step.call_args_list] == [*before, target]
+
+
+@pytest.mark.parametrize(("tries", "first"), [(3, {"strand", "kill"}), (0, {"strand"})])
+async def test_the_card_of_a_busy_worker_does_not_wait_for_the_end_of_a_stranding(tries, first):
+    session = mock.Mock(plan=planned(), has_stalled=True)
+    worker = Step("kill", "worker", {"busy": True}, tries=tries)
+    schedule = Schedule(((Step("strand", "master-host"),), (Step("pause", "api"), worker)), 2_000)
+    with mock.patch("chaos.runner.rounds.play", side_effect=lambda part, *_, **__: part) as play:
+        replay = await Rounds(session).play(schedule)
+        await Rounds(session).play(replay)
+    parts = [{step.kind for step in call.args[0].steps} for call in play.call_args_list]
+    assert parts == [first, {"strand", "kill", "pause"} - first] * 2
