@@ -8,11 +8,17 @@ clears both TILT and its election sooner than waiting does.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+
 from chaos.clusters import StoreNode
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.sentinel import MASTER_NAME
 from chaos.clusters.resp import ReplyError, as_info, as_pairs
 from chaos.runner.session import RecordedSession
+
+RECONNECT_S = 3.0
+"""A Sentinel tries to reconnect every second."""
 
 
 async def rest_sentinels(session: RecordedSession) -> None:
@@ -26,17 +32,42 @@ async def rest_sentinels(session: RecordedSession) -> None:
     if isinstance(cluster, SentinelCluster):
         for sentinel in cluster.sentinels:
             if await _is_in_tilt(cluster, sentinel):
-                async with session.faults.step("restart", f"Sentinel {sentinel.name}"):
-                    await cluster.kill(sentinel)
-                    await cluster.restart(sentinel)
+                await _restart(session, sentinel)
+        await restart_disconnected(session)
         await until_elections_end(cluster)
         await session.check_health()
     await session.faults.probe()
 
 
+async def restart_disconnected(session: RecordedSession) -> None:
+    """Restart each Sentinel that does not reconnect to the master, as the manual advises.
+
+    A Sentinel that connected while its clock was ahead does not connect again before its corrected
+    clock has reached that time.
+    """
+    for sentinel in session.sentinel.sentinels:
+        if await _is_disconnected(session.sentinel, sentinel):
+            await asyncio.sleep(RECONNECT_S)
+            if await _is_disconnected(session.sentinel, sentinel):
+                await _restart(session, sentinel)
+
+
 async def until_elections_end(cluster: SentinelCluster) -> None:
     """Wait until all Sentinels name one master and run no election; ClusterError on timeout."""
     await cluster.until(lambda: _are_at_rest(cluster), 60.0, "an election does not end")
+
+
+async def _restart(session: RecordedSession, sentinel: StoreNode) -> None:
+    async with session.faults.step("restart", f"Sentinel {sentinel.name}"):
+        await session.sentinel.kill(sentinel)
+        await session.sentinel.restart(sentinel)
+
+
+async def _is_disconnected(cluster: SentinelCluster, sentinel: StoreNode) -> bool:
+    with contextlib.suppress(OSError, ReplyError):
+        view = as_pairs(await cluster.command(sentinel, "SENTINEL", "MASTER", MASTER_NAME))
+        return "disconnected" in view["flags"]
+    return False
 
 
 async def _is_in_tilt(cluster: SentinelCluster, sentinel: StoreNode) -> bool:

@@ -12,7 +12,7 @@ from chaos.faults.stranding import STRAND
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.plan.scenarios.storm import TRIES_COUNT
 from chaos.runner.rounds import Rounds
-from chaos.runner.sentinel_rest import until_elections_end
+from chaos.runner.sentinel_rest import restart_disconnected, until_elections_end
 from chaos.runner.session import RecordedSession
 
 LONGEST = 240
@@ -36,6 +36,7 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
     session.played.pop()
     # A schedule without a seed is played to its end.
     session.begin_schedule(replace(played, seed=None))
+    await restart_disconnected(session)
     # A Sentinel in TILT resumes its election up to 30 s later, which would disturb the calm phase.
     await until_elections_end(session.sentinel)
     session.enter(REPAIRED)

@@ -32,7 +32,7 @@ async def played(
         problems=[],
         has_stalled=stalls,
         failovers_count=failovers,
-        sentinel=mock.AsyncMock(),
+        sentinel=mock.AsyncMock(sentinels=[]),
     )
     session.faults.verified = Counter({"depose": 9, "kill": 99} | verified)
     rounds = mock.Mock(judged_count=0, verified=[], unjudged=set())

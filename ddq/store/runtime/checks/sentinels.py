@@ -222,7 +222,7 @@ def _of_view(
             f"Sentinel {state.sentinel}", f"does not see {listed(unseen)}",
             "a failover that it leads can fail, or promote a replica that lacks writes",
             "after a start or a reset wait 10 s; otherwise check its auth-pass, the announced "
-            "addresses and the network", risk=True,
+            "addresses and the network; restart it if its clock was set back", risk=True,
         )
     ]  # fmt: skip
 
