@@ -36,7 +36,7 @@ suites_of() {
         # The specification and the harness. Other tests use the checker and the clusters too.
         models/* | chaos/*) echo "$long" random_histories end_to_end_tests ;;&
         chaos/*) echo root_tests storm ;;&
-        chaos/clusters/* | chaos/eventually.py | chaos/faults/* | chaos/systems/* | chaos/runner/*)
+        chaos/clusters/* | chaos/eventually.py | chaos/log_notes.py | chaos/faults/* | chaos/systems/* | chaos/runner/*)
             echo upgrade_tests container_tests container_smoke ;;&
         chaos/application/* | chaos/clusters/* | chaos/eventually.py | chaos/history/* | chaos/systems/*)
             echo "$conformance" ;;&

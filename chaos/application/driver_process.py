@@ -16,7 +16,7 @@ from chaos.clusters import ClusterError
 from chaos.clusters.process.launch import Child
 from chaos.eventually import eventually
 from chaos.history.application import End, Output, Ready, Request, Signalled, Start
-from chaos.history.logs import note_exit
+from chaos.log_notes import note_exit
 from ddq.child import launched
 
 _STOP_TIMEOUT_S = 30.0

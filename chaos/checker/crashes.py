@@ -20,7 +20,8 @@ from collections.abc import Iterator, Sequence
 from chaos.checker.facts.timeline import Timeline
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
-from chaos.history.logs import NO_GUARD, LogLine, Logs, printable
+from chaos.history.logs import LogLine, Logs, printable
+from chaos.log_notes import NO_GUARD
 
 ID = "CRASH"
 NAME = "no crash"

@@ -13,7 +13,7 @@ from chaos.clusters.process.nodes import ProcessCluster
 from chaos.eventually import eventually
 from chaos.faults.model import DidNotHappenError, Evidence, FaultContext, Strength
 from chaos.faults.targets import named_master
-from chaos.history.logs import NO_GUARD, append_line
+from chaos.log_notes import NO_GUARD, append_line
 
 _RESTART_TIMEOUT_S = 10.0
 

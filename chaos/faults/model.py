@@ -200,6 +200,7 @@ class FaultContext:
         mode: the durability of the run's topics.
         confirmed_write: returns when ddq next confirms a write; None if the run sends no probes.
         stakes: None unless the run has the storm's workload.
+        stakes_journal: the key of the journal of the stakes' topic.
     """
 
     cluster: Cluster
@@ -212,6 +213,7 @@ class FaultContext:
     mode: Mode = Mode.QUORUM
     confirmed_write: Callable[[], Awaitable[None]] | None = None
     stakes: Stakes | None = None
+    stakes_journal: str = ""
 
 
 class Fault(Protocol):

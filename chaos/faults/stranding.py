@@ -22,7 +22,6 @@ from chaos.faults.model import (
 )
 from chaos.faults.partitions import isolating
 from chaos.faults.targets import on_host
-from ddq.store.schema.keys import ShardId
 
 STRAND = "strand"
 WRITES = frozenset({"enqueue", "cancel", "ack"})
@@ -42,7 +41,7 @@ class StrandFault:
         self._stakes = context.stakes
         self._cutting: asyncio.Task[str] | None = None
         self._sending: asyncio.Future[list[object]] | None = None
-        self._journal = self._since = ""
+        self._journal, self._since = context.stakes_journal, ""
         self._leader: StoreNode | None = None
         self._applied: set[tuple[str, str]] = set()
 
@@ -53,7 +52,6 @@ class StrandFault:
             raise NotAvailableError("its writes are part of the workload storm")
         writes = await stakes.prepare()
         self._leader = leader = await cluster.wait_for_master()
-        self._journal = ShardId(stakes.topic, 0).key("journal")
         newest = await cluster.command(leader, "XREVRANGE", self._journal, "+", "-", "COUNT", "1")
         self._since = next((f"({as_text(as_list(each)[0])}" for each in as_list(newest)), "-")
         # Without terms, QUORUM bears the loss of only one host.

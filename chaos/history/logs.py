@@ -11,7 +11,6 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterator
 from datetime import datetime
-from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -20,7 +19,6 @@ from chaos.history.operations import Value
 from chaos.history.reader import BadHistoryError, decoded_lines
 from chaos.history.run_folder import Run
 
-NO_GUARD = "harness: the guard of this data node is gone"
 _MS = 1_000_000
 _STAMP_MAX_LENGTH = 48
 _MINUTE_MS = 60_000
@@ -58,17 +56,6 @@ class LogLine(NamedTuple):
 
 Logs = dict[str, list[LogLine]]
 """The lines of each log, by the log's path within the run's folder."""
-
-
-def note_exit(log: Path, status: int) -> None:
-    """Append to a process's log that the process has exited, and the harness had not killed it."""
-    append_line(log, f"harness: the process exited with status {status}")
-
-
-def append_line(log: Path, line: str) -> None:
-    """Append a line of the harness to a log, whose last line may be incomplete."""
-    with log.open("a") as file:
-        print(f"\n{line}", file=file)
 
 
 def printable(text: str) -> str:

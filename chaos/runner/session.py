@@ -58,7 +58,7 @@ from chaos.runner.monitors.usable import is_usable
 from chaos.runner.progress import Progress, shown
 from chaos.runner.topics import RETRY, create_topic, topic_settings
 from chaos.runner.versions import checkout_commit, store_version
-from chaos.systems.ddq.journal import open_store
+from chaos.systems.ddq.journal import journal_key, open_store
 from chaos.systems.ddq.processes import ProcessSystem
 from chaos.systems.ddq.slots import damage_slot_holders, slot_members
 from chaos.workloads import Workload
@@ -178,7 +178,8 @@ class RecordedSession:
                 deployment.context,
                 processes=targets,
                 confirmed_write=self.faults.probe,
-                stakes=self._pool.stakes,
+                stakes=(stakes := self._pool.stakes),
+                stakes_journal=journal_key(stakes.topic) if stakes else "",
             )
             self.deployment = replace(deployment, context=context)
             if (design := generated_design(plan)) is not None:

@@ -31,6 +31,11 @@ async def open_store(cluster: Cluster) -> AsyncIterator[Redis]:
             yield store
 
 
+def journal_key(topic: str, shard: int = 0) -> str:
+    """Return the key of a shard's journal."""
+    return ShardId(topic, shard).key("journal")
+
+
 async def write_journal(
     path: Path, store: Redis, shards: Mapping[str, int]
 ) -> dict[str, list[int]]:
@@ -48,7 +53,7 @@ async def write_journal(
     with path.open("wb") as file:
         for topic, count in shards.items():
             for shard in range(count):
-                key, after = ShardId(topic, shard).key("journal"), "-"
+                key, after = journal_key(topic, shard), "-"
                 trimmed.setdefault(topic, []).append(await _trimmed_count(store, key))
                 while page := await _page(store, key, after):
                     for stream_id, fields in page:

@@ -13,7 +13,7 @@ from chaos.clusters import Ability, ClusterError, NotAvailableError
 from chaos.clusters.process.fakeclock import FakeClock
 from chaos.clusters.process.launch import Child, launch
 from chaos.eventually import eventually
-from chaos.history.logs import note_exit
+from chaos.log_notes import note_exit
 from chaos.systems.ddq.http import ask_http, offset_ms
 
 METRICS_PORT = 9_100

@@ -9,10 +9,10 @@ import pytest
 from chaos.checker.judge import judge
 from chaos.clusters.process import SentinelCluster
 from chaos.faults.guards import note_missing_guards
-from chaos.history.logs import NO_GUARD, note_exit
 from chaos.history.notes import FaultNote
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
+from chaos.log_notes import NO_GUARD, note_exit
 from ddq.telemetry.logs import within_one_event
 
 GAVE_UP = "ddq: the store at sentinel://s1/mymaster cannot be used, after 60 s: no leader\n"
