@@ -73,6 +73,7 @@ EFFECTS: Mapping[str, Effect] = {
             "partition-ring",
             "partition-any",
             "partition-clients",
+            "strand",
             "cable",
             "slow",
             "stalled",

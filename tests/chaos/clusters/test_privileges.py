@@ -75,6 +75,7 @@ def remote_engine(monkeypatch):
     """An engine that creates its networks on another machine."""
     client = mock.Mock(**{"info.return_value": {}, "networks.list.return_value": []})
     monkeypatch.setattr("docker.from_env", lambda **_: client)
+    monkeypatch.setattr("chaos.clusters.docker.why_unreachable", why_unreachable)
     return client
 
 

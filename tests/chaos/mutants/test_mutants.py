@@ -56,7 +56,7 @@ def test_each_mutation_has_a_scenario_that_bears_its_faults_and_promises_that_ex
     for each in MUTATIONS.values():
         assert Mode[each.mode.name] in scenario(each.scenario).modes_with_terms, each.name
         assert each.breaks
-        assert each.breaks <= {*BY_ID, "E2E"}
+        assert each.breaks <= {*BY_ID, "E2E", "CRASH"}
     with pytest.raises(ValueError, match="no mutation is called 'none'"):
         find_mutation("none")
 

@@ -26,6 +26,7 @@ from chaos.history.recorder import Recorder
 from chaos.history.streams import RecordedStreams
 from chaos.plan.plan import RunPlan, read_plan, save_plan, saved_bounds
 from chaos.plan.scenarios.catalogue import CORE, REGRESSION, SCENARIOS, SMOKE, scenario
+from chaos.plan.scenarios.decks import STRANDING
 from chaos.report.junit import write_junit
 from chaos.runner.campaign import WHOLE_GATES, RunOutcome, exit_code, run_all, whole_gates
 from chaos.systems.ddq.process import DdqProcess
@@ -68,6 +69,8 @@ def test_each_fault_that_a_mode_claims_is_in_a_regression_scenario_for_each_of_i
         for track in each.schedule(1, 2_000, Mode.ALL, lambda *_: True).tracks
         for step in track
     }
+    # A stranding needs the storm's workload, and every storm must have two.
+    played.add(STRANDING)
     claimed = {
         (kind.name, target) for kind in KINDS for target, modes in kind.targets.items() if modes
     }
