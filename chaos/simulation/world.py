@@ -43,6 +43,7 @@ from ddq.telemetry.metrics import Metrics
 EPOCH_S = 1_800_000_000
 """The wall clock's time when the virtual clock shows 0."""
 _version = cache(importlib.metadata.version)
+CANCEL_ROUNDS_COUNT = 10
 
 
 class Entropy:
@@ -182,14 +183,19 @@ class World:
         stores = [p for host in self.hosts for p in (host.node.process, host.sentinel.process)]
         for process in (*stores, *self.processes.values()):
             process.kill()
-        for task in asyncio.all_tasks(self.loop):
-            task.cancel()
-        self.loop.run(self.loop.now_s + 1.0)
+        # A cancelled task may start another task, such as the withdrawal of its leases.
+        for _ in range(CANCEL_ROUNDS_COUNT):
+            for task in asyncio.all_tasks(self.loop):
+                task.cancel()
+            self.loop.run(self.loop.now_s + 1.0 / CANCEL_ROUNDS_COUNT)
         # A killed process closes nothing, and redis-py warns when it finds an open connection.
         for connection in self.connections:
             if connection.is_connected:
                 self.loop.finish(connection.disconnect(nowait=True))
+        left = asyncio.all_tasks(self.loop)
         self.loop.close()
+        # The garbage collector would end such a task at a random time, with an error.
+        assert not left, f"tasks outlive the simulation: {left}"
 
 
 async def _run_loops(store: Store, *own: Coroutine[Any, Any, object]) -> None:
