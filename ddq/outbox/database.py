@@ -60,8 +60,8 @@ class Database(Protocol):
     def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         """Run a query that changes nothing, and raise TimeoutError after ``timeout_s``.
 
-        A query that needs the caller's own connection has no limit, because interrupting the query
-        would break the caller's transaction.
+        Only the database can limit a query that needs the caller's own connection, because
+        interrupting the query would break the caller's transaction.
         """
 
     async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:

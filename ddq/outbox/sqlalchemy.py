@@ -17,6 +17,7 @@ from ddq.deferred.requests import Kind, Request
 from ddq.outbox.base import Outbox
 from ddq.outbox.bounded import in_thread, in_thread_async, within
 from ddq.outbox.database import INDEXES, TABLE, Database, Execute, now_ms_sql
+from ddq.outbox.lookup_pool import on_own_connection
 from ddq.outbox.rows import OutboxRow, RowState, columns_of
 from ddq.worker.hooks import HookThreads
 
@@ -239,8 +240,15 @@ class _Database:
     def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         if timeout_s is not None and not self._shares_connection():
             return in_thread(str(self.bind.engine.url), lambda: self.read(query), timeout_s)
+        if not (self._shares_connection() or self.bind.dialect.is_async):
+            return self._read_apart(query)
         with contextlib.closing(_Database(self.bind)) as database:
             return database.transaction(lambda execute, _: query(execute))
+
+    def _read_apart(self, query: Callable[[Execute], R]) -> R:
+        return on_own_connection(
+            self.bind.engine, lambda connection: query(functools.partial(_execute, connection))
+        )
 
     async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         reading = self._read_async(query)
@@ -264,6 +272,8 @@ class _Database:
 
         if self.needs_run_sync():
             return await aio.AsyncSession().run_sync(lambda _: self.read(query))
+        if not self._shares_connection():
+            return await aio.AsyncSession().run_sync(lambda _: self._read_apart(query))
         async with aio.AsyncEngine(bind.engine).connect() as connection:
             return await connection.run_sync(lambda sync: query(functools.partial(_execute, sync)))
 

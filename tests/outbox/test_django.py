@@ -63,7 +63,7 @@ with pytest.raises(TaskPending):
 WAITER = """
 import asyncio, django, pytest
 django.setup()
-from django.db import connection
+from django.db import connection, transaction
 from ddq.errors import TaskPending
 from tasks import app, note
 
@@ -74,6 +74,12 @@ for _ in ("not connected", "connected"):
     with pytest.raises(TaskPending, match="did not reply"):
         kept.result("a", timeout_s=0.05)
     connection.ensure_connection()
+if connection.vendor == "postgresql":
+    with transaction.atomic(), connection.cursor() as cursor:
+        with pytest.raises(TaskPending, match="did not reply"):
+            kept.result("a", timeout_s=0.05)
+        cursor.execute("SHOW statement_timeout")
+        assert cursor.fetchone() == ("0",)
 print("ended")
 """
 

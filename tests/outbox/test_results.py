@@ -6,7 +6,7 @@ import threading
 import freezegun
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from ddq import errors
@@ -191,3 +191,40 @@ async def test_the_transaction_of_an_async_test(async_engine, ddq_queue):
             await note.result_async("a", timeout_s=0)
         await ddq_queue.run_async(app)
         assert await note.result_async("a", timeout_s=0) == "X"
+
+
+def test_a_lookup_needs_no_connection_of_the_pool(shop):
+    engine = sa.create_engine(shop.engine.url, pool_size=1, max_overflow=0)
+    opened, closed = [], []
+    sa.event.listen(engine, "connect", lambda raw, _: opened.append(raw))
+    sa.event.listen(engine, "close", lambda raw, _: closed.append(raw))
+    _, note = upper_of(engine)
+    with engine.connect():
+        for wait in (note.result, lambda *a, **k: asyncio.run(note.result_async(*a, **k))):
+            with pytest.raises(errors.TaskNotFound):
+                wait("a", timeout_s=20)
+    engine.dispose()
+    assert len(opened) == len(closed) == 2
+
+
+async def test_an_async_lookup_needs_no_connection_of_the_pool(shop, async_engine):
+    engine = create_async_engine(async_engine.url, pool_size=1, max_overflow=0)
+    closed = []
+    sa.event.listen(engine.sync_engine, "close", lambda raw, _: closed.append(raw))
+    _, note = upper_of(engine)
+    async with engine.connect():
+        with pytest.raises(errors.TaskNotFound):
+            await note.result_async("a", timeout_s=20)
+    await engine.dispose()
+    assert len(closed) == 2
+
+
+def test_a_lookup_replaces_its_broken_connection(shop):
+    engine, opened = sa.create_engine(shop.engine.url), []
+    sa.event.listen(engine, "connect", lambda raw, _: opened.append(raw))
+    _, note = upper_of(engine)
+    for _ in range(2):
+        with pytest.raises(errors.TaskNotFound):
+            note.result("a", timeout_s=20)
+        opened[-1].close()
+    engine.dispose()

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import math
 import re
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -12,6 +13,7 @@ from typing import Any, TypeVar
 from asgiref.sync import sync_to_async
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, transaction
 
+from ddq.config import MS_PER_SECOND
 from ddq.deferred.requests import Request
 from ddq.outbox.base import Outbox
 from ddq.outbox.bounded import in_thread, in_thread_async, within
@@ -22,6 +24,8 @@ R = TypeVar("R")
 
 _CONNECT_OPTIONS = {"connection_class", "conninfo"}
 """With these options of a pool, a connection outside the pool may lack its password or schema."""
+_QUERY_CANCELED = "57014"
+_TIMEOUT_MAX_MS = 2**31 - 1
 _resize_lock = threading.Lock()
 
 
@@ -97,13 +101,31 @@ class _Database:
     def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         if timeout_s is not None and not self._shares_connection():
             return in_thread(self.name, lambda: self._read_and_close(query), timeout_s)
+        if timeout_s is not None and self.dialect == "postgresql":
+            return self._read_in_savepoint(query, timeout_s)
         # Not in atomic(), which may take SQLite's write lock.
         return query(functools.partial(_execute, self.name))
+
+    def _read_in_savepoint(self, query: Callable[[Execute], R], timeout_s: float) -> R:
+        """Let PostgreSQL limit a query in the caller's transaction, which stays usable."""
+        limit_ms = min(max(1, math.ceil(timeout_s * MS_PER_SECOND)), _TIMEOUT_MAX_MS)
+        try:
+            with transaction.atomic(self.name):
+                _execute(self.name, f"SET LOCAL statement_timeout = {limit_ms}", {})
+                found = query(functools.partial(_execute, self.name))
+                # This restores the caller's own timeout.
+                transaction.set_rollback(True, self.name)
+                return found
+        except DatabaseError as error:
+            codes = (getattr(error.__cause__, name, None) for name in ("sqlstate", "pgcode"))
+            if _QUERY_CANCELED in codes:
+                raise TimeoutError from error
+            raise
 
     async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         async def read() -> R:
             if await sync_to_async(self._shares_connection)():
-                return await sync_to_async(self.read)(query)
+                return await sync_to_async(self.read)(query, timeout_s)
             return await in_thread_async(self.name, lambda: self._read_and_close(query))
 
         return await within(read(), timeout_s)
