@@ -2,8 +2,9 @@
 
 import asyncio
 import contextlib
+import itertools
 import json
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -12,7 +13,7 @@ from typing import Any
 from ddq.app.schedule import Cron, Interval
 from ddq.client import Client, NewTask, OnConflict, RetryPolicy
 from ddq.config import LIMITS
-from ddq.errors import DdqError, InvalidArgument, PermissionDenied, TopicNotFound
+from ddq.errors import DdqError, InvalidArgument, PermissionDenied, TaskNotFound, TopicNotFound
 from ddq.spawning import start_soon
 from ddq.task_options import TaskOptions
 from ddq.telemetry.logs import escaping_logger
@@ -63,9 +64,15 @@ class Series:
             due = following
         return due
 
+    def ids_between(self, first: datetime, last: datetime) -> Iterator[str]:
+        """Yield the ids of the occurrences after ``first`` and before ``last``."""
+        due = first
+        while (due := self.schedule.after(due)) < last:
+            yield f"{self.name}@{_stamp(due)}"
+
     def occurrence(self, due: datetime) -> NewTask:
         """Return the task of one occurrence."""
-        stamp = due.isoformat().replace("+00:00", "Z")
+        stamp = _stamp(due)
         call = {"function": self.name, "arguments": {}, "occurrence": stamp}
         return NewTask(
             json.dumps(call, separators=(",", ":")).encode(),
@@ -76,6 +83,10 @@ class Series:
             on_conflict=OnConflict.RETURN_EXISTING,
             **self.options,
         )
+
+
+def _stamp(due: datetime) -> str:
+    return due.isoformat().replace("+00:00", "Z")
 
 
 class Backlog:
@@ -95,14 +106,26 @@ class Backlog:
         # Judged by the time of the first skip: on a topic that always lags by more than a period,
         # every occurrence is stale on arrival, and the series would never run.
         if series.skip_stale and successor <= self._skipping_since.setdefault(series.name, now):
-            return self._enqueue_latest(series, job.topic, now)
+            return self._catch_up(series, job.topic, due, now)
         self._skipping_since.pop(series.name, None)
         return None
 
-    async def _enqueue_latest(self, series: Series, topic: str, now: datetime) -> None:
+    async def _catch_up(self, series: Series, topic: str, skipped: datetime, now: datetime) -> None:
+        latest = series.latest(now)
         # After an outage, no worker has enqueued the occurrence in whose favor this one is skipped.
-        (result,) = await self._client.enqueue_batch(topic, [series.occurrence(series.latest(now))])
+        (result,) = await self._client.enqueue_batch(topic, [series.occurrence(latest)])
         result.unwrap()
+        if series.options.get("key_limit"):
+            # The next skip makes up for a failure.
+            with contextlib.suppress(DdqError):
+                await self._cancel(topic, series.ids_between(skipped, latest))
+
+    async def _cancel(self, topic: str, ids: Iterator[str]) -> None:
+        """Cancel stale occurrences. Under a key limit, each would wait for the whole backlog."""
+        while batch := [*itertools.islice(ids, LIMITS.batch_max_items)]:
+            results = await self._client.cancel_batch(topic, batch)
+            if isinstance(results[-1].error, TaskNotFound):
+                return  # No worker has enqueued the occurrences of a long outage.
 
     def _warn(self, series: Series, topic: str, lag: timedelta, now: datetime) -> None:
         if series.name in self._warned and now - self._warned[series.name] < WARN_EVERY:
@@ -124,6 +147,11 @@ class Backlog:
 
 _backlogs: ContextVar[Mapping[str, Backlog] | None] = ContextVar("ddq backlogs", default=None)
 """By topic. Set by the RecurringWorker, whose context its handlers inherit."""
+
+
+def topics_of_worker() -> Collection[str]:
+    """Return the topics of the RecurringWorker whose handler is running."""
+    return _backlogs.get() or ()
 
 
 def skip(series: Series, due: datetime, job: Job) -> Awaitable[None] | None:

@@ -4,6 +4,11 @@ from __future__ import annotations
 
 from ddq.client import FullKey, ShardStats, TopicStats
 
+TURNS_ADVICE = (
+    "Each slot of a key gets one turn per pass through the ready tasks; if that is too slow, give "
+    "the limited tasks a topic of their own."
+)
+
 
 def deliverable_count(shard: ShardStats) -> int:
     """Return the number of ready tasks that do not wait for their key."""

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from ddq.client import ShardStats, StoreStatus, Topic, TopicStats, WorkerList
-from ddq.diagnosis.full_keys import deliverable_count, waiting_text
+from ddq.diagnosis.full_keys import TURNS_ADVICE, deliverable_count, waiting_text
 from ddq.diagnosis.late_evidence import ShardUse, SlotUse, is_at_rate_limit
 from ddq.durations import span_text
 from ddq.errors import (
@@ -142,7 +142,7 @@ def explain(
     if not reading.is_late and cause not in {Cause.LEASE_LIMIT, Cause.RATE_LIMIT, Cause.PAUSED}:
         return None
     link = "for an unknown reason:" if cause is Cause.UNKNOWN else "because"
-    also = f" Also, {keys}." if keys else ""
+    also = f" Also, {keys}. {TURNS_ADVICE}" if keys else ""
     return Explanation(cause, f"Late by {_span(reading.late)} {link} {text}.{also}")
 
 

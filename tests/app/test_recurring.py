@@ -270,3 +270,24 @@ async def test_a_worker_that_may_not_enqueue_exits(app, server, monkeypatch):
         monkeypatch.setattr(client, "enqueue_batch", deny)
         with pytest.raises(PermissionDenied):
             await app.worker(client).run()
+
+
+@pytest.mark.parametrize("stale_count", [5, 1_500])
+async def test_under_a_key_limit_one_skip_discards_all_stale_occurrences(
+    app, ddq_queue, stale_count
+):
+    day, ran, options = 24 * HOUR, [], {"key": "poll", "key_limit": 1}
+    declare = app.recurring(every=day, name="f", skip_stale=True, **options)
+    declare(lambda: ran.append(current_job().id))
+    series = Series("f", Interval(day), options=options)
+    newest = series.schedule.after(datetime.now(UTC)) - day
+    oldest = series.occurrence(newest - stale_count * day)
+    stale = [series.occurrence(newest - age * day) for age in range(1, stale_count)]
+    ddq_queue.client.enqueue_batch("shop", [oldest])
+    await eventually(lambda: ddq_queue.client.stats("shop").counts.ready, 30, "not ready")
+    ddq_queue.client.enqueue_batch("shop", stale)
+    ddq_queue.client.enqueue("shop", task_id="other", delay=day, **options)
+    async with Client(ddq_queue.address) as client:
+        await app.worker(client, concurrency=1, max_jobs=2).run()
+    assert ran == [series.occurrence(newest).id]
+    assert ddq_queue.client.stats("shop").counts.cancelled == stale_count - 1
