@@ -28,6 +28,7 @@ from ddq.app.subclasses import (
     with_keys_of,
 )
 from ddq.app.table_rows import is_table_row
+from ddq.app.untyped import TypeName, parsed, type_name
 
 
 class Details(TypedDict, total=False):
@@ -39,7 +40,10 @@ class Details(TypedDict, total=False):
         defaults: those unset fields whose default the JSON would change, since pydantic does not
             validate defaults. With ``use_enum_values``, for example, a default stays an Enum.
         zone, fold: the attributes of a datetime or time, whose JSON has only the offset.
-        type: the value is a tuple, and its annotation (Sequence, Any) decodes to a list.
+        type: the value is a tuple that its annotation (Sequence, Any) decodes to a list, or a
+            UUID, Decimal, date or time that it decodes to a str, or a dict with such ``keys``.
+            Releases up to 0.8.0 reject any value but "tuple".
+        keys: the details of a dict's keys, by their text.
         parts: the details of the value's parts.
     """
 
@@ -47,7 +51,8 @@ class Details(TypedDict, total=False):
     defaults: list[str]
     zone: ZoneInfo
     fold: Literal[1]
-    type: Literal["tuple"]
+    type: Literal["tuple", "dict", TypeName]
+    keys: dict[str, "Details"]
     parts: dict[str, "Details"]
 
 
@@ -100,6 +105,8 @@ def differences(sent: Any, received: Any, path: Path = (), *, strict: bool = Fal
         return {}
     if type(received) is list and _is_a(sent, tuple, strict):
         return Details(type="tuple") | differences(list(sent), received, path, strict=strict)
+    if not strict and (typed := _type_differences(sent, received, path)):
+        return typed
     before = parts(sent)
     if class_of(sent) is not class_of(received):
         if strict or not may_reduce(sent, received):
@@ -113,6 +120,31 @@ def differences(sent: Any, received: Any, path: Path = (), *, strict: bool = Fal
     if not _equal(sent, received):
         raise value_error(sent, path)
     return {}
+
+
+def _type_differences(sent: Any, received: Any, path: Path) -> Details:
+    """Return the details of a value, or of a dict's keys, that JSON has turned into a str."""
+    if type(received) is str and (name := type_name(sent)) and not isinstance(sent, str):
+        value = parsed(received, name)
+        return {} if value is received else Details(type=name) | differences(sent, value, path)
+    if not (isinstance(sent, dict) and type(received) is dict and len(sent) == len(received)):
+        return {}
+    pairs = [*zip(sent, received, strict=True)]
+    keys = {
+        text: found
+        for key, text in pairs
+        if type(key) is not str and (found := _type_differences(key, text, (*path, "keys")))
+    }
+    if not keys:
+        return {}
+    by_text = {text if text in keys else key: sent[key] for key, text in pairs}
+    return Details(type="dict", keys=keys) | differences(by_text, received, path)
+
+
+def has_types(details: Details) -> bool:
+    """Return whether a reader that ignored these details would get a str for another type."""
+    inner = details.get("parts", {}).values()
+    return details.get("type", "tuple") != "tuple" or any(map(has_types, inner))
 
 
 def _is_a(value: object, kind: type, strict: bool) -> bool:
@@ -130,6 +162,8 @@ def _part_differences(sent: Any, received: Any, path: Path, strict: bool) -> Det
         try:
             if found := differences(part, after[name], (*path, name), strict=strict or is_default):
                 inner[name] = found
+            if has_types(found) and is_table_row(sent):
+                raise value_error(part, path)
         except ValueError:
             if is_default:
                 details.setdefault("defaults", []).append(name)
@@ -186,11 +220,15 @@ def restored(value: Any, details: Details) -> Any:
         }
         if changes:
             value = rebuilt(value, changes)
+    if type(value) is str and "type" in details:
+        value = parsed(value, details["type"])
+    if type(value) is dict and (keys := details.get("keys")):
+        return {restored(key, keys.get(key, {})): each for key, each in value.items()}
     if "unset" in details and isinstance(value, BaseModel):
         value.model_fields_set.difference_update(details["unset"])
         if names := details.get("defaults"):
             return rebuilt(value, {k: v for k, v in _defaults(value).items() if k in names})
-    elif "type" in details and type(value) is list:
+    elif details.get("type") == "tuple" and type(value) is list:
         return tuple(value)
     elif isinstance(value, datetime | time):
         return value.replace(tzinfo=details.get("zone", value.tzinfo), fold=details.get("fold", 0))

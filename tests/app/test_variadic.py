@@ -104,7 +104,7 @@ def test_unpacked_annotations(app):
 
 def test_a_value_that_cannot_arrive_is_rejected(app):
     task = app.task(tag, variadic=True)
-    for value in (DAY, object(), float("nan")):
+    for value in (b"a", object(), float("nan")):
         with pytest.raises(ArgumentError, match=r"\*args"):
             task.payload(1, "a", value)
         with pytest.raises(ArgumentError, match="when"):
