@@ -365,6 +365,19 @@ ALERTS = (
         labels={"topic": "mail"},
     ),
     Alert(
+        "DdqKeyStuck", "warning", 5,
+        "max by (topic) (ddq_topic_key_stalled_seconds) > 300",
+        "tasks of this topic wait for a key whose running tasks have not finished for over five "
+        "minutes",
+        "run `ddq stats`, which names the full keys; see A key is full in docs/TROUBLESHOOTING.md",
+        fires={'ddq_topic_key_stalled_seconds{topic="mail"}': constant(301)},
+        quiet={
+            'ddq_topic_key_stalled_seconds{topic="mail"}': constant(300),
+            'ddq_topic_tasks_waiting_for_key{topic="mail"}': constant(9999),
+        },
+        labels={"topic": "mail"},
+    ),
+    Alert(
         "DdqResultsDropped", "warning", 0,
         "sum by (topic) (increase(ddq_results_dropped_total[5m])) > 0",
         "tasks of this topic succeed, but their results are not stored, so readers get an error",

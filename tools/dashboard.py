@@ -162,6 +162,12 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
             {"{{topic}}": "topk(10, max by (topic) (ddq_topic_tasks_waiting_for_key))"},
         ),
         Chart(
+            "Stalled keys by topic",
+            "The 10 topics in which tasks have waited longest for a key whose slots do not pass "
+            "on.",
+            {"{{topic}}": "topk(10, max by (topic) (ddq_topic_key_stalled_seconds))"}, "s",
+        ),
+        Chart(
             "Age of the oldest ready task by topic",
             "The 10 topics whose tasks have waited longest for a worker.",
             {"{{topic}}": "topk(10, max by (topic) (ddq_topic_oldest_ready_age_seconds))"}, "s",

@@ -57,6 +57,10 @@ class TopicGroup:
         """Return for how many seconds the group's oldest ready task was due at its last scan."""
         return max((s.oldest_ready_ms for s in [*self.shards.values()]), default=0) / MS_PER_SECOND
 
+    def key_stalled_s(self) -> float:
+        """Return for how many seconds tasks have waited for a key whose slots did not pass on."""
+        return max((s.key_stalled_ms for s in [*self.shards.values()]), default=0) / MS_PER_SECOND
+
 
 class ShardGauges:
     """Keeps the task counts of the whole store and of each topic.
@@ -134,6 +138,9 @@ class ShardGauges:
         shard.oldest_ready_ms = (
             0 if due_ms is None else max(0, survey.next_wake_up.store_ms - due_ms)
         )
+        now_ms, before = survey.next_wake_up.store_ms, shard.held_since_ms
+        shard.held_since_ms = {each: before.get(each, now_ms) for each in survey.key_holders}
+        shard.key_stalled_ms = max(0, now_ms - min(shard.held_since_ms.values(), default=now_ms))
 
     def note_promoted(self, shard: Shard, count: int) -> None:
         """Count the tasks that this scheduler has made ready under their topic's label."""
@@ -183,6 +190,7 @@ class ShardGauges:
             partial(group.counts.__getitem__, "waiting_for_key")
         )
         self._metrics.topic_oldest_ready.labels(group.label).set_function(group.oldest_ready_s)
+        self._metrics.topic_key_stalled.labels(group.label).set_function(group.key_stalled_s)
         self._metrics.topic_promoted.labels(group.label)
         for outcome in OUTCOMES:
             self._metrics.topic_outcomes.labels(group.label, outcome)
@@ -192,6 +200,7 @@ class ShardGauges:
             self._metrics.topic_tasks.remove(group.label, state)
         self._metrics.topic_waiting_for_key.remove(group.label)
         self._metrics.topic_oldest_ready.remove(group.label)
+        self._metrics.topic_key_stalled.remove(group.label)
         self._metrics.topic_promoted.remove(group.label)
         for outcome in OUTCOMES:
             self._metrics.topic_outcomes.remove(group.label, outcome)

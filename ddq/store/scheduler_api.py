@@ -76,6 +76,8 @@ class Survey:
         events: the fields of ddq.v1.TaskEvents, by name.
         waiting_for_key: the number of ready tasks that wait for a slot of their key.
         full_keys: up to 10 keys for which tasks wait, first the key with the longest wait.
+        key_holders: a text for each of those keys whose slots are leased. It changes when a slot
+            passes on.
     """
 
     counts: dict[str, int]
@@ -91,6 +93,7 @@ class Survey:
     events: dict[str, int] = field(default_factory=dict)
     waiting_for_key: int = 0
     full_keys: tuple[FullKey, ...] = ()
+    key_holders: tuple[bytes, ...] = ()
 
     outlook = alias("next_wake_up")
 
@@ -290,7 +293,8 @@ class SchedulerApi:
             bool(limited),
             _by_name(events),
             waiting_for_key,
-            tuple(FullKey(printable(key), *numbers) for key, *numbers in full_keys),
+            tuple(FullKey(printable(key), *numbers) for key, *numbers, _ in full_keys),
+            tuple(holders for *_, holders in full_keys if holders),
         )
 
 

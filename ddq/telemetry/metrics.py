@@ -105,7 +105,8 @@ class Metrics:
     )  # fmt: skip
     rpc_seconds: Histogram = metric(
         "ddq_rpc_seconds",
-        "duration of RPCs; for Retrieve it includes the time spent waiting for a task",
+        "duration of RPCs; it includes the time that Retrieve waits for a task, but not the time "
+        "that GetTask waits for a task to end",
         "server", ("method",), RPC_BUCKETS_S,
     )  # fmt: skip
     rpcs_running: Gauge = metric("ddq_rpcs_running", "RPCs in flight", "server", ("method",))
@@ -349,6 +350,14 @@ class Metrics:
         "ready tasks of each topic that wait for a slot of their key (key_limit), so that no "
         "worker can take them; ddq_topic_tasks counts them as ready. Updated every "
         "sweep_interval_ms. Topics beyond metrics_topics_max_count share the label other",
+        "scheduler", ("topic",), several="max",
+    )  # fmt: skip
+    topic_key_stalled: Gauge = metric(
+        "ddq_topic_key_stalled_seconds",
+        "how long tasks of each topic have waited for a key whose slots stay with the same "
+        "leases. It counts from this scheduler's first scan that saw them, among the ten full "
+        "keys of `ddq stats`. Updated every sweep_interval_ms. Topics beyond "
+        "metrics_topics_max_count share the label other",
         "scheduler", ("topic",), several="max",
     )  # fmt: skip
     topic_oldest_ready: Gauge = metric(

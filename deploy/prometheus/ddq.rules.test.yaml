@@ -670,6 +670,34 @@ tests:
   - eval_time: 15m
     alertname: DdqTooFewWorkers
     exp_alerts: []
+- name: DdqKeyStuck fires
+  interval: 15s
+  input_series:
+  - series: ddq_topic_key_stalled_seconds{topic="mail"}
+    values: 301x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqKeyStuck
+    exp_alerts:
+    - exp_labels:
+        topic: mail
+        severity: warning
+      exp_annotations:
+        summary: Tasks of this topic wait for a key whose running tasks have not finished for over five
+          minutes.
+        action: Run `ddq stats`, which names the full keys; see A key is full in docs/TROUBLESHOOTING.md.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqKeyStuck does not fire
+  interval: 15s
+  input_series:
+  - series: ddq_topic_key_stalled_seconds{topic="mail"}
+    values: 300x60
+  - series: ddq_topic_tasks_waiting_for_key{topic="mail"}
+    values: 9999x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqKeyStuck
+    exp_alerts: []
 - name: DdqResultsDropped fires
   interval: 15s
   input_series:

@@ -221,6 +221,16 @@ groups:
       action: Run `ddq stats`, which says whether busy slots, a delivery limit or a pause holds the tasks
         back, and names the topic if the label is `other`.
       runbook: docs/OPERATIONS.md#what-to-alert-on
+  - alert: DdqKeyStuck
+    expr: max by (topic) (ddq_topic_key_stalled_seconds) > 300
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Tasks of this topic wait for a key whose running tasks have not finished for over five
+        minutes.
+      action: Run `ddq stats`, which names the full keys; see A key is full in docs/TROUBLESHOOTING.md.
+      runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqResultsDropped
     expr: sum by (topic) (increase(ddq_results_dropped_total[5m])) > 0
     labels:

@@ -5,12 +5,15 @@ import uuid
 import pytest
 
 from ddq.config import Settings
+from ddq.scheduler.gauges import ShardGauges
+from ddq.scheduler.shard import Shard
 from ddq.store.hints import ReadyHint
 from ddq.store.schema.keys import TOPICS_CONFIRMED
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import Settlement
 from ddq.task import FullKey, OnConflict, TaskState
 from ddq.task_options import KEY, KEY_LIMIT
+from ddq.telemetry.metrics import Metrics
 from tests.store.test_hints import published  # noqa: F401 - a fixture
 from tests.support.queue import Queue, call, error_of, errors, new_task
 
@@ -318,3 +321,31 @@ async def test_a_damaged_task_frees_the_slot_that_it_kept_in_a_debounce(queue, d
     await queue.promote()
     assert [each.task.id for each in await queue.retrieve()] == ["b"]
     queue.server.sync.flushall()  # The fixture would report the planted damage.
+
+
+async def test_a_key_counts_as_stalled_only_while_the_same_leases_hold_it(queue):
+    metrics, shard = Metrics(), Shard(queue.shard, 0)
+    gauges = ShardGauges(metrics, {}, 50)
+
+    async def stalled_after(pause_ms):
+        queue.clock.advance(pause_ms)
+        gauges.note(shard, await queue.survey())
+        return gauges.groups[queue.name].key_stalled_s()
+
+    await add_due(queue, [f"m{n}" for n in range(20)], "moving", 2)
+    # Without a lease, the tasks wait for a worker.
+    assert [await stalled_after(each) for each in (0, 9_000)] == [0, 0]
+    slow, quick = await queue.retrieve(2, lease_ms=600_000)
+    for _ in range(3):
+        assert await stalled_after(9_000) == 0
+        await queue.ack(quick)
+        (quick,) = await queue.retrieve(2, lease_ms=600_000)
+    await add_due(queue, ["s1", "s2"], "stuck")
+    (stuck,) = await queue.retrieve(2, lease_ms=600_000)
+    for expected_s in (0, 9, 18):
+        assert await stalled_after(9_000) == expected_s
+        await queue.extend(stuck)
+        await queue.ack(slow)
+        slow, (quick,) = quick, await queue.retrieve(2, lease_ms=600_000)
+    await queue.cancel("s1", revoke=True)
+    assert await stalled_after(0) == 0

@@ -5,8 +5,10 @@
 -- argv: none
 -- returns: {{counter, value ...}, number of tombstones, score of the first deliverable task, leader's epoch,
 -- returns:   leader's id as in the journal, leader_until_ms, format, limited, {event, count ...}, number of
--- returns:   tasks that wait for their key, {{key, limit, slots taken, tasks waiting} ...}, next_due_ms,
--- returns:   next_expiry_ms, next_collect_ms, next_deadline_ms}; a score or next_* time is -1 if there is none
+-- returns:   tasks that wait for their key, {{key, limit, slots taken, tasks waiting, holders} ...},
+-- returns:   next_due_ms, next_expiry_ms, next_collect_ms, next_deadline_ms}; a score or next_* time is -1 if
+-- returns:   there is none
+-- returns:   holders      a text that changes when a slot of the key passes on; '' if its first slot is not leased
 -- returns:   format       the shard's storage format; the old format while an upgrade is in progress
 -- returns:   limited      1 if the topic's concurrency limit or rate limit holds ready tasks back, else 0
 local refusal = begin()

@@ -164,15 +164,26 @@ local function key_slots()
     return score
   end
 
-  -- Returns {key, limit, slots taken, tasks waiting} for up to `most` keys that have waiting tasks: the key of the
-  -- task `oldest`, if readable, and then others by backlog. Each key costs the same, whatever its backlog.
+  -- Returns a text that changes whenever one of a key's slots passes on, or '' if its first slot is not leased.
+  local function holders(key)
+    local slots = read('ZRANGE', K.by_key, '(\2' .. key .. '\0', '(\2' .. key .. '\1', 'BYLEX', 'LIMIT', 0, 1000)
+    local record = slots[1] and get_field(K.states, slots[1]:sub(#key + 3))
+    local first = record and unpack_state({}, record)
+    -- The token tells apart the leases of one id.
+    return first and first.state == LEASED and redis.sha1hex(first.token .. table.concat(slots)) or ''
+  end
+
+  -- Returns {key, limit, slots taken, tasks waiting, holders} for up to `most` keys that have waiting tasks: the key
+  -- of the task `oldest`, if readable, and then others by backlog. Each key costs the same, whatever its backlog.
   local function full_keys(oldest, most)
     local found, seen = {}, {}
     local function add(key)
       if seen[key] then return end
       seen[key] = true
       local member, _, limit = next_waiting(key)
-      if member then found[#found + 1] = { key, limit, count_members('\2', key), count_members('\1', key) } end
+      if member then
+        found[#found + 1] = { key, limit, count_members('\2', key), count_members('\1', key), holders(key) }
+      end
     end
     local oldest_key, after = oldest and key_limit(oldest.options), '\1'
     if oldest_key then add(oldest_key) end
