@@ -62,6 +62,27 @@ class ResultStatus(IntEnum):
     DROPPED = 3
 
 
+class DropCause(IntEnum):
+    """Why a result was dropped.
+
+    Attributes:
+        TOO_LARGE: the result exceeded 64 KiB.
+        NOT_ENCODED: the worker could not encode the value.
+        OVER_BUDGET: the shard's budget for results was used up.
+        REJECTED: the ack was rejected with its result, for example by a proxy.
+    """
+
+    TOO_LARGE = 1
+    NOT_ENCODED = 2
+    OVER_BUDGET = 3
+    REJECTED = 4
+
+
+def drop_cause_of(number: int) -> DropCause | None:
+    """Return the cause with this number, or None for 0 and for a cause of a later release."""
+    return next((cause for cause in DropCause if cause == number), None)
+
+
 class Durability(IntEnum):
     """How many data nodes of the store must have a write before the server confirms it.
 
@@ -200,6 +221,17 @@ class Task(NamedTuple):
     has_successor: bool = False
     result_status: ResultStatus = ResultStatus.NONE
     result: bytes | None = None
+
+    @property
+    def drop_cause(self) -> DropCause | None:
+        """Why the result was dropped. Only a DroppedTask knows."""
+        return None
+
+
+class DroppedTask(Task):
+    """A task whose result was dropped. The compiled modules rely on the fields of Task."""
+
+    drop_cause: DropCause | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,6 +100,7 @@ class Ack:
     result: bytes | None = None
     result_dropped: bool = False  # the worker had a result, but could not send it
     budget_bytes: int = 64 << 20  # the server's budget for results, per tombstone retention
+    short_result: bytes | None = None  # the result without its optional parts
 
     @property
     def reports_result(self) -> bool:

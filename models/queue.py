@@ -68,7 +68,7 @@ from models.operations import (
     When,
     Withdraw,
 )  # fmt: skip
-from models.results import charge
+from models.results import charge, rescale
 
 MAX_SKEW_MS = 1_000
 """The difference between two clocks above which a call is refused."""
@@ -1128,7 +1128,10 @@ def configure(shard: Shard, op: Configure, context: Context) -> tuple[Shard, Res
     if op.max_bytes and not shard.settings.max_bytes:
         # Bytes are not counted without a limit, so existing tasks are exempt from the new limit.
         bytes_from = shard.sequence
-    return shard._replace(settings=op, bytes_from=bytes_from), ("OK",)
+    until_us = rescale(
+        shard.results_until_us, context.now_ms, shard.settings.retention_ms, op.retention_ms
+    )
+    return shard._replace(settings=op, bytes_from=bytes_from, results_until_us=until_us), ("OK",)
 
 
 # Schedulers --------------------------------------------------------------------------------

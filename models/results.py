@@ -12,6 +12,8 @@ import math
 from models.operations import Ack
 
 RESULT_MAX_BYTES = 64 * 1024
+OPTIONAL_SHARE = 0.5
+"""A result that has a short form is kept whole only within this share of the budget."""
 PERIOD_MIN_MS = 1_000
 """A shorter retention counts as this long. With a retention of 0, results would cost nothing."""
 
@@ -24,8 +26,22 @@ def charge(op: Ack, until_us: int, now_ms: int, retention_ms: int) -> tuple[byte
     """
     now_us, retention_us = now_ms * 1_000, max(retention_ms, PERIOD_MIN_MS) * 1_000
     until_us = min(max(until_us, now_us), now_us + retention_us)
-    result = None if op.result_dropped else op.result
-    if result is None or len(result) > RESULT_MAX_BYTES or not op.budget_bytes:
+    if op.result_dropped or op.result is None or not op.budget_bytes:
         return None, until_us
-    next_us = until_us + math.ceil(len(result) * retention_us / op.budget_bytes)
-    return (result, next_us) if next_us <= now_us + retention_us else (None, until_us)
+    choices = [(op.result, 1.0)]
+    if op.short_result is not None and len(op.short_result) < len(op.result):
+        choices = [(op.result, OPTIONAL_SHARE), (op.short_result, 1.0)]
+    for result, share in choices:
+        next_us = until_us + math.ceil(len(result) * retention_us / op.budget_bytes)
+        if len(result) <= RESULT_MAX_BYTES and next_us <= now_us + share * retention_us:
+            return result, next_us
+    return None, until_us
+
+
+def rescale(until_us: int, now_ms: int, old_retention_ms: int, retention_ms: int) -> int:
+    """Return ``until_us`` after a change of the retention. A shorter one keeps the used share."""
+    old_ms, new_ms = max(old_retention_ms, PERIOD_MIN_MS), max(retention_ms, PERIOD_MIN_MS)
+    used_us = until_us - now_ms * 1_000
+    if new_ms >= old_ms or used_us <= 0:
+        return until_us
+    return now_ms * 1_000 + math.floor(used_us / old_ms * new_ms)

@@ -64,6 +64,7 @@ type shared struct {
 	hasAnswered   atomic.Bool // a call has succeeded, so the address is right
 	bytesInFlight atomic.Int64
 	reads         chan struct{} // an element for each waiter's read in flight
+	readCounts    readCounts
 
 	mutex      sync.Mutex // orders new workers and Close
 	workers    sync.WaitGroup

@@ -132,7 +132,7 @@ func (w *worker) nack(l lease, f *failure) error {
 func (w *worker) queueAck(l lease, data []byte) {
 	ack := &pendingAck{ddqv1.BatchAckItem{Id: l.Task.Id, LeaseToken: l.LeaseToken, Result: data}, l.risk(), l.latestExpiry()}
 	if len(data) > resultMaxBytes {
-		ack.Result, ack.ResultDropped = nil, true
+		ack.Result, ack.ResultDropped, ack.DropCause = nil, true, ddqv1.DropCause_DROP_CAUSE_TOO_LARGE
 	}
 	w.acks <- ack
 	if l.Task.KeyLimit != nil { // The key's next task waits for this ack.

@@ -243,11 +243,11 @@ func (c *Client) reschedule(ctx context.Context, request *ddqv1.RescheduleReques
 func (c *Client) Get(ctx context.Context, topic, id string) (*ddqv1.Task, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_FULL)
+	return c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_FULL, 0)
 }
 
-func (c *Client) get(ctx context.Context, topic, id string, view ddqv1.TaskView) (*ddqv1.Task, error) {
-	request := &ddqv1.GetTaskRequest{Topic: topic, Id: id, View: view}
+func (c *Client) get(ctx context.Context, topic, id string, view ddqv1.TaskView, wait time.Duration) (*ddqv1.Task, error) {
+	request := &ddqv1.GetTaskRequest{Topic: topic, Id: id, View: view, Wait: optional(wait)}
 	reply, err := call(ctx, c, rpc{"GetTask", false}, c.stub.GetTask, request)
 	return reply.GetTask(), err
 }

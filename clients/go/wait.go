@@ -1,11 +1,11 @@
 package ddq
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
 	"strings"
-	"sync"
 	"time"
 
 	"ddq/ddqv1"
@@ -20,14 +20,13 @@ const (
 	lastRead     = 50 * time.Millisecond // a long pause ends this long before the deadline
 	singleRead   = time.Second           // the limit of a wait that has no time left
 
-	readsInFlight    = 8                     // for all waiters of a client; more would queue in the server, ahead of tasks
-	readTurn         = 10 * time.Millisecond // a slower read no longer counts, so a hung shard still allows 800 reads/s
-	polledPayloadMax = 4 << 10               // a larger payload is left out of further reads
+	polledPayloadMax = 4 << 10 // a larger payload is left out of further reads
 )
 
 // Wait waits for a task to succeed, and returns the data that its handler gave to [Job.SetResult].
-// It polls until ctx ends, or for Options.Timeout if ctx has no deadline. If the deadline has
-// already passed, Wait reads the task once, for up to a second.
+// It waits until ctx ends, or for Options.Timeout if ctx has no deadline. If the deadline has
+// already passed, Wait reads the task once, for up to a second. The server reports the task's end
+// at once to up to 64 waiters of a client, and further waiters poll.
 //
 // Without a result, the error is [ErrTaskPending], which wraps the error of ctx, [ErrTaskDead],
 // [ErrTaskCancelled], [ErrResultMissing] or [ErrResultDropped]. An unknown id fails at once with
@@ -47,9 +46,17 @@ func (c *Client) Wait(ctx context.Context, topic, id string) ([]byte, error) {
 	}
 	var pending *ddqv1.Task
 	for {
-		endTurn := c.takeReadTurn(ctx)
-		task, err := c.readResult(reading, topic, id, pending)
-		endTurn()
+		mayWait, endTurn := c.takeReadTurn(ctx)
+		sent, wait := time.Now(), time.Duration(0)
+		if mayWait {
+			wait = serverWait(sent.Sub(began), deadline.Sub(sent))
+		}
+		task, err := c.readResult(reading, topic, id, pending, wait)
+		endTurn(err == nil)
+		pause := readPause(time.Since(began), time.Until(deadline))
+		if wait > 0 && time.Since(sent) >= wait {
+			pause = 0 // It has passed on the server.
+		}
 		switch {
 		case err != nil && pending != nil && err.(*Error).retryable:
 			e := noResult(ctx, pending)
@@ -61,34 +68,32 @@ func (c *Client) Wait(ctx context.Context, topic, id string) ([]byte, error) {
 			return nil, err
 		case task.GetResultStatus() == ddqv1.ResultStatus_RESULT_STATUS_KEPT:
 			return task.Result, nil
-		case !isPending(task) || !sleep(ctx, readPause(time.Since(began), time.Until(deadline))):
+		case !isPending(task) || !sleep(ctx, pause):
 			return nil, noResult(ctx, task)
 		}
 		pending = task
 	}
 }
 
-// takeReadTurn waits until a read may start or ctx ends. It returns the function that ends the turn.
-func (c *Client) takeReadTurn(ctx context.Context) func() {
-	select {
-	case c.reads <- struct{}{}:
-		end := sync.OnceFunc(func() { <-c.reads })
-		timer := time.AfterFunc(readTurn, end)
-		return func() { timer.Stop(); end() }
-	case <-ctx.Done():
-		return func() {}
-	}
-}
-
 // readResult reads a task, with its result if it has one. last is the previous read, or nil.
-func (c *Client) readResult(ctx context.Context, topic, id string, last *ddqv1.Task) (*ddqv1.Task, error) {
+// The server may wait for the task's end for the time wait.
+func (c *Client) readResult(ctx context.Context, topic, id string, last *ddqv1.Task, wait time.Duration) (*ddqv1.Task, error) {
 	if last.GetPayloadSizeBytes() > polledPayloadMax {
-		task, err := c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_BASIC)
+		task, err := c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_BASIC, wait)
 		if task.GetResultStatus() != ddqv1.ResultStatus_RESULT_STATUS_KEPT {
 			return task, err
 		}
+		wait = 0
 	}
-	return c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_FULL)
+	return c.get(ctx, topic, id, ddqv1.TaskView_TASK_VIEW_FULL, wait)
+}
+
+// serverWait returns the part of a pause that a read asks the server to wait, or 0 near the deadline.
+func serverWait(waited, left time.Duration) time.Duration {
+	if left < 4*readPauseMin {
+		return 0
+	}
+	return min(readPause(waited, left), left/4)
 }
 
 // readPause grows with the time waited, so that polling delays a result by at most a half.
@@ -98,6 +103,13 @@ func readPause(waited, left time.Duration) time.Duration {
 }
 
 func isPending(task *ddqv1.Task) bool { return task.GetState() < ddqv1.TaskState_TASK_STATE_SUCCEEDED }
+
+var dropTexts = map[ddqv1.DropCause]string{
+	ddqv1.DropCause_DROP_CAUSE_TOO_LARGE:   ": it exceeded 64 KiB; store the data elsewhere, and set a reference",
+	ddqv1.DropCause_DROP_CAUSE_NOT_ENCODED: ": the worker could not encode the value; its log names the problem",
+	ddqv1.DropCause_DROP_CAUSE_OVER_BUDGET: ": the budget for results was used up; raise the servers' --result-budget-bytes",
+	ddqv1.DropCause_DROP_CAUSE_REJECTED:    ": the ack was rejected with it; raise the proxy's limit for the size of a request",
+}
 
 // noResult explains why a task has no result.
 func noResult(ctx context.Context, task *ddqv1.Task) *Error {
@@ -113,7 +125,7 @@ func noResult(ctx context.Context, task *ddqv1.Task) *Error {
 	case task.State != ddqv1.TaskState_TASK_STATE_SUCCEEDED:
 		e.Reason, why = ErrTaskCancelled, "is "+state
 	case task.GetResultStatus() == ddqv1.ResultStatus_RESULT_STATUS_DROPPED:
-		e.Reason, why = ErrResultDropped, "succeeded, but its result was dropped; the worker's log says why"
+		e.Reason, why = ErrResultDropped, "succeeded, but its result was dropped"+cmp.Or(dropTexts[task.GetDropCause()], "; the worker's log says why")
 	default:
 		e.Reason, why = ErrResultMissing, "succeeded without a result; set one in the handler, and upgrade any older servers"
 	}

@@ -146,3 +146,51 @@ func TestWaitersTakeTurnsAndASlowReadLosesItsTurn(t *testing.T) {
 		equal(t, "reads", stub.begun.Load(), 20)
 	})
 }
+
+// A holding stub waits as a server does, and responds when its task ends.
+type holding struct {
+	ddqv1.DelayQueueServiceClient
+	end time.Time
+}
+
+func (s *holding) GetTask(_ context.Context, request *ddqv1.GetTaskRequest, _ ...grpc.CallOption) (*ddqv1.GetTaskResponse, error) {
+	if time.Sleep(min(request.Wait.AsDuration(), time.Until(s.end))); time.Until(s.end) > 0 {
+		return &ddqv1.GetTaskResponse{Task: readyTask}, nil
+	}
+	return &ddqv1.GetTaskResponse{Task: keptTask}, nil
+}
+
+func TestAWaiterSpendsItsPausesOnTheServer(t *testing.T) {
+	for _, runs := range []time.Duration{time.Millisecond, 3 * time.Second, 59800 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			stub := &holding{end: time.Now().Add(runs)}
+			data, _ := waitingClient(stub).Wait(t.Context(), "jobs", "a")
+			equal(t, "result", string(data), "data")
+			equal(t, "lateness", time.Since(stub.end), 0)
+		})
+	}
+}
+
+func TestReadsWithoutAResponseDoNotPileUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		stub := &slowReads{}
+		client := waitingClient(stub)
+		var waiters sync.WaitGroup
+		for range 500 {
+			waiters.Go(func() {
+				data, _ := client.Wait(t.Context(), "jobs", "a")
+				equal(t, "result", string(data), "data")
+			})
+		}
+		time.Sleep(time.Second - time.Millisecond)
+		if begun := stub.begun.Load(); begun < heldReadsMax || begun > 2*heldReadsMax {
+			t.Errorf("%d reads are in flight", begun)
+		}
+		waiters.Wait()
+	})
+}
+
+func TestWaitNamesTheCauseOfADrop(t *testing.T) {
+	task := &ddqv1.Task{State: keptTask.State, ResultStatus: ddqv1.ResultStatus_RESULT_STATUS_DROPPED.Enum(), DropCause: ddqv1.DropCause_DROP_CAUSE_OVER_BUDGET.Enum()}
+	failsWith(t, noResult(t.Context(), task), ErrResultDropped, "--result-budget-bytes")
+}

@@ -249,8 +249,8 @@ class TaskFunction(Generic[P, R]):
         """Wait until a call has succeeded, and return its value as the return annotation's type.
 
         The function needs ``keep_result=True``. If the App has an outbox, this first queries the
-        database, whose errors pass through. ``timeout_s`` does not limit a query that needs the
-        caller's own connection, as in Django's ``atomic()``.
+        database, whose errors pass through. In Django's ``atomic()``, the query uses the caller's
+        own connection, and only PostgreSQL limits it to ``timeout_s``.
 
         Args:
             timeout_s: how long to wait; 0 reads once. See ``Client.wait``.

@@ -12,7 +12,7 @@ from typing import Any, get_args, get_origin
 
 from pydantic import ValidationError
 
-from ddq.app.payload import ArgumentError, Codec, problems, read_envelope, remedy
+from ddq.app.payload import TYPED, ArgumentError, Codec, problems, read_envelope, remedy
 from ddq.app.signature import Parameters
 from ddq.errors import NoResult
 from ddq.telemetry.logs import escaping_logger
@@ -31,13 +31,19 @@ def to_json(record: Mapping[str, object]) -> bytes:
     return json.dumps(record, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
 
 
-def keep(job: Job, encode: Callable[[], bytes]) -> None:
-    """Set a job's result, or drop the result if it cannot be encoded."""
+def keep(job: Job, encode: Callable[[], bytes | tuple[bytes, bytes]]) -> None:
+    """Set a job's result, or drop the result if it cannot be encoded.
+
+    Args:
+        encode: returns the result, or the result and its short form.
+    """
     try:
-        job.set_result(encode())
+        encoded = encode()
+        data, short = encoded if isinstance(encoded, tuple) else (encoded, None)
+        job.set_result(data, short=short)
     except BaseException as error:  # noqa: BLE001 - the work is done, and must not be repeated
-        job.drop_result()
         cause = _about_value(str(error)) if type(error) is ArgumentError else error_text(error)
+        job.drop_result(cause)
         log.warning(
             "%(topic)s/%(task)s: the return value cannot be stored, and is dropped: %(error)s",
             {"topic": job.topic, "task": job.id, "error": cause},
@@ -91,6 +97,7 @@ class ResultCodec:
     def _encode(self, value: object) -> bytes:
         call = json.loads(self._codec.encode([value], {}).payload)
         call.update(call.pop("arguments"))
+        call.pop(TYPED, None)  # every release that reads results rejects the details
         return to_json(call)
 
     def decode(self, label: str, result: bytes) -> Any:

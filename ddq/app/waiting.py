@@ -6,16 +6,21 @@ and then asks the server, cannot miss both.
 
 import asyncio
 import contextlib
+import functools
 import time
 from collections.abc import Iterator
 
+from ddq.app.recurring import topics_of_worker
 from ddq.app.transactions import Transactions
 from ddq.client import Client
 from ddq.client.api.results import LAST_READ_S, ONLY_READ_S
 from ddq.client.results import PAUSE_MIN_S, Polling
 from ddq.errors import NotFound, TaskCancelled, TaskDead, TaskNotFound, TaskPending, TopicNotFound
 from ddq.outbox import OutboxRow, RowState
+from ddq.telemetry.logs import escaping_logger
 from ddq.worker.job import current_job
+
+log = escaping_logger(__name__)
 
 
 class Wait:
@@ -33,12 +38,15 @@ class Wait:
         self._least_lookup_s = LAST_READ_S if timeout_s else ONLY_READ_S
         self._row: OutboxRow | None = None
         self._was_waiting = False
-        if timeout_s and (job := current_job.get()) is not None and job.topic == topic:
+        job = current_job.get()
+        if timeout_s and job is not None and job.topic == topic:
             raise RuntimeError(
                 f"a task of {topic} cannot wait for {self.label}, because waiting tasks could "
                 "fill every slot; let that task enqueue the next step, move it to another App "
                 "with its own workers, or read once with timeout_s=0"
             )
+        if timeout_s and job is not None and topic in topics_of_worker():
+            _warn_of_shared_slots(job.topic, topic)
 
     def run(self) -> bytes:
         """Block until the task has a result."""
@@ -73,10 +81,7 @@ class Wait:
         try:
             yield max(self._polling.remaining_s, self._least_lookup_s)
         except TimeoutError as error:
-            raise TaskPending(
-                f"{self.label} may still be pending in the outbox, whose database did not reply in "
-                "time; check the network, the pool and the table's locks, and wait again"
-            ) from error
+            raise late_lookup(self.label) from error
 
     def _waits(self, row: OutboxRow | None) -> bool:
         self._row = row
@@ -108,6 +113,25 @@ class Wait:
             if isinstance(error, TopicNotFound):
                 raise TaskNotFound(f"{self.label} is unknown: {error.message}") from None
             raise
+
+
+@functools.cache
+def _warn_of_shared_slots(waiting: str, awaited: str) -> None:
+    """Warn once for each pair of topics."""
+    log.warning(
+        "a task of %(topic)s waits for a task of %(awaited)s, and both Apps share the slots of "
+        "this worker. Waiting tasks can fill every slot, and then time out; run %(awaited)s in a "
+        "worker of its own",
+        {"topic": waiting, "awaited": awaited},
+    )
+
+
+def late_lookup(label: str) -> TaskPending:
+    """Return the error for a task whose lookup in the outbox has timed out."""
+    return TaskPending(
+        f"{label} may still be pending in the outbox, whose database did not reply in time; check "
+        "the network and the table's locks, and wait again"
+    )
 
 
 def rejection(topic: str, row: OutboxRow) -> TaskDead:

@@ -31,7 +31,7 @@ from ddq.cli.common.progress import status_line
 from ddq.cli.listing import MORE, View, first_by_time
 from ddq.client import Client, ResultStatus, Task, TaskState
 from ddq.client.api.results import ONLY_READ_S
-from ddq.client.results import Polling, result_of
+from ddq.client.results import Polling, drop_text, result_of
 from ddq.client.rpc.steps import after_steps
 from ddq.errors import NoResult
 from ddq.task_options import OPTION_NAMES
@@ -229,12 +229,14 @@ async def _raw(client: Client, topic: str, task_id: str, polling: Polling | None
 
 def _emit(task: Task, *, utf8: bool) -> None:
     result = payload_fields(task.result, utf8=utf8, name="result")
+    if task.drop_cause is not None:
+        result["drop_cause"] = task.drop_cause.name
     emit({**task_document(task, utf8=utf8), "result_status": task.result_status.name, **result})
 
 
 def _result_text(task: Task) -> str:
     if task.result_status is ResultStatus.DROPPED:
-        return "dropped: above 64 KiB or the result budget, or the worker could not encode it"
+        return f"dropped: {drop_text(task.drop_cause)}"
     return "" if task.result is None else f"{len(task.result)} bytes: {payload_text(task.result)}"
 
 

@@ -53,7 +53,7 @@ from ddq.client.types import (
 from ddq.client.worker_types import HeldTask, WorkerInfo, WorkerList
 from ddq.config import UNLIMITED_ATTEMPTS
 from ddq.errors import NoResult, ResultDropped, ResultMissing, TaskCancelled, TaskDead, TaskPending
-from ddq.task import Durability, FullKey, OnConflict, ResultStatus, TaskState
+from ddq.task import DropCause, Durability, FullKey, OnConflict, ResultStatus, TaskState
 
 __all__ = [
     "UNLIMITED_ATTEMPTS",
@@ -65,6 +65,7 @@ __all__ = [
     "Client",
     "DeadDeleted",
     "DeadTasksDeleted",
+    "DropCause",
     "Durability",
     "Enqueued",
     "Extended",

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from ddq.client.codec.arguments import seconds
 from ddq.client.types import Task
 from ddq.errors import ResultDropped, ResultMissing, TaskCancelled, TaskDead, TaskPending
-from ddq.task import ResultStatus, TaskState
+from ddq.task import DropCause, ResultStatus, TaskState
 
 PAUSE_MIN_S = 0.02
 PAUSE_MAX_S = 1.0
@@ -18,6 +18,17 @@ PAUSE_SHARE = 0.5
 
 PENDING = frozenset({TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED})
 """The states of a task that may still get a result."""
+
+_DROP_TEXTS = {
+    DropCause.TOO_LARGE: "it exceeded 64 KiB; store the data elsewhere, and return a reference",
+    DropCause.NOT_ENCODED: "the worker could not encode the value; its log names the problem",
+    DropCause.OVER_BUDGET: "the budget for results was used up; raise the servers' "
+    "--result-budget-bytes, or shorten the topic's tombstone_retention",
+    DropCause.REJECTED: "the ack was rejected with it; raise the proxy's limit for the size of a "
+    "request",
+    None: "it exceeded 64 KiB or the server's --result-budget-bytes, or could not be encoded; see "
+    "the worker's log",
+}
 
 # The shared generator belongs to the application, which may have seeded it.
 _JITTER = random.SystemRandom()
@@ -49,9 +60,18 @@ class Polling:
     def pauses(self) -> Iterator[float]:
         """Yield the seconds to sleep before each read. The last read is at the timeout."""
         yield 0.0
-        while remaining_s := self.remaining_s:
-            grown_s = min(PAUSE_MAX_S, (self._clock() - self._began_s) * PAUSE_SHARE)
-            yield min(remaining_s, max(PAUSE_MIN_S, grown_s * _JITTER.uniform(0.8, 1)))
+        while pause_s := self.pause_s():
+            yield pause_s
+
+    def pause_s(self) -> float:
+        """Return the length of a pause that begins now, or 0 after the timeout."""
+        grown_s = min(PAUSE_MAX_S, (self._clock() - self._began_s) * PAUSE_SHARE)
+        return min(self.remaining_s, max(PAUSE_MIN_S, grown_s * _JITTER.uniform(0.8, 1)))
+
+
+def drop_text(cause: DropCause | None) -> str:
+    """Return why a result was dropped, and what to do."""
+    return _DROP_TEXTS[cause]
 
 
 def result_of(task: Task) -> bytes:
@@ -74,11 +94,8 @@ def result_of(task: Task) -> bytes:
     if task.state is not TaskState.SUCCEEDED:
         raise TaskCancelled(f"{name} was {state}, so it has no result", task=task)
     if task.result_status is ResultStatus.DROPPED:
-        raise ResultDropped(
-            f"{name} succeeded, but its result was dropped: it exceeded 64 KiB or the server's "
-            "--result-budget-bytes, or could not be encoded; see the worker's log",
-            task=task,
-        )
+        why = drop_text(task.drop_cause)
+        raise ResultDropped(f"{name} succeeded, but its result was dropped: {why}", task=task)
     raise ResultMissing(
         f"{name} succeeded without a result; check that its handler keeps one, and that all "
         "workers and servers are newer than 0.7.0",

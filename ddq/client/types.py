@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any, Generic, TypeVar
 
 from ddq.errors import DdqError
-from ddq.task import Durability, OnConflict, ResultStatus, TaskState
+from ddq.task import DropCause, Durability, OnConflict, ResultStatus, TaskState
 
 T = TypeVar("T")
 
@@ -131,6 +131,7 @@ class Task:
             ``OnConflict.DEBOUNCE_OR_FOLLOW``.
         result_status: whether a result was stored with the task's ack. Always NONE in a listing.
         result: the stored result; None if there is none, or the payload was not requested.
+        drop_cause: why the result was dropped; None unless a worker or server has recorded that.
     """
 
     topic: str
@@ -159,6 +160,7 @@ class Task:
     key_limit: int | None = None
     result_status: ResultStatus = ResultStatus.NONE
     result: bytes | None = None
+    drop_cause: DropCause | None = None
 
 
 class _Unread:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from ddq.client.results import drop_text
 from ddq.console.series import Sample, rates
 from ddq.diagnosis.summaries import has_expired, latest_note
 from ddq.durations import exact_span_text, span_text
@@ -202,6 +203,6 @@ FILTERS = {
     function.__name__: function
     for function in (
         visible, shortened, count, size, moment, relative, span, exact_span, amount_and_unit,
-        spark, chart_data, has_expired, latest_note,
+        spark, chart_data, has_expired, latest_note, drop_text,
     )
 }  # fmt: skip

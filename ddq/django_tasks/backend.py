@@ -109,7 +109,7 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         Raises:
             NotImplementedError: the backend lacks the option ``results``.
             TaskResultDoesNotExist: no queue knows the id, or its task is not declared.
-            DdqError: the server could not be asked.
+            DdqError: the server could not be asked, or the outbox's database did not reply in time.
         """
         if not self.shared.options.results:
             raise NotImplementedError(

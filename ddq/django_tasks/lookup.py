@@ -12,9 +12,10 @@ from django.tasks.exceptions import TaskResultDoesNotExist
 
 from ddq.app.limits import check_name
 from ddq.app.payload import read_envelope
-from ddq.app.waiting import rejection
+from ddq.app.waiting import late_lookup, rejection
 from ddq.client import Task, TaskState
-from ddq.client.results import result_of
+from ddq.client.results import Polling, result_of
+from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.django_tasks import declared, ids
 from ddq.django_tasks.queues import Queues
 from ddq.django_tasks.results import TIMES, KeptResult, class_path, django_time, task_error
@@ -36,9 +37,14 @@ def find_result(shared: Queues, queues: Collection[str], task_id: str) -> KeptRe
     except (InvalidArgument, TypeError):
         raise TaskResultDoesNotExist(task_id) from None
     apps = {queue: shared.app(queue) for queue in sorted(queues or shared.used_queues())}
+    polling = Polling(shared.options.timeout_s or DEFAULT_TIMEOUT_S)
     # Rows come first, for the reason in ddq.app.waiting, and need no server.
     for queue, app in apps.items():
-        if app.outbox is not None and (row := app.outbox.find(app.topic, task_id)):
+        try:
+            row = app.outbox and app.outbox.find(app.topic, task_id, polling.remaining_s)
+        except TimeoutError as error:
+            raise late_lookup(f"{app.topic}/{task_id}") from error
+        if row:
             return _result(shared, queue, task_id, row.payload, _of_row(app.topic, row))
     for queue, app in apps.items():
         if task := app.find_task(task_id):

@@ -17,6 +17,8 @@ from ddq.config import LIMITS
 
 TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 _REFRESHED = (*TIMES, "status", "errors", "worker_ids", "returned", "missing")
+SMALL_ARGUMENTS_MAX_BYTES = 256
+"""Such arguments cost no more than the rest of a result, and are always kept."""
 _CLASS_NOTE = "Exception class: "
 
 
@@ -71,8 +73,11 @@ def django_time(moment: datetime | None) -> datetime | None:
     return moment.astimezone(timezone.get_default_timezone()).replace(tzinfo=None)
 
 
-def encode(result: TaskResult) -> bytes:
-    """Return a successful result as an App stores it, with its times and, if they fit, its call."""
+def encode(result: TaskResult) -> bytes | tuple[bytes, bytes]:
+    """Return a successful result as an App stores it, with its times and its arguments.
+
+    Large arguments are optional, so a short form without them follows.
+    """
     times = {name: getattr(result, name) for name in TIMES} | {"run_after": result.task.run_after}
     record = {
         "function": result.task.module_path,
@@ -81,7 +86,9 @@ def encode(result: TaskResult) -> bytes:
         **{name: utc.isoformat() for name, each in times.items() if (utc := utc_time(each))},
     }
     full = to_json(record | {"args": result.args, "kwargs": result.kwargs})
-    return full if len(full) <= LIMITS.result_max_bytes else to_json(record)
+    short = to_json(record)
+    is_small = len(full) <= min(len(short) + SMALL_ARGUMENTS_MAX_BYTES, LIMITS.result_max_bytes)
+    return full if is_small else (full, short)
 
 
 def class_path(kind: type) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 import math
 from collections.abc import AsyncIterator, Callable
@@ -63,6 +64,19 @@ class ReadyHint:
 
 
 @dataclass(frozen=True, slots=True)
+class DoneHint:
+    """Tasks of the shard have succeeded, died or been removed. ``hashes`` has their ``id_hash``."""
+
+    shard: ShardId
+    hashes: tuple[str, ...]
+
+
+def id_hash(task_id: str) -> str:
+    """Return the short hash by which a DoneHint names a task."""
+    return hashlib.sha1(task_id.encode(), usedforsecurity=False).hexdigest()[:8]
+
+
+@dataclass(frozen=True, slots=True)
 class TopicHint:
     """A topic was made."""
 
@@ -81,7 +95,7 @@ class Reset:
     """Hints may have been missed: check everything."""
 
 
-Hint = DueHint | FreeHint | ReadyHint | TopicHint | GoneHint | Reset
+Hint = DueHint | FreeHint | ReadyHint | DoneHint | TopicHint | GoneHint | Reset
 Listener = Callable[[Hint], None]
 
 
@@ -93,7 +107,10 @@ def parse_hint(message: bytes) -> Hint | None:
             return TopicHint(name)
         if kind == "gone":
             return GoneHint(name)
-        shard, number = ShardId.parse(name), int(value)
+        shard = ShardId.parse(name)
+        if kind == "done":
+            return None if shard is None else DoneHint(shard, tuple(value.split(",")))
+        number = int(value)
     except ValueError:
         return None
     if shard is None or not 0 <= number <= NUMBER_MAX:

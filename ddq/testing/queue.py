@@ -20,6 +20,7 @@ from ddq.testing.asgi import django_queries_in
 from ddq.testing.clocks import DueTimes
 from ddq.testing.loop import CallerThread
 from ddq.testing.outbox import OutboxRows
+from ddq.testing.results import warn_of_dropped_results
 from ddq.worker import Handler, Job, Verdict, Worker
 from ddq.worker.hooks import call_hook
 
@@ -113,6 +114,7 @@ class Queue:
         Tasks run in the calling thread. Async tasks share one event loop for the whole test
         session. If any task is pending, the App's start and stop hooks run before and after the
         tasks. The tasks of an AppGroup run in one order across its Apps, inside the hooks of all.
+        A result that is dropped issues a RuntimeWarning.
 
         Args:
             target: an App, an AppGroup, or the name of a topic together with a ``handler``.
@@ -170,6 +172,12 @@ class Queue:
         lifespan = functools.partial(_lifespan, apps, thread)
         verdicts: dict[tuple[str, str], Verdict] = {}
         errors: list[BaseException] = []
+        with_results: list[Job] = []
+
+        def settled(job: Job, verdict: Verdict) -> None:
+            verdicts[job.topic, job.id] = verdict
+            if verdict is Verdict.ACKED and job.result_to_send() is not None:
+                with_results.append(job)
 
         async def failed(job: Job, error: BaseException) -> None:
             errors.append(error)
@@ -185,7 +193,7 @@ class Queue:
                 prefetch=0,  # a task may cancel or replace the next task
                 stop_when_idle=timedelta(seconds=2),  # one task may cancel another
                 handle_signals=False,
-                on_settled=lambda job, verdict: verdicts.update({(job.topic, job.id): verdict}),
+                on_settled=settled,
                 on_error=failed,
                 **options,
             )
@@ -199,6 +207,7 @@ class Queue:
             await worker(tasks[0].topic, max_jobs=len(tasks), lifespan=lifespan).run()
         if errors and raise_errors:
             raise errors[0]
+        warn_of_dropped_results(self.client, with_results)
         return _by_id(tasks, verdicts)
 
     async def _run_singly(self, tasks: list[Task], worker: Callable[..., Worker]) -> None:

@@ -912,6 +912,8 @@ class AckRequest(_message.Message):
     NOT_AFTER_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     RESULT_DROPPED_FIELD_NUMBER: _builtins.int
+    DROP_CAUSE_FIELD_NUMBER: _builtins.int
+    SHORT_RESULT_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     lease_token: _builtins.bytes
@@ -924,6 +926,13 @@ class AckRequest(_message.Message):
     result_dropped: _builtins.bool
     """Records DROPPED in place of `result`, for a value that the worker could not
     encode or that is too large to send.
+    """
+    drop_cause: _task_pb2.DropCause.ValueType
+    """With result_dropped, the cause for readers."""
+    short_result: _builtins.bytes
+    """A shorter form of `result`, without its optional parts. It is stored instead
+    if `result` would leave less than half of the shard's budget. Servers up to
+    0.8.0 ignore it.
     """
     @_builtins.property
     def not_after(self) -> _timestamp_pb2.Timestamp:
@@ -940,14 +949,21 @@ class AckRequest(_message.Message):
         not_after: _timestamp_pb2.Timestamp | None = ...,
         result: _builtins.bytes | None = ...,
         result_dropped: _builtins.bool = ...,
+        drop_cause: _task_pb2.DropCause.ValueType = ...,
+        short_result: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "not_after", b"not_after", "result", b"result"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "_short_result", b"_short_result", "not_after", b"not_after", "result", b"result", "short_result", b"short_result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "id", b"id", "lease_token", b"lease_token", "not_after", b"not_after", "result", b"result", "result_dropped", b"result_dropped", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "_short_result", b"_short_result", "drop_cause", b"drop_cause", "id", b"id", "lease_token", b"lease_token", "not_after", b"not_after", "result", b"result", "result_dropped", b"result_dropped", "short_result", b"short_result", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
     _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    _WhichOneofReturnType__short_result: _TypeAlias = _typing.Literal["short_result"]  # noqa: Y015
+    _WhichOneofArgType__short_result: _TypeAlias = _typing.Literal["_short_result", b"_short_result"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__short_result) -> _WhichOneofReturnType__short_result | None: ...
 
 Global___AckRequest: _TypeAlias = AckRequest  # noqa: Y015
 
@@ -1043,11 +1059,17 @@ class BatchAckItem(_message.Message):
     LEASE_TOKEN_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     RESULT_DROPPED_FIELD_NUMBER: _builtins.int
+    DROP_CAUSE_FIELD_NUMBER: _builtins.int
+    SHORT_RESULT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     lease_token: _builtins.bytes
     result: _builtins.bytes
     """As in AckRequest. Send at most 3 MiB of results in one batch."""
     result_dropped: _builtins.bool
+    """As in AckRequest."""
+    drop_cause: _task_pb2.DropCause.ValueType
+    """As in AckRequest."""
+    short_result: _builtins.bytes
     """As in AckRequest."""
     def __init__(
         self,
@@ -1056,14 +1078,21 @@ class BatchAckItem(_message.Message):
         lease_token: _builtins.bytes = ...,
         result: _builtins.bytes | None = ...,
         result_dropped: _builtins.bool = ...,
+        drop_cause: _task_pb2.DropCause.ValueType = ...,
+        short_result: _builtins.bytes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "result", b"result"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "_short_result", b"_short_result", "result", b"result", "short_result", b"short_result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "id", b"id", "lease_token", b"lease_token", "result", b"result", "result_dropped", b"result_dropped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_result", b"_result", "_short_result", b"_short_result", "drop_cause", b"drop_cause", "id", b"id", "lease_token", b"lease_token", "result", b"result", "result_dropped", b"result_dropped", "short_result", b"short_result"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__result: _TypeAlias = _typing.Literal["result"]  # noqa: Y015
     _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
+    _WhichOneofReturnType__short_result: _TypeAlias = _typing.Literal["short_result"]  # noqa: Y015
+    _WhichOneofArgType__short_result: _TypeAlias = _typing.Literal["_short_result", b"_short_result"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__result) -> _WhichOneofReturnType__result | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__short_result) -> _WhichOneofReturnType__short_result | None: ...
 
 Global___BatchAckItem: _TypeAlias = BatchAckItem  # noqa: Y015
 
@@ -2513,19 +2542,30 @@ class GetTaskRequest(_message.Message):
     TOPIC_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     VIEW_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     view: _task_pb2.TaskView.ValueType
+    @_builtins.property
+    def wait(self) -> _duration_pb2.Duration:
+        """If the task is scheduled, ready or leased, the server may hold the response
+        for this long, but at most for 1 s and for half of the call's timeout. If
+        the task ends meanwhile, the server reads it again and responds. Otherwise
+        the response shows the task as it was before the wait. A busy or older
+        server responds at once.
+        """
+
     def __init__(
         self,
         *,
         topic: _builtins.str = ...,
         id: _builtins.str = ...,
         view: _task_pb2.TaskView.ValueType = ...,
+        wait: _duration_pb2.Duration | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["wait", b"wait"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "topic", b"topic", "view", b"view"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "topic", b"topic", "view", b"view", "wait", b"wait"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -118,6 +118,38 @@ KiB or the shard's budget, or the worker dropped it.
 """
 Global___ResultStatus: _TypeAlias = ResultStatus  # noqa: Y015
 
+class _DropCause:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _DropCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DropCause.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    DROP_CAUSE_UNSPECIFIED: _DropCause.ValueType  # 0
+    """Not known: the worker or the server that took the ack does not record it."""
+    DROP_CAUSE_TOO_LARGE: _DropCause.ValueType  # 1
+    """The result exceeded 64 KiB."""
+    DROP_CAUSE_NOT_ENCODED: _DropCause.ValueType  # 2
+    """The worker could not encode the value."""
+    DROP_CAUSE_OVER_BUDGET: _DropCause.ValueType  # 3
+    """The shard's budget for results was used up."""
+    DROP_CAUSE_REJECTED: _DropCause.ValueType  # 4
+    """The ack was rejected with its result, for example by a proxy."""
+
+class DropCause(_DropCause, metaclass=_DropCauseEnumTypeWrapper):
+    """Why a result was dropped."""
+
+DROP_CAUSE_UNSPECIFIED: DropCause.ValueType  # 0
+"""Not known: the worker or the server that took the ack does not record it."""
+DROP_CAUSE_TOO_LARGE: DropCause.ValueType  # 1
+"""The result exceeded 64 KiB."""
+DROP_CAUSE_NOT_ENCODED: DropCause.ValueType  # 2
+"""The worker could not encode the value."""
+DROP_CAUSE_OVER_BUDGET: DropCause.ValueType  # 3
+"""The shard's budget for results was used up."""
+DROP_CAUSE_REJECTED: DropCause.ValueType  # 4
+"""The ack was rejected with its result, for example by a proxy."""
+Global___DropCause: _TypeAlias = DropCause  # noqa: Y015
+
 class _TaskView:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -450,6 +482,7 @@ class Task(_message.Message):
     KEY_LIMIT_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     RESULT_STATUS_FIELD_NUMBER: _builtins.int
+    DROP_CAUSE_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     payload: _builtins.bytes
@@ -502,6 +535,8 @@ class Task(_message.Message):
     """
     result_status: Global___ResultStatus.ValueType
     """Whether the task has a result. Set only by GetTask."""
+    drop_cause: Global___DropCause.ValueType
+    """Set only by GetTask, if result_status is DROPPED and the cause is known."""
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Empty after the task has finished."""
@@ -571,11 +606,14 @@ class Task(_message.Message):
         key_limit: _builtins.int | None = ...,
         result: _builtins.bytes | None = ...,
         result_status: Global___ResultStatus.ValueType | None = ...,
+        drop_cause: Global___DropCause.ValueType | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause", "_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "create_time", b"create_time", "deadline", b"deadline", "drop_cause", b"drop_cause", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause", "_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "drop_cause", b"drop_cause", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__drop_cause: _TypeAlias = _typing.Literal["drop_cause"]  # noqa: Y015
+    _WhichOneofArgType__drop_cause: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause"]  # noqa: Y015
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
     _WhichOneofReturnType__key_limit: _TypeAlias = _typing.Literal["key_limit"]  # noqa: Y015
@@ -584,6 +622,8 @@ class Task(_message.Message):
     _WhichOneofArgType__result: _TypeAlias = _typing.Literal["_result", b"_result"]  # noqa: Y015
     _WhichOneofReturnType__result_status: _TypeAlias = _typing.Literal["result_status"]  # noqa: Y015
     _WhichOneofArgType__result_status: _TypeAlias = _typing.Literal["_result_status", b"_result_status"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__drop_cause) -> _WhichOneofReturnType__drop_cause | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
     @_typing.overload

@@ -166,6 +166,9 @@ class Job:
     result_error = ""
     # A copy of these three, since a program may use their names for values of its own.
     _given_result: tuple[bytes | None, int, str] | None = None
+    # A result, and its short form.
+    _short_result: tuple[bytes | None, bytes | None] = None, None
+    _encoding_problem = ""
     # The function's retry_on.
     retried_errors: tuple[type[BaseException], ...] | None = None
     # The task is dead unless this attempt succeeds: it is neither retried nor released.
@@ -315,24 +318,47 @@ class Job:
         """
         self.next_run = NextRun(delay, due, payload, headers)
 
-    def set_result(self, data: bytes) -> None:
+    def set_result(self, data: bytes, *, short: bytes | None = None) -> None:
         """Set the task's result, to be stored atomically with the ack; ``Client.wait`` returns it.
 
         Nothing is stored if the attempt fails, snoozes or runs again. A result that exceeds 64 KiB
         or is not bytes is dropped with a warning, and the task still succeeds. The last call wins,
         from any thread.
+
+        Args:
+            short: ``data`` without its optional parts. It is stored instead if ``data`` is too
+                large, or would leave less than half of the shard's budget for results.
         """
         try:
+            short = None if short is None else sendable_result(short)
+            if short is not None and sendable_result(data) is None:
+                data, short = short, None
             kept, size_bytes, error = sendable_result(data), len(data), ""
         except TypeError as wrong:
             kept, size_bytes, error = None, 0, str(wrong)
         self._give_result(kept, size_bytes, error)
+        self._short_result = kept, short
 
-    def drop_result(self) -> None:
-        """Tell readers that the task had a result which could not be encoded."""
+    def drop_result(self, problem: str = "") -> None:
+        """Tell readers that the task had a result which could not be encoded.
+
+        Args:
+            problem: a description for the warning of the test queue. Readers do not get it.
+        """
         self._give_result(None, 0, "")
+        self._encoding_problem = problem
+
+    def short_form_of(self, result: bytes | None) -> bytes | None:
+        """Return the short form that was set with a result. Only the worker calls this."""
+        data, short = self._short_result
+        return short if data is result and result is not None else None
+
+    def encoding_problem(self) -> str:
+        """Return why the result could not be encoded, if known. Only the test queue calls this."""
+        return (self._given_result or (None, 0, ""))[2] or self._encoding_problem
 
     def _give_result(self, kept: bytes | None, size_bytes: int, error: str) -> None:
+        self._encoding_problem = ""
         self._given_result = kept, size_bytes, error
         self.result, self.result_size_bytes, self.result_error = self._given_result
         self.result_dropped = kept is None

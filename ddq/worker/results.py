@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 
-from ddq.client import Client, ResultStatus
+from ddq.client import Client, DropCause, ResultStatus
 from ddq.errors import InvalidArgument
 from ddq.worker.job import Job
 
@@ -48,12 +48,19 @@ class ResultSender:
             cause = _TOO_LARGE if size_bytes else _UNENCODED
         try:
             acked = await self._client.ack(
-                job.lease, result=result, result_dropped=result is None, timeout_s=timeout_s
+                job.lease,
+                result=result,
+                short_result=job.short_form_of(result),
+                result_dropped=result is None,
+                drop_cause=DropCause.TOO_LARGE if size_bytes else DropCause.NOT_ENCODED,
+                timeout_s=timeout_s,
             )
         except InvalidArgument:
             # A proxy may reject the size of the request, and a result must not fail its task.
             cause = _REJECTED
-            acked = await self._client.ack(job.lease, result_dropped=True, timeout_s=timeout_s)
+            acked = await self._client.ack(
+                job.lease, result_dropped=True, drop_cause=DropCause.REJECTED, timeout_s=timeout_s
+            )
         if acked.result_status is None:
             self._warn(job, _IGNORED)
         elif acked.result_status is ResultStatus.DROPPED:

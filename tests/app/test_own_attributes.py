@@ -1,5 +1,7 @@
 """Attributes that a program puts on its job or its function do not fail its task."""
 
+import contextlib
+
 import pytest
 
 from ddq.app import current_job
@@ -42,5 +44,7 @@ def test_a_program_may_replace_or_remove_the_bytes(ddq_queue, app, assigned, sto
         current_job().result = assigned
 
     task = export.enqueue()
-    assert ddq_queue.run(app) == {task.id: Verdict.ACKED}
+    is_dropped = assigned and not stored
+    with pytest.warns(RuntimeWarning, match="64 KiB") if is_dropped else contextlib.nullcontext():
+        assert ddq_queue.run(app) == {task.id: Verdict.ACKED}
     assert ddq_queue.client.get_task(app.topic, task.id).result == stored

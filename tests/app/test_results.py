@@ -18,7 +18,7 @@ import time_machine
 from pydantic import BaseModel, PlainSerializer, SecretStr
 
 from ddq import errors
-from ddq.app import App, ResultMismatch, TaskFunction
+from ddq.app import App, AppGroup, ResultMismatch, TaskFunction
 from ddq.client import Client
 from ddq.testing import make_job
 from ddq.worker import DeadLetter, Verdict
@@ -106,8 +106,9 @@ UNSTORABLE = {
 def test_a_value_that_cannot_be_stored_is_dropped(app, ddq_queue, caplog, case):
     export = returning(app, *UNSTORABLE[case])
     export.enqueue()
-    assert ddq_queue.run(app) == {"export": Verdict.ACKED}
-    with pytest.raises(errors.ResultDropped):
+    with pytest.warns(RuntimeWarning, match="shop/export succeeded, but its result was dropped"):
+        assert ddq_queue.run(app) == {"export": Verdict.ACKED}
+    with pytest.raises(errors.ResultDropped, match="64 KiB" if case == "large" else "encode"):
         export.result("export", timeout_s=60)
     assert "dropped" in caplog.text
 
@@ -137,9 +138,10 @@ def test_only_keep_result_looks_at_the_annotation(app, ddq_queue, annotation, ad
 )
 def test_the_warning_names_the_actual_cause(app, ddq_queue, caplog, value, cause, wrong):
     returning(app, value, bytes).enqueue()
-    ddq_queue.run(app)
+    with pytest.warns(RuntimeWarning, match="64 KiB" if value else "Input should be") as warned:
+        ddq_queue.run(app)
     assert cause in caplog.text
-    assert wrong not in caplog.text
+    assert wrong not in caplog.text + str(warned[0].message)
 
 
 @pytest.mark.parametrize("span", [86_400, timedelta(days=1)])
@@ -262,3 +264,22 @@ def test_a_type_checker_sees_the_result():
     command = [sys.executable, "-m", "mypy", "--follow-imports=silent", "-c", TYPED]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_a_wait_for_an_app_of_the_same_worker_warns_once(ddq_queue, caplog, is_shared):
+    web, reports = App(f"web-{is_shared}"), App("reports")
+    export = returning(reports, 7)
+
+    @web.task
+    def show():
+        assert export.result("export", timeout_s=60) == 7
+
+    export.enqueue()
+    await ddq_queue.run_async(reports)
+    web.enqueue_many([show.prepare(), show.prepare()])
+    async with Client(ddq_queue.address) as client:
+        worker = (AppGroup(web, reports) if is_shared else web).worker(client, max_jobs=2)
+        await worker.run()
+    assert worker.stats.verdicts[Verdict.ACKED] == 2
+    assert caplog.text.count("run reports in a worker of its own") == is_shared

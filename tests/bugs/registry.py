@@ -157,7 +157,7 @@ RESULT_BUGS = tuple(
             "local status,", f"if t and t.state == SUCCEEDED then {_STORE} end local status,",
         ),
         ("an ack confirms the result without storing it", "Celery #8588", _STORE, ""),
-        ("an ack ignores the result budget", "Celery #7801", "fits and result or", "result or"),
+        ("an ack ignores the result budget", "Celery #7801", "return OVER_BUDGET", "return result"),
     )
 )  # fmt: skip
 

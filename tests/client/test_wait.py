@@ -1,6 +1,7 @@
 """Client.wait against a scripted server: its errors, its schedule, outages and hangs."""
 
 import asyncio
+import contextlib
 import copy
 import math
 import signal
@@ -159,3 +160,46 @@ def test_a_signal_interrupts_a_blocking_wait():
         finally:
             signal.signal(signal.SIGUSR1, before)
             host.run(fake.__aexit__(None, None, None))
+
+
+@pytest.mark.parametrize("is_held", [True, False])
+async def test_a_pause_passes_on_the_server_or_else_in_the_client(server, client, timing, is_held):
+    times_s = []
+
+    async def read(request):
+        times_s.append(timing.monotonic_s())
+        if is_held:
+            await timing.sleep(request.wait.ToTimedelta().total_seconds() + 1e-6)
+        return KEPT if len(times_s) == 3 else reply("READY")
+
+    server.script["GetTask"] = [read]
+    assert await client.wait("mail", "a", timeout_s=60) == b"done"
+    assert [each.wait.ToMilliseconds() for each in server.requests["GetTask"]] == [20] * 3
+    assert times_s[2] - times_s[0] == pytest.approx(0.04, abs=0.001)
+
+
+async def test_reads_without_a_response_do_not_pile_up(server, client, monkeypatch):
+    turns_s, loop = [], asyncio.get_running_loop()
+    call_later, is_back = loop.call_later, asyncio.Event()
+
+    def end_turns_at_once(delay_s, callback, *args, **options):
+        if isinstance(getattr(callback, "__self__", None), contextlib.ExitStack):
+            turns_s.append(delay_s)
+            delay_s = 0
+        return call_later(delay_s, callback, *args, **options)
+
+    async def read(_):
+        if len(server.requests["GetTask"]) == 200:
+            is_back.set()
+        await is_back.wait()
+        return KEPT
+
+    monkeypatch.setattr(loop, "call_later", end_turns_at_once)
+    server.script["GetTask"] = [read]
+    await asyncio.gather(*[client.wait("mail", str(n), timeout_s=60) for n in range(200)])
+    assert sum(each.HasField("wait") for each in server.requests["GetTask"]) == 64
+    assert [turns_s[at] for at in (0, 71, 79, 95, 199)] == pytest.approx(
+        [0.01, 0.01, 0.04, 0.16, 1]
+    )
+    await client.wait("mail", "a", timeout_s=60)
+    assert turns_s[-1] == 0.01

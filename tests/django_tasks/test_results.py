@@ -1,7 +1,9 @@
 """`get_result` and `refresh`, with the option `results`."""
 
 import asyncio
+import contextlib
 import copy
+import sqlite3
 from datetime import timedelta
 
 import pytest
@@ -13,8 +15,9 @@ from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 
 from ddq import errors
-from ddq.client import ResultStatus, RetryPolicy
+from ddq.client import NewTask, ResultStatus, RetryPolicy
 from ddq.django_tasks import queue_app
+from ddq.outbox import Outbox
 
 
 @task(queue_name="mail")
@@ -95,13 +98,39 @@ def test_a_cancelled_task_has_failed(ddq_queue):
 @pytest.mark.parametrize("times", [0, 70_000])
 def test_a_dropped_value_is_not_mistaken_for_none(ddq_queue, times):
     result = measure.enqueue("", times)
-    ddq_queue.run(queue_app("mail"))
+    with pytest.warns(RuntimeWarning, match="dropped"):
+        ddq_queue.run(queue_app("mail"))
     assert ddq_queue.client.get_task("mail", result.id).result_status is ResultStatus.DROPPED
     result.refresh()
     for each in (result, measure.get_result(result.id)):
         assert each.status == "SUCCESSFUL"
         with pytest.raises(ValueError, match="dropped"):
             _ = each.return_value
+
+
+def test_arguments_leave_half_of_the_budget_to_values(ddq_queue):
+    first = measure.enqueue("x" * 60_000)
+    ddq_queue.run(queue_app("mail"))
+    client = ddq_queue.client
+    client.enqueue_batch("mail", [NewTask() for _ in range(600)])
+    for _ in range(600):
+        (lease,) = client.retrieve("mail", wait=timedelta(seconds=30))
+        client.ack(lease, result=bytes(65_536))
+    late, small = measure.enqueue("x" * 60_000), measure.enqueue("x")
+    ddq_queue.run(queue_app("mail"))
+    results = [measure.get_result(each.id) for each in (first, late, small)]
+    assert [each.args for each in results] == [["x" * 60_000], [], ["x"]]
+    assert results[1].return_value == [60_000, "x"]
+
+
+def test_a_locked_outbox_ends_a_lookup(configure, monkeypatch):
+    configure(results=True, outbox="default", timeout_s=0.05)
+    call_command("migrate", verbosity=0)
+    monkeypatch.setattr(Outbox, "databases_of_test", None)
+    with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as other:
+        other.execute("BEGIN EXCLUSIVE")
+        with pytest.raises(errors.TaskPending, match="did not reply"):
+            default_task_backend.get_result("a")
 
 
 def test_large_arguments_make_room_for_the_value(ddq_queue):

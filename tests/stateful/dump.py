@@ -193,7 +193,7 @@ def _read_task(task_id: bytes, keys: dict[str, Any]) -> Task:
     tail = state_record[at + 12 :]
     if state == State.SUCCEEDED and tail:
         status = _RESULT_STATUSES.get(tail[0], "unreadable")
-        result = tail[1:] if status == "KEPT" else tail[1:] or None
+        result = tail[1:] if status == "KEPT" else tail[2:] or None  # after the cause
         options |= {"result_status": status, "result": result}
     else:
         options["snooze_reason"] = tail.decode()

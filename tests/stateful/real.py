@@ -317,7 +317,9 @@ async def _withdraw(real: RealShard, items: Sequence[ops.Withdraw], call: Call) 
 async def _ack(real: RealShard, items: Sequence[ops.Ack], call: Call) -> Handled:
     real.store.jobs.result_budget_bytes = items[0].budget_bytes
     settlements = [
-        job_values.ResultSettlement(item.id, item.token, item.result, item.result_dropped)
+        job_values.ResultSettlement(
+            item.id, item.token, item.result, item.result_dropped, short_result=item.short_result
+        )
         if item.reports_result
         else job_values.Settlement(item.id, item.token)
         for item in items

@@ -14,7 +14,7 @@ from models.results import RESULT_MAX_BYTES
 from tests.stateful.machine import ALL_IDS, FOLLOW, IDS, QueueMachine
 
 SIZES = {"small": 4, "empty": 0, "largest": RESULT_MAX_BYTES, "oversized": RESULT_MAX_BYTES + 1}
-KINDS = (*SIZES, "plain", "dropped", "dropped with bytes")
+KINDS = (*SIZES, "plain", "dropped", "dropped with bytes", "with short form")
 BUDGETS_BYTES = (64 << 20, 8, 7, RESULT_MAX_BYTES, 0)
 BEFORE = ("nothing", "snooze", "expiry", "superseded", "revoke", "successor")
 """What happens to a lease before its ack."""
@@ -49,6 +49,7 @@ class ResultMachine(QueueMachine):
         return replace(
             op, result=None if kind in {"plain", "dropped"} else result,
             result_dropped=kind.startswith("dropped"), budget_bytes=self.budget_bytes,
+            short_result=result[:2] if kind == "with short form" else None,
         )  # fmt: skip
 
     @rule(task_id=IDS, before=st.sampled_from(BEFORE), after=st.sampled_from(AFTER))

@@ -244,7 +244,11 @@ def _simple(kind: str, single: Any, item: Any, describe: Callable[[Any], tuple[A
 
 def _ack_fields(real: ServedShard, op: ops.Ack) -> dict[str, Any]:
     real.store.jobs.result_budget_bytes = op.budget_bytes
-    result = {"result": op.result, "result_dropped": op.result_dropped}
+    result = {
+        "result": op.result,
+        "result_dropped": op.result_dropped,
+        "short_result": op.short_result,
+    }
     return {"id": op.id, "lease_token": op.token, **result}
 
 

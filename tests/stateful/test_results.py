@@ -29,7 +29,7 @@ def test_the_first_accepted_ack_decides(start_machine, kind, form):
         machine.choose_results([first, "small", "dropped", "plain"], BUDGETS_BYTES[0])
         machine.result_is_stored_and_goes(UUID, "nothing", "purge")
         statuses.append(machine.spec.tasks[UUID].result_status)
-    assert statuses == ["KEPT", "KEPT", "KEPT", "DROPPED", "NONE", "DROPPED", "DROPPED"]
+    assert statuses == ["KEPT", "KEPT", "KEPT", "DROPPED", "NONE", "DROPPED", "DROPPED", "KEPT"]
 
 
 @pytest.mark.parametrize(("later_ms", "kept_count"), [(5_999, 0), (6_000, 1), (24_000, 2)])

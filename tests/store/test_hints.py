@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ddq.store.hints import DueHint, FreeHint, Hint, ReadyHint, parse_hint
+from ddq.store.hints import DoneHint, DueHint, FreeHint, Hint, ReadyHint, id_hash, parse_hint
 from ddq.store.schema.types import NackItem
 from tests.support.queue import Queue, call, new_task
 
@@ -257,3 +257,18 @@ async def test_a_successor_is_published_when_it_is_scheduled(
     assert published() == []
     await end(queue, lease)
     assert published() == [DueHint(queue.shard, successor.due_ms)]
+
+
+async def test_ends_are_published_only_soon_after_an_awaited_read(queue, published):
+    leases = [await queue.add_leased(each) for each in "abc"]
+    await queue.get("a")
+    published()
+    await queue.ack(leases[0])
+    assert published() == []
+    await queue.store.jobs.get(queue.name, "b", full=False, call=call(), is_awaited=True)
+    queue.clock.advance(2_999)
+    await queue.ack(leases[1])
+    assert published() == [DoneHint(queue.shard, (id_hash("b"),))]
+    queue.clock.advance(1)
+    await queue.ack(leases[2])
+    assert published() == []

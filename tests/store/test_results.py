@@ -133,3 +133,12 @@ async def test_other_scripts_read_few_results_and_return_none(queue):
     assert queue.server.sync.info("stats")["total_net_output_bytes"] < len(LARGEST)
     queue.clock.advance(HOUR_MS)
     assert 0 < await queue.collect() < 100
+
+
+@pytest.mark.parametrize(("before_ms", "after_ms"), [(24 * HOUR_MS, HOUR_MS), (HOUR_MS, 0)])
+async def test_a_shorter_retention_keeps_the_unused_budget(tight, before_ms, after_ms):
+    topic = await tight.create(tombstone_retention_ms=before_ms)
+    assert await kept_count(tight, 3) == 3
+    settings = replace(topic.settings, tombstone_retention_ms=after_ms)
+    await tight.store.topics.update(topic, replace(topic, settings=settings), call())
+    assert await kept_count(tight) == 7

@@ -1544,6 +1544,12 @@ type AckRequest struct {
 	// Records DROPPED in place of `result`, for a value that the worker could not
 	// encode or that is too large to send.
 	ResultDropped bool `protobuf:"varint,6,opt,name=result_dropped,json=resultDropped,proto3" json:"result_dropped,omitempty"`
+	// With result_dropped, the cause for readers.
+	DropCause DropCause `protobuf:"varint,7,opt,name=drop_cause,json=dropCause,proto3,enum=ddq.v1.DropCause" json:"drop_cause,omitempty"`
+	// A shorter form of `result`, without its optional parts. It is stored instead
+	// if `result` would leave less than half of the shard's budget. Servers up to
+	// 0.8.0 ignore it.
+	ShortResult   []byte `protobuf:"bytes,8,opt,name=short_result,json=shortResult,proto3,oneof" json:"short_result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1618,6 +1624,20 @@ func (x *AckRequest) GetResultDropped() bool {
 		return x.ResultDropped
 	}
 	return false
+}
+
+func (x *AckRequest) GetDropCause() DropCause {
+	if x != nil {
+		return x.DropCause
+	}
+	return DropCause_DROP_CAUSE_UNSPECIFIED
+}
+
+func (x *AckRequest) GetShortResult() []byte {
+	if x != nil {
+		return x.ShortResult
+	}
+	return nil
 }
 
 type AckResponse struct {
@@ -1799,6 +1819,10 @@ type BatchAckItem struct {
 	Result []byte `protobuf:"bytes,3,opt,name=result,proto3,oneof" json:"result,omitempty"`
 	// As in AckRequest.
 	ResultDropped bool `protobuf:"varint,4,opt,name=result_dropped,json=resultDropped,proto3" json:"result_dropped,omitempty"`
+	// As in AckRequest.
+	DropCause DropCause `protobuf:"varint,5,opt,name=drop_cause,json=dropCause,proto3,enum=ddq.v1.DropCause" json:"drop_cause,omitempty"`
+	// As in AckRequest.
+	ShortResult   []byte `protobuf:"bytes,6,opt,name=short_result,json=shortResult,proto3,oneof" json:"short_result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1859,6 +1883,20 @@ func (x *BatchAckItem) GetResultDropped() bool {
 		return x.ResultDropped
 	}
 	return false
+}
+
+func (x *BatchAckItem) GetDropCause() DropCause {
+	if x != nil {
+		return x.DropCause
+	}
+	return DropCause_DROP_CAUSE_UNSPECIFIED
+}
+
+func (x *BatchAckItem) GetShortResult() []byte {
+	if x != nil {
+		return x.ShortResult
+	}
+	return nil
 }
 
 type BatchAckResponse struct {
@@ -4817,10 +4855,16 @@ func (x *RescheduleResponse) GetReceipt() *Receipt {
 }
 
 type GetTaskRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	View          TaskView               `protobuf:"varint,3,opt,name=view,proto3,enum=ddq.v1.TaskView" json:"view,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Id    string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	View  TaskView               `protobuf:"varint,3,opt,name=view,proto3,enum=ddq.v1.TaskView" json:"view,omitempty"`
+	// If the task is scheduled, ready or leased, the server may hold the response
+	// for this long, but at most for 1 s and for half of the call's timeout. If
+	// the task ends meanwhile, the server reads it again and responds. Otherwise
+	// the response shows the task as it was before the wait. A busy or older
+	// server responds at once.
+	Wait          *durationpb.Duration `protobuf:"bytes,4,opt,name=wait,proto3" json:"wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4874,6 +4918,13 @@ func (x *GetTaskRequest) GetView() TaskView {
 		return x.View
 	}
 	return TaskView_TASK_VIEW_UNSPECIFIED
+}
+
+func (x *GetTaskRequest) GetWait() *durationpb.Duration {
+	if x != nil {
+		return x.Wait
+	}
+	return nil
 }
 
 type GetTaskResponse struct {
@@ -5355,7 +5406,7 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x124\n" +
 	"\bheld_for\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\aheldFor\"\x16\n" +
-	"\x14ReportWorkerResponse\"\xdb\x01\n" +
+	"\x14ReportWorkerResponse\"\xc6\x02\n" +
 	"\n" +
 	"AckRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
@@ -5364,8 +5415,12 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"leaseToken\x127\n" +
 	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x1b\n" +
 	"\x06result\x18\x05 \x01(\fH\x00R\x06result\x88\x01\x01\x12%\n" +
-	"\x0eresult_dropped\x18\x06 \x01(\bR\rresultDroppedB\t\n" +
-	"\a_result\"c\n" +
+	"\x0eresult_dropped\x18\x06 \x01(\bR\rresultDropped\x120\n" +
+	"\n" +
+	"drop_cause\x18\a \x01(\x0e2\x11.ddq.v1.DropCauseR\tdropCause\x12&\n" +
+	"\fshort_result\x18\b \x01(\fH\x01R\vshortResult\x88\x01\x01B\t\n" +
+	"\a_resultB\x0f\n" +
+	"\r_short_result\"c\n" +
 	"\vAckResponse\x12)\n" +
 	"\x06result\x18\x01 \x01(\v2\x11.ddq.v1.AckResultR\x06result\x12)\n" +
 	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"b\n" +
@@ -5375,14 +5430,18 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x0fBatchAckRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12*\n" +
 	"\x05items\x18\x02 \x03(\v2\x14.ddq.v1.BatchAckItemR\x05items\x127\n" +
-	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\x8e\x01\n" +
+	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xf9\x01\n" +
 	"\fBatchAckItem\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1f\n" +
 	"\vlease_token\x18\x02 \x01(\fR\n" +
 	"leaseToken\x12\x1b\n" +
 	"\x06result\x18\x03 \x01(\fH\x00R\x06result\x88\x01\x01\x12%\n" +
-	"\x0eresult_dropped\x18\x04 \x01(\bR\rresultDroppedB\t\n" +
-	"\a_result\"D\n" +
+	"\x0eresult_dropped\x18\x04 \x01(\bR\rresultDropped\x120\n" +
+	"\n" +
+	"drop_cause\x18\x05 \x01(\x0e2\x11.ddq.v1.DropCauseR\tdropCause\x12&\n" +
+	"\fshort_result\x18\x06 \x01(\fH\x01R\vshortResult\x88\x01\x01B\t\n" +
+	"\a_resultB\x0f\n" +
+	"\r_short_result\"D\n" +
 	"\x10BatchAckResponse\x120\n" +
 	"\aresults\x18\x01 \x03(\v2\x16.ddq.v1.BatchAckResultR\aresults\"\x92\x01\n" +
 	"\x0eBatchAckResult\x12*\n" +
@@ -5590,11 +5649,12 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x12RescheduleResponse\x125\n" +
 	"\bdue_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\adueTime\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
-	"\areceipt\x18\x03 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\\\n" +
+	"\areceipt\x18\x03 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\x8b\x01\n" +
 	"\x0eGetTaskRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12$\n" +
-	"\x04view\x18\x03 \x01(\x0e2\x10.ddq.v1.TaskViewR\x04view\"^\n" +
+	"\x04view\x18\x03 \x01(\x0e2\x10.ddq.v1.TaskViewR\x04view\x12-\n" +
+	"\x04wait\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"^\n" +
 	"\x0fGetTaskResponse\x12 \n" +
 	"\x04task\x18\x01 \x01(\v2\f.ddq.v1.TaskR\x04task\x12)\n" +
 	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xf5\x01\n" +
@@ -5761,8 +5821,9 @@ var file_ddq_v1_delay_queue_service_proto_goTypes = []any{
 	(TaskState)(0),                 // 81: ddq.v1.TaskState
 	(*status.Status)(nil),          // 82: google.rpc.Status
 	(*Task)(nil),                   // 83: ddq.v1.Task
-	(ResultStatus)(0),              // 84: ddq.v1.ResultStatus
-	(TaskView)(0),                  // 85: ddq.v1.TaskView
+	(DropCause)(0),                 // 84: ddq.v1.DropCause
+	(ResultStatus)(0),              // 85: ddq.v1.ResultStatus
+	(TaskView)(0),                  // 86: ddq.v1.TaskView
 }
 var file_ddq_v1_delay_queue_service_proto_depIdxs = []int32{
 	77,  // 0: ddq.v1.EnqueueRequest.task:type_name -> ddq.v1.TaskSpec
@@ -5800,147 +5861,150 @@ var file_ddq_v1_delay_queue_service_proto_depIdxs = []int32{
 	16,  // 32: ddq.v1.ReportWorkerRequest.tasks:type_name -> ddq.v1.ReportedTask
 	79,  // 33: ddq.v1.ReportedTask.held_for:type_name -> google.protobuf.Duration
 	78,  // 34: ddq.v1.AckRequest.not_after:type_name -> google.protobuf.Timestamp
-	20,  // 35: ddq.v1.AckResponse.result:type_name -> ddq.v1.AckResult
-	80,  // 36: ddq.v1.AckResponse.receipt:type_name -> ddq.v1.Receipt
-	84,  // 37: ddq.v1.AckResult.result_status:type_name -> ddq.v1.ResultStatus
-	22,  // 38: ddq.v1.BatchAckRequest.items:type_name -> ddq.v1.BatchAckItem
-	78,  // 39: ddq.v1.BatchAckRequest.not_after:type_name -> google.protobuf.Timestamp
-	24,  // 40: ddq.v1.BatchAckResponse.results:type_name -> ddq.v1.BatchAckResult
-	82,  // 41: ddq.v1.BatchAckResult.status:type_name -> google.rpc.Status
-	20,  // 42: ddq.v1.BatchAckResult.result:type_name -> ddq.v1.AckResult
-	80,  // 43: ddq.v1.BatchAckResult.receipt:type_name -> ddq.v1.Receipt
-	26,  // 44: ddq.v1.RunAgainRequest.next:type_name -> ddq.v1.NextRun
-	78,  // 45: ddq.v1.RunAgainRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 46: ddq.v1.NextRun.delay:type_name -> google.protobuf.Duration
-	78,  // 47: ddq.v1.NextRun.due_time:type_name -> google.protobuf.Timestamp
-	27,  // 48: ddq.v1.NextRun.content:type_name -> ddq.v1.TaskContent
-	76,  // 49: ddq.v1.TaskContent.headers:type_name -> ddq.v1.TaskContent.HeadersEntry
-	29,  // 50: ddq.v1.RunAgainResponse.result:type_name -> ddq.v1.RunAgainResult
-	80,  // 51: ddq.v1.RunAgainResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 52: ddq.v1.RunAgainResult.due_time:type_name -> google.protobuf.Timestamp
-	31,  // 53: ddq.v1.NackRequest.verdict:type_name -> ddq.v1.NackVerdict
-	78,  // 54: ddq.v1.NackRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 55: ddq.v1.NackVerdict.delay:type_name -> google.protobuf.Duration
-	33,  // 56: ddq.v1.NackResponse.result:type_name -> ddq.v1.NackResult
-	80,  // 57: ddq.v1.NackResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 58: ddq.v1.NackResult.state:type_name -> ddq.v1.TaskState
-	78,  // 59: ddq.v1.NackResult.due_time:type_name -> google.protobuf.Timestamp
-	35,  // 60: ddq.v1.BatchNackRequest.items:type_name -> ddq.v1.BatchNackItem
-	78,  // 61: ddq.v1.BatchNackRequest.not_after:type_name -> google.protobuf.Timestamp
-	31,  // 62: ddq.v1.BatchNackItem.verdict:type_name -> ddq.v1.NackVerdict
-	37,  // 63: ddq.v1.BatchNackResponse.results:type_name -> ddq.v1.BatchNackResult
-	82,  // 64: ddq.v1.BatchNackResult.status:type_name -> google.rpc.Status
-	33,  // 65: ddq.v1.BatchNackResult.result:type_name -> ddq.v1.NackResult
-	80,  // 66: ddq.v1.BatchNackResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 67: ddq.v1.ExtendRequest.lease_duration:type_name -> google.protobuf.Duration
-	78,  // 68: ddq.v1.ExtendRequest.not_after:type_name -> google.protobuf.Timestamp
-	40,  // 69: ddq.v1.ExtendResponse.result:type_name -> ddq.v1.ExtendResult
-	80,  // 70: ddq.v1.ExtendResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 71: ddq.v1.ExtendResult.lease_expire_time:type_name -> google.protobuf.Timestamp
-	79,  // 72: ddq.v1.ExtendResult.lease_remaining:type_name -> google.protobuf.Duration
-	42,  // 73: ddq.v1.BatchExtendRequest.items:type_name -> ddq.v1.BatchExtendItem
-	78,  // 74: ddq.v1.BatchExtendRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 75: ddq.v1.BatchExtendItem.lease_duration:type_name -> google.protobuf.Duration
-	44,  // 76: ddq.v1.BatchExtendResponse.results:type_name -> ddq.v1.BatchExtendResult
-	82,  // 77: ddq.v1.BatchExtendResult.status:type_name -> google.rpc.Status
-	40,  // 78: ddq.v1.BatchExtendResult.result:type_name -> ddq.v1.ExtendResult
-	80,  // 79: ddq.v1.BatchExtendResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 80: ddq.v1.ReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
-	47,  // 81: ddq.v1.ReleaseResponse.result:type_name -> ddq.v1.ReleaseResult
-	80,  // 82: ddq.v1.ReleaseResponse.receipt:type_name -> ddq.v1.Receipt
-	49,  // 83: ddq.v1.BatchReleaseRequest.items:type_name -> ddq.v1.BatchReleaseItem
-	78,  // 84: ddq.v1.BatchReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
-	51,  // 85: ddq.v1.BatchReleaseResponse.results:type_name -> ddq.v1.BatchReleaseResult
-	82,  // 86: ddq.v1.BatchReleaseResult.status:type_name -> google.rpc.Status
-	47,  // 87: ddq.v1.BatchReleaseResult.result:type_name -> ddq.v1.ReleaseResult
-	80,  // 88: ddq.v1.BatchReleaseResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 89: ddq.v1.SnoozeRequest.delay:type_name -> google.protobuf.Duration
-	78,  // 90: ddq.v1.SnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
-	54,  // 91: ddq.v1.SnoozeResponse.result:type_name -> ddq.v1.SnoozeResult
-	80,  // 92: ddq.v1.SnoozeResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 93: ddq.v1.SnoozeResult.due_time:type_name -> google.protobuf.Timestamp
-	56,  // 94: ddq.v1.BatchSnoozeRequest.items:type_name -> ddq.v1.BatchSnoozeItem
-	78,  // 95: ddq.v1.BatchSnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 96: ddq.v1.BatchSnoozeItem.delay:type_name -> google.protobuf.Duration
-	58,  // 97: ddq.v1.BatchSnoozeResponse.results:type_name -> ddq.v1.BatchSnoozeResult
-	82,  // 98: ddq.v1.BatchSnoozeResult.status:type_name -> google.rpc.Status
-	54,  // 99: ddq.v1.BatchSnoozeResult.result:type_name -> ddq.v1.SnoozeResult
-	80,  // 100: ddq.v1.BatchSnoozeResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 101: ddq.v1.CancelRequest.not_after:type_name -> google.protobuf.Timestamp
-	61,  // 102: ddq.v1.CancelResponse.result:type_name -> ddq.v1.CancelResult
-	80,  // 103: ddq.v1.CancelResponse.receipt:type_name -> ddq.v1.Receipt
-	63,  // 104: ddq.v1.BatchCancelRequest.items:type_name -> ddq.v1.BatchCancelItem
-	78,  // 105: ddq.v1.BatchCancelRequest.not_after:type_name -> google.protobuf.Timestamp
-	65,  // 106: ddq.v1.BatchCancelResponse.results:type_name -> ddq.v1.BatchCancelResult
-	82,  // 107: ddq.v1.BatchCancelResult.status:type_name -> google.rpc.Status
-	61,  // 108: ddq.v1.BatchCancelResult.result:type_name -> ddq.v1.CancelResult
-	80,  // 109: ddq.v1.BatchCancelResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 110: ddq.v1.CancelByKeyRequest.not_after:type_name -> google.protobuf.Timestamp
-	80,  // 111: ddq.v1.CancelByKeyResponse.receipts:type_name -> ddq.v1.Receipt
-	79,  // 112: ddq.v1.RescheduleRequest.delay:type_name -> google.protobuf.Duration
-	78,  // 113: ddq.v1.RescheduleRequest.due_time:type_name -> google.protobuf.Timestamp
-	78,  // 114: ddq.v1.RescheduleRequest.not_after:type_name -> google.protobuf.Timestamp
-	78,  // 115: ddq.v1.RescheduleResponse.due_time:type_name -> google.protobuf.Timestamp
-	80,  // 116: ddq.v1.RescheduleResponse.receipt:type_name -> ddq.v1.Receipt
-	85,  // 117: ddq.v1.GetTaskRequest.view:type_name -> ddq.v1.TaskView
-	83,  // 118: ddq.v1.GetTaskResponse.task:type_name -> ddq.v1.Task
-	80,  // 119: ddq.v1.GetTaskResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 120: ddq.v1.ListTasksRequest.state:type_name -> ddq.v1.TaskState
-	85,  // 121: ddq.v1.ListTasksRequest.view:type_name -> ddq.v1.TaskView
-	83,  // 122: ddq.v1.ListTasksResponse.tasks:type_name -> ddq.v1.Task
-	79,  // 123: ddq.v1.StreamCallsRequest.timeout:type_name -> google.protobuf.Duration
-	82,  // 124: ddq.v1.StreamCallsResponse.status:type_name -> google.rpc.Status
-	2,   // 125: ddq.v1.DelayQueueService.Enqueue:input_type -> ddq.v1.EnqueueRequest
-	5,   // 126: ddq.v1.DelayQueueService.BatchEnqueue:input_type -> ddq.v1.BatchEnqueueRequest
-	9,   // 127: ddq.v1.DelayQueueService.Retrieve:input_type -> ddq.v1.RetrieveRequest
-	12,  // 128: ddq.v1.DelayQueueService.StreamRetrieve:input_type -> ddq.v1.StreamRetrieveRequest
-	15,  // 129: ddq.v1.DelayQueueService.ReportWorker:input_type -> ddq.v1.ReportWorkerRequest
-	18,  // 130: ddq.v1.DelayQueueService.Ack:input_type -> ddq.v1.AckRequest
-	21,  // 131: ddq.v1.DelayQueueService.BatchAck:input_type -> ddq.v1.BatchAckRequest
-	25,  // 132: ddq.v1.DelayQueueService.RunAgain:input_type -> ddq.v1.RunAgainRequest
-	30,  // 133: ddq.v1.DelayQueueService.Nack:input_type -> ddq.v1.NackRequest
-	34,  // 134: ddq.v1.DelayQueueService.BatchNack:input_type -> ddq.v1.BatchNackRequest
-	38,  // 135: ddq.v1.DelayQueueService.Extend:input_type -> ddq.v1.ExtendRequest
-	41,  // 136: ddq.v1.DelayQueueService.BatchExtend:input_type -> ddq.v1.BatchExtendRequest
-	45,  // 137: ddq.v1.DelayQueueService.Release:input_type -> ddq.v1.ReleaseRequest
-	48,  // 138: ddq.v1.DelayQueueService.BatchRelease:input_type -> ddq.v1.BatchReleaseRequest
-	52,  // 139: ddq.v1.DelayQueueService.Snooze:input_type -> ddq.v1.SnoozeRequest
-	55,  // 140: ddq.v1.DelayQueueService.BatchSnooze:input_type -> ddq.v1.BatchSnoozeRequest
-	59,  // 141: ddq.v1.DelayQueueService.Cancel:input_type -> ddq.v1.CancelRequest
-	62,  // 142: ddq.v1.DelayQueueService.BatchCancel:input_type -> ddq.v1.BatchCancelRequest
-	66,  // 143: ddq.v1.DelayQueueService.CancelByKey:input_type -> ddq.v1.CancelByKeyRequest
-	68,  // 144: ddq.v1.DelayQueueService.Reschedule:input_type -> ddq.v1.RescheduleRequest
-	70,  // 145: ddq.v1.DelayQueueService.GetTask:input_type -> ddq.v1.GetTaskRequest
-	72,  // 146: ddq.v1.DelayQueueService.ListTasks:input_type -> ddq.v1.ListTasksRequest
-	74,  // 147: ddq.v1.DelayQueueService.StreamCalls:input_type -> ddq.v1.StreamCallsRequest
-	3,   // 148: ddq.v1.DelayQueueService.Enqueue:output_type -> ddq.v1.EnqueueResponse
-	7,   // 149: ddq.v1.DelayQueueService.BatchEnqueue:output_type -> ddq.v1.BatchEnqueueResponse
-	10,  // 150: ddq.v1.DelayQueueService.Retrieve:output_type -> ddq.v1.RetrieveResponse
-	14,  // 151: ddq.v1.DelayQueueService.StreamRetrieve:output_type -> ddq.v1.StreamRetrieveResponse
-	17,  // 152: ddq.v1.DelayQueueService.ReportWorker:output_type -> ddq.v1.ReportWorkerResponse
-	19,  // 153: ddq.v1.DelayQueueService.Ack:output_type -> ddq.v1.AckResponse
-	23,  // 154: ddq.v1.DelayQueueService.BatchAck:output_type -> ddq.v1.BatchAckResponse
-	28,  // 155: ddq.v1.DelayQueueService.RunAgain:output_type -> ddq.v1.RunAgainResponse
-	32,  // 156: ddq.v1.DelayQueueService.Nack:output_type -> ddq.v1.NackResponse
-	36,  // 157: ddq.v1.DelayQueueService.BatchNack:output_type -> ddq.v1.BatchNackResponse
-	39,  // 158: ddq.v1.DelayQueueService.Extend:output_type -> ddq.v1.ExtendResponse
-	43,  // 159: ddq.v1.DelayQueueService.BatchExtend:output_type -> ddq.v1.BatchExtendResponse
-	46,  // 160: ddq.v1.DelayQueueService.Release:output_type -> ddq.v1.ReleaseResponse
-	50,  // 161: ddq.v1.DelayQueueService.BatchRelease:output_type -> ddq.v1.BatchReleaseResponse
-	53,  // 162: ddq.v1.DelayQueueService.Snooze:output_type -> ddq.v1.SnoozeResponse
-	57,  // 163: ddq.v1.DelayQueueService.BatchSnooze:output_type -> ddq.v1.BatchSnoozeResponse
-	60,  // 164: ddq.v1.DelayQueueService.Cancel:output_type -> ddq.v1.CancelResponse
-	64,  // 165: ddq.v1.DelayQueueService.BatchCancel:output_type -> ddq.v1.BatchCancelResponse
-	67,  // 166: ddq.v1.DelayQueueService.CancelByKey:output_type -> ddq.v1.CancelByKeyResponse
-	69,  // 167: ddq.v1.DelayQueueService.Reschedule:output_type -> ddq.v1.RescheduleResponse
-	71,  // 168: ddq.v1.DelayQueueService.GetTask:output_type -> ddq.v1.GetTaskResponse
-	73,  // 169: ddq.v1.DelayQueueService.ListTasks:output_type -> ddq.v1.ListTasksResponse
-	75,  // 170: ddq.v1.DelayQueueService.StreamCalls:output_type -> ddq.v1.StreamCallsResponse
-	148, // [148:171] is the sub-list for method output_type
-	125, // [125:148] is the sub-list for method input_type
-	125, // [125:125] is the sub-list for extension type_name
-	125, // [125:125] is the sub-list for extension extendee
-	0,   // [0:125] is the sub-list for field type_name
+	84,  // 35: ddq.v1.AckRequest.drop_cause:type_name -> ddq.v1.DropCause
+	20,  // 36: ddq.v1.AckResponse.result:type_name -> ddq.v1.AckResult
+	80,  // 37: ddq.v1.AckResponse.receipt:type_name -> ddq.v1.Receipt
+	85,  // 38: ddq.v1.AckResult.result_status:type_name -> ddq.v1.ResultStatus
+	22,  // 39: ddq.v1.BatchAckRequest.items:type_name -> ddq.v1.BatchAckItem
+	78,  // 40: ddq.v1.BatchAckRequest.not_after:type_name -> google.protobuf.Timestamp
+	84,  // 41: ddq.v1.BatchAckItem.drop_cause:type_name -> ddq.v1.DropCause
+	24,  // 42: ddq.v1.BatchAckResponse.results:type_name -> ddq.v1.BatchAckResult
+	82,  // 43: ddq.v1.BatchAckResult.status:type_name -> google.rpc.Status
+	20,  // 44: ddq.v1.BatchAckResult.result:type_name -> ddq.v1.AckResult
+	80,  // 45: ddq.v1.BatchAckResult.receipt:type_name -> ddq.v1.Receipt
+	26,  // 46: ddq.v1.RunAgainRequest.next:type_name -> ddq.v1.NextRun
+	78,  // 47: ddq.v1.RunAgainRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 48: ddq.v1.NextRun.delay:type_name -> google.protobuf.Duration
+	78,  // 49: ddq.v1.NextRun.due_time:type_name -> google.protobuf.Timestamp
+	27,  // 50: ddq.v1.NextRun.content:type_name -> ddq.v1.TaskContent
+	76,  // 51: ddq.v1.TaskContent.headers:type_name -> ddq.v1.TaskContent.HeadersEntry
+	29,  // 52: ddq.v1.RunAgainResponse.result:type_name -> ddq.v1.RunAgainResult
+	80,  // 53: ddq.v1.RunAgainResponse.receipt:type_name -> ddq.v1.Receipt
+	78,  // 54: ddq.v1.RunAgainResult.due_time:type_name -> google.protobuf.Timestamp
+	31,  // 55: ddq.v1.NackRequest.verdict:type_name -> ddq.v1.NackVerdict
+	78,  // 56: ddq.v1.NackRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 57: ddq.v1.NackVerdict.delay:type_name -> google.protobuf.Duration
+	33,  // 58: ddq.v1.NackResponse.result:type_name -> ddq.v1.NackResult
+	80,  // 59: ddq.v1.NackResponse.receipt:type_name -> ddq.v1.Receipt
+	81,  // 60: ddq.v1.NackResult.state:type_name -> ddq.v1.TaskState
+	78,  // 61: ddq.v1.NackResult.due_time:type_name -> google.protobuf.Timestamp
+	35,  // 62: ddq.v1.BatchNackRequest.items:type_name -> ddq.v1.BatchNackItem
+	78,  // 63: ddq.v1.BatchNackRequest.not_after:type_name -> google.protobuf.Timestamp
+	31,  // 64: ddq.v1.BatchNackItem.verdict:type_name -> ddq.v1.NackVerdict
+	37,  // 65: ddq.v1.BatchNackResponse.results:type_name -> ddq.v1.BatchNackResult
+	82,  // 66: ddq.v1.BatchNackResult.status:type_name -> google.rpc.Status
+	33,  // 67: ddq.v1.BatchNackResult.result:type_name -> ddq.v1.NackResult
+	80,  // 68: ddq.v1.BatchNackResult.receipt:type_name -> ddq.v1.Receipt
+	79,  // 69: ddq.v1.ExtendRequest.lease_duration:type_name -> google.protobuf.Duration
+	78,  // 70: ddq.v1.ExtendRequest.not_after:type_name -> google.protobuf.Timestamp
+	40,  // 71: ddq.v1.ExtendResponse.result:type_name -> ddq.v1.ExtendResult
+	80,  // 72: ddq.v1.ExtendResponse.receipt:type_name -> ddq.v1.Receipt
+	78,  // 73: ddq.v1.ExtendResult.lease_expire_time:type_name -> google.protobuf.Timestamp
+	79,  // 74: ddq.v1.ExtendResult.lease_remaining:type_name -> google.protobuf.Duration
+	42,  // 75: ddq.v1.BatchExtendRequest.items:type_name -> ddq.v1.BatchExtendItem
+	78,  // 76: ddq.v1.BatchExtendRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 77: ddq.v1.BatchExtendItem.lease_duration:type_name -> google.protobuf.Duration
+	44,  // 78: ddq.v1.BatchExtendResponse.results:type_name -> ddq.v1.BatchExtendResult
+	82,  // 79: ddq.v1.BatchExtendResult.status:type_name -> google.rpc.Status
+	40,  // 80: ddq.v1.BatchExtendResult.result:type_name -> ddq.v1.ExtendResult
+	80,  // 81: ddq.v1.BatchExtendResult.receipt:type_name -> ddq.v1.Receipt
+	78,  // 82: ddq.v1.ReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
+	47,  // 83: ddq.v1.ReleaseResponse.result:type_name -> ddq.v1.ReleaseResult
+	80,  // 84: ddq.v1.ReleaseResponse.receipt:type_name -> ddq.v1.Receipt
+	49,  // 85: ddq.v1.BatchReleaseRequest.items:type_name -> ddq.v1.BatchReleaseItem
+	78,  // 86: ddq.v1.BatchReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
+	51,  // 87: ddq.v1.BatchReleaseResponse.results:type_name -> ddq.v1.BatchReleaseResult
+	82,  // 88: ddq.v1.BatchReleaseResult.status:type_name -> google.rpc.Status
+	47,  // 89: ddq.v1.BatchReleaseResult.result:type_name -> ddq.v1.ReleaseResult
+	80,  // 90: ddq.v1.BatchReleaseResult.receipt:type_name -> ddq.v1.Receipt
+	79,  // 91: ddq.v1.SnoozeRequest.delay:type_name -> google.protobuf.Duration
+	78,  // 92: ddq.v1.SnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
+	54,  // 93: ddq.v1.SnoozeResponse.result:type_name -> ddq.v1.SnoozeResult
+	80,  // 94: ddq.v1.SnoozeResponse.receipt:type_name -> ddq.v1.Receipt
+	78,  // 95: ddq.v1.SnoozeResult.due_time:type_name -> google.protobuf.Timestamp
+	56,  // 96: ddq.v1.BatchSnoozeRequest.items:type_name -> ddq.v1.BatchSnoozeItem
+	78,  // 97: ddq.v1.BatchSnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 98: ddq.v1.BatchSnoozeItem.delay:type_name -> google.protobuf.Duration
+	58,  // 99: ddq.v1.BatchSnoozeResponse.results:type_name -> ddq.v1.BatchSnoozeResult
+	82,  // 100: ddq.v1.BatchSnoozeResult.status:type_name -> google.rpc.Status
+	54,  // 101: ddq.v1.BatchSnoozeResult.result:type_name -> ddq.v1.SnoozeResult
+	80,  // 102: ddq.v1.BatchSnoozeResult.receipt:type_name -> ddq.v1.Receipt
+	78,  // 103: ddq.v1.CancelRequest.not_after:type_name -> google.protobuf.Timestamp
+	61,  // 104: ddq.v1.CancelResponse.result:type_name -> ddq.v1.CancelResult
+	80,  // 105: ddq.v1.CancelResponse.receipt:type_name -> ddq.v1.Receipt
+	63,  // 106: ddq.v1.BatchCancelRequest.items:type_name -> ddq.v1.BatchCancelItem
+	78,  // 107: ddq.v1.BatchCancelRequest.not_after:type_name -> google.protobuf.Timestamp
+	65,  // 108: ddq.v1.BatchCancelResponse.results:type_name -> ddq.v1.BatchCancelResult
+	82,  // 109: ddq.v1.BatchCancelResult.status:type_name -> google.rpc.Status
+	61,  // 110: ddq.v1.BatchCancelResult.result:type_name -> ddq.v1.CancelResult
+	80,  // 111: ddq.v1.BatchCancelResult.receipt:type_name -> ddq.v1.Receipt
+	78,  // 112: ddq.v1.CancelByKeyRequest.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 113: ddq.v1.CancelByKeyResponse.receipts:type_name -> ddq.v1.Receipt
+	79,  // 114: ddq.v1.RescheduleRequest.delay:type_name -> google.protobuf.Duration
+	78,  // 115: ddq.v1.RescheduleRequest.due_time:type_name -> google.protobuf.Timestamp
+	78,  // 116: ddq.v1.RescheduleRequest.not_after:type_name -> google.protobuf.Timestamp
+	78,  // 117: ddq.v1.RescheduleResponse.due_time:type_name -> google.protobuf.Timestamp
+	80,  // 118: ddq.v1.RescheduleResponse.receipt:type_name -> ddq.v1.Receipt
+	86,  // 119: ddq.v1.GetTaskRequest.view:type_name -> ddq.v1.TaskView
+	79,  // 120: ddq.v1.GetTaskRequest.wait:type_name -> google.protobuf.Duration
+	83,  // 121: ddq.v1.GetTaskResponse.task:type_name -> ddq.v1.Task
+	80,  // 122: ddq.v1.GetTaskResponse.receipt:type_name -> ddq.v1.Receipt
+	81,  // 123: ddq.v1.ListTasksRequest.state:type_name -> ddq.v1.TaskState
+	86,  // 124: ddq.v1.ListTasksRequest.view:type_name -> ddq.v1.TaskView
+	83,  // 125: ddq.v1.ListTasksResponse.tasks:type_name -> ddq.v1.Task
+	79,  // 126: ddq.v1.StreamCallsRequest.timeout:type_name -> google.protobuf.Duration
+	82,  // 127: ddq.v1.StreamCallsResponse.status:type_name -> google.rpc.Status
+	2,   // 128: ddq.v1.DelayQueueService.Enqueue:input_type -> ddq.v1.EnqueueRequest
+	5,   // 129: ddq.v1.DelayQueueService.BatchEnqueue:input_type -> ddq.v1.BatchEnqueueRequest
+	9,   // 130: ddq.v1.DelayQueueService.Retrieve:input_type -> ddq.v1.RetrieveRequest
+	12,  // 131: ddq.v1.DelayQueueService.StreamRetrieve:input_type -> ddq.v1.StreamRetrieveRequest
+	15,  // 132: ddq.v1.DelayQueueService.ReportWorker:input_type -> ddq.v1.ReportWorkerRequest
+	18,  // 133: ddq.v1.DelayQueueService.Ack:input_type -> ddq.v1.AckRequest
+	21,  // 134: ddq.v1.DelayQueueService.BatchAck:input_type -> ddq.v1.BatchAckRequest
+	25,  // 135: ddq.v1.DelayQueueService.RunAgain:input_type -> ddq.v1.RunAgainRequest
+	30,  // 136: ddq.v1.DelayQueueService.Nack:input_type -> ddq.v1.NackRequest
+	34,  // 137: ddq.v1.DelayQueueService.BatchNack:input_type -> ddq.v1.BatchNackRequest
+	38,  // 138: ddq.v1.DelayQueueService.Extend:input_type -> ddq.v1.ExtendRequest
+	41,  // 139: ddq.v1.DelayQueueService.BatchExtend:input_type -> ddq.v1.BatchExtendRequest
+	45,  // 140: ddq.v1.DelayQueueService.Release:input_type -> ddq.v1.ReleaseRequest
+	48,  // 141: ddq.v1.DelayQueueService.BatchRelease:input_type -> ddq.v1.BatchReleaseRequest
+	52,  // 142: ddq.v1.DelayQueueService.Snooze:input_type -> ddq.v1.SnoozeRequest
+	55,  // 143: ddq.v1.DelayQueueService.BatchSnooze:input_type -> ddq.v1.BatchSnoozeRequest
+	59,  // 144: ddq.v1.DelayQueueService.Cancel:input_type -> ddq.v1.CancelRequest
+	62,  // 145: ddq.v1.DelayQueueService.BatchCancel:input_type -> ddq.v1.BatchCancelRequest
+	66,  // 146: ddq.v1.DelayQueueService.CancelByKey:input_type -> ddq.v1.CancelByKeyRequest
+	68,  // 147: ddq.v1.DelayQueueService.Reschedule:input_type -> ddq.v1.RescheduleRequest
+	70,  // 148: ddq.v1.DelayQueueService.GetTask:input_type -> ddq.v1.GetTaskRequest
+	72,  // 149: ddq.v1.DelayQueueService.ListTasks:input_type -> ddq.v1.ListTasksRequest
+	74,  // 150: ddq.v1.DelayQueueService.StreamCalls:input_type -> ddq.v1.StreamCallsRequest
+	3,   // 151: ddq.v1.DelayQueueService.Enqueue:output_type -> ddq.v1.EnqueueResponse
+	7,   // 152: ddq.v1.DelayQueueService.BatchEnqueue:output_type -> ddq.v1.BatchEnqueueResponse
+	10,  // 153: ddq.v1.DelayQueueService.Retrieve:output_type -> ddq.v1.RetrieveResponse
+	14,  // 154: ddq.v1.DelayQueueService.StreamRetrieve:output_type -> ddq.v1.StreamRetrieveResponse
+	17,  // 155: ddq.v1.DelayQueueService.ReportWorker:output_type -> ddq.v1.ReportWorkerResponse
+	19,  // 156: ddq.v1.DelayQueueService.Ack:output_type -> ddq.v1.AckResponse
+	23,  // 157: ddq.v1.DelayQueueService.BatchAck:output_type -> ddq.v1.BatchAckResponse
+	28,  // 158: ddq.v1.DelayQueueService.RunAgain:output_type -> ddq.v1.RunAgainResponse
+	32,  // 159: ddq.v1.DelayQueueService.Nack:output_type -> ddq.v1.NackResponse
+	36,  // 160: ddq.v1.DelayQueueService.BatchNack:output_type -> ddq.v1.BatchNackResponse
+	39,  // 161: ddq.v1.DelayQueueService.Extend:output_type -> ddq.v1.ExtendResponse
+	43,  // 162: ddq.v1.DelayQueueService.BatchExtend:output_type -> ddq.v1.BatchExtendResponse
+	46,  // 163: ddq.v1.DelayQueueService.Release:output_type -> ddq.v1.ReleaseResponse
+	50,  // 164: ddq.v1.DelayQueueService.BatchRelease:output_type -> ddq.v1.BatchReleaseResponse
+	53,  // 165: ddq.v1.DelayQueueService.Snooze:output_type -> ddq.v1.SnoozeResponse
+	57,  // 166: ddq.v1.DelayQueueService.BatchSnooze:output_type -> ddq.v1.BatchSnoozeResponse
+	60,  // 167: ddq.v1.DelayQueueService.Cancel:output_type -> ddq.v1.CancelResponse
+	64,  // 168: ddq.v1.DelayQueueService.BatchCancel:output_type -> ddq.v1.BatchCancelResponse
+	67,  // 169: ddq.v1.DelayQueueService.CancelByKey:output_type -> ddq.v1.CancelByKeyResponse
+	69,  // 170: ddq.v1.DelayQueueService.Reschedule:output_type -> ddq.v1.RescheduleResponse
+	71,  // 171: ddq.v1.DelayQueueService.GetTask:output_type -> ddq.v1.GetTaskResponse
+	73,  // 172: ddq.v1.DelayQueueService.ListTasks:output_type -> ddq.v1.ListTasksResponse
+	75,  // 173: ddq.v1.DelayQueueService.StreamCalls:output_type -> ddq.v1.StreamCallsResponse
+	151, // [151:174] is the sub-list for method output_type
+	128, // [128:151] is the sub-list for method input_type
+	128, // [128:128] is the sub-list for extension type_name
+	128, // [128:128] is the sub-list for extension extendee
+	0,   // [0:128] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_delay_queue_service_proto_init() }

@@ -168,6 +168,67 @@ func (ResultStatus) EnumDescriptor() ([]byte, []int) {
 	return file_ddq_v1_task_proto_rawDescGZIP(), []int{1}
 }
 
+// Why a result was dropped.
+type DropCause int32
+
+const (
+	// Not known: the worker or the server that took the ack does not record it.
+	DropCause_DROP_CAUSE_UNSPECIFIED DropCause = 0
+	// The result exceeded 64 KiB.
+	DropCause_DROP_CAUSE_TOO_LARGE DropCause = 1
+	// The worker could not encode the value.
+	DropCause_DROP_CAUSE_NOT_ENCODED DropCause = 2
+	// The shard's budget for results was used up.
+	DropCause_DROP_CAUSE_OVER_BUDGET DropCause = 3
+	// The ack was rejected with its result, for example by a proxy.
+	DropCause_DROP_CAUSE_REJECTED DropCause = 4
+)
+
+// Enum value maps for DropCause.
+var (
+	DropCause_name = map[int32]string{
+		0: "DROP_CAUSE_UNSPECIFIED",
+		1: "DROP_CAUSE_TOO_LARGE",
+		2: "DROP_CAUSE_NOT_ENCODED",
+		3: "DROP_CAUSE_OVER_BUDGET",
+		4: "DROP_CAUSE_REJECTED",
+	}
+	DropCause_value = map[string]int32{
+		"DROP_CAUSE_UNSPECIFIED": 0,
+		"DROP_CAUSE_TOO_LARGE":   1,
+		"DROP_CAUSE_NOT_ENCODED": 2,
+		"DROP_CAUSE_OVER_BUDGET": 3,
+		"DROP_CAUSE_REJECTED":    4,
+	}
+)
+
+func (x DropCause) Enum() *DropCause {
+	p := new(DropCause)
+	*p = x
+	return p
+}
+
+func (x DropCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DropCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_ddq_v1_task_proto_enumTypes[2].Descriptor()
+}
+
+func (DropCause) Type() protoreflect.EnumType {
+	return &file_ddq_v1_task_proto_enumTypes[2]
+}
+
+func (x DropCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DropCause.Descriptor instead.
+func (DropCause) EnumDescriptor() ([]byte, []int) {
+	return file_ddq_v1_task_proto_rawDescGZIP(), []int{2}
+}
+
 // Selects whether a response includes the payloads of tasks.
 type TaskView int32
 
@@ -205,11 +266,11 @@ func (x TaskView) String() string {
 }
 
 func (TaskView) Descriptor() protoreflect.EnumDescriptor {
-	return file_ddq_v1_task_proto_enumTypes[2].Descriptor()
+	return file_ddq_v1_task_proto_enumTypes[3].Descriptor()
 }
 
 func (TaskView) Type() protoreflect.EnumType {
-	return &file_ddq_v1_task_proto_enumTypes[2]
+	return &file_ddq_v1_task_proto_enumTypes[3]
 }
 
 func (x TaskView) Number() protoreflect.EnumNumber {
@@ -218,7 +279,7 @@ func (x TaskView) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TaskView.Descriptor instead.
 func (TaskView) EnumDescriptor() ([]byte, []int) {
-	return file_ddq_v1_task_proto_rawDescGZIP(), []int{2}
+	return file_ddq_v1_task_proto_rawDescGZIP(), []int{3}
 }
 
 // How many data nodes of the store (the master and its replicas) must have a
@@ -263,11 +324,11 @@ func (x Durability) String() string {
 }
 
 func (Durability) Descriptor() protoreflect.EnumDescriptor {
-	return file_ddq_v1_task_proto_enumTypes[3].Descriptor()
+	return file_ddq_v1_task_proto_enumTypes[4].Descriptor()
 }
 
 func (Durability) Type() protoreflect.EnumType {
-	return &file_ddq_v1_task_proto_enumTypes[3]
+	return &file_ddq_v1_task_proto_enumTypes[4]
 }
 
 func (x Durability) Number() protoreflect.EnumNumber {
@@ -276,7 +337,7 @@ func (x Durability) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Durability.Descriptor instead.
 func (Durability) EnumDescriptor() ([]byte, []int) {
-	return file_ddq_v1_task_proto_rawDescGZIP(), []int{3}
+	return file_ddq_v1_task_proto_rawDescGZIP(), []int{4}
 }
 
 // Reports how durably the store had saved a result when the server replied.
@@ -680,7 +741,9 @@ type Task struct {
 	// FULL view, if result_status is KEPT.
 	Result []byte `protobuf:"bytes,25,opt,name=result,proto3,oneof" json:"result,omitempty"`
 	// Whether the task has a result. Set only by GetTask.
-	ResultStatus  *ResultStatus `protobuf:"varint,26,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus,oneof" json:"result_status,omitempty"`
+	ResultStatus *ResultStatus `protobuf:"varint,26,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus,oneof" json:"result_status,omitempty"`
+	// Set only by GetTask, if result_status is DROPPED and the cause is known.
+	DropCause     *DropCause `protobuf:"varint,27,opt,name=drop_cause,json=dropCause,proto3,enum=ddq.v1.DropCause,oneof" json:"drop_cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -897,6 +960,13 @@ func (x *Task) GetResultStatus() ResultStatus {
 	return ResultStatus_RESULT_STATUS_UNSPECIFIED
 }
 
+func (x *Task) GetDropCause() DropCause {
+	if x != nil && x.DropCause != nil {
+		return *x.DropCause
+	}
+	return DropCause_DROP_CAUSE_UNSPECIFIED
+}
+
 var File_ddq_v1_task_proto protoreflect.FileDescriptor
 
 const file_ddq_v1_task_proto_rawDesc = "" +
@@ -941,7 +1011,7 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\bscheduleB\x06\n" +
 	"\x04_keyB\f\n" +
 	"\n" +
-	"_key_limit\"\x89\t\n" +
+	"_key_limit\"\xcf\t\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -972,7 +1042,9 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\rhas_successor\x18\x17 \x01(\bR\fhasSuccessor\x12 \n" +
 	"\tkey_limit\x18\x18 \x01(\rH\x01R\bkeyLimit\x88\x01\x01\x12\x1b\n" +
 	"\x06result\x18\x19 \x01(\fH\x02R\x06result\x88\x01\x01\x12>\n" +
-	"\rresult_status\x18\x1a \x01(\x0e2\x14.ddq.v1.ResultStatusH\x03R\fresultStatus\x88\x01\x01\x1a:\n" +
+	"\rresult_status\x18\x1a \x01(\x0e2\x14.ddq.v1.ResultStatusH\x03R\fresultStatus\x88\x01\x01\x125\n" +
+	"\n" +
+	"drop_cause\x18\x1b \x01(\x0e2\x11.ddq.v1.DropCauseH\x04R\tdropCause\x88\x01\x01\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
@@ -980,7 +1052,8 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\n" +
 	"_key_limitB\t\n" +
 	"\a_resultB\x10\n" +
-	"\x0e_result_status*\xce\x01\n" +
+	"\x0e_result_statusB\r\n" +
+	"\v_drop_cause*\xce\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14TASK_STATE_SCHEDULED\x10\x01\x12\x14\n" +
@@ -994,7 +1067,13 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\x19RESULT_STATUS_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12RESULT_STATUS_NONE\x10\x01\x12\x16\n" +
 	"\x12RESULT_STATUS_KEPT\x10\x02\x12\x19\n" +
-	"\x15RESULT_STATUS_DROPPED\x10\x03*N\n" +
+	"\x15RESULT_STATUS_DROPPED\x10\x03*\x92\x01\n" +
+	"\tDropCause\x12\x1a\n" +
+	"\x16DROP_CAUSE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14DROP_CAUSE_TOO_LARGE\x10\x01\x12\x1a\n" +
+	"\x16DROP_CAUSE_NOT_ENCODED\x10\x02\x12\x1a\n" +
+	"\x16DROP_CAUSE_OVER_BUDGET\x10\x03\x12\x17\n" +
+	"\x13DROP_CAUSE_REJECTED\x10\x04*N\n" +
 	"\bTaskView\x12\x19\n" +
 	"\x15TASK_VIEW_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTASK_VIEW_BASIC\x10\x01\x12\x12\n" +
@@ -1019,47 +1098,49 @@ func file_ddq_v1_task_proto_rawDescGZIP() []byte {
 	return file_ddq_v1_task_proto_rawDescData
 }
 
-var file_ddq_v1_task_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_ddq_v1_task_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_ddq_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_ddq_v1_task_proto_goTypes = []any{
 	(TaskState)(0),                // 0: ddq.v1.TaskState
 	(ResultStatus)(0),             // 1: ddq.v1.ResultStatus
-	(TaskView)(0),                 // 2: ddq.v1.TaskView
-	(Durability)(0),               // 3: ddq.v1.Durability
-	(*Receipt)(nil),               // 4: ddq.v1.Receipt
-	(*RetryPolicy)(nil),           // 5: ddq.v1.RetryPolicy
-	(*TaskSpec)(nil),              // 6: ddq.v1.TaskSpec
-	(*Task)(nil),                  // 7: ddq.v1.Task
-	nil,                           // 8: ddq.v1.TaskSpec.HeadersEntry
-	nil,                           // 9: ddq.v1.Task.HeadersEntry
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+	(DropCause)(0),                // 2: ddq.v1.DropCause
+	(TaskView)(0),                 // 3: ddq.v1.TaskView
+	(Durability)(0),               // 4: ddq.v1.Durability
+	(*Receipt)(nil),               // 5: ddq.v1.Receipt
+	(*RetryPolicy)(nil),           // 6: ddq.v1.RetryPolicy
+	(*TaskSpec)(nil),              // 7: ddq.v1.TaskSpec
+	(*Task)(nil),                  // 8: ddq.v1.Task
+	nil,                           // 9: ddq.v1.TaskSpec.HeadersEntry
+	nil,                           // 10: ddq.v1.Task.HeadersEntry
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 12: google.protobuf.Duration
 }
 var file_ddq_v1_task_proto_depIdxs = []int32{
-	3,  // 0: ddq.v1.Receipt.durability:type_name -> ddq.v1.Durability
-	10, // 1: ddq.v1.Receipt.store_time:type_name -> google.protobuf.Timestamp
-	11, // 2: ddq.v1.RetryPolicy.initial_backoff:type_name -> google.protobuf.Duration
-	11, // 3: ddq.v1.RetryPolicy.max_backoff:type_name -> google.protobuf.Duration
-	8,  // 4: ddq.v1.TaskSpec.headers:type_name -> ddq.v1.TaskSpec.HeadersEntry
-	11, // 5: ddq.v1.TaskSpec.delay:type_name -> google.protobuf.Duration
-	10, // 6: ddq.v1.TaskSpec.due_time:type_name -> google.protobuf.Timestamp
-	5,  // 7: ddq.v1.TaskSpec.retry_policy:type_name -> ddq.v1.RetryPolicy
-	11, // 8: ddq.v1.TaskSpec.expire_after:type_name -> google.protobuf.Duration
-	9,  // 9: ddq.v1.Task.headers:type_name -> ddq.v1.Task.HeadersEntry
+	4,  // 0: ddq.v1.Receipt.durability:type_name -> ddq.v1.Durability
+	11, // 1: ddq.v1.Receipt.store_time:type_name -> google.protobuf.Timestamp
+	12, // 2: ddq.v1.RetryPolicy.initial_backoff:type_name -> google.protobuf.Duration
+	12, // 3: ddq.v1.RetryPolicy.max_backoff:type_name -> google.protobuf.Duration
+	9,  // 4: ddq.v1.TaskSpec.headers:type_name -> ddq.v1.TaskSpec.HeadersEntry
+	12, // 5: ddq.v1.TaskSpec.delay:type_name -> google.protobuf.Duration
+	11, // 6: ddq.v1.TaskSpec.due_time:type_name -> google.protobuf.Timestamp
+	6,  // 7: ddq.v1.TaskSpec.retry_policy:type_name -> ddq.v1.RetryPolicy
+	12, // 8: ddq.v1.TaskSpec.expire_after:type_name -> google.protobuf.Duration
+	10, // 9: ddq.v1.Task.headers:type_name -> ddq.v1.Task.HeadersEntry
 	0,  // 10: ddq.v1.Task.state:type_name -> ddq.v1.TaskState
-	10, // 11: ddq.v1.Task.create_time:type_name -> google.protobuf.Timestamp
-	10, // 12: ddq.v1.Task.due_time:type_name -> google.protobuf.Timestamp
-	10, // 13: ddq.v1.Task.update_time:type_name -> google.protobuf.Timestamp
-	10, // 14: ddq.v1.Task.lease_expire_time:type_name -> google.protobuf.Timestamp
-	5,  // 15: ddq.v1.Task.retry_policy:type_name -> ddq.v1.RetryPolicy
-	10, // 16: ddq.v1.Task.deadline:type_name -> google.protobuf.Timestamp
-	11, // 17: ddq.v1.Task.expire_after:type_name -> google.protobuf.Duration
+	11, // 11: ddq.v1.Task.create_time:type_name -> google.protobuf.Timestamp
+	11, // 12: ddq.v1.Task.due_time:type_name -> google.protobuf.Timestamp
+	11, // 13: ddq.v1.Task.update_time:type_name -> google.protobuf.Timestamp
+	11, // 14: ddq.v1.Task.lease_expire_time:type_name -> google.protobuf.Timestamp
+	6,  // 15: ddq.v1.Task.retry_policy:type_name -> ddq.v1.RetryPolicy
+	11, // 16: ddq.v1.Task.deadline:type_name -> google.protobuf.Timestamp
+	12, // 17: ddq.v1.Task.expire_after:type_name -> google.protobuf.Duration
 	1,  // 18: ddq.v1.Task.result_status:type_name -> ddq.v1.ResultStatus
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	2,  // 19: ddq.v1.Task.drop_cause:type_name -> ddq.v1.DropCause
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_task_proto_init() }
@@ -1078,7 +1159,7 @@ func file_ddq_v1_task_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ddq_v1_task_proto_rawDesc), len(file_ddq_v1_task_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import type { Transport } from "@connectrpc/connect";
 import { type ClientOptions, Connection } from "./connection.js";
 import { OptionIgnoredError, OutcomeUnknownError } from "./errors.js";
@@ -162,12 +163,13 @@ export class Client {
    *
    * A task without a result throws a NoResultError, whose subclass says why. An unknown id is
    * rejected at once with TASK_NOT_FOUND. Outages are retried; if the task could never be read, the
-   * last RejectedError is thrown.
+   * last RejectedError is thrown. The server reports the task's end at once to up to 64 waiters of a
+   * client, and further waiters poll.
    */
   async wait(topic: string, id: string, options: WaitOptions): Promise<Uint8Array> {
     const limits = this.#checked(options, CALL_OPTIONS) as WaitOptions;
     return wait(
-      (view, each) => this.#get(topic, id, view, each),
+      (view, each, waitMs) => this.#get(topic, id, view, each, waitMs),
       this.#turns,
       limits,
       this.#connection.closed,
@@ -192,8 +194,15 @@ export class Client {
     return work(this.#connection, topic, handler, options);
   }
 
-  async #get(topic: string, id: string, view: TaskView, options: CallOptions): Promise<Task> {
-    const send = (each: CallOptions) => this.#connection.stub.getTask({ topic, id, view }, each);
+  async #get(
+    topic: string,
+    id: string,
+    view: TaskView,
+    options: CallOptions,
+    waitMs = 0,
+  ): Promise<Task> {
+    const request = { topic, id, view, wait: waitMs ? durationFromMs(waitMs) : undefined };
+    const send = (each: CallOptions) => this.#connection.stub.getTask(request, each);
     const what = `GetTask ${topic}/${id}`;
     const limits = { ...options, readOnly: true };
     return withToJson((await this.#connection.call(what, send, limits)).task as Task);

@@ -1,5 +1,5 @@
 import { isUint8Array } from "node:util/types";
-import { ResultStatus } from "./stubs/ddq/v1/task_pb.js";
+import { DropCause, ResultStatus } from "./stubs/ddq/v1/task_pb.js";
 
 const RESULT_MAX_BYTES = 64 * 1024;
 
@@ -7,15 +7,18 @@ const RESULT_MAX_BYTES = 64 * 1024;
 export interface Result {
   data?: Uint8Array;
   problem?: string;
+  dropCause?: DropCause;
 }
 
 /** Copy the argument of `job.setResult`. An exception here would repeat finished work. */
 export function resultOf(data: unknown): Result {
   if (typeof data !== "string" && !isUint8Array(data)) {
-    return { problem: "the result is no string or Uint8Array; encode it with jsonPayload()" };
+    const problem = "the result is no string or Uint8Array; encode it with jsonPayload()";
+    return { problem, dropCause: DropCause.NOT_ENCODED };
   }
   if (Buffer.byteLength(data) > RESULT_MAX_BYTES) {
-    return { problem: "the result exceeds 64 KiB; store the data elsewhere, and set a reference" };
+    const problem = "the result exceeds 64 KiB; store the data elsewhere, and set a reference";
+    return { problem, dropCause: DropCause.TOO_LARGE };
   }
   return { data: Buffer.from(data) };
 }

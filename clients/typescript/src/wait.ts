@@ -11,7 +11,7 @@ import {
   TaskPendingError,
 } from "./errors.js";
 import type { CallOptions } from "./options.js";
-import { ResultStatus, type Task, TaskState, TaskView } from "./stubs/ddq/v1/task_pb.js";
+import { DropCause, ResultStatus, type Task, TaskState, TaskView } from "./stubs/ddq/v1/task_pb.js";
 import { checkMs, sleep, within } from "./time.js";
 import type { ReadTurns } from "./turns.js";
 
@@ -22,7 +22,8 @@ export interface WaitOptions {
   signal?: AbortSignal;
 }
 
-type Read = (view: TaskView, options: CallOptions) => Promise<Task>;
+/** Reads the task. The server may wait for the task's end for `waitMs`. */
+type Read = (view: TaskView, options: CallOptions, waitMs: number) => Promise<Task>;
 
 const PAUSE_MIN_MS = 20;
 const PAUSE_MAX_MS = 1_000;
@@ -31,6 +32,15 @@ const LAST_READ_MS = 50;
 const SINGLE_READ_MS = 1_000;
 /** A larger payload is left out of further reads, and the result costs one more request. */
 const POLLED_PAYLOAD_MAX_BYTES = 4 * 1024;
+
+const DROP_TEXTS: Partial<Record<DropCause, string>> = {
+  [DropCause.TOO_LARGE]: ": it exceeded 64 KiB; store the data elsewhere, and set a reference",
+  [DropCause.NOT_ENCODED]: ": the worker could not encode the value; its log names the problem",
+  [DropCause.OVER_BUDGET]:
+    ": the budget for results was used up; raise the servers' --result-budget-bytes",
+  [DropCause.REJECTED]:
+    ": the ack was rejected with it; raise the proxy's limit for the size of a request",
+};
 
 /** Return the result of the task that `read` returns. `closed` aborts with the client. */
 export function wait(
@@ -56,14 +66,22 @@ async function poll(
   const leftMs = () => Math.max(beganAt + (timeoutMs || SINGLE_READ_MS) - performance.now(), 0);
   let pending: Task | undefined;
   let outage: DdqError | undefined;
-  const readResult = async (): Promise<Task> => {
-    if (pending && pending.payloadSizeBytes > POLLED_PAYLOAD_MAX_BYTES) {
-      const task = await read(TaskView.BASIC, { timeoutMs: leftMs(), signal });
-      if (task.resultStatus !== ResultStatus.KEPT) return task;
+  /** Whether the pause before the next read has passed on the server. */
+  let hasPaused = false;
+  const readResult = async (mayWait: boolean): Promise<Task> => {
+    const sentAt = performance.now();
+    const waitMs = mayWait && timeoutMs ? serverWaitMs(sentAt - beganAt, leftMs()) : 0;
+    const isLarge = pending && pending.payloadSizeBytes > POLLED_PAYLOAD_MAX_BYTES;
+    const view = isLarge ? TaskView.BASIC : TaskView.FULL;
+    const task = await read(view, { timeoutMs: leftMs(), signal }, waitMs);
+    if (isLarge && task.resultStatus === ResultStatus.KEPT) {
+      return read(TaskView.FULL, { timeoutMs: leftMs(), signal }, 0);
     }
-    return read(TaskView.FULL, { timeoutMs: leftMs(), signal });
+    hasPaused = waitMs > 0 && performance.now() - sentAt >= waitMs;
+    return task;
   };
   do {
+    hasPaused = false;
     try {
       const task = await turns.run(readResult, timeoutMs && leftMs(), signal);
       if (task.result) return task.result;
@@ -74,7 +92,8 @@ async function poll(
       // A later read has little time left, and its timeout would hide the cause.
       outage ??= error;
     }
-    if (timeoutMs) await sleep(pauseMs(performance.now() - beganAt, leftMs()), signal);
+    if (timeoutMs && !hasPaused)
+      await sleep(pauseMs(performance.now() - beganAt, leftMs()), signal);
   } while (timeoutMs && leftMs() && !signal.aborted);
   if (!pending)
     throw signal.aborted ? Object.assign(outage as Error, { cause: signal.reason }) : outage;
@@ -97,6 +116,12 @@ export function pauseMs(waitedMs: number, leftMs: number): number {
   return ms + PAUSE_MIN_MS / 2 < leftMs ? ms : leftMs + 2;
 }
 
+/** Return the part of a pause that a read asks the server to wait, or 0 near the timeout. */
+function serverWaitMs(waitedMs: number, leftMs: number): number {
+  if (leftMs < 4 * PAUSE_MIN_MS) return 0;
+  return Math.floor(Math.min(pauseMs(waitedMs, leftMs), leftMs / 4));
+}
+
 function endedWithoutResult(task: Task): NoResultError {
   const because = (reason: string, message: string) => ({
     code: Code.FailedPrecondition,
@@ -111,7 +136,8 @@ function endedWithoutResult(task: Task): NoResultError {
     return new TaskCancelledError(task, because("TASK_CANCELLED", message));
   }
   if (task.resultStatus === ResultStatus.DROPPED) {
-    const message = "the task succeeded, but its result was dropped; the worker's log says why";
+    const why = DROP_TEXTS[task.dropCause ?? 0] ?? "; the worker's log says why";
+    const message = `the task succeeded, but its result was dropped${why}`;
     return new ResultDroppedError(task, because("RESULT_DROPPED", message));
   }
   const message = "the task succeeded; set a result in the handler, and upgrade any older servers";

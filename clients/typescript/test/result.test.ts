@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { setMaxListeners } from "node:events";
 import { type TestContext, test } from "node:test";
+import { durationMs } from "@bufbuild/protobuf/wkt";
 import { ConnectError } from "@connectrpc/connect";
 import { nextTick } from "../src/clock.js";
 import {
@@ -11,7 +13,7 @@ import {
   type WorkerJob,
 } from "../src/index.js";
 import type { BatchAckItem } from "../src/stubs/ddq/v1/delay_queue_service_pb.js";
-import { type Task, TaskView } from "../src/stubs/ddq/v1/task_pb.js";
+import { DropCause, type Task, TaskView } from "../src/stubs/ddq/v1/task_pb.js";
 import { ReadTurns } from "../src/turns.js";
 import { pauseMs, wait } from "../src/wait.js";
 import { type Methods, rejection, serve, until } from "./fake.js";
@@ -189,4 +191,45 @@ test("pauses grow from 20 ms to 1 s, and leave time for a last read", () => {
     const ms = pauseMs(waitedMs, leftMs);
     assert.ok(least <= ms && ms <= most, `${ms} after ${waitedMs}`);
   }
+});
+
+test("a waiter asks the server to wait, and names the cause of a drop", async (t) => {
+  const waitsMs: number[] = [];
+  const resultStatus = ResultStatus.DROPPED;
+  const dropped = { state: TaskState.SUCCEEDED, resultStatus, dropCause: DropCause.OVER_BUDGET };
+  const { client } = await serve(t, {
+    getTask: ({ wait }) => ({
+      task: waitsMs.push(wait ? durationMs(wait) : 0) > 2 ? dropped : READY,
+    }),
+  });
+  await assert.rejects(client.wait("jobs", "a", { timeoutMs: 0 }), { name: "TaskPendingError" });
+  await assert.rejects(client.wait("jobs", "a", PATIENT), /--result-budget-bytes/);
+  assert.deepEqual(
+    waitsMs.map((ms) => ms >= 20),
+    [false, true, true],
+  );
+});
+
+test("reads without a response do not pile up", async () => {
+  const [turns, stop] = [new ReadTurns(), new AbortController()];
+  const begun: boolean[] = [];
+  let respond = () => {};
+  const response = new Promise<void>((resolve) => {
+    respond = resolve;
+  });
+  const read = (mayWait: boolean) => {
+    begun.push(mayWait);
+    return response;
+  };
+  setMaxListeners(0, stop.signal);
+  const beganAt = performance.now();
+  const reads = Array.from({ length: 500 }, () => turns.run(read, 60_000, stop.signal));
+  await until(() => begun.length > 64 + 32);
+  // These reads begin after turns of 10 ms, and then of 11 to 40, 45 to 90 and 98 to 160 ms.
+  const tookMs = performance.now() - beganAt;
+  const heldCount = begun.filter(Boolean).length;
+  respond();
+  await Promise.all(reads);
+  assert.equal(heldCount, 64);
+  assert.ok(tookMs > 200, `${tookMs} ms`);
 });

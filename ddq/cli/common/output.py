@@ -116,7 +116,7 @@ def payload_fields(payload: bytes | None, *, utf8: bool, name: str = "payload") 
 def task_document(task: Task, *, utf8: bool) -> dict[str, Any]:
     """A task as JSON, without the fields of its result, which lists do not have."""
     document: dict[str, Any] = plain(task)
-    for name in ("payload", "result", "result_status"):
+    for name in ("payload", "result", "result_status", "drop_cause"):
         document.pop(name, None)
     return document | payload_fields(task.payload, utf8=utf8)
 

@@ -23,6 +23,7 @@ from ddq.client.types import (
     Snoozed,
 )
 from ddq.errors import DdqError
+from ddq.task import DropCause
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 _ACK = ItemRpc(methods.ACK, convert.acked)
@@ -42,6 +43,8 @@ class LeaseCalls(Invoker):
         *,
         result: bytes | None = None,
         result_dropped: bool = False,
+        drop_cause: DropCause | None = None,
+        short_result: bytes | None = None,
         timeout_s: float | None = None,
     ) -> Acked:
         """Report that a leased task succeeded.
@@ -50,6 +53,9 @@ class LeaseCalls(Invoker):
             result: data for ``wait`` to return. The first accepted ack decides it. Above 64 KiB or
                 the server's budget it is dropped, and the task still succeeds.
             result_dropped: tell readers that the task had a result which could not be sent.
+            drop_cause: with ``result_dropped``, the cause for readers.
+            short_result: ``result`` without its optional parts. The server stores this instead if
+                ``result`` would leave less than half of the budget.
 
         Raises:
             LeaseLost: the lease is no longer valid, for example because another worker has the
@@ -58,8 +64,16 @@ class LeaseCalls(Invoker):
         """
         if result is None and not result_dropped:
             return await self._settle(_ACK, lease, timeout_s)
-        sent = None if result is None or result_dropped else convert.sendable_result(result)
-        return await self._settle(_ACK, lease, timeout_s, result=sent, result_dropped=sent is None)
+        if result is not None and not result_dropped:
+            short = None if short_result is None else convert.sendable_result(short_result)
+            if (sent := convert.sendable_result(result)) is not None:
+                return await self._settle(_ACK, lease, timeout_s, result=sent, short_result=short)
+            if short is not None:
+                return await self._settle(_ACK, lease, timeout_s, result=short)
+            drop_cause = DropCause.TOO_LARGE
+        return await self._settle(
+            _ACK, lease, timeout_s, result_dropped=True, drop_cause=drop_cause
+        )
 
     async def ack_batch(
         self,

@@ -401,12 +401,15 @@ class TaskCalls(Invoker):
         task_id: str,
         *,
         with_payload: bool = True,
+        wait: timedelta | None = None,
         timeout_s: float | None = None,
     ) -> Task:
         """Return the current state of a task.
 
         Args:
             with_payload: include the payload, or the result of a task that has succeeded.
+            wait: the server may wait this long, at most 1 s, for a pending task to end. A task
+                that is still pending is returned as it was before the wait.
 
         Raises:
             TaskNotFound, TopicNotFound, TransportError
@@ -416,6 +419,7 @@ class TaskCalls(Invoker):
             id=convert.text("id", task_id),
             view=_view(with_payload=with_payload),
         )
+        convert.put_duration("wait", request.wait, wait)
         reply = await self._call(
             methods.GET_TASK,
             f"{topic}/{task_id}",

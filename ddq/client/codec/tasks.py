@@ -15,7 +15,7 @@ from ddq.client import types as values
 from ddq.client.codec.arguments import wrong_type
 from ddq.config import LIMITS
 from ddq.errors import FieldViolation, InvalidArgument, Unimplemented
-from ddq.task import Durability, ResultStatus, TaskState
+from ddq.task import Durability, ResultStatus, TaskState, drop_cause_of
 from ddq.task_options import OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb
 from ddq.v1 import task_pb2
@@ -363,6 +363,7 @@ def task(message: task_pb2.Task) -> values.Task:
         has_successor=message.has_successor,
         result_status=enum(ResultStatus, message.result_status or ResultStatus.NONE),
         result=message.result if message.result_status and message.HasField("result") else None,
+        drop_cause=drop_cause_of(message.drop_cause) if message.result_status else None,
         **_options(message),
     )
 

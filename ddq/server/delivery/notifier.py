@@ -135,11 +135,13 @@ class ReadyNotifier:
     """Hands each hint to as many waiting Retrieves as there are tasks, the longest waiting first.
 
     Attributes:
+        hints: the source of the hints.
         topics_version: changes whenever a topic may have changed, or hints may have been lost.
     """
 
     def __init__(self, hints: HintSource) -> None:
         hints.listen(self.on_hint)
+        self.hints = hints
         self.topics_version = 0
         self._listeners: list[Callable[[ReadyHint], None]] = []
         self._topics: dict[str, _TopicWaiters] = {}

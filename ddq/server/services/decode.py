@@ -32,7 +32,7 @@ from ddq.store.schema.types import (
     Settlement,
     SnoozeItem,
 )
-from ddq.task import NO_OVERRIDES, NewTask, OnConflict, Schedule
+from ddq.task import NO_OVERRIDES, NewTask, OnConflict, Schedule, drop_cause_of
 from ddq.task_options import OPTION_NAMES
 from ddq.telemetry.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -166,8 +166,12 @@ def ack_item(
     """Decode an ack. A result is never invalid: the store drops a result that is too large."""
     settled = settlement(problems, item)
     if item.result_dropped:
-        return ResultSettlement(*settled, result_dropped=True)
-    return ResultSettlement(*settled, item.result) if item.HasField("result") else settled
+        cause = drop_cause_of(item.drop_cause)
+        return ResultSettlement(*settled, result_dropped=True, drop_cause=cause)
+    if not item.HasField("result"):
+        return settled
+    short = item.short_result if item.HasField("short_result") else None
+    return ResultSettlement(*settled, item.result, short_result=short)
 
 
 def extension(problems: Problems, item: pb.ExtendRequest | pb.BatchExtendItem) -> Extension:

@@ -159,6 +159,8 @@ def task_with_result(value: Task) -> task_pb2.Task:
     message.result_status = task_pb2.ResultStatus.ValueType(value.result_status)
     if value.result is not None:
         message.result = value.result
+    if value.drop_cause is not None:
+        message.drop_cause = task_pb2.DropCause.ValueType(value.drop_cause)
     return message
 
 

@@ -41,6 +41,8 @@ STREAM_CALLS = "StreamCalls"
 
 on_unsent: ContextVar[Callable[[], None] | None] = ContextVar("on_unsent", default=None)
 """Set by a handler that must know if its call is cancelled while its reply is held back."""
+idle_s: ContextVar[float] = ContextVar("idle_s", default=0.0)
+"""The time for which a GetTask has waited at its caller's request. Its latency leaves that out."""
 
 
 def _answer_within_s(remaining_s: float) -> float:
@@ -262,7 +264,10 @@ class RpcHandler:
             calls.count -= 1
             if not calls.count:
                 calls.idle.set()
-            self._seconds.observe(time.perf_counter() - began_s)
+            waited_s = idle_s.get()
+            if waited_s:
+                idle_s.set(0.0)
+            self._seconds.observe(max(0.0, time.perf_counter() - began_s - waited_s))
 
     async def _may_reply(self, began_s: float, remaining_s: float | None) -> None:
         """Wait while replies are held back, but not beyond the caller's deadline."""

@@ -42,6 +42,14 @@ local resumed = control.paused == 1 and ARGV[ARGS + 1] == '0'
 local format = math.max(1, control.format)
 if not control.uid or control.erased == 1 then format = math.max(format, tonumber(ARGV[ARGS + 7])) end
 control.format = format
+-- The used budget for results is a share of the retention (see ack_result.lua). Keep that share: the same time
+-- ahead would be a greater share of a shorter retention.
+local old_period_ms = math.max(control.retention_ms, RESULTS_PERIOD_MIN_MS)
+local period_ms = math.max(tonumber(ARGV[ARGS + 4]), RESULTS_PERIOD_MIN_MS)
+local used_us = period_ms < old_period_ms and as_ms(read('HGET', K.control, 'results_until_us')) - now * 1000 or 0
+if used_us > 0 then
+  set_control('results_until_us', now * 1000 + math.floor(used_us / old_period_ms * period_ms))
+end
 redis.call('HSET', K.control, 'format', format, 'uid', CALL.uid, 'shards', CALL.shards,
   'settings_revision', CALL.settings_revision, 'paused', ARGV[ARGS + 1],
   'deleting', ARGV[ARGS + 2], 'max_tasks', ARGV[ARGS + 3], 'retention_ms', ARGV[ARGS + 4],

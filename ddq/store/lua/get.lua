@@ -1,6 +1,7 @@
 -- get: reads tasks by id.
 -- flags: allow-oom
--- argv: full              '1' to include the payloads, and the values of results
+-- argv: flags             a sum: 1 (full) to include the payloads and the values of results; 2 (awaited) if the
+-- argv:                   caller waits for a 'done' hint
 -- argv: 1 per task: id
 -- returns: {status, payload record, state record, lease expiry_ms, full size of the payload record} per task,
 -- returns:   then the shard's table of retry policies; if there are fewer results than tasks, send the rest
@@ -11,7 +12,11 @@
 local refusal = begin()
 if refusal then return refusal end
 
-local full = ARGV[ARGS + 1] == '1'
+-- Longer than a server waits; see ddq/server/services/result_waits.py.
+local AWAITED_MS = 3000
+local flags = tonumber(ARGV[ARGS + 1])
+local full = flags % 2 == 1
+if flags >= 2 then set_control('awaited_until_ms', now + AWAITED_MS) end
 return finish(each_item(ARGS + 2, 1, function(id)
   local t = load(id)
   if not t then return unreadable(t), '', '', 0, 0 end
@@ -21,6 +26,7 @@ return finish(each_item(ARGS + 2, 1, function(id)
     record = record:sub(1, head_bytes(record) + headers_bytes(record))
   end
   local expiry_ms = t.state == LEASED and as_ms(get_score(K.leases, t.id)) or 0
-  local result = full and stored_result(t) or stored_result(t):sub(1, 1)
+  local result = stored_result(t)
+  if not full and byte(result) == 1 then result = '\1' end
   return 'OK', record, pack_with_result(t, result), expiry_ms, #t.record
 end), control.policies)

@@ -224,7 +224,9 @@ def result_arguments(items: Sequence[Settlement | ResultSettlement]) -> Args:
 def _result_of(item: Settlement | ResultSettlement) -> bytes:
     if isinstance(item, Settlement):
         return b""
-    return pack_result(item.result, is_dropped=item.result_dropped)
+    return pack_result(
+        item.result, is_dropped=item.result_dropped, cause=item.drop_cause, short=item.short_result
+    )
 
 
 def result_settled(

@@ -47,6 +47,8 @@ from ddq.store.schema.options import Values, unpack_options
 from ddq.task import (
     NO_OVERRIDES,
     STATES,
+    DropCause,
+    DroppedTask,
     Durability,
     NewTask,
     ResultStatus,
@@ -55,6 +57,7 @@ from ddq.task import (
     TaskState,
     Topic,
     TopicSettings,
+    drop_cause_of,
 )
 
 FORMAT = 5
@@ -86,6 +89,7 @@ _FOLLOWED = 6
 """The verdict of a leased task that has a successor."""
 _THOUSANDTHS = 1_000
 _KEPT, _DROPPED = b"\1", b"\2"
+_WITH_SHORT = b"\x03"  # only in the arguments of ack_result
 _RESULT_STATUSES = {_KEPT: ResultStatus.KEPT, _DROPPED: ResultStatus.DROPPED}
 
 
@@ -195,11 +199,26 @@ def has_successor(state: bytes) -> bool:
     return len(state) >= _STATE_HEAD.size and state[_STATE_HEAD.size - 1] == _FOLLOWED
 
 
-def pack_result(value: bytes | None, *, is_dropped: bool) -> bytes:
-    """Pack the result of an ack; empty if it has none. A value that is too large is dropped."""
-    if is_dropped or len(value or b"") > LIMITS.result_max_bytes:
-        return _DROPPED
-    return b"" if value is None else _KEPT + value
+def pack_result(
+    value: bytes | None,
+    *,
+    is_dropped: bool,
+    cause: DropCause | None = None,
+    short: bytes | None = None,
+) -> bytes:
+    """Pack the result of an ack for ``ack_result``; empty if the ack has none.
+
+    A value that is too large gives way to its short form, or is dropped.
+    """
+    if is_dropped:
+        return _DROPPED + bytes([cause] if cause else [])
+    if value is None:
+        return b""
+    if len(value) > LIMITS.result_max_bytes:
+        return pack_result(short, is_dropped=short is None, cause=DropCause.TOO_LARGE)
+    if short is not None and len(short) < len(value):
+        return _WITH_SHORT + struct.pack(">I", len(value)) + value + short
+    return _KEPT + value
 
 
 def result_status(packed: bytes) -> ResultStatus:
@@ -213,7 +232,11 @@ def with_result(task: Task, state: bytes, *, full: bool) -> Task:
     if not packed:
         return task
     value = packed[1:] if full and packed.startswith(_KEPT) else None
-    return task._replace(result_status=result_status(packed), result=value)
+    task = task._replace(result_status=result_status(packed), result=value)
+    if packed[:-1] == _DROPPED:
+        task = DroppedTask(*task)
+        task.drop_cause = drop_cause_of(packed[1])
+    return task
 
 
 def _state_tail(state: bytes) -> tuple[str, int, int, bytes]:

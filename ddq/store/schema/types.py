@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ddq.config import KIB
 from ddq.store.schema.records import pack_headers
-from ddq.task import Receipt, ResultStatus, Schedule, Task, TaskState, Topic
+from ddq.task import DropCause, Receipt, ResultStatus, Schedule, Task, TaskState, Topic
 
 # What a reply carries of a task beside payload, headers, id and state record, at most: its topic,
 # times, retry policy, receipt.
@@ -76,6 +76,8 @@ class ResultSettlement(NamedTuple):
     token: bytes
     result: bytes | None = None
     result_dropped: bool = False
+    drop_cause: DropCause | None = None
+    short_result: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)

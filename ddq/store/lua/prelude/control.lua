@@ -108,6 +108,7 @@ local control = {
   has_options = 0,          -- 1 once a task with options was enqueued; until then no task has a deadline
   has_successors = 0,       -- 1 once a successor was stored; until then no script looks for its records
   has_key_limits = 0,       -- 1 once a task with a key limit was enqueued; until then no task waits for a slot
+  awaited_until_ms = 0,     -- until this time a caller may wait for a task to end, so ends publish a 'done' hint
   -- Event counters for statistics, incremented by count_event().
   failed_attempts = 0,
   dead_lettered = 0,
@@ -314,9 +315,10 @@ end
 --   due              Tells schedulers that the shard has work at time `value`.
 --   ready            Tells servers with waiting Retrieve calls that `value` tasks are ready.
 --   free             Tells schedulers that the leader has resigned, and that the next work is at time `value`.
+--   done             Tells servers with waiting GetTask calls which tasks have ended. `value` is a text.
 local function hint(kind, value)
   redis.call('PUBLISH', 'ddq:hints',
-    string.format('%s %s %.0f', kind, K.control:match('{.*}'), value))
+    string.format(kind == 'done' and '%s %s %s' or '%s %s %.0f', kind, K.control:match('{.*}'), value))
 end
 
 -- If the topic has delivery limits and this script ended leases, publishes a 'ready' hint. Tasks that the
@@ -343,6 +345,8 @@ end
 
 -- Set if this script scheduled a successor or added the shard's earliest task deadline; finish() tells schedulers.
 local due_hint_ms
+-- Set to the hashes of the ids of the tasks that this script has ended, if a caller may wait for them.
+local done_hashes
 -- Set to fill_slots() of key_slots.lua if this script may have left a key with a free slot.
 local before_finish
 
@@ -353,6 +357,7 @@ local function finish(...)
   write_changes()
   announce_room()
   if due_hint_ms then hint('due', due_hint_ms) end
+  if done_hashes then hint('done', table.concat(done_hashes, ',')) end
   local fields = {
     'sequence', control.sequence, 'mark_ms', now, 'lineage', control.lineage,
   }

@@ -188,8 +188,11 @@ local function unpack_state(t, record)
   return t
 end
 
--- A task's result is the byte 1 and the value, the byte 2 if the value was dropped, or '' for none. It takes the
--- place of the snooze reason, which older releases ignore in a tombstone. pack_state() leaves the result out.
+local RESULTS_PERIOD_MIN_MS = 1000   -- of the budget for results; with a period of 0, results would cost nothing
+
+-- A task's result is the byte 1 and the value; the byte 2 and, if it is known, one byte for the cause (ddq.v1.DropCause)
+-- if the value was dropped; or '' for none. It takes the place of the snooze reason, which older releases ignore in
+-- a tombstone. pack_state() leaves the result out.
 local function stored_result(t)
   return t.state == SUCCEEDED and t.snooze_reason or ''
 end

@@ -69,6 +69,11 @@ local function transition(op, t, to, score, in_bulk)
   end
   if t.options ~= '' then index_options(t.id, t.options, t.deadline_ms, from, to) end
   if control.has_key_limits == 1 and t.options ~= '' then score = key_slots().update(t, from, to, score) end
+  if to > LEASED and from <= LEASED and now < control.awaited_until_ms then
+    -- The same hash as id_hash() in ddq/store/hints.py.
+    done_hashes = done_hashes or {}
+    done_hashes[#done_hashes + 1] = redis.sha1hex(id_text(t.id)):sub(1, 8)
+  end
   control.sequence = control.sequence + 1
   t.state, t.cut_from = to, false
   t.revision = control.sequence
