@@ -1,5 +1,6 @@
 """Compare arguments with their decoded JSON, and restore the details that JSON leaves out."""
 
+import copy
 from collections import deque
 from datetime import datetime, time
 from decimal import Decimal
@@ -7,6 +8,7 @@ from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
 from pydantic import BaseModel
+from pydantic_core import to_jsonable_python
 from typing_extensions import TypedDict  # pydantic rejects that of typing before Python 3.12
 
 from ddq.app.rejections import (
@@ -14,6 +16,7 @@ from ddq.app.rejections import (
     class_error,
     key_error,
     omitted_error,
+    post_init_error,
     table_error,
     value_error,
 )
@@ -175,6 +178,8 @@ def _part_differences(sent: Any, received: Any, path: Path, strict: bool) -> Det
                 raise
     if inner:
         details["parts"] = inner
+    if hasattr(type(sent), "__post_init__") and has_types(details):
+        raise post_init_error(sent, path)
     return details
 
 
@@ -211,6 +216,19 @@ def restored(value: Any, details: Details) -> Any:
 
     Details that no longer fit are ignored, since the annotation may have changed in a deploy.
     """
+    if isinstance(value, dict) and _has_other_keys(value, details):
+        # The details name each key by its text, even if a newer annotation has parsed the key.
+        texts = {str(to_jsonable_python(key)): key for key in value}
+        by_text = {text: value[key] for text, key in texts.items()}
+        by_text, keys = (
+            restored(by_text, Details(parts=details.get("parts", {}))),
+            details.get("keys", {}),
+        )
+        value = copy.copy(value)
+        value.clear()
+        for text, key in texts.items():
+            value[restored(key, keys.get(text, {}))] = by_text[text]
+        return value
     if inner := details.get("parts"):
         found = parts(value) or {}
         changes = {
@@ -222,8 +240,6 @@ def restored(value: Any, details: Details) -> Any:
             value = rebuilt(value, changes)
     if type(value) is str and "type" in details:
         value = parsed(value, details["type"])
-    if type(value) is dict and (keys := details.get("keys")):
-        return {restored(key, keys.get(key, {})): each for key, each in value.items()}
     if "unset" in details and isinstance(value, BaseModel):
         value.model_fields_set.difference_update(details["unset"])
         if names := details.get("defaults"):
@@ -233,6 +249,13 @@ def restored(value: Any, details: Details) -> Any:
     elif isinstance(value, datetime | time):
         return value.replace(tzinfo=details.get("zone", value.tzinfo), fold=details.get("fold", 0))
     return value
+
+
+def _has_other_keys(value: dict[Any, Any], details: Details) -> bool:
+    """Return whether the details of a dict name its keys by a text that is not the key itself."""
+    if details.get("type") == "dict":
+        return True
+    return has_types(details) and not details.get("parts", {}).keys() <= (parts(value) or {}).keys()
 
 
 def _defaults(model: BaseModel) -> dict[str, Any]:

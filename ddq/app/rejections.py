@@ -121,6 +121,15 @@ def omitted_error(path: Path) -> ValueError:
     )
 
 
+def post_init_error(sent: object, path: Path) -> ValueError:
+    """Return the error for a dataclass that would be initialized before its types are restored."""
+    return _error(
+        path,
+        f"{type(sent).__name__}.__post_init__ would get a str instead of a UUID, Decimal, date "
+        "or time; annotate the field with that type, as in dict[str, Decimal]",
+    )
+
+
 def table_error(model: object, path: Path) -> ValueError:
     """Return the error for a field of a SQLModel table, which ignores its annotations."""
     return _error(

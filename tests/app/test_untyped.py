@@ -1,6 +1,7 @@
 """A UUID, Decimal, date or time where no annotation names its type."""
 
 import json
+from collections import OrderedDict
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -11,8 +12,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import BaseModel
 
-from ddq.app import ArgumentError
+from ddq.app import App, ArgumentError
 from ddq.testing import make_job
+from ddq.worker import DeadLetter
 from tests.app.test_arguments import Day, delivered, echo
 from tests.app.test_results import returning
 
@@ -106,3 +108,37 @@ def test_defaults_keep_the_bytes_that_older_workers_run(app):
         "python_details": {"parts": {"event": {"unset": ["at"], "defaults": ["at"]}}},
     }
     assert app.handler(make_job(payload)) == (DAY, DAY)
+
+
+def test_a_post_init_never_computes_with_a_str(app):
+    @dataclass
+    class Loose:
+        prices: list
+
+        def __post_init__(self):
+            self.highest = max(self.prices)
+
+    @dataclass
+    class Annotated(Loose):
+        prices: list[Decimal]
+
+    prices = [Decimal(9), Decimal(100)]
+    with pytest.raises(ArgumentError, match=r"__post_init__ .* annotate the field"):
+        delivered(App("shop"), Loose, Loose(prices))
+    assert delivered(app, Annotated, Annotated(prices)).highest == 100
+
+
+@pytest.mark.parametrize("key", [DAY, DAY.isoformat()])
+@pytest.mark.parametrize("annotation", [dict[date, Any], OrderedDict[date, list]])
+def test_a_pending_call_keeps_its_types_under_a_newer_annotation(app, annotation, key):
+    payload = echo(App("shop"), Any).payload({key: VALUES})
+    echo(app, annotation)
+    assert shown(dict(app.handler(make_job(payload)))) == shown({DAY: VALUES})
+
+
+@pytest.mark.parametrize(("annotation", "value"), [(str, DAY), (dict[str, str], {"a": DAY})])
+def test_a_pending_call_is_dead_if_its_value_is_now_annotated_as_str(app, annotation, value):
+    payload = echo(App("shop"), Any).payload(value)
+    echo(app, annotation)
+    with pytest.raises(DeadLetter, match="is of type date"):
+        app.handler(make_job(payload))
