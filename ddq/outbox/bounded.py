@@ -14,6 +14,10 @@ R = TypeVar("R")
 
 THREADS_MAX_COUNT = 4
 """Limits the connections that wait for one database."""
+LINGER_S = 1.0
+"""An idle thread keeps its connection this long, so that frequent reads share that connection."""
+
+_thread = threading.local()
 
 _abandoned: set[asyncio.Task[Any]] = set()
 
@@ -28,6 +32,13 @@ async def in_thread_async(database: str, read: Callable[[], R]) -> R:
     """Call ``read`` in a thread that, unlike asyncio's threads, does not delay the loop's end."""
     with _readers(os.getpid(), database).queued(read) as future:
         return await asyncio.wrap_future(future)
+
+
+def hold_in_thread(hold: Callable[[], contextlib.AbstractContextManager[object]]) -> None:
+    """Enter a context until the thread ends, unless it holds one. Only a ``read`` may call this."""
+    if not _thread.is_holding:
+        _thread.stack.enter_context(hold())
+        _thread.is_holding = True
 
 
 async def within(read: Coroutine[Any, Any, R], timeout_s: float | None) -> R:
@@ -50,12 +61,12 @@ def _forget(task: asyncio.Task[Any]) -> None:
 
 
 class _Readers:
-    """The daemon threads that read one database. They end when no read is queued."""
+    """The daemon threads that read one database. They end soon after the last read."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
         self._queue: dict[Future[Any], Callable[[], object]] = {}
-        self._thread_count = 0
+        self._thread_count = self._idle_count = 0
 
     @contextlib.contextmanager
     def queued(self, read: Callable[[], R]) -> Iterator[Future[R]]:
@@ -64,7 +75,8 @@ class _Readers:
         try:
             with self._lock:
                 self._queue[future] = functools.partial(contextvars.copy_context().run, read)
-                if self._thread_count < THREADS_MAX_COUNT:
+                self._lock.notify()
+                if len(self._queue) > self._idle_count and self._thread_count < THREADS_MAX_COUNT:
                     threading.Thread(target=self._run, name="ddq-lookup", daemon=True).start()
                     self._thread_count += 1
             yield future
@@ -73,8 +85,17 @@ class _Readers:
                 self._queue.pop(future, None)
 
     def _run(self) -> None:
+        with contextlib.ExitStack() as _thread.stack:
+            _thread.is_holding = False
+            self._serve()
+
+    def _serve(self) -> None:
         while True:
             with self._lock:
+                if _thread.is_holding and not self._queue:
+                    self._idle_count += 1
+                    self._lock.wait(LINGER_S)
+                    self._idle_count -= 1
                 if not self._queue:
                     self._thread_count -= 1
                     return

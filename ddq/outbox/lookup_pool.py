@@ -14,6 +14,8 @@ import sqlalchemy as sa
 
 R = TypeVar("R")
 
+BROKEN_MAX_COUNT = 20
+
 _lock = threading.Lock()
 _pools = weakref.WeakKeyDictionary[sa.Engine, dict[int, sa.Pool]]()
 """By engine and process id. A fork must neither use nor close its parent's connections."""
@@ -21,21 +23,27 @@ _pools = weakref.WeakKeyDictionary[sa.Engine, dict[int, sa.Pool]]()
 
 def on_own_connection(engine: sa.Engine, read: Callable[[sa.Connection], R]) -> R:
     """Call ``read`` with a connection outside the engine's pool."""
-    try:
-        return _read(engine, read)
-    except sa.exc.DBAPIError as error:
-        if not error.connection_invalidated:
-            raise
     # These connections idle for long, so the application may have recovered from a restart of the
-    # database already.
-    _dispose(engine)
+    # database already. Each failure discards one broken connection.
+    for _ in range(BROKEN_MAX_COUNT):
+        try:
+            return _read(engine, read)
+        except sa.exc.DBAPIError as error:
+            if not error.connection_invalidated:
+                raise
     return _read(engine, read)
 
 
 def _read(engine: sa.Engine, read: Callable[[sa.Connection], R]) -> R:
+    base_error = engine.dialect.loaded_dbapi.Error
+    try:
+        pooled = _pool_of(engine).connect()
+    except base_error as error:
+        # Callers catch the errors that engine.connect() raises.
+        raise sa.exc.DBAPIError.instance(None, None, error, base_error) from error
     # A second engine would lack the first engine's listeners and execution options.
     with (
-        contextlib.closing(_pool_of(engine).connect()) as pooled,
+        contextlib.closing(pooled),
         sa.Connection(engine, pooled) as connection,
         connection.begin(),
     ):
@@ -47,15 +55,8 @@ def _pool_of(engine: sa.Engine) -> sa.Pool:
         return pool
     with _lock:
         if engine not in _pools:
-            # The event names the parent of an engine that came from execution_options().
-            reference = weakref.ref(engine)
-            sa.event.listen(engine, "engine_disposed", lambda _: _end(reference))
+            sa.event.listen(engine, "engine_disposed", _dispose)
         return _pools.setdefault(engine, {}).setdefault(os.getpid(), engine.pool.recreate())
-
-
-def _end(reference: weakref.ref[sa.Engine]) -> None:
-    if (engine := reference()) is not None:
-        _dispose(engine)
 
 
 def _dispose(engine: sa.Engine) -> None:

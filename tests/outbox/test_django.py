@@ -58,6 +58,15 @@ with transaction.atomic("other"):
     transaction.set_rollback(True, "other")
 with pytest.raises(TaskPending):
     asyncio.run(kept.result_async("100% :taken", timeout_s=0))
+
+from django.db.backends.signals import connection_created
+from ddq.outbox import bounded
+bounded.LINGER_S, opened = 3_600, []
+connection_created.connect(lambda **_: opened.append(1), weak=False)
+for _ in range(20):
+    with pytest.raises(TaskPending):
+        kept.result("100% :taken", timeout_s=0)
+assert len(opened) <= 2 * bounded.THREADS_MAX_COUNT
 """
 
 WAITER = """
@@ -80,6 +89,9 @@ if connection.vendor == "postgresql":
             kept.result("a", timeout_s=0.05)
         cursor.execute("SHOW statement_timeout")
         assert cursor.fetchone() == ("0",)
+        cursor.execute("SET LOCAL statement_timeout = 50")
+        with pytest.raises(TaskPending, match="did not reply"):
+            kept.result("a", timeout_s=3_600)
 print("ended")
 """
 

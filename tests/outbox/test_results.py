@@ -228,3 +228,9 @@ def test_a_lookup_replaces_its_broken_connection(shop):
             note.result("a", timeout_s=20)
         opened[-1].close()
     engine.dispose()
+
+
+def test_an_unreachable_database_raises_the_error_of_sqlalchemy(shop, tmp_path):
+    _, note = upper_of(sa.create_engine(f"sqlite:///{tmp_path}/missing/db"))
+    with pytest.raises(sa.exc.OperationalError):
+        note.result("a", timeout_s=20)

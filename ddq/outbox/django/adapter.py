@@ -16,7 +16,7 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, transaction
 from ddq.config import MS_PER_SECOND
 from ddq.deferred.requests import Request
 from ddq.outbox.base import Outbox
-from ddq.outbox.bounded import in_thread, in_thread_async, within
+from ddq.outbox.bounded import hold_in_thread, in_thread, in_thread_async, within
 from ddq.outbox.database import TABLE, Database, Execute, now_ms_sql
 from ddq.outbox.rows import columns_of
 
@@ -24,6 +24,10 @@ R = TypeVar("R")
 
 _CONNECT_OPTIONS = {"connection_class", "conninfo"}
 """With these options of a pool, a connection outside the pool may lack its password or schema."""
+_LIMIT_STATEMENTS = """SELECT set_config('statement_timeout', CAST(LEAST(:limit_ms, NULLIF(CAST(
+    1000 * EXTRACT(EPOCH FROM CAST(current_setting('statement_timeout') AS INTERVAL)) AS INTEGER
+), 0)) AS TEXT), true)"""
+"""Sets the timeout within the transaction, unless the caller's own timeout is shorter."""
 _QUERY_CANCELED = "57014"
 _TIMEOUT_MAX_MS = 2**31 - 1
 _resize_lock = threading.Lock()
@@ -100,7 +104,7 @@ class _Database:
 
     def read(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         if timeout_s is not None and not self._shares_connection():
-            return in_thread(self.name, lambda: self._read_and_close(query), timeout_s)
+            return in_thread(self.name, lambda: self._read_apart(query), timeout_s)
         if timeout_s is not None and self.dialect == "postgresql":
             return self._read_in_savepoint(query, timeout_s)
         # Not in atomic(), which may take SQLite's write lock.
@@ -111,7 +115,7 @@ class _Database:
         limit_ms = min(max(1, math.ceil(timeout_s * MS_PER_SECOND)), _TIMEOUT_MAX_MS)
         try:
             with transaction.atomic(self.name):
-                _execute(self.name, f"SET LOCAL statement_timeout = {limit_ms}", {})
+                _execute(self.name, _LIMIT_STATEMENTS, {"limit_ms": limit_ms})
                 found = query(functools.partial(_execute, self.name))
                 # This restores the caller's own timeout.
                 transaction.set_rollback(True, self.name)
@@ -126,7 +130,7 @@ class _Database:
         async def read() -> R:
             if await sync_to_async(self._shares_connection)():
                 return await sync_to_async(self.read)(query, timeout_s)
-            return await in_thread_async(self.name, lambda: self._read_and_close(query))
+            return await in_thread_async(self.name, lambda: self._read_apart(query))
 
         return await within(read(), timeout_s)
 
@@ -137,10 +141,19 @@ class _Database:
             return True
         return connection.connection is not None and not transaction.get_autocommit(self.name)
 
-    def _read_and_close(self, query: Callable[[Execute], R]) -> R:
+    def _read_apart(self, query: Callable[[Execute], R]) -> R:
+        hold_in_thread(self._own_connection)
+        try:
+            return self.read(query)
+        except Exception:
+            connections[self.name].close()  # It may be broken.
+            raise
+
+    @contextlib.contextmanager
+    def _own_connection(self) -> Iterator[None]:
         # The waiting threads may hold all connections of a pool.
         with self.dedicated(), contextlib.closing(connections[self.name]):
-            return self.read(query)
+            yield
 
     @contextlib.contextmanager
     def dedicated(self) -> Iterator[None]:
