@@ -52,7 +52,8 @@ class Shard:
         scan_due_s: when the next periodic scan is due. Only a successful scan advances this time.
         counts: the task and event counters from the last scan.
         oldest_ready_ms: how long the oldest ready task had been due at the last scan.
-        held_since_ms: for each of ``Survey.key_holders``, the store's time of its first scan.
+        held_since_ms: for each of ``Survey.key_holders``, the store's time since which it holds.
+        scanned_ms: the store's time of the last scan.
         key_stalled_ms: how long the same leases had held a key's slots at the last scan.
         paused: whether the topic was paused at the last scan.
         pace: spaces out the visits for a steady flow of due tasks.
@@ -78,6 +79,7 @@ class Shard:
     counts: Mapping[str, int] = field(default_factory=dict)
     oldest_ready_ms: int = 0
     held_since_ms: dict[bytes, int] = field(default_factory=dict)
+    scanned_ms: int = 0
     key_stalled_ms: int = 0
     paused: bool = False
     pace: Pace = field(default_factory=lambda: Pace(INTERVAL_S, rounds_count=8))

@@ -78,6 +78,7 @@ class Survey:
         full_keys: up to 10 keys for which tasks wait, first the key with the longest wait.
         key_holders: a text for each of those keys whose slots are leased. It changes when a slot
             passes on.
+        keys_still_ms: since when a task waits for its key and no key has got a slot, if known.
     """
 
     counts: dict[str, int]
@@ -94,6 +95,7 @@ class Survey:
     waiting_for_key: int = 0
     full_keys: tuple[FullKey, ...] = ()
     key_holders: tuple[bytes, ...] = ()
+    keys_still_ms: int | None = None
 
     outlook = alias("next_wake_up")
 
@@ -279,7 +281,7 @@ class SchedulerApi:
         counts, tombstones, oldest_ms, epoch, leader_id, until_ms, form, limited, events, *rest = (
             reply.body[0]
         )
-        waiting_for_key, full_keys, *times = rest
+        waiting_for_key, full_keys, still_ms, *times = rest
         return Survey(
             _by_name(counts),
             tombstones,
@@ -295,6 +297,7 @@ class SchedulerApi:
             waiting_for_key,
             tuple(FullKey(printable(key), *numbers) for key, *numbers, _ in full_keys),
             tuple(holders for *_, holders in full_keys if holders),
+            _time(still_ms),
         )
 
 

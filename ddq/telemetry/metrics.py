@@ -355,8 +355,8 @@ class Metrics:
     topic_key_stalled: Gauge = metric(
         "ddq_topic_key_stalled_seconds",
         "how long tasks of each topic have waited for a key whose slots stay with the same "
-        "leases. It counts from this scheduler's first scan that saw them, among the ten full "
-        "keys of `ddq stats`. Updated every sweep_interval_ms. Topics beyond "
+        "leases, among the ten full keys of `ddq stats`. It restarts with the scheduler. "
+        "Updated every sweep_interval_ms. Topics beyond "
         "metrics_topics_max_count share the label other",
         "scheduler", ("topic",), several="max",
     )  # fmt: skip

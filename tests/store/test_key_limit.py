@@ -337,15 +337,17 @@ async def test_a_key_counts_as_stalled_only_while_the_same_leases_hold_it(queue)
     assert [await stalled_after(each) for each in (0, 9_000)] == [0, 0]
     slow, quick = await queue.retrieve(2, lease_ms=600_000)
     for _ in range(3):
-        assert await stalled_after(9_000) == 0
+        queue.clock.advance(8_000)
         await queue.ack(quick)
         (quick,) = await queue.retrieve(2, lease_ms=600_000)
+        assert await stalled_after(1_000) == 1
     await add_due(queue, ["s1", "s2"], "stuck")
     (stuck,) = await queue.retrieve(2, lease_ms=600_000)
-    for expected_s in (0, 9, 18):
+    await queue.ack(quick)
+    for expected_s in (9, 18, 27):
         assert await stalled_after(9_000) == expected_s
         await queue.extend(stuck)
         await queue.ack(slow)
-        slow, (quick,) = quick, await queue.retrieve(2, lease_ms=600_000)
+        (slow,) = await queue.retrieve(1, lease_ms=600_000)
     await queue.cancel("s1", revoke=True)
     assert await stalled_after(0) == 0

@@ -111,6 +111,8 @@ local function key_slots()
         member, due_ms, limit, id = next_waiting(key, member)
       end
     end
+    -- Only survey.lua reads this time.
+    if filled > 0 then set_control('slots_given_ms', now) end
     if filled > 0 and control.paused == 0 then hint('ready', filled) end
   end
 
