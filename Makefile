@@ -158,6 +158,22 @@ test-django: $(READY) $(DJANGO_ENV)/bin/python ## test the backend for django.ta
 	@$(DJANGO_ADD) 'django==$(DJANGO).*' django-maintenance-tasks==0.2.1 django-tasks==0.12.0 'psycopg[binary,pool]'
 	@PYTHONPATH="$(CURDIR)" $(DJANGO_ENV)/bin/python -m pytest --confcutdir tests/django_tasks tests/django_tasks $(ARGS)
 
+# These packages go into folders that come before .venv, so that they can replace the locked Celery.
+CELERY ?= 5
+CELERY_ADD := $(BIN)/uv pip install --quiet --python $(BIN)/python --target
+CELERY_PROGRAMS := $(CURDIR)/.tools/celery-programs
+
+.PHONY: test-celery
+test-celery: $(READY) #+ test Celery's transport, also with gevent, web servers and Flower; CELERY=5.5 selects a version (needs the network)
+	@$(CELERY_ADD) "$(CELERY_PROGRAMS)" --constraints requirements.lock gevent gunicorn uwsgi flower
+	@$(CELERY_ADD) .tools/celery-$(CELERY) --upgrade 'celery==$(CELERY).*'
+	@PATH="$(CELERY_PROGRAMS)/bin:$$PATH" PYTHONPATH="$(CURDIR)/.tools/celery-$(CELERY):$(CELERY_PROGRAMS)" \
+		$(BIN)/python -m pytest -n $(JOBS) tests/celery_broker tests/celery_ecosystem $(ARGS)
+
+.PHONY: test-celery-upstream
+test-celery-upstream: $(READY) #+ compare Celery's own integration tests on Redis and on ddq (needs the network)
+	@$(BIN)/python -m tests.celery_ecosystem.upstream $(ARGS)
+
 .PHONY: test-wagtail
 test-wagtail: $(READY) $(WAGTAIL_ENV)/bin/python ## run Wagtail with the first setting of docs/DJANGO.md (needs the network)
 	@$(WAGTAIL_ADD) --constraints requirements.lock -r pyproject.toml pytest pytest-asyncio pytest-timeout

@@ -20,6 +20,7 @@ suites_of() {
         ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/*) echo django_tests ;;&
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
         ddq/console/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
+        ddq/celery/*) echo long_library celery_tests ;;&
         ddq/native/*) echo install_tests ;;&
 
         # Other languages and examples
@@ -47,6 +48,7 @@ suites_of() {
         docs/comparison.json) echo long_harness ;;&
         docs/TUTORIAL.md) echo container_tests ;;&
         docs/CLIENTS.md | docs/PYTHON.md | docs/DJANGO.md) echo end_to_end_tests ;;&
+        docs/CELERY.md) echo long_library ;;&
         docs/DJANGO.md) echo django_tests wagtail_tests ;;&
         CHANGELOG.md) if releases_differ; then echo upgrade_tests container_tests chart kubernetes_tests; fi ;;&
 
@@ -61,6 +63,7 @@ suites_of() {
         tests/chaos/*) echo long_harness root_tests random_histories ;;&
         tests/release/*) echo long_harness ;;&
         tests/compat/* | chaos/systems/ddq/previous_release.py) echo long_version_tests upgrade_tests ;;&
+        tests/celery_broker/* | tests/celery_ecosystem/*) echo long_library celery_tests ;;&
         tests/conformance/*) echo "$conformance" ;;&
         tests/django_tasks/*) echo django_tests ;;&
         tests/docker/*) echo container_tests chart ;;&

@@ -194,6 +194,11 @@ django_tests() { check make test-django; }
 
 wagtail_tests() { check make test-wagtail; }
 
+celery_tests() {
+    local version
+    for version in 5.5 5.6 5; do check make test-celery CELERY=$version JOBS=2; done
+}
+
 install_tests() { check make test-install; }
 
 # Steps that no level uses ---------------------------------------------------------------------------

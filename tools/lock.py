@@ -30,6 +30,7 @@ def main() -> int:
         "--custom-compile-command=make lock",
         "--extra=dev",
         "--extra=otel",
+        "--extra=celery",
         "--extra=console",
         "--extra=reload",
         "--output-file=requirements.lock",

@@ -236,7 +236,9 @@ def _compare(budget: Budget) -> Iterator[Step]:
         print(f"    {LEFT_OUT}{skipped} ({why})")
     flags = (f"--seed={budget.seed}", *(f"--fault={name}" for name in FAULTS if name != skipped))
     for system in budget.shuffled(SYSTEMS):
-        yield Step((*_PYTHON, "chaos", "compare", f"--system={system}", *flags), "^INVALID ddq-")
+        yield Step(
+            (*_PYTHON, "chaos", "compare", f"--system={system}", *flags), "^INVALID (celery-)?ddq-"
+        )
 
 
 JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
@@ -249,6 +251,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "outbox": (1.5, _outbox),
     "outbox-control": (1, _outbox_control),
     "wagtail": (2, lambda _: [Step((*_MAKE, "test-wagtail"), "^FAILED tests/")]),
+    "celery": (8, lambda _: [Step((*_MAKE, "test-celery-upstream"), "^DIFFERENT ")]),
     "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
     "full": (
         60,
@@ -270,7 +273,16 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "chaos": (20, _chaos),
 }
 """The weight and the steps of each job."""
-_ON_REQUEST = ("audit", "barrier", "failover", "wagtail", "kubernetes", "full", "chaos-full")
+_ON_REQUEST = (
+    "audit",
+    "barrier",
+    "celery",
+    "failover",
+    "wagtail",
+    "kubernetes",
+    "full",
+    "chaos-full",
+)
 """These jobs need the internet, a cluster or much time, or `full` or another workflow runs them.
 
 They run only when they are named.

@@ -90,12 +90,18 @@ def _python(folder: Path) -> list[str]:
     return [python, str(folder / "driver.py")]
 
 
+def _celery_on_ddq(folder: Path) -> list[str]:
+    """Run Celery's driver in this environment, which has this checkout and Celery."""
+    return [sys.executable, str(folder / "driver.py")]
+
+
 SYSTEMS: dict[str, tuple[Callable[[Path], list[str]] | None, Mode | None]] = {
     "asynq": (_go, None),
     "bullmq": (_node, None),
     "bullmq-plain-wait": (_node, None),
     "bullmq-wait": (_node, None),
     "celery": (_python, None),
+    "celery-ddq": (_celery_on_ddq, Mode.QUORUM),
     "docket": (_python, None),
     "ddq-fast": (None, Mode.FAST),
     "ddq-quorum": (None, Mode.QUORUM),
@@ -107,6 +113,7 @@ SYSTEMS: dict[str, tuple[Callable[[Path], list[str]] | None, Mode | None]] = {
 _VARIANTS = {
     "bullmq-plain-wait": ["bullmq", "plain-wait"],
     "bullmq-wait": ["bullmq", "wait"],
+    "celery-ddq": ["celery", "ddq"],
     "ddq-go-prefetch": ["ddq-go", "prefetch"],
     "ddq-ts-prefetch": ["ddq-ts", "prefetch"],
 }

@@ -2,6 +2,7 @@
 
 A Celery worker fetches delayed tasks at once and holds them until they are due. The worker here is
 ready when it holds them all, as a long-running worker would, so a drain does not time that fetch.
+On ddq the tasks wait in the store, so a drain includes their fetch.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ FUNCTION = "bench"
 CALLERS_MAX = 50
 """Calls block: each concurrent caller is a thread."""
 QUEUE_KEY = "celery"
+NAMESPACE = "bench"
 POLL_S = 0.05
 
 
@@ -41,6 +43,9 @@ def application(job: Job) -> Any:
         worker_enable_remote_control=False,
         worker_redirect_stdouts=False,
     )
+    if job.on_ddq:
+        url = f"ddq://{job.address}/{NAMESPACE}"
+        app.conf.update(broker_url=url, broker_transport="ddq.celery:Transport")
     return app
 
 
@@ -99,9 +104,10 @@ def work(job: Job) -> None:
 
 def _watch(job: Job) -> None:
     """Report when the worker holds all tasks, and stop the worker after the expected deliveries."""
-    with redis.Redis(job.host, job.port) as store:
-        while store.llen(QUEUE_KEY):
-            time.sleep(POLL_S)
+    if not job.on_ddq:
+        with redis.Redis(job.host, job.port) as store:
+            while store.llen(QUEUE_KEY):
+                time.sleep(POLL_S)
     say(ready=True)
     end_s, delivered = time.monotonic() + job.limit_s, 0
     with Path(job.out).open("rb") as lines:

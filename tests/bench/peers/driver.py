@@ -55,6 +55,7 @@ class Job:
         plain_def: the task of ddq's App is a plain function, not a coroutine function.
         keyed: each task of ddq's App has a key and a deadline.
         results: the worker stores each task's payload as its result.
+        on_ddq: Celery's broker is ddq.
         topics: how many of ddq's topics share the batches of tasks.
         poll_ms: the poll intervals of asynq's or Docket's worker; 0 keeps the defaults.
         limit_s: when a worker ends although deliveries are missing.
@@ -91,6 +92,7 @@ class Job:
     topics: int = 1
     poll_ms: int = 0
     results: bool = False
+    on_ddq: bool = False
 
     @property
     def host(self) -> str:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tests.bench.systems import Driver
+from tests.bench.systems.ddq import Ddq
 from tests.bench.systems.store_peer import StorePeer
 from tests.bench.systems.tools import python_driver
 
@@ -17,3 +18,19 @@ class CeleryPeer(StorePeer):
 
     def prepare(self) -> Driver:
         return python_driver("celery", "celery[redis]==5.7.0", "hiredis")
+
+
+@dataclass
+class CeleryOnDdq(Ddq):
+    """The same driver, with ddq as its broker. It needs this checkout, so it runs in .venv."""
+
+    name: str = "celery-ddq"
+    bulk: int = 0
+    lead_s: float = 12.0
+    tasks_max: int = 1_000
+
+    def prepare(self) -> Driver:
+        return replace(python_driver("celery"), options={"on_ddq": True})
+
+    def topic_names(self) -> list[str]:
+        return ["bench.celery"]

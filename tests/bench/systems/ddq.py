@@ -77,6 +77,9 @@ class Ddq:
         # -P: without it, the working folder's ddq would come first.
         return Driver([sys.executable, "-P", "-c", program], self._env)
 
+    def topic_names(self) -> list[str]:
+        return topic_names(self.topics)
+
     @property
     def _env(self) -> dict[str, str]:
         return {} if self.checkout is None else {"PYTHONPATH": str(self.checkout.absolute())}
@@ -88,7 +91,7 @@ class Ddq:
             self._serving(folder, backend) as (address, server),
             Client(address) as client,
         ):
-            names = topic_names(self.topics)
+            names = self.topic_names()
             for name in names:
                 await client.create_topic(name, shards=self.shards)
             pids = {**backend.pids, "server": server}

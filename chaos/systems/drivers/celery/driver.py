@@ -1,4 +1,7 @@
-"""The driver of Celery. docs/COMPARISON.md gives the sources of its settings."""
+"""The driver of Celery, on Redis or with the argument `ddq` on ddq.
+
+docs/COMPARISON.md gives the sources of its settings.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,10 @@ MASTER_NAME = os.environ["MASTER_NAME"]
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 OUTPUT = os.dup(1)
 
+ON_DDQ = sys.argv[1:2] == ["ddq"]
+REVOKE_MARGIN_S = 0.005
+"""The checker allows a task to start this early."""
+
 app = celery.Celery("application", broker=";".join(f"sentinel://{each}" for each in SENTINELS))
 app.conf.update(
     task_acks_late=True,
@@ -35,6 +42,15 @@ app.conf.update(
         "unacked_mutex_expire": 10,
     },
 )
+if ON_DDQ:
+    app.conf.update(
+        broker_url=f"ddq://{os.environ['DDQ_ADDRESS']}/application",
+        broker_transport="ddq.celery:Transport",
+        # As long as the visibility timeout on Redis.
+        broker_transport_options={"lease_s": 30},
+    )
+due_times_s: dict[str, float] = {}
+"""The earliest due time of each confirmed task."""
 
 
 def emit(kind: str, **fields: object) -> None:
@@ -44,9 +60,9 @@ def emit(kind: str, **fields: object) -> None:
 
 
 def ready(**_: object) -> None:
-    """Declare no cancellation: `revoke` is a broadcast that does not say if it came in time."""
+    """Declare no cancellation on Redis, where only the running workers learn of a `revoke`."""
     # Recovery: 51 s to notice a dead connection, and a sweep every 10 s.
-    emit("ready", version=celery.__version__, cancel=False, recovery_ms=65_000)
+    emit("ready", version=celery.__version__, cancel=ON_DDQ, recovery_ms=65_000)
 
 
 def handle(task: Any, payload: str) -> None:
@@ -67,12 +83,44 @@ def handle(task: Any, payload: str) -> None:
 def enqueue(request: dict[str, Any]) -> None:
     """Publish a task with an ETA."""
     task_id, delay_s = request["id"], request["delay_ms"] / 1_000
+    due_s = time.time() + delay_s
     try:
         app.send_task("handle", [request["payload"]], task_id=task_id, countdown=delay_s)
     except (celery.exceptions.OperationalError, RedisError) as error:
         emit("result", op="enqueue", id=task_id, outcome="unknown", error=repr(error))
     else:
+        due_times_s[task_id] = due_s
         emit("result", op="enqueue", id=task_id, outcome="ok")
+
+
+def cancel(request: dict[str, Any]) -> None:
+    """Revoke a task. That has no reply, so it counts as confirmed only before the due time."""
+    task_id, due_s = request["id"], due_times_s.get(request["id"], 0.0)
+    try:
+        app.control.revoke(task_id)
+    except celery.exceptions.OperationalError as error:
+        emit("result", op="cancel", id=task_id, outcome="unknown", error=repr(error))
+    else:
+        is_in_time = time.time() < due_s - REVOKE_MARGIN_S
+        emit("result", op="cancel", id=task_id, outcome="ok" if is_in_time else "unknown")
+
+
+def inspect_ddq() -> None:
+    """List the queue's topic. The key of a message is its task's id."""
+    from ddq.client import SyncClient, TaskState  # noqa: PLC0415 - absent beside Celery on Redis
+    from ddq.errors import DdqError  # noqa: PLC0415
+
+    # A task moves on to later states, and returns to the first for a retry.
+    states = (TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED, TaskState.SCHEDULED)
+    try:
+        with SyncClient(os.environ["DDQ_ADDRESS"]) as client:
+            found = {
+                t.key for state in states for t in client.list_tasks("application.celery", state)
+            }
+    except DdqError as error:
+        emit("inventory", error=repr(error))
+    else:
+        emit("inventory", pending=[*filter(None, found)])
 
 
 def inspect() -> None:
@@ -97,9 +145,10 @@ def produce() -> None:
     with ThreadPoolExecutor(10) as threads:
         for request in map(json.loads, sys.stdin):
             if request["type"] == "inspect":
-                inspect()
+                (inspect_ddq if ON_DDQ else inspect)()
             else:
-                threads.submit(enqueue, request).add_done_callback(lambda done: done.result())
+                send = cancel if request["type"] == "cancel" else enqueue
+                threads.submit(send, request).add_done_callback(lambda done: done.result())
 
 
 def work() -> None:
@@ -117,4 +166,4 @@ def work() -> None:
 
 if __name__ == "__main__":
     os.dup2(2, 1)  # Celery prints its banner to stdout.
-    {"producer": produce, "worker": work}[sys.argv[1]]()
+    {"producer": produce, "worker": work}[sys.argv[-1]]()

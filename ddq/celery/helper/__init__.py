@@ -1,0 +1,1 @@
+"""The helper process, which owns the ddq client of a Celery process and its forks."""

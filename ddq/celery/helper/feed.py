@@ -1,0 +1,209 @@
+"""Fetches the messages of one Kombu connection."""
+
+import asyncio
+import contextlib
+from collections.abc import Coroutine
+from datetime import timedelta
+from typing import Any
+
+from ddq import errors
+from ddq.celery import frames
+from ddq.celery.helper.context import RETRY_PAUSE_S, Context
+from ddq.celery.helper.leases import Held, Leases
+from ddq.celery.helper.listeners import CLAIM, Claim, Listeners
+from ddq.client import Lease
+
+POLL = timedelta(seconds=1)
+"""A change of the queues takes effect after this long. A cancelled poll could strand its leases."""
+TOPICS_MAX_COUNT, TASKS_MAX_COUNT = 16, 1_000
+"""The limits of one Retrieve."""
+INBOX_PREFETCH_COUNT = 100
+
+
+class Consumer:
+    """Delivers the messages of some topics, while Celery holds fewer than ``limit`` of them."""
+
+    def __init__(self, feed: "Feed") -> None:
+        self._feed, self._context, self._leases = feed, feed.context, feed.leases
+        self._queues: dict[str, str] = {}
+        self._limit = 0
+        self._numbers: set[int] = set()
+        self._room = asyncio.Event()
+        self._fetching: asyncio.Task[None] | None = None
+        self.claim: Claim | None = None
+        """Set if the topic is an inbox."""
+
+    def subscribe(self, queues: dict[str, str], limit: int) -> None:
+        """Set the queues by their topics, and the prefetch limit."""
+        self._queues, self._limit = queues, limit
+        self._room.set()
+        if queues and (self._fetching is None or self._fetching.done()):
+            self._fetching = self._feed.start(self._fetch())
+        elif not queues and self.claim and self._fetching:
+            # The inbox's next owner must not lose a message to this poll.
+            self._fetching.cancel()
+            self._fetching = None
+
+    def requeue(self) -> None:
+        """Return all messages that Celery holds. Those of an inbox are for no other listener."""
+        for number in [*self._numbers]:
+            self._leases.settle(number, "ack" if self.claim else "requeue")
+
+    def hold(self, lease: Lease) -> Held | None:
+        """Count a lease against the limit; see ``Leases.add``."""
+        if held := self._leases.add(lease, self._on_settle):
+            self._numbers.add(held.number)
+        return held
+
+    def _on_settle(self, held: Held) -> None:
+        assert held.settling is not None
+        self._feed.await_at_close(held.settling)
+        self._numbers.discard(held.number)
+        self._room.set()
+
+    async def _fetch(self) -> None:
+        turn = 0
+        while self._queues:
+            if (room := self._limit - len(self._numbers)) <= 0:
+                self._room.clear()
+                await self._room.wait()
+                continue
+            turn, groups_count = turn + 1, -(-len(self._queues) // TOPICS_MAX_COUNT)
+            try:
+                leases = await self._context.client.retrieve(
+                    [*self._queues][turn % groups_count :: groups_count],
+                    max_tasks=min(room, TASKS_MAX_COUNT),
+                    lease=self._context.lease,
+                    wait=POLL if groups_count == 1 else POLL / 10,
+                )
+            except errors.DdqError as error:
+                self._context.warn("cannot fetch messages, retrying", error)
+                await asyncio.sleep(RETRY_PAUSE_S)
+                continue
+            if data := b"".join(map(self._frame, leases)):
+                self._feed.writer.write(data)
+
+    def _frame(self, lease: Lease) -> bytes:
+        """Hold a lease, and return its frame if Celery is to get the message."""
+        if (held := self.hold(lease)) is None:
+            return b""
+        if (queue := self._queues.get(lease.topic)) is None:
+            self._leases.settle(held.number, "requeue")
+        elif self.claim and lease.task.key != self.claim.owner:
+            self._leases.settle(held.number, "ack")
+        else:
+            return frames.pack("message", queue, held.number, lease.attempt > 1, body=lease.payload)
+        return b""
+
+
+class Listener(Consumer):
+    """A consumer of an inbox, which keeps its claim."""
+
+    _keeping: asyncio.Task[None] | None = None
+    _is_consumed = False
+
+    async def open(self, listeners: Listeners, queue: str, group: str) -> None:
+        """Claim an inbox."""
+        self._listeners, self._queue = listeners, queue
+        self.claim = await listeners.claim(group)
+        self._keeping = self._context.start(self._keep(group))
+
+    def consume(self) -> None:
+        """Start the deliveries."""
+        assert self.claim is not None
+        self._is_consumed = True
+        self.subscribe({self._listeners.inbox(self.claim): self._queue}, INBOX_PREFETCH_COUNT)
+
+    async def _keep(self, group: str) -> None:
+        assert self.claim is not None
+        pause_s, is_lost = CLAIM.total_seconds() / 3, False
+        while True:
+            await asyncio.sleep(pause_s)
+            try:
+                if is_lost := is_lost or not await self._listeners.renew(self.claim):
+                    # An outage has outlasted the claim.
+                    self.subscribe({}, 0)
+                    self.claim, is_lost = await self._listeners.claim(group), False
+                    if self._is_consumed:
+                        self.consume()
+                await self._listeners.remove_dead()
+                pause_s = CLAIM.total_seconds() / 3
+            except errors.DdqError as error:
+                self._context.warn("cannot renew the claim of an inbox, retrying", error)
+                pause_s = RETRY_PAUSE_S
+
+    async def close(self) -> None:
+        """Free the inbox. If that fails, its claim expires."""
+        self.subscribe({}, 0)
+        self.requeue()
+        if self._keeping and self.claim:
+            self._keeping.cancel()
+            with contextlib.suppress(errors.DdqError):
+                await self._listeners.give_up(self.claim)
+
+
+class Feed:
+    """The consumers of one Kombu connection: one for each channel, and one for each listener."""
+
+    def __init__(
+        self, context: Context, leases: Leases, listeners: Listeners, writer: asyncio.StreamWriter
+    ) -> None:
+        self.context, self.leases, self.writer = context, leases, writer
+        self._listeners = listeners
+        self._channels: dict[str, Consumer] = {}
+        self._inboxes: dict[str, Listener] = {}
+        self._unfinished: set[asyncio.Task[object]] = set()
+        self._is_closed = False
+
+    def await_at_close(self, task: asyncio.Task[object]) -> None:
+        """Make ``close`` wait for a task."""
+        self._unfinished.add(task)
+        task.add_done_callback(self._unfinished.discard)
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that ``close`` waits for."""
+        self.await_at_close(task := self.context.start(work))
+        return task
+
+    def channel(self, name: str) -> Consumer:
+        """Return the consumer of a channel."""
+        if name not in self._channels:
+            self._channels[name] = Consumer(self)
+        return self._channels[name]
+
+    async def listen(self, queue: str, group: str, is_consumed: bool) -> None:
+        """Give a queue an inbox, unless it has one."""
+        if (listener := self._inboxes.get(queue)) is None:
+            listener = Listener(self)
+            await listener.open(self._listeners, queue, group)
+            self._inboxes[queue] = listener
+        if self._is_closed:
+            self.handle("unlisten", queue)
+        elif is_consumed:
+            listener.consume()
+
+    def handle(self, verb: str, name: object, *fields: object) -> None:
+        """Apply a frame from Celery. These have no reply."""
+        match verb, name, fields:
+            case "settle", int(number), (requeue,):
+                self.leases.settle(number, "requeue" if requeue else "ack")
+            case "unreadable", int(number), ():
+                self.context.warn("a task is dead", "its payload is no message of Celery")
+                self.leases.settle(number, "bury")
+            case "subscribe", str(channel), (dict(queues), int(limit)):
+                self.channel(channel).subscribe(queues, limit)
+            case "requeue", str(channel), () if channel in self._channels:
+                self._channels[channel].requeue()
+            case "unlisten", str(queue), () if queue in self._inboxes:
+                self.start(self._inboxes.pop(queue).close())
+
+    async def close(self) -> None:
+        """Return all messages, and wait for the acks for at most the timeout."""
+        self._is_closed = True
+        for name, consumer in self._channels.items():
+            consumer.subscribe({}, 0)
+            self.handle("requeue", name)
+        for queue in [*self._inboxes]:
+            self.handle("unlisten", queue)
+        # A poll in flight can lease a message that was just returned, and returns it again.
+        await self.context.finish(self._unfinished)

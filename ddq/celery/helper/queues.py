@@ -1,0 +1,133 @@
+"""Publishing, revoking and purging."""
+
+import asyncio
+import contextlib
+from datetime import datetime, timedelta
+
+from ddq import errors
+from ddq.celery.helper.context import FOREVER, Context
+from ddq.celery.messages import digest, expired_copy
+from ddq.client import OnConflict, Task, TaskState
+
+REGISTERED = timedelta(days=3_650)
+"""An entry in the list of queues is a task that is never due: each helper enqueues it anew."""
+REVOKES_IN_FLIGHT = 32
+
+
+class Queues:
+    """The queues of a namespace. The topic ``_queues`` lists them, since a revoke names none."""
+
+    def __init__(self, context: Context) -> None:
+        self._context, self._client = context, context.client
+        self._registered: set[str] = set()
+
+    async def register(self, topic: str) -> None:
+        """Add a queue to the list."""
+        if topic in self._registered:
+            return
+        try:
+            await self._client.enqueue(
+                self._context.topic("queues"),
+                task_id=topic,
+                delay=REGISTERED,
+                on_conflict=OnConflict.RETURN_EXISTING,
+            )
+        except (errors.PermissionDenied, errors.TopicNotFound) as error:
+            self._context.warn(f"a revoke may miss the tasks of {topic}", error)
+        self._registered.add(topic)
+
+    async def publish(
+        self, topic: str, message_id: str, key: str | None, eta: str | None, payload: bytes
+    ) -> None:
+        """Enqueue a message. An eta without a time zone is left to the worker."""
+        due = datetime.fromisoformat(eta) if eta else None
+        try:
+            # One timeout covers both requests.
+            async with asyncio.timeout(self._context.settings.timeout_s + 1):
+                await self.register(topic)
+                await self.enqueue(
+                    topic, message_id, key, payload, due if due and due.tzinfo else None
+                )
+        except errors.PayloadTooLarge:
+            raise errors.PayloadTooLarge(
+                f"the message for {topic} takes {len(payload):,} bytes after encoding, but ddq "
+                "stores at most 1 MiB; store the data elsewhere and pass its id, or set "
+                "task_compression"
+            ) from None
+        except errors.InvalidArgument as error:
+            if due is None or "due_time" not in error.message:
+                raise
+            raise errors.InvalidArgument(
+                f"the eta {eta} is out of range for {topic}; give a time from 1970 to ten years "
+                "ahead, and keep a later date in your database"
+            ) from None
+
+    async def enqueue(
+        self, topic: str, task_id: str, key: str | None, payload: bytes, due: datetime | None = None
+    ) -> None:
+        """Add a task, unless its id exists."""
+        await self._client.enqueue(
+            topic,
+            payload,
+            task_id=task_id,
+            due=due,
+            key=key,
+            retry_policy=FOREVER,
+            on_conflict=OnConflict.RETURN_EXISTING,
+        )
+
+    async def size(self, topic: str) -> int:
+        """Return the number of ready messages."""
+        try:
+            return (await self._client.stats(topic)).counts.ready
+        except errors.TopicNotFound:
+            return 0
+
+    async def purge(self, topic: str) -> int:
+        """Cancel the scheduled and the ready messages. Leased ones may be running."""
+        count = 0
+        with contextlib.suppress(errors.TopicNotFound):
+            # In this order, a task that becomes ready meanwhile is still found.
+            for state in (TaskState.SCHEDULED, TaskState.READY):
+                ids = [
+                    each.id async for each in self._client.list_tasks(topic, state, page_size=1_000)
+                ]
+                for at in range(0, len(ids), 1_000):
+                    with contextlib.suppress(errors.TaskLeased, errors.TaskFinished):
+                        for result in await self._client.cancel_batch(topic, ids[at : at + 1_000]):
+                            with contextlib.suppress(errors.FailedPrecondition):
+                                count += not result.unwrap().already_cancelled
+        return count
+
+    async def revoke(self, keys: list[str]) -> None:
+        """Cancel the messages of some Celery tasks, in all queues."""
+        topics = set(self._registered)
+        with contextlib.suppress(errors.TopicNotFound):
+            listed = self._client.list_tasks(self._context.topic("queues"), TaskState.SCHEDULED)
+            topics |= {each.id async for each in listed}
+        pairs = iter([(topic, key) for key in keys for topic in topics])
+
+        async def work() -> None:
+            for topic, key in pairs:
+                with contextlib.suppress(errors.TopicNotFound):
+                    found = self._client.list_tasks(topic, key=key, with_payload=True)
+                    for task in [each async for each in found]:
+                        await self._revoke(task)
+
+        ends = await asyncio.gather(
+            *(work() for _ in range(REVOKES_IN_FLIGHT)), return_exceptions=True
+        )
+        if error := next(filter(None, ends), None):
+            raise error
+
+    async def _revoke(self, task: Task) -> None:
+        with contextlib.suppress(errors.TaskFinished, errors.TaskNotFound):
+            try:
+                await self._client.cancel(task.topic, task.id)
+            except errors.TaskLeased:
+                # The task may be running, so only its worker can report it. It is not redelivered.
+                await self._client.cancel(task.topic, task.id, revoke_lease=True)
+                return
+            # For this copy, a worker records REVOKED and fails the task's chord.
+            copy = expired_copy(task.payload or b"")
+            await self.enqueue(task.topic, f"revoked-{digest(task.id)}", None, copy)

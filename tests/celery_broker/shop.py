@@ -1,0 +1,64 @@
+"""The application of these tests. Its tasks write a line to the file `runs` when they start."""
+
+import json
+import os
+import sys
+import time
+from pathlib import Path
+
+from celery import Celery
+from kombu import Queue
+from kombu.common import Broadcast
+
+FOLDER = Path(os.environ["SHOP_FOLDER"])
+
+app = Celery("shop", backend=os.environ["SHOP_BACKEND"])
+app.conf.update(
+    broker_url=os.environ["SHOP_BROKER"],
+    broker_transport="ddq.celery:Transport",
+    broker_connection_retry_on_startup=True,
+    task_queues=[Queue("celery"), Queue("mail out/ü"), Broadcast("everyone")],
+    beat_schedule={"tick": {"task": "note", "schedule": 0.5, "args": ["tick"]}},
+)
+app.conf.update(json.loads(os.environ.get("SHOP_SETTINGS", "{}")))
+
+
+def write(name):
+    with (FOLDER / "runs").open("a") as runs:
+        print(name, file=runs)
+
+
+@app.task(name="note")
+def note(name, until=None):
+    write(name)
+    while until and not (FOLDER / until).exists():
+        time.sleep(0.02)
+    return name
+
+
+@app.task(name="late", acks_late=True, bind=True)
+def late(self, name, until=None):
+    return note(f"{name}{'+' * self.request.delivery_info['redelivered']}", until)
+
+
+@app.task(name="add")
+def add(*numbers):
+    return sum(numbers[0] if isinstance(numbers[0], list) else numbers)
+
+
+@app.task(name="flaky", bind=True)
+def flaky(self):
+    if self.request.retries < 2:
+        raise self.retry(countdown=0.1)
+    return self.request.retries, "grpc" in sys.modules
+
+
+def web(_environ, respond):
+    """Publish a task for each request, as a WSGI application."""
+    note.delay("web")
+    respond("200 OK", [])
+    return [b"sent"]
+
+
+if os.environ.get("SHOP_PRELOADS"):
+    note.delay("preloaded")

@@ -1,0 +1,149 @@
+"""A publisher without workers: what it stores, and what it reports."""
+
+import signal
+import stat
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from kombu import Connection
+from kombu.exceptions import KombuError, OperationalError
+
+from ddq.celery import link, settings
+from ddq.client import TaskState
+from ddq.diagnosis.summaries import summarize
+from tests.celery_broker.site import until
+
+TOMORROW = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+
+
+@pytest.fixture(autouse=True)
+def _fresh_warnings():
+    settings.warn_once.cache_clear()
+
+
+def stored(site, state=TaskState.SCHEDULED):
+    return [*site.client.list_tasks(site.topic, state, with_payload=True)]
+
+
+def test_a_timer_waits_in_the_store_under_its_name_and_ignores_its_priority(site, caplog):
+    sent = [site.send("shop.mail", 7, eta=TOMORROW, priority=5, serializer="pickle") for _ in "ab"]
+    tasks = stored(site)
+    assert {(task.key, task.due_time) for task in tasks} == {(each.id, TOMORROW) for each in sent}
+    assert summarize(tasks[0].payload).call.startswith('shop.mail(id="')
+    assert summarize(tasks[0].payload).call.endswith('args="(7,)")')
+    assert caplog.text.count("ddq ignores priorities") == 1
+    ((path, _),) = link._helpers.values()
+    assert [stat.S_IMODE(Path(each).stat().st_mode) for each in (path, Path(path).parent)] == [
+        0o600,
+        0o700,
+    ]
+
+
+def test_the_advice_for_a_message_that_does_not_fit_helps(site):
+    with pytest.raises(KombuError, match=r"at most 1 MiB; .*task_compression"):
+        site.send("note", "x" * 800_000)
+    site.send("note", "x" * 800_000, compression="gzip")
+    with pytest.raises(KombuError, match="ten years ahead"):
+        site.send("note", eta=TOMORROW + timedelta(days=4_000))
+    site.send("note", eta=TOMORROW + timedelta(days=3_600))
+    with pytest.raises(KombuError, match="add the queue to task_queues"):
+        site.send("note", exchange="orders", routing_key="eu", exchange_type="topic")
+    assert site.counts().enqueued == 2
+
+
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_a_revoke_finds_a_timer_in_any_queue(site, serializer):
+    kept = site.send("note", eta=TOMORROW)
+    site.send("note", eta=TOMORROW, task_id="order\n7", queue="other")
+    # Other settings give another helper, which has not seen the queue.
+    options = {"broker_transport_options": {"lease_s": 7}, "task_serializer": serializer}
+    for _ in range(2):
+        site.publisher(**options).control.revoke(["order\n7", "unknown"])
+    counts = site.counts(f"{site.namespace}.other")
+    assert (counts.cancelled, counts.enqueued) == (1, 2)
+    assert [task.key for task in stored(site)] == [kept.id]
+
+
+def test_a_purge_spares_running_tasks(site):
+    site.send("note")
+    (lease,) = site.client.retrieve(site.topic, wait=timedelta(seconds=30))
+    site.send("note")
+    site.send("note", eta=TOMORROW)
+    assert site.app.control.purge() == 2
+    site.client.ack(lease)
+
+
+def test_a_retry_after_an_unknown_outcome_adds_no_second_task(site, route):
+    app = site.publisher(route.url, broker_transport_options={"timeout_s": 2})
+    app.send_task("note", eta=TOMORROW)
+    route.swallows = True
+    with pytest.raises(OperationalError):
+        app.send_task("note", task_id="a", eta=TOMORROW)
+    assert len(stored(site)) == 2
+    route.swallows = False
+    site.client.run(route.cut())
+    for count in (2, 3):  # The second call is no retry.
+        app.send_task("note", task_id="a", eta=TOMORROW)
+        assert len(stored(site)) == count
+
+
+def test_a_publish_outlives_its_helper(site, monkeypatch):
+    site.send("note", eta=TOMORROW)
+    ((_, helper),), receive = link._helpers.values(), link.Link.receive
+
+    def kill_before_the_reply(self, timeout_s):
+        monkeypatch.undo()
+        receive(self, timeout_s)
+        helper.kill()
+        return receive(self, timeout_s)
+
+    monkeypatch.setattr(link.Link, "receive", kill_before_the_reply)
+    site.send("note", eta=TOMORROW)
+    assert (helper.wait(), len(stored(site))) == (-signal.SIGKILL, 2)
+
+
+def test_a_list_of_servers_and_none(site, ddq_address):
+    site.publisher(f"ddq://127.0.0.1:1/{site.namespace};{site.url}").send_task("note", eta=TOMORROW)
+    assert len(stored(site)) == 1
+    with pytest.raises(OperationalError, match=r"127\.0\.0\.1:1"):
+        site.publisher("ddq://127.0.0.1:1/shop").send_task("note", ignore_result=True)
+
+
+@pytest.mark.parametrize(
+    ("url", "options", "advice"),
+    [
+        ("ddq://127.0.0.1:1/a.b", {}, "namespace 'a.b' is invalid"),
+        ("ddq://a:1/shop;ddq://b:1/shop", {}, "one DNS name"),
+        ("ddq://127.0.0.1:1", {"timeout_s": "5"}, "timeout_s is '5'; give a number"),
+        ("ddq://127.0.0.1:1", {"lease_s": 0}, "lease_s is 0; give a number"),
+        ("ddq://127.0.0.1:1", {"access": "token"}, "must be a dict"),
+        ("ddq://127.0.0.1:1", {"access": {"ca": "x"}}, "access has no key ca"),
+        ("ddq://127.0.0.1:1", {"access": {"tls_ca": "missing.pem"}}, "missing.pem"),
+    ],
+)
+def test_a_wrong_setting_is_named(site, url, options, advice):
+    with pytest.raises((ValueError, KombuError), match=advice):
+        Connection(url, transport_options=options).connect()
+
+
+def test_an_option_of_another_broker_gets_a_warning(caplog):
+    options = {"visibility_timeout": 5, "max_retries": 3}
+    settings.settings_of(Connection("ddq://[::1]/shop", transport_options=options))
+    assert [each.split(";")[0] for each in caplog.messages] == [
+        "broker_transport_options: ddq ignores visibility_timeout"
+    ]
+
+
+def test_single_messages_and_a_foreign_payload(site):
+    with Connection(site.url) as connection, connection.SimpleQueue("celery") as queue:
+        queue.put({"a": 1})
+        until(queue.qsize)
+        queue.get_nowait().requeue()
+        site.client.enqueue(site.topic, b"\xff")
+        message = queue.get(timeout=60)
+        assert (message.payload, message.delivery_info["redelivered"]) == ({"a": 1}, True)
+        message.ack()
+        queue.put("last")
+        queue.get(timeout=60).ack()
+    assert (site.counts().succeeded, site.counts().dead) == (2, 1)
