@@ -52,6 +52,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         super().__init__(connection, **options)
         self._transport, self._call, self._name = connection, connection.call, uuid.uuid4().hex
         self._topics: dict[str, str] = {}
+        self._labels: dict[str, str] = {}
+        """The consumers' labels, by topic and by queue; see ``Transport.queues``."""
 
     def tell(self, *fields: object) -> None:
         """Send a frame that has no reply. A closed connection has returned its leases already."""
@@ -158,7 +160,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         """Bind a queue. A queue for replies must listen before its command is sent."""
         super().queue_bind(queue, exchange, *args, **options)
         if exchange and self._kind(exchange) == "reply":
-            self._listen(queue, is_consumed=False)
+            self._listen(queue)
 
     def _size(self, queue: str) -> int:
         return 0 if self._group_of(queue) else int(self._call("size", self._topic(queue))[0][0])
@@ -189,8 +191,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self.qos.ack(message.delivery_tag)
         return message
 
-    def _listen(self, queue: str, *, is_consumed: bool) -> None:
-        self._call("listen", self._transport.open_feed(), queue, self._group_of(queue), is_consumed)
+    def _listen(self, queue: str, label: str | None = None) -> None:
+        self._call("listen", self._transport.open_feed(), queue, self._group_of(queue), label)
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Any, *args: Any, **options: Any
@@ -203,8 +205,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return callback(message)
 
         super().basic_consume(queue, False, deliver, *args, **options)
+        label = self._labels[queue] = uuid.uuid4().hex
+        self._transport.queues[label] = queue
         if self._group_of(queue):
-            self._listen(queue, is_consumed=True)
+            self._listen(queue, label)
             return
         if queue in self._transport.temporary:
             warn_once(
@@ -213,7 +217,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             )
         self._transport.open_feed()
         self._call("register", self._topic(queue))
-        self._topics[self._topic(queue)] = queue
+        self._topics[self._topic(queue)] = label
         self._subscribe()
 
     def basic_cancel(self, consumer_tag: str) -> None:
@@ -221,10 +225,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         queue = self._tag_to_queue.get(consumer_tag)
         super().basic_cancel(consumer_tag)
         if queue is not None:
+            self._transport.queues.pop(self._labels.pop(queue, ""), None)
             with contextlib.suppress(OSError):
                 if self._topics.pop(self._topic(queue), None) is None:
                     self.tell("unlisten", queue)
-                self._subscribe()
+                else:
+                    self._subscribe()
 
     def basic_qos(self, *args: Any, **options: Any) -> None:
         """Set the number of leases that this channel may hold."""
@@ -266,6 +272,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.settings = settings_of(client)
         self.feed: link.Link | None = None
         """The connection on which messages arrive. Its end returns their leases."""
+        self.queues: dict[str, str] = {}
+        """By the label of their consumer. A later consumer must not get an earlier one's frames."""
         self.temporary: set[str] = set()
         self._path, self._feed_number = "", 0
         self._hub: Any = None
@@ -276,9 +284,14 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def call(self, *fields: object, body: bytes = b"", is_long: bool = False) -> frames.Frame:
         """Call the helper. A call that ``is_long`` has a timeout only for each of its requests."""
-        return link.call(
-            self._path, None if is_long else self.settings.timeout_s, *fields, body=body
-        )
+        try:
+            timeout_s = None if is_long else self.settings.timeout_s
+            return link.call(self._path, timeout_s, *fields, body=body)
+        except ConnectionError:
+            # Without task_publish_retry, Kombu would never connect again.
+            if self.feed is None:
+                self._path = link.helper_path(self.settings, check=True)
+            raise
 
     def establish_connection(self) -> Any:
         """Start the helper if necessary, and check that a server is reachable."""
@@ -291,7 +304,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def open_feed(self) -> int:
         """Return the helper's number for this connection's feed."""
-        if self.feed is None:
+        if self.feed is None or self.feed.pid != os.getpid():
             feed = link.Link(self._path)
             feed.send("feed")
             (self._feed_number,), _ = feed.receive(link.SLACK_S)
@@ -338,8 +351,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if kind == "log":
             log.warning("%s", *fields)
             return False
-        queue, number, is_redelivered = fields
-        if (callback := self._callbacks.get(queue)) is None:
+        label, number, is_redelivered = fields
+        if (callback := self._callbacks.get(self.queues.get(label))) is None:
             feed.send("settle", number, True)
             return False
         try:

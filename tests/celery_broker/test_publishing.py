@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from kombu import Connection
+from kombu import Connection, Consumer, Queue
 from kombu.exceptions import KombuError, OperationalError
 
 from ddq.celery import link, settings
@@ -147,3 +147,32 @@ def test_single_messages_and_a_foreign_payload(site):
         queue.put("last")
         queue.get(timeout=60).ack()
     assert (site.counts().succeeded, site.counts().dead) == (2, 1)
+
+
+def test_a_new_consumer_gets_no_frame_of_a_closed_channel(site):
+    with Connection(site.url) as connection:
+        for name in "ab":
+            connection.Producer().publish(name, routing_key="celery")
+        until(lambda: site.counts().ready == 2)
+        for count in (1, 2):
+            received = []
+            with (
+                connection.channel() as channel,
+                Consumer(channel, [Queue("celery")], on_message=received.append),
+            ):
+                for _ in range(count):
+                    connection.drain_events(timeout=60)
+    assert [each.delivery_info["redelivered"] for each in received] == [True, True]
+
+
+def test_a_publisher_without_retries_recovers_from_a_lost_helper(site):
+    with Connection(site.url) as connection:
+        producer = connection.Producer(routing_key="celery")
+        producer.publish("before")
+        ((_, helper),) = link._helpers.values()
+        helper.kill()
+        helper.wait()
+        with pytest.raises(ConnectionError):
+            producer.publish("lost")
+        producer.publish("after")
+    assert site.counts().enqueued == 2

@@ -33,8 +33,13 @@ class Consumer:
         self.claim: Claim | None = None
         """Set if the topic is an inbox."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the consumer has no topic."""
+        return not self._queues
+
     def subscribe(self, queues: dict[str, str], limit: int) -> None:
-        """Set the queues by their topics, and the prefetch limit."""
+        """Set the topics with the labels of their consumers, and the prefetch limit."""
         self._queues, self._limit = queues, limit
         self._room.set()
         if queues and (self._fetching is None or self._fetching.done()):
@@ -87,12 +92,12 @@ class Consumer:
         """Hold a lease, and return its frame if Celery is to get the message."""
         if (held := self.hold(lease)) is None:
             return b""
-        if (queue := self._queues.get(lease.topic)) is None:
+        if (label := self._queues.get(lease.topic)) is None:
             self._leases.settle(held.number, "requeue")
         elif self.claim and lease.task.key != self.claim.owner:
             self._leases.settle(held.number, "ack")
         else:
-            return frames.pack("message", queue, held.number, lease.attempt > 1, body=lease.payload)
+            return frames.pack("message", label, held.number, lease.attempt > 1, body=lease.payload)
         return b""
 
 
@@ -100,19 +105,19 @@ class Listener(Consumer):
     """A consumer of an inbox, which keeps its claim."""
 
     _keeping: asyncio.Task[None] | None = None
-    _is_consumed = False
+    _label = ""
 
-    async def open(self, listeners: Listeners, queue: str, group: str) -> None:
+    async def open(self, listeners: Listeners, group: str) -> None:
         """Claim an inbox."""
-        self._listeners, self._queue = listeners, queue
+        self._listeners = listeners
         self.claim = await listeners.claim(group)
         self._keeping = self._context.start(self._keep(group))
 
-    def consume(self) -> None:
+    def consume(self, label: str) -> None:
         """Start the deliveries."""
         assert self.claim is not None
-        self._is_consumed = True
-        self.subscribe({self._listeners.inbox(self.claim): self._queue}, INBOX_PREFETCH_COUNT)
+        self._label = label
+        self.subscribe({self._listeners.inbox(self.claim): label}, INBOX_PREFETCH_COUNT)
 
     async def _keep(self, group: str) -> None:
         assert self.claim is not None
@@ -124,8 +129,8 @@ class Listener(Consumer):
                     # An outage has outlasted the claim.
                     self.subscribe({}, 0)
                     self.claim, is_lost = await self._listeners.claim(group), False
-                    if self._is_consumed:
-                        self.consume()
+                    if self._label:
+                        self.consume(self._label)
                 await self._listeners.remove_dead()
                 pause_s = CLAIM.total_seconds() / 3
             except errors.DdqError as error:
@@ -171,16 +176,16 @@ class Feed:
             self._channels[name] = Consumer(self)
         return self._channels[name]
 
-    async def listen(self, queue: str, group: str, is_consumed: bool) -> None:
-        """Give a queue an inbox, unless it has one."""
+    async def listen(self, queue: str, group: str, label: str | None) -> None:
+        """Give a queue an inbox, unless it has one. With a consumer's label, start to deliver."""
         if (listener := self._inboxes.get(queue)) is None:
             listener = Listener(self)
-            await listener.open(self._listeners, queue, group)
+            await listener.open(self._listeners, group)
             self._inboxes[queue] = listener
         if self._is_closed:
             self.handle("unlisten", queue)
-        elif is_consumed:
-            listener.consume()
+        elif label:
+            listener.consume(label)
 
     def handle(self, verb: str, name: object, *fields: object) -> None:
         """Apply a frame from Celery. These have no reply."""
@@ -194,13 +199,15 @@ class Feed:
                 self.channel(channel).subscribe(queues, limit)
             case "requeue", str(channel), () if channel in self._channels:
                 self._channels[channel].requeue()
+                if self._channels[channel].is_idle:
+                    del self._channels[channel]
             case "unlisten", str(queue), () if queue in self._inboxes:
                 self.start(self._inboxes.pop(queue).close())
 
     async def close(self) -> None:
         """Return all messages, and wait for the acks for at most the timeout."""
         self._is_closed = True
-        for name, consumer in self._channels.items():
+        for name, consumer in [*self._channels.items()]:
             consumer.subscribe({}, 0)
             self.handle("requeue", name)
         for queue in [*self._inboxes]:
