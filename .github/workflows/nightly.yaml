@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,260 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,270 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -55,7 +55,7 @@ jobs:
           - { job: migrate, minutes: 10 }
           - { job: outbox, minutes: 15 }
           - { job: outbox-control, minutes: 5 }
-          - { job: celery, minutes: 30 }
+          - { job: celery, minutes: 40 }
           - { job: full, minutes: 130 }
           - { job: tests, minutes: 120, python: "3.11" }
           - { job: tests, minutes: 120, python: "3.15" }

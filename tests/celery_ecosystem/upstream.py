@@ -19,7 +19,11 @@ from tests.bench import processes
 from tools.repo import ROOT
 
 FILES = [f"t/integration/test_{name}.py" for name in ("canvas", "tasks", "inspect")]
-DIFFERENCES = {"test_inspect.py::test_Inspect::test_scheduled": "timers wait in the store"}
+DIFFERENCES = {
+    "test_inspect.py::test_Inspect::test_scheduled": "timers wait in the store",
+    "test_canvas.py::test_chain::test_chord_header_id_duplicated_on_rabbitmq_msg_duplication"
+    "[redis-group-ids]": "it publishes a property that is no JSON, and excuses only Redis",
+}
 """The tests that end otherwise on ddq. docs/CELERY.md lists each reason."""
 TRIES_COUNT = 3
 """Celery marks these tests as flaky, and runs each up to six times."""

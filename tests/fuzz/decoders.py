@@ -63,7 +63,7 @@ def _services() -> dict[str, Any]:
         router=_Unreachable(topology=_Unreachable()),
         hints=_Unreachable(),
     )
-    notifier: Any = _Unreachable(listen=lambda _: None)
+    notifier: Any = _Unreachable(listen=lambda _: None, hints=_Unreachable(listen=lambda _: None))
     queue: Any = QueueService(store, notifier)
     queue._retrieval = _Unreachable()
     for name, value in vars(queue).items():
