@@ -65,7 +65,7 @@ def _services() -> dict[str, Any]:
     )
     notifier: Any = _Unreachable(listen=lambda _: None, hints=_Unreachable(listen=lambda _: None))
     queue: Any = QueueService(store, notifier)
-    queue._retrieval = _Unreachable()
+    queue._retrieval = queue._result_waits = _Unreachable()
     for name, value in vars(queue).items():
         if isinstance(value, Merging):
             setattr(queue, name, _Unreachable())
