@@ -20,6 +20,8 @@ from ddq.celery.settings import Settings
 
 SLACK_S = 30.0
 """The time for the helper to start, beyond the timeout of a call."""
+GATES_MAX_COUNT = 32
+"""Each call in flight takes two file descriptors, and a gevent pool starts thousands of tasks."""
 _PATH_MAX_BYTES = 64
 """A socket's whole path may have about 100 bytes."""
 
@@ -94,6 +96,7 @@ class _Shared:
 
     pid: int = dataclasses.field(default_factory=os.getpid)
     starting: Any = dataclasses.field(default_factory=lambda: threading.RLock())  # noqa: PLW0108 - gevent may patch it later
+    gates: Any = dataclasses.field(default_factory=lambda: threading.Semaphore(GATES_MAX_COUNT))
     idle: dict[str, list[Link]] = dataclasses.field(default_factory=dict)
 
 
@@ -114,6 +117,11 @@ def _own() -> _Shared:
 
 
 os.register_at_fork(after_in_child=_own)
+
+
+def gates() -> Any:
+    """Return the semaphore of the tasks that ask whether they may start."""
+    return _own().gates
 
 
 def helper_path(settings: Settings, *, check: bool = False) -> str:

@@ -18,7 +18,7 @@ from kombu.utils import json
 from ddq import __version__
 from ddq.celery import frames, link, messages
 from ddq.celery.settings import DEFAULT_PORT, log, settings_of, warn_once
-from ddq.celery.start_gate import TAG_PREFIX
+from ddq.celery.start_gate import TAG_PREFIX, note_publish
 
 PREFETCH_MAX_COUNT = 1_000
 """Stands for Celery's unlimited prefetch."""
@@ -86,6 +86,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: object) -> None:
         """Send a message, and return when the store has confirmed it."""
+        self._declare_task_queues(exchange)
         kind = self._kind(exchange) if exchange else None
         if kind == "command":
             self._apply_command(message)
@@ -109,13 +110,34 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             ):
                 raise KombuError(
                     f"this process knows no queue for the exchange {exchange!r} and the routing "
-                    f"key {routing_key!r}, and no worker listens; add the queue to task_queues"
+                    f"key {routing_key!r}, and no worker listens; add the queue to task_queues, "
+                    "and call app.set_default() if you publish from threads"
                 )
         except (OperationalError, OSError):
             if len(_unconfirmed) >= UNCONFIRMED_MAX_COUNT:
                 _unconfirmed.pop(next(iter([*_unconfirmed])), None)
             _unconfirmed[messages.digest(payload.decode())] = message_id
+            note_publish(has_failed=True)
             raise
+        note_publish(has_failed=False)
+
+    def _declare_task_queues(self, exchange: str) -> None:
+        """Bind all of the application's queues to an exchange. Celery declares only one of them."""
+        if not exchange or exchange in self._transport.bound or self._kind(exchange):
+            return
+        queues = [
+            queue
+            for queue in current_app.amqp.queues.values()
+            if any(
+                getattr(each.exchange, "name", "") == exchange for each in (queue, *queue.bindings)
+            )
+        ]
+        if queues:
+            own, other = self._transport.client, current_app.connection_for_write()
+            if (own.hostname, own.virtual_host) == (other.hostname, other.virtual_host):
+                for queue in queues:
+                    queue(self).declare()
+                self._transport.bound.add(exchange)
 
     def _publish(self, topic: str, message_id: str, message: Any, payload: bytes) -> None:
         headers, properties = message["headers"], message["properties"]
@@ -216,7 +238,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 "result_backend is rpc://, use another backend"
             )
         self._transport.open_feed()
-        self._call("register", self._topic(queue))
+        self._call("register_later", self._topic(queue))
         self._topics[self._topic(queue)] = label
         self._subscribe()
 
@@ -275,6 +297,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.queues: dict[str, str] = {}
         """By the label of their consumer. A later consumer must not get an earlier one's frames."""
         self.temporary: set[str] = set()
+        self.bound: set[str] = set()
+        """The exchanges whose queues from ``task_queues`` have been declared."""
         self._path, self._feed_number = "", 0
         self._hub: Any = None
 
@@ -299,6 +323,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         try:
             self.call("connect")
         except OperationalError as error:
+            note_publish(has_failed=True)
             raise ConnectionError(*error.args) from None
         return super().establish_connection()
 
@@ -351,21 +376,21 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if kind == "log":
             log.warning("%s", *fields)
             return False
-        label, number, is_redelivered = fields
+        label, number, *rest = fields
         if (callback := self._callbacks.get(self.queues.get(label))) is None:
             feed.send("settle", number, True)
             return False
         try:
-            message = self.message_of(body, number, is_redelivered)
+            message = self.message_of(body, number, *rest)
         except (KeyError, TypeError, ValueError):
             feed.send("unreadable", number)
             return False
         callback(message)
         return True
 
-    def message_of(self, payload: bytes, number: int, is_redelivered: bool) -> Any:
+    def message_of(self, payload: bytes, number: int, is_redelivered: bool, leased_s: float) -> Any:
         """Return the Kombu message of a delivery."""
         message = json.loads(payload)["message"]
-        message["properties"]["delivery_tag"] = f"{TAG_PREFIX}{self._path}:{number}"
+        message["properties"]["delivery_tag"] = f"{TAG_PREFIX}{self._path}:{leased_s}:{number}"
         message["properties"]["delivery_info"]["redelivered"] = is_redelivered
         return message

@@ -6,7 +6,7 @@ import sys
 import time
 from pathlib import Path
 
-from celery import Celery
+from celery import Celery, Task, signals
 from kombu import Queue
 from kombu.common import Broadcast
 
@@ -51,6 +51,34 @@ def flaky(self):
     if self.request.retries < 2:
         raise self.retry(countdown=0.1)
     return self.request.retries, "grpc" in sys.modules
+
+
+@app.task(name="again", acks_late=True, bind=True)
+def again(self, until):
+    note(f"try{self.request.retries}", until)
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+
+class Static(Task):
+    @staticmethod
+    def before_start(_task_id, args, _kwargs):
+        write(f"before-{args[0]}")
+
+
+class OfClass(Task):
+    @classmethod
+    def before_start(cls, _task_id, args, _kwargs):
+        write(f"before-{args[0]}")
+
+
+for base in (Static, OfClass):
+    app.task(write, name=base.__name__, base=base)
+
+
+@signals.celeryd_after_setup.connect
+def _register_late(**_):
+    app.task(write, name="latecomer")
 
 
 def web(_environ, respond):

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from kombu import Connection, Consumer, Queue
+from kombu import Connection, Consumer, Exchange, Queue
 from kombu.exceptions import KombuError, OperationalError
 
 from ddq.celery import link, settings
@@ -38,6 +38,21 @@ def test_a_timer_waits_in_the_store_under_its_name_and_ignores_its_priority(site
         0o600,
         0o700,
     ]
+
+
+def test_an_eta_without_a_time_zone_is_in_utc(site):
+    site.send("note", eta=TOMORROW.replace(tzinfo=None))
+    assert [task.due_time for task in stored(site)] == [TOMORROW]
+
+
+def test_a_topic_exchange_reaches_each_matching_queue_of_task_queues(site, monkeypatch):
+    keys = {"feeds": "feed.#", "audit": "*.audit", "celery": "task.#"}
+    queues = [Queue(name, Exchange("tasks", "topic"), key) for name, key in keys.items()]
+    app = site.publisher(task_queues=queues)
+    monkeypatch.setattr("ddq.celery.transport.current_app", app)
+    app.send_task("note", exchange="tasks", routing_key="feed.audit")
+    assert [site.counts(f"{site.namespace}.{name}").ready for name in ("feeds", "audit")] == [1, 1]
+    assert site.counts() is None
 
 
 def test_the_advice_for_a_message_that_does_not_fit_helps(site):

@@ -3,11 +3,13 @@
 import os
 import signal
 import sys
+import time
 from datetime import timedelta
 
 import pytest
 from celery import chain, chord
 
+from ddq.celery.start_gate import FRESH_S
 from ddq.client import TaskState
 from tests.celery_broker.site import PATIENCE_S, until
 
@@ -94,12 +96,33 @@ def test_a_revoke_reports_only_a_task_that_has_not_run(site):
     site.worker("--concurrency", "1", pool="threads", worker_enable_remote_control=False)
     running = site.send("late", "running", "go")
     until(lambda: site.runs)
-    prefetched = site.send("note", "prefetched")
-    until(lambda: site.counts().leased == 2)
-    site.app.control.revoke([running.id, prefetched.id])
+    prefetched = [site.send(name, "prefetched") for name in ("note", "late", "latecomer")]
+    until(lambda: site.counts().leased == 4)
+    site.app.control.revoke([each.id for each in (running, *prefetched)])
+    time.sleep(FRESH_S)
     (site.folder / "go").touch()
-    assert [site.state(each) for each in (prefetched, running)] == ["REVOKED", "SUCCESS"]
+    assert [site.state(each) for each in (*prefetched, running)] == [*["REVOKED"] * 3, "SUCCESS"]
     assert site.runs == ["running"]
+
+
+@LONG
+def test_a_later_worker_reports_the_revoked_task_of_a_killed_worker(site):
+    worker = site.worker("--concurrency", "1", pool="threads", worker_enable_remote_control=False)
+    site.send("note", "running", "go")
+    until(lambda: site.runs)
+    prefetched = site.send("note", "prefetched")
+    until(lambda: site.counts().leased == 1)
+    site.app.control.revoke(prefetched.id)
+    site.kill(worker)
+    site.worker()
+    assert (site.state(prefetched), site.runs) == ("REVOKED", ["running"])
+
+
+@LONG
+def test_a_task_keeps_its_own_kind_of_before_start(site):
+    site.worker()
+    assert [site.state(site.send(name, name)) for name in ("Static", "OfClass")] == ["SUCCESS"] * 2
+    assert site.runs == ["before-Static", "Static", "before-OfClass", "OfClass"]
 
 
 @LONG

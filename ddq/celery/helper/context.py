@@ -26,6 +26,7 @@ REJECTIONS = (
 """Errors that only a change of the message or the deployment can fix."""
 RETRY_PAUSE_S = 0.5
 WARNING_INTERVAL_S = 60.0
+OWED_MAX_S = 600.0
 
 
 class Context:
@@ -35,6 +36,8 @@ class Context:
         self.client, self.settings = client, settings
         self.lease = timedelta(seconds=settings.lease_s)
         self.running: set[asyncio.Task[Any]] = set()
+        self.owed: dict[asyncio.Task[Any], str] = {}
+        """The background tasks without which a message is lost, each with its description."""
         self.logs: list[Callable[[str], None]] = []
         """Each sends a line to the log of a consuming process."""
         self._quiet_until_s: dict[str, float] = {}
@@ -49,6 +52,18 @@ class Context:
         self.running.add(task)
         task.add_done_callback(self.running.discard)
         return task
+
+    def owe(self, task: asyncio.Task[Any], what: str) -> None:
+        """Keep the helper alive for a task, beyond the timeout."""
+        self.owed[task] = what
+        task.add_done_callback(lambda _: self.owed.pop(task, None))
+
+    async def finish_owed(self) -> None:
+        """Wait for the owed tasks, and name them first: a container may end meanwhile."""
+        if self.owed:
+            what = "; ".join(self.owed.values())
+            self.warn(f"the helper stays for up to {OWED_MAX_S:.0f} s, or these are lost", what)
+            await asyncio.wait([*self.owed], timeout=OWED_MAX_S)
 
     async def finish(self, tasks: set[asyncio.Task[Any]]) -> None:
         """Wait until a set has lost its tasks, also those added meanwhile, or for the timeout."""
@@ -65,7 +80,8 @@ class Context:
         if self.logs:
             self.logs[0](f"ddq: {what}: {why}")
         else:
-            print(f"ddq: {what}: {why}", file=sys.stderr)
+            with contextlib.suppress(OSError):
+                print(f"ddq: {what}: {why}", file=sys.stderr)
 
     async def persist(self, what: str, request: Callable[[], Coroutine[Any, Any, R]]) -> R:
         """Retry a request through any outage, until it succeeds or its task or lease is gone."""

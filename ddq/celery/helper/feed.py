@@ -8,7 +8,7 @@ from typing import Any
 
 from ddq import errors
 from ddq.celery import frames
-from ddq.celery.helper.context import RETRY_PAUSE_S, Context
+from ddq.celery.helper.context import REJECTIONS, RETRY_PAUSE_S, Context
 from ddq.celery.helper.leases import Held, Leases
 from ddq.celery.helper.listeners import CLAIM, Claim, Listeners
 from ddq.client import Lease
@@ -67,24 +67,27 @@ class Consumer:
         self._room.set()
 
     async def _fetch(self) -> None:
-        turn = 0
+        turn = empty_count = 0
         while self._queues:
             if (room := self._limit - len(self._numbers)) <= 0:
                 self._room.clear()
                 await self._room.wait()
                 continue
             turn, groups_count = turn + 1, -(-len(self._queues) // TOPICS_MAX_COUNT)
+            # While another group has a backlog, an empty group must not cause a pause.
+            wait = POLL if groups_count == 1 else POLL / 10 * (empty_count >= groups_count)
             try:
                 leases = await self._context.client.retrieve(
                     [*self._queues][turn % groups_count :: groups_count],
                     max_tasks=min(room, TASKS_MAX_COUNT),
                     lease=self._context.lease,
-                    wait=POLL if groups_count == 1 else POLL / 10,
+                    wait=wait,
                 )
             except errors.DdqError as error:
                 self._context.warn("cannot fetch messages, retrying", error)
                 await asyncio.sleep(RETRY_PAUSE_S)
                 continue
+            empty_count = 0 if leases else empty_count + 1
             if data := b"".join(map(self._frame, leases)):
                 self._feed.writer.write(data)
 
@@ -97,7 +100,7 @@ class Consumer:
         elif self.claim and lease.task.key != self.claim.owner:
             self._leases.settle(held.number, "ack")
         else:
-            return frames.pack("message", label, held.number, lease.attempt > 1, body=lease.payload)
+            return frames.pack("message", label, *held.fields(), body=lease.payload)
         return b""
 
 
@@ -107,25 +110,29 @@ class Listener(Consumer):
     _keeping: asyncio.Task[None] | None = None
     _label = ""
 
-    async def open(self, listeners: Listeners, group: str) -> None:
-        """Claim an inbox."""
+    async def open(self, listeners: Listeners, group: str, *, can_wait: bool) -> None:
+        """Claim an inbox. A listener that ``can_wait`` for the store gets its inbox later."""
         self._listeners = listeners
-        self.claim = await listeners.claim(group)
+        try:
+            self.claim = await listeners.claim(group)
+        except errors.DdqError as error:
+            if not can_wait or isinstance(error, REJECTIONS):
+                raise
         self._keeping = self._context.start(self._keep(group))
 
     def consume(self, label: str) -> None:
         """Start the deliveries."""
-        assert self.claim is not None
         self._label = label
-        self.subscribe({self._listeners.inbox(self.claim): label}, INBOX_PREFETCH_COUNT)
+        if self.claim:
+            self.subscribe({self._listeners.inbox(self.claim): label}, INBOX_PREFETCH_COUNT)
 
     async def _keep(self, group: str) -> None:
-        assert self.claim is not None
-        pause_s, is_lost = CLAIM.total_seconds() / 3, False
+        pause_s, is_lost = CLAIM.total_seconds() / 3 if self.claim else RETRY_PAUSE_S, False
         while True:
             await asyncio.sleep(pause_s)
             try:
-                if is_lost := is_lost or not await self._listeners.renew(self.claim):
+                is_lost = is_lost or not self.claim or not await self._listeners.renew(self.claim)
+                if is_lost:
                     # An outage has outlasted the claim.
                     self.subscribe({}, 0)
                     self.claim, is_lost = await self._listeners.claim(group), False
@@ -134,15 +141,16 @@ class Listener(Consumer):
                 await self._listeners.remove_dead()
                 pause_s = CLAIM.total_seconds() / 3
             except errors.DdqError as error:
-                self._context.warn("cannot renew the claim of an inbox, retrying", error)
+                self._context.warn("cannot claim an inbox for commands, retrying", error)
                 pause_s = RETRY_PAUSE_S
 
     async def close(self) -> None:
         """Free the inbox. If that fails, its claim expires."""
         self.subscribe({}, 0)
         self.requeue()
-        if self._keeping and self.claim:
+        if self._keeping:
             self._keeping.cancel()
+        if self.claim:
             with contextlib.suppress(errors.DdqError):
                 await self._listeners.give_up(self.claim)
 
@@ -180,7 +188,7 @@ class Feed:
         """Give a queue an inbox, unless it has one. With a consumer's label, start to deliver."""
         if (listener := self._inboxes.get(queue)) is None:
             listener = Listener(self)
-            await listener.open(self._listeners, group)
+            await listener.open(self._listeners, group, can_wait=label is not None)
             self._inboxes[queue] = listener
         if self._is_closed:
             self.handle("unlisten", queue)

@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import itertools
+import time
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
+from typing import Any
 
 from ddq import errors
 from ddq.celery.helper.context import Context
@@ -26,6 +28,8 @@ class Held:
     Attributes:
         on_settle: frees the delivery's share of its consumer's prefetch limit.
         settling: returns "start" if an ack was confirmed, and otherwise the reason why not.
+        is_kept: an outage has failed the task's last publish, such as its retry. As on a broker
+            that is down, its ack then has no effect.
     """
 
     number: int
@@ -33,6 +37,11 @@ class Held:
     on_settle: Callable[["Held"], None]
     settling: asyncio.Task[str] | None = None
     is_skipped: bool = False
+    is_kept: bool = False
+
+    def fields(self) -> tuple[int, bool, float]:
+        """Return the arguments of ``Transport.message_of``."""
+        return self.number, self.lease.attempt > 1, time.monotonic()
 
 
 class Leases:
@@ -60,9 +69,23 @@ class Leases:
         if (held := self._held.get(number)) is None:
             return None
         if held.settling is None:
+            how = "retry" if held.is_kept else how
             held.settling = self._context.start(self._settle(held, how))
             held.on_settle(held)
         return held.settling
+
+    def keep(self, number: int, is_kept: bool) -> None:
+        """Set whether a delivery comes again although Celery acks it."""
+        if held := self._held.get(number):
+            held.is_kept = is_kept
+
+    async def check(self, number: int, wait_s: float) -> str:
+        """Return "revoked" if the store says so in time, else "start". The lease stays."""
+        if held := self._held.get(number):
+            with contextlib.suppress(errors.DdqError, TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    return await self._revoke_verdict(held.lease) or "start"
+        return "start"
 
     async def start(self, number: int, wait_s: float) -> str:
         """Ack a delivery, and return "start", "revoked", or why its task must not start."""
@@ -73,6 +96,7 @@ class Leases:
         if number in self._verdicts:
             return self._verdicts[number]
         held.is_skipped = True
+        self._context.owe(settling, f"the task {held.lease.task.key}")
         return "ddq has not confirmed its ack in time"
 
     async def _settle(self, held: Held, how: str) -> str:
@@ -83,12 +107,16 @@ class Leases:
                 verdict = "start"
             else:
                 # Unlike a release, a nack counts an attempt, which becomes Celery's `redelivered`.
-                options = {"delay": timedelta(0), "error": "requeued"}
+                delay = None if how == "retry" else timedelta(0)
+                options: dict[str, Any] = {"delay": delay, "error": "requeued"}
                 if how == "bury":
                     options = {"dead_letter": True, "error": "this is no message of Celery"}
-                await self._context.persist("requeue a task", lambda: client.nack(lease, **options))  # type: ignore[arg-type]
+                await self._context.persist("requeue a task", lambda: client.nack(lease, **options))
         except _GONE:
-            verdict = await self._why_lost(lease) if how == "ack" else verdict
+            if how == "ack":
+                verdict = await self._why_lost(lease)
+            elif how != "bury":
+                await self._report_if_revoked(lease)
         finally:
             del self._held[held.number]
             if self._by_task.get((lease.topic, lease.id)) is held:
@@ -105,16 +133,28 @@ class Leases:
                 )
         return verdict
 
+    async def _revoke_verdict(self, lease: Lease) -> str | None:
+        """Return None unless the task was revoked, and "revoked" if its holder must report that."""
+        task = await self._client.get_task(lease.topic, lease.id, with_payload=False)
+        if task.state is not TaskState.CANCELLED:
+            return None
+        # After this lease's expiry, a revoke has left a copy for another worker to report.
+        try:
+            await self._client.get_task(lease.topic, f"revoked-{digest(lease.id)}")
+        except errors.TaskNotFound:
+            return "revoked"
+        return "it was revoked"
+
+    async def _report_if_revoked(self, lease: Lease) -> None:
+        with contextlib.suppress(errors.DdqError, KeyError, TypeError, ValueError):
+            is_task = not lease.topic.startswith(self._context.topic(""))
+            if is_task and await self._revoke_verdict(lease) == "revoked":
+                await self._queues.report_revoked(lease.task, lease.payload)
+
     async def _why_lost(self, lease: Lease) -> str:
         with contextlib.suppress(errors.DdqError):
-            task = await self._client.get_task(lease.topic, lease.id, with_payload=False)
-            # After this lease's expiry, a revoke has left a copy for another worker to report.
-            if task.state is TaskState.CANCELLED:
-                try:
-                    await self._client.get_task(lease.topic, f"revoked-{digest(lease.id)}")
-                except errors.TaskNotFound:
-                    return "revoked"
-                return "it was revoked"
+            if verdict := await self._revoke_verdict(lease):
+                return verdict
         self._context.warn("an ack came too late, so a task with acks_late may run again", lease.id)
         return "its lease has expired"
 

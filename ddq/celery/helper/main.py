@@ -7,6 +7,7 @@ import socket
 import sys
 import traceback
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 from ddq import errors
@@ -40,8 +41,10 @@ class Helper:
         match verb, fields:
             case "publish", [topic, message_id, key, eta]:
                 await self._queues.publish(topic, message_id, key, eta, body)
-            case "start", [number, wait_s]:
-                return frames.pack("ok", await self.leases.start(number, wait_s))
+            case "start" | "check", [number, wait_s]:
+                return frames.pack("ok", await getattr(self.leases, verb)(number, wait_s))
+            case "keep", [number, is_kept]:
+                self.leases.keep(number, is_kept)
             case "send_later", [group, is_event]:
                 self._listeners.send_later(group, body, is_event=is_event)
             case "broadcast", [group, message_id]:
@@ -53,7 +56,7 @@ class Helper:
             case "take", [feed, channel, topic]:
                 for lease in await client.retrieve(topic, lease=self.context.lease):
                     if held := self._feeds[feed].channel(channel).hold(lease):
-                        return frames.pack("ok", held.number, lease.attempt > 1, body=lease.payload)
+                        return frames.pack("ok", *held.fields(), body=lease.payload)
                 return frames.pack("ok")
             case _:
                 value = await getattr(self._queues, verb)(*fields)
@@ -71,9 +74,11 @@ class Helper:
         feed = self._feeds[number] = Feed(self.context, self.leases, self._listeners, writer)
         writer.write(frames.pack(number))
         self.context.logs.append(log)
+        path = Path(writer.get_extra_info("sockname"))
         try:
             async for fields, _ in requests:
-                if fields == ["close"]:
+                # Without the socket's file, a pool's new process skips the task that Celery acks.
+                if fields == ["close"] or not path.exists():  # noqa: ASYNC240 - a local file
                     break
                 feed.handle(*fields)
         finally:
@@ -149,6 +154,7 @@ async def _run(listener: socket.socket, settings: Settings) -> None:
     remove_socket(path)
     server.close()
     if isinstance(helper, Helper) and renewing:
+        await helper.context.finish_owed()
         await helper.context.finish(helper.context.running)
         for task in (renewing, *helper.context.running):
             task.cancel()

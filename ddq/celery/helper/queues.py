@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from ddq import errors
 from ddq.celery.helper.context import FOREVER, Context
@@ -36,18 +36,22 @@ class Queues:
             self._context.warn(f"a revoke may miss the tasks of {topic}", error)
         self._registered.add(topic)
 
+    async def register_later(self, topic: str) -> None:
+        """Add a queue to the list in the background. A worker must start on a full store too."""
+        context = self._context
+        context.start(context.persist(f"register {topic}", lambda: self.register(topic)))
+
     async def publish(
         self, topic: str, message_id: str, key: str | None, eta: str | None, payload: bytes
     ) -> None:
-        """Enqueue a message. An eta without a time zone is left to the worker."""
+        """Enqueue a message. An eta without a time zone is in UTC, as for Celery's workers."""
         due = datetime.fromisoformat(eta) if eta else None
+        due = due and due.replace(tzinfo=due.tzinfo or UTC)
         try:
             # One timeout covers both requests.
             async with asyncio.timeout(self._context.settings.timeout_s + 1):
                 await self.register(topic)
-                await self.enqueue(
-                    topic, message_id, key, payload, due if due and due.tzinfo else None
-                )
+                await self.enqueue(topic, message_id, key, payload, due)
         except errors.PayloadTooLarge:
             raise errors.PayloadTooLarge(
                 f"the message for {topic} takes {len(payload):,} bytes after encoding, but ddq "
@@ -128,6 +132,17 @@ class Queues:
                 # The task may be running, so only its worker can report it. It is not redelivered.
                 await self._client.cancel(task.topic, task.id, revoke_lease=True)
                 return
-            # For this copy, a worker records REVOKED and fails the task's chord.
-            copy = expired_copy(task.payload or b"")
-            await self.enqueue(task.topic, f"revoked-{digest(task.id)}", None, copy)
+            reporting = self.report_revoked(task, task.payload or b"")
+            await asyncio.wait([reporting], timeout=self._context.settings.timeout_s)
+
+    def report_revoked(self, task: Task, payload: bytes) -> asyncio.Task[None]:
+        """Publish a copy for which a worker records REVOKED, and fails the task's chord."""
+        copy = task.topic, f"revoked-{digest(task.id)}", None, expired_copy(payload)
+
+        async def report() -> None:
+            with contextlib.suppress(errors.TopicNotFound):
+                await self._context.persist("report a revoke", lambda: self.enqueue(*copy))
+
+        reporting = self._context.start(report())
+        self._context.owe(reporting, f"the state REVOKED of {task.key}")
+        return reporting

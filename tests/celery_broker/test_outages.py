@@ -1,0 +1,79 @@
+"""Workers whose server, store or helper fails at a bad moment."""
+
+import os
+import signal
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from ddq.client import TopicSettings
+from tests.celery_broker.site import until
+
+pytestmark = pytest.mark.long
+IMPATIENT = {"broker_transport_options": {"timeout_s": 1}}
+
+
+def test_a_task_with_acks_late_comes_again_if_its_retry_was_not_published(site, route):
+    site.worker(url=route.url, **IMPATIENT)
+    site.send("again", "go")
+    until(lambda: site.runs)
+    with route.closed():
+        (site.folder / "go").touch()
+        until(lambda: "reject requeue=False" in site.log)
+    until(lambda: site.runs == ["try0", "try0", "try1"])
+
+
+def test_a_helper_outlasts_its_worker_for_a_task_whose_ack_is_in_doubt(site, route):
+    worker = site.worker("--concurrency", "1", pool="threads", url=route.url, **IMPATIENT)
+    site.send("note", "first", "go")
+    until(lambda: site.runs)
+    result = site.send("note", "second", time_limit=1)
+    until(lambda: site.counts().leased == 1 and result.id in site.log)
+    with route.closed():
+        (site.folder / "go").touch()
+        until(lambda: "has not confirmed its ack" in site.log)
+        worker.terminate()
+        until(lambda: f"or these are lost: the task {result.id}" in site.log)
+    until(lambda: not site.helpers)
+    assert (site.counts().leased, site.counts().ready) == (0, 1)
+
+
+def test_a_worker_whose_socket_is_removed_loses_no_task(site, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("t")
+    flags = "--concurrency", "1", "--max-tasks-per-child", "1"
+    site.worker(*flags, pool="prefork")
+    (helper,) = site.helpers
+    inodes = {each.readlink().name[8:-1] for each in Path(f"/proc/{helper}/fd").iterdir()}
+    rows = (line.split() for line in Path("/proc/net/unix").read_text().splitlines())
+    (path,) = {row[7] for row in rows if row[6] in inodes and row[7:]}
+    Path(path).rename(folder / "socket")
+    for name in "abc":
+        site.send("note", name)
+    until(lambda: sorted(site.runs) == [*"abc"])
+
+
+def test_a_worker_starts_although_the_store_takes_no_new_task(site):
+    result = site.send("note", "backlog")
+    own = [f"{site.namespace}._{name}" for name in ("queues", "listeners")]
+    site.client.enqueue(own[1], task_id="filler", delay=timedelta(days=1))
+    for topic in own:
+        site.client.update_topic(topic, TopicSettings(max_tasks=1))
+    site.worker(**IMPATIENT)
+    assert site.state(result) == "SUCCESS"
+    for topic in own:
+        site.client.update_topic(topic, TopicSettings(max_tasks=100))
+    until(lambda: site.app.control.ping(["one@host"], timeout=2))
+
+
+def test_tasks_that_start_at_once_share_few_connections(site, route):
+    worker = site.worker("--concurrency", "150", pool="threads", url=route.url)
+    os.kill(worker.pid, signal.SIGSTOP)
+    for _ in range(150):
+        site.send("note", "many")
+    until(lambda: site.counts().leased == 150)
+    with route.closed():
+        os.kill(worker.pid, signal.SIGCONT)
+        until(lambda: site.log.count("left to a later delivery") == 150)
+        assert len([*Path(f"/proc/{worker.pid}/fd").iterdir()]) < 100
+    until(lambda: len(site.runs) == 150)
