@@ -2,13 +2,14 @@
 
 A Celery worker fetches delayed tasks at once and holds them until they are due. The worker here is
 ready when it holds them all, as a long-running worker would, so a drain does not time that fetch.
-On ddq the tasks wait in the store, so a drain includes their fetch.
+On ddq the tasks wait in the store, so a drain includes their fetch, as does that of a ``backlog``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 import signal
 import threading
@@ -16,7 +17,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import redis
 from celery import Celery
@@ -58,7 +59,8 @@ async def enqueue(job: Job) -> None:
 
     def call(task: Task) -> None:
         due = datetime.fromtimestamp(task.due_ms / 1_000, UTC)
-        app.send_task(FUNCTION, (task.payload.decode(),), eta=due)
+        options = {"headers": {"due_ms": task.due_ms}} if job.backlog else {"eta": due}
+        app.send_task(FUNCTION, (task.payload.decode(),), **options)
 
     async def one(task: Task) -> None:
         if job.callers == 1:
@@ -91,6 +93,8 @@ def work(job: Job) -> None:
         started_cpu_s = time.process_time()
         threading.Thread(target=_watch, args=(job,), daemon=True).start()
 
+    if job.backlog:
+        _wait_until_due(job)
     app.task(handle, name=FUNCTION)
     worker_ready.connect(ready, weak=False)
     flags = ["--concurrency", str(job.concurrency), "--loglevel", "ERROR"]
@@ -102,13 +106,21 @@ def work(job: Job) -> None:
     say(cpu_s=time.process_time() - started_cpu_s + times.children_user + times.children_system)
 
 
+def _wait_until_due(job: Job) -> None:
+    with redis.Redis(job.host, job.port) as store:
+        due_ms = json.loads(cast("bytes", store.lindex(QUEUE_KEY, 0)))["headers"]["due_ms"]
+    say(ready=True)
+    time.sleep(max(0.0, due_ms / 1_000 - time.time()))
+
+
 def _watch(job: Job) -> None:
     """Report when the worker holds all tasks, and stop the worker after the expected deliveries."""
-    if not job.on_ddq:
+    if not (job.on_ddq or job.backlog):
         with redis.Redis(job.host, job.port) as store:
             while store.llen(QUEUE_KEY):
                 time.sleep(POLL_S)
-    say(ready=True)
+    if not job.backlog:
+        say(ready=True)
     end_s, delivered = time.monotonic() + job.limit_s, 0
     with Path(job.out).open("rb") as lines:
         while delivered < job.count and time.monotonic() < end_s:

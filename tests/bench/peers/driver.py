@@ -56,6 +56,7 @@ class Job:
         keyed: each task of ddq's App has a key and a deadline.
         results: the worker stores each task's payload as its result.
         on_ddq: Celery's broker is ddq.
+        backlog: Celery's tasks have no eta, and its worker starts when they are due.
         topics: how many of ddq's topics share the batches of tasks.
         poll_ms: the poll intervals of asynq's or Docket's worker; 0 keeps the defaults.
         limit_s: when a worker ends although deliveries are missing.
@@ -93,6 +94,7 @@ class Job:
     poll_ms: int = 0
     results: bool = False
     on_ddq: bool = False
+    backlog: bool = False
 
     @property
     def host(self) -> str:

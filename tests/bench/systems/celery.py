@@ -21,6 +21,17 @@ class CeleryPeer(StorePeer):
 
 
 @dataclass
+class CeleryBacklog(CeleryPeer):
+    """Celery on Redis, whose drain includes the fetch of its tasks."""
+
+    name: str = "celery-backlog"
+    enqueues: bool = False
+
+    def prepare(self) -> Driver:
+        return replace(super().prepare(), options={"backlog": True})
+
+
+@dataclass
 class CeleryOnDdq(Ddq):
     """The same driver, with ddq as its broker. It needs this checkout, so it runs in .venv."""
 

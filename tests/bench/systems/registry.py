@@ -8,7 +8,7 @@ from tests.bench.systems.asynq import Asynq
 from tests.bench.systems.beanstalkd import Beanstalkd
 from tests.bench.systems.bullmq import BullMq
 from tests.bench.systems.ceiling import Ceiling
-from tests.bench.systems.celery import CeleryOnDdq, CeleryPeer
+from tests.bench.systems.celery import CeleryBacklog, CeleryOnDdq, CeleryPeer
 from tests.bench.systems.chasquimq import ChasquiMq
 from tests.bench.systems.ddq import Ddq, LibraryWorker, PlainFunction, ThreeNodes, Unary
 from tests.bench.systems.docket import DocketPeer
@@ -38,6 +38,7 @@ PEERS: dict[str, System] = {
         Saq(),
         Arq(),
         CeleryPeer(),
+        CeleryBacklog(),
         CeleryOnDdq(),
         DocketPeer(enqueues=False),
         DocketPeer("docket-poll-10ms", poll_ms=10),
