@@ -70,6 +70,9 @@ class Visitor:
         shard.outdated = survey.format < self._topics.store_format
         interval_s = self._scan_interval_s()
         in_s = interval_s * (1 - shard.rank / 256**RANK_BYTES if shard.spread else 1)
+        if survey.key_holders and shard.key_stalled_ms < interval_s / 3 * MS_PER_SECOND:
+            # Only a second scan tells a stuck key from a busy one.
+            in_s = min(in_s, interval_s / 3)
         shard.spread = False
         step_s = interval_s / SCAN_STEPS
         return math.ceil((_now_s() + in_s) / step_s) * step_s

@@ -1,5 +1,6 @@
 """The limit per key (G16): what tests/stateful does not reach, such as damage, hints and cost."""
 
+import asyncio
 import uuid
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from ddq.config import Settings
 from ddq.scheduler.gauges import ShardGauges
 from ddq.scheduler.shard import Shard
+from ddq.scheduler.visit import Visitor
 from ddq.store.hints import ReadyHint
 from ddq.store.schema.keys import TOPICS_CONFIRMED
 from ddq.store.schema.options import pack_options
@@ -351,3 +353,21 @@ async def test_a_key_counts_as_stalled_only_while_the_same_leases_hold_it(queue)
         (slow,) = await queue.retrieve(1, lease_ms=600_000)
     await queue.cancel("s1", revoke=True)
     assert await stalled_after(0) == 0
+
+
+async def test_a_shard_with_a_newly_full_key_is_scanned_again_sooner(queue):
+    shard, gauges = Shard(queue.shard, 0, spread=False), ShardGauges(Metrics(), {}, 50)
+    visitor = Visitor(
+        queue.store, gauges, call=call, scan_interval_s=lambda: 3_000, challenges=lambda: False
+    )
+
+    async def thirds_until_the_next_scan():
+        due_s = await visitor.scan(await queue.topic(), shard)
+        return round((due_s - asyncio.get_running_loop().time()) / 1_000)
+
+    await add_due(queue, "ab")
+    assert await thirds_until_the_next_scan() == 3
+    await queue.retrieve(lease_ms=3_600_000)
+    assert await thirds_until_the_next_scan() == 1
+    queue.clock.advance(1_000_000)
+    assert await thirds_until_the_next_scan() == 3
