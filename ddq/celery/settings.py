@@ -40,7 +40,7 @@ class Settings:
 @functools.cache
 def warn_once(text: str) -> None:
     """Log a warning, at most once in a process."""
-    log.warning("%s", text)
+    log.warning(text)
 
 
 def settings_of(connection: Any) -> Settings:

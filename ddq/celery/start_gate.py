@@ -96,5 +96,8 @@ def _confirm_start(task: Any) -> None:
         stores = not task.ignore_result or task.store_errors_even_if_ignored
         task.backend.mark_as_revoked(request.id, "revoked", request=request, store_result=stores)
     else:
-        log.warning("%s[%s] is left to a later delivery: %s", task.name, request.id, verdict)
+        log.warning(
+            "%(task)s[%(id)s] is left to a later delivery: %(reason)s",
+            {"task": task.name, "id": request.id, "reason": verdict},
+        )
     raise Ignore

@@ -374,7 +374,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         """Handle a frame, and return whether it was a message for a consumer."""
         (kind, *fields), body = frame
         if kind == "log":
-            log.warning("%s", *fields)
+            log.warning(fields[0])
             return False
         label, number, *rest = fields
         if (callback := self._callbacks.get(self.queues.get(label))) is None:
