@@ -25,18 +25,35 @@ TEST_TOOLS = [
     "trustme",
     "pyyaml",
 ]
-# The tests of the code that is closest to gRPC, protobuf, redis-py and pydantic.
+# The tests of the code that is closest to gRPC, protobuf, redis-py, hiredis, pydantic and Typer.
 TESTS = [
     "tests/app/test_arguments.py",
+    "tests/cli/test_command_group.py",
+    "tests/cli/test_help.py",
+    "tests/cli/test_repeats.py",
+    "tests/cli/test_spellings.py",
+    "tests/cli/test_usage.py",
     "tests/service/test_health.py",
     "tests/service/test_reasons.py",
     "tests/service/test_rpcs.py",
+    "tests/store/test_records.py",
+    "tests/topology/test_backup.py",
     "tests/topology/test_cluster.py::test_a_script_finds_the_heir_of_a_master_that_is_cut_off",
     "tests/topology/test_connection.py",
+    "tests/topology/test_master.py",
     "tests/topology/test_replies.py",
     "tests/topology/test_tls.py",
     "tests/unit/test_logs.py",
     "tests/service/test_maps.py",
+]
+NEED_THE_LOCK = [
+    # It needs mypy.
+    "test_a_type_checker_sees_the_arguments",
+    # They list the options through an attribute of Typer 0.29.
+    "test_no_flag_of_any_command_drops_a_selection",
+    "test_every_flag_for_a_path_a_size_or_a_choice_takes_its_spellings",
+    # With another grpcio, a warning about load shedding precedes that line.
+    "test_a_port_that_is_taken_is_one_line",
 ]
 # Libraries choose by platform when they are imported, so they come before the removals.
 WITHOUT_POSIX = """
@@ -82,7 +99,7 @@ def python(tmp_path):
     return tmp_path / "venv/bin/python"
 
 
-@pytest.mark.parametrize("other", ["protobuf<6", "arq"])
+@pytest.mark.parametrize("other", ["protobuf<6", "hiredis<2.3", "arq"])
 def test_it_delivers_beside_the_newest_version_of(other, python, wheel):
     install(python, "--no-deps", other)
     pinned = run(UV, "pip", "freeze", "--quiet", "--python", python).strip()
@@ -97,8 +114,8 @@ def test_it_works_at_both_ends_of_its_version_ranges(resolution, python, wheel):
     install(python, "--no-deps", wheel)
     assert "delivered" in run(python, TRY, "pure")
     install(python, "--constraints", ROOT / "requirements.lock", *TEST_TOOLS)
-    without_mypy = ["-k", "not test_a_type_checker_sees_the_arguments"]
-    run(python, "-m", "pytest", "-q", "-pno:anyio", *without_mypy, *TESTS, cwd=ROOT)
+    selection = ["-k", f"not ({' or '.join(NEED_THE_LOCK)})"]
+    run(python, "-m", "pytest", "-q", "-pno:anyio", *selection, *TESTS, cwd=ROOT)
 
 
 def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 import redis.exceptions
-from redis._parsers.base import BaseParser
 
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
+from ddq.store.reply_errors import parse_error
 from ddq.store.topology import Node, open_topology, parse_store_url
 from ddq.store.topology.master import MasterConnection
 from tests.support.fake_redis import FakeNode, ReplyError, running
@@ -104,7 +104,7 @@ async def test_a_connection_is_given_up_when_its_node_was_demoted(refusal: str) 
     """Behind the address another node may be master by then, and this one would stay open."""
     wire = Wire()
     connection = MasterConnection(wire, NODE)
-    error: Any = BaseParser.parse_error(refusal)  # type: ignore[no-untyped-call]
+    error: Any = parse_error(refusal)
     wire.replies = [b"done", error]
     assert await connection.send([("EVALSHA", "x"), ("WAIT", 1, 1)], 20.0) == [b"done", error]
     assert wire.closings == 1
@@ -119,7 +119,7 @@ async def test_a_connection_is_given_up_when_its_node_was_demoted(refusal: str) 
 async def test_a_master_that_refuses_a_script_keeps_its_connection(refusal: str) -> None:
     wire = Wire()
     connection = MasterConnection(wire, NODE)
-    wire.replies = [BaseParser.parse_error(refusal)]  # type: ignore[no-untyped-call]
+    wire.replies = [parse_error(refusal)]
     await connection.send([("EVALSHA", "x")], 20.0)
     assert wire.closings == 0
 
