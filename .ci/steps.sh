@@ -184,7 +184,7 @@ failover_tests() { check make failover; }
 root_tests() { check make test-root JOBS=0; }
 
 # The tests that upgrade a running deployment from an older release.
-UPGRADES='chaos_upgrade or data_nodes or format_upgrade or mixed_guards or test_terms'
+UPGRADES='chaos_upgrade or data_nodes or format_upgrade or release_upgrade or mixed_guards or test_terms'
 
 upgrade_tests() { check make compat LENGTH=long ARGS="--durations=10 -k '$UPGRADES'"; }
 

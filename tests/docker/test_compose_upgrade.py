@@ -155,3 +155,16 @@ async def test_the_changelogs_steps_lead_to_format_5(tmp_path, operator, old_rel
         operator.set_image(IMAGE)
         operator.run(upgrade)
         assert operator.images() == {IMAGE}
+
+
+@pytest.mark.parametrize("version", ["0.8.0"])
+async def test_the_changelogs_steps_lead_to_this_release_and_back(tmp_path, operator, old_release):
+    source, old_image = old_release
+    (upgrade,) = read_commands("0.9.0", "Compose")
+    async with old_application(operator, tmp_path, source) as application:
+        operator.check_out(ROOT)
+        for image in (IMAGE, old_image):
+            operator.set_image(image)
+            operator.run(upgrade)
+            assert operator.images() == {image}
+            await application.until_working()
