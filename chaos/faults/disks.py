@@ -224,7 +224,7 @@ class FullDiskFault:
 
         # A replica cannot reject its master's writes, so it exits after a long crash report
         # (replica-ignore-disk-write-errors). A node that continues can have zeros in its file, and
-        # would not start from it: see "After a full disk" in docs/OPERATIONS.md.
+        # would not start from it: see docs/TROUBLESHOOTING.md#after-a-full-disk.
         async def ended_or_repaired() -> bool:
             if kill.alive(node):
                 await rewrite_log(self._context.cluster, node)

@@ -138,7 +138,7 @@ class Measured:
     again_ms: dict[tuple[Mode, str], list[float]] = field(default_factory=dict)
 
     def table(self) -> Table:
-        """What docs/OPERATIONS.md shows."""
+        """Return the measured times, with a row per operation and a column per durability."""
         modes = list(Mode)
         table = Table(
             "operation",

@@ -51,10 +51,10 @@ class Scope:
 
     @classmethod
     def parse(cls, text: str) -> Scope:
-        """From PATTERN:ACTION,ACTION.
+        """Parse a scope of the form PATTERN:ACTION,ACTION, such as ``orders.*:produce,read``.
 
         Raises:
-            ScopeError: it is not that.
+            ScopeError: the text has another form, an invalid pattern or an unknown action.
         """
         pattern, colon, actions = text.strip().rpartition(":")
         if not colon or not pattern:

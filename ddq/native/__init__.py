@@ -3,7 +3,9 @@
 A function that ``compiled`` decorates is written twice: in Python, where it is described, and under
 the same name in a module of this folder, in Cython, on the bytes of the messages. The second one
 runs where it was built: when ddq is installed, a C compiler and the headers of Python are there.
-Everything works without it, and costs two to four times the CPU time for each task.
+Everything works without the compiled modules. The Python functions are several times slower, but
+they are a small part of a task's cost: an App uses about 10% more CPU to enqueue a task, and about
+20% more to run an empty task.
 
 DDQ_NATIVE=0 in the environment leaves the compiled functions out. tests/unit/test_native.py holds
 both to the same results.

@@ -183,10 +183,12 @@ class RelayTable(_Table):
         return [Waiting(*row) for row in self._run((sql, {}))]
 
     def waiting_in_turns(self, limit: int, turn_count: int) -> list[Waiting]:
-        """Return the oldest waiting rows, but only ``turn_count`` repeats of a request.
+        """Return the oldest waiting rows, with at most ``turn_count`` sendable rows per group.
 
-        The next repeat is returned as claimed. It blocks the same rows as all those left out,
-        because repeats share their kind, their id, and any key that a row cancels.
+        A group is the rows that share their kind, their task id, and any key that a row cancels.
+        Without this limit, many requests for one id would fill the result and delay all other ids.
+        One further row of each group is returned, marked as claimed, so that the relay does not
+        send it. That row holds back the same later rows as the omitted rows of its group would.
         """
         sql = f"""WITH oldest AS (
                 SELECT id, topic, kind, task_id, task_key, created_ms, claimed_until_ms,

@@ -1,8 +1,8 @@
 """Every metric that a process gives to Prometheus: one table.
 
 Adding a metric is one line in ``Metrics``; the code that counts is given the object. The table in
-docs/OPERATIONS.md is generated from here, and tools/alerts.py has what to alert on. No label has
-values without a limit: ids and workers are in none, and of topics at most
+docs/reference/metrics.md is generated from here, and tools/alerts.py has what to alert on. No label
+has values without a limit: ids and workers are in none, and of topics at most
 ``metrics_topics_max_count`` have a label of their own.
 """
 

@@ -39,7 +39,8 @@ token cannot take that of the others."""
 FINISHING_FACTOR = 1.5
 """The room of FINISHING, as a multiple of that of the others."""
 RELIEF_SHARE = 0.5
-"""Once calls are rejected since too many wait, they are until so much of the limit is left."""
+"""After the backlog has exceeded its limit, calls are rejected until the backlog has shrunk to this
+share of the limit."""
 HARD_LIMIT_FACTOR = 2
 """gRPC itself ends calls with CANCELLED while so many times the limit wait."""
 QUIET_S = 0.03
@@ -152,9 +153,10 @@ class Admission:
             self._waiting.hand_over(alone=alone and not self._too_many_wait)
 
     async def settle(self, timeout_s: float) -> None:
-        """Wait until the calls that have arrived were handed over, or the time is over.
+        """Wait until gRPC's backlog is empty and no call has arrived for QUIET_S.
 
-        Then none has arrived for QUIET_S. Where they never pause, none waits at that moment.
+        If calls keep arriving, an empty backlog is enough after PAUSE_MAX_S. The wait never takes
+        longer than ``timeout_s``.
         """
         began_s = self._loop.time()
         while (past_s := self._loop.time() - began_s) < timeout_s:
