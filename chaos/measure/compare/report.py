@@ -32,7 +32,10 @@ LEGEND = (
     "Other: tasks that ran after a confirmed ack, or that were never enqueued."
 )
 PARTITION = "master-partitioned"
-README_SYSTEMS = ("asynq", "bullmq", "bullmq-wait", "celery", "docket", "ddq-fast", "ddq-quorum")
+README_SYSTEMS = (
+    *("asynq", "bullmq", "bullmq-wait", "celery", "celery-ddq", "docket"),
+    *("ddq-fast", "ddq-quorum"),
+)
 
 
 def cells(outcomes: Iterable[Outcome]) -> list[list[Outcome]]:
