@@ -9,6 +9,7 @@ import logging
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -71,9 +72,10 @@ class Child:
             options: its standard input. They are not on its command line, which every user of the
                 machine can read: the store's password may be among them.
             dies_with_parent: Linux kills the process when the calling thread exits, so call this
-                in the main thread.
+                in the main thread. Elsewhere it stops gracefully once its connection closes.
             descriptors: further open files that the process inherits.
         """
+        dies_with_parent = dies_with_parent and sys.platform == "linux"
         if dies_with_parent:
             command = launched(command)
         ours, theirs = socket.socketpair()

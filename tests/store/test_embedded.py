@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import sys
 from collections.abc import AsyncIterator
@@ -15,6 +16,7 @@ import pytest
 import redis
 
 from ddq.config import Settings
+from ddq.store.runtime import embedded
 from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
 from tests.support.pidfd import pidfd_open
 from tests.support.queue import Queue
@@ -77,7 +79,8 @@ async def test_it_syncs_every_write_keeps_everything_and_listens_nowhere_else(
         await store.stop()
 
 
-async def test_two_do_not_share_a_folder(folder: Path) -> None:
+async def test_two_do_not_share_a_folder(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(embedded, "LOCK_WAIT_S", 0)
     first = EmbeddedStore(folder)
     await first.start()
     try:
@@ -91,6 +94,28 @@ async def test_two_do_not_share_a_folder(folder: Path) -> None:
     second = EmbeddedStore(folder)
     await second.start()
     await second.stop()
+
+
+async def test_a_server_that_outlives_its_ddq_keeps_the_folder(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = EmbeddedStore(folder), EmbeddedStore(folder)
+    await first.start()
+    try:
+        first._give_folder_free()  # as the death of its process does
+        monkeypatch.setattr(embedded, "LOCK_WAIT_S", 0)
+        with pytest.raises(StoreStartError, match="in use") as caught:
+            await second.start()
+        assert re.findall(r"pid (\d+)", str(caught.value)) == [str(first.pid)]
+
+        monkeypatch.setattr(embedded, "LOCK_WAIT_S", TIMEOUT_S)
+        restart = asyncio.create_task(second.start())
+        await asyncio.sleep(0)  # it has found the folder locked
+        os.kill(first.pid, signal.SIGTERM)
+        await restart
+    finally:
+        await second.stop()
+        await first.stop()
 
 
 async def test_a_folder_that_cannot_be_used_is_named(folder: Path) -> None:

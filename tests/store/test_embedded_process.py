@@ -65,7 +65,8 @@ async def test_data_of_the_store_survives_a_restart(tmp_path: Path) -> None:
         await store.stop()
 
 
-async def test_a_folder_has_one_server(tmp_path: Path) -> None:
+async def test_a_folder_has_one_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ddq.store.runtime.embedded.LOCK_WAIT_S", 0)
     store = EmbeddedStore(tmp_path)
     await store.start()
     try:
@@ -77,7 +78,7 @@ async def test_a_folder_has_one_server(tmp_path: Path) -> None:
         await store.stop()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the signal is Linux's")
+@pytest.mark.skipif(sys.platform != "linux", reason="finds the process in /proc")
 async def test_the_store_dies_with_its_killed_parent(tmp_path: Path) -> None:
     parent = await asyncio.create_subprocess_exec(
         sys.executable, "-c", PARENT, str(tmp_path), stdout=asyncio.subprocess.PIPE

@@ -1,7 +1,7 @@
 """The embedded store: the Valkey server that a Python wheel carries, as a child process.
 
 It listens on a Unix socket only, syncs its append-only file on every write, and never outlives
-this process, not even when that is killed with SIGKILL.
+this process for long, not even when that is killed with SIGKILL.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ log = logging.getLogger("ddq.store.embedded")
 SAY_AGAIN_S = 5.0
 """From one log line to the next while it loads its data."""
 STOP_TIMEOUT_S = 4.0
+LOCK_WAIT_S = 5.0
+"""The time for the server of a killed ddq, and a fork that rewrites its log, to exit."""
 _SOCKET_PATH_MAX_BYTES = 100
 
 
@@ -100,7 +102,7 @@ class EmbeddedStore:
         Raises:
             StoreStartError: the folder cannot be used, or the server did not come up.
         """
-        self._take_folder()
+        lock = await self._take_folder()
         try:
             self.socket_path.unlink(missing_ok=True)
             log = (self.folder / "valkey.log").open("ab")
@@ -112,20 +114,25 @@ class EmbeddedStore:
                     stdout=log,
                     stderr=log,
                     cwd=self.folder,
+                    # The folder stays locked for as long as the server runs, even without ddq.
+                    pass_fds=[lock.fileno()],
                 )
+            # It is only for an error message, so a full disk must not prevent the start.
+            with contextlib.suppress(OSError):
+                os.write(lock.fileno(), b"%d\n" % self._process.pid)
             await self._wait_until_ready()
         except BaseException:
             await self.stop()
             raise
 
-    def _take_folder(self) -> None:
-        import fcntl  # noqa: PLC0415 - Windows has none
-
+    async def _take_folder(self) -> IO[str]:
+        """Lock the folder, repair the end of its log, and return the locked file."""
         try:
             self.folder.mkdir(0o700, parents=True, exist_ok=True)
             # Two servers on one append-only file would destroy it.
-            self._lock = (self.folder / "lock").open("w")
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._lock = (self.folder / "lock").open("a")
+            await self._wait_for_lock(self._lock)
+            self._lock.truncate(0)
             trim_zeros(self.folder)
             trim_transaction(self.folder)
         except AllZerosError as error:
@@ -134,14 +141,38 @@ class EmbeddedStore:
         except BlockingIOError:
             self._give_folder_free()
             raise StoreStartError(
-                f"the data folder {self.folder} is in use by another ddq; stop that one, or "
-                "choose another folder"
+                f"the data folder {self.folder} is in use by another ddq{self._other_server()}; "
+                "stop that one, or choose another folder"
             ) from None
         except OSError as error:
             self._give_folder_free()
             raise StoreStartError(
                 f"the data folder {self.folder} cannot be used: {error.strerror}"
             ) from None
+        except asyncio.CancelledError:
+            self._give_folder_free()
+            raise
+        return self._lock
+
+    @staticmethod
+    async def _wait_for_lock(file: IO[str]) -> None:
+        import fcntl  # noqa: PLC0415 - Windows has none
+
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + LOCK_WAIT_S
+        while True:
+            try:
+                return fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                if loop.time() >= deadline_s:
+                    raise
+            await asyncio.sleep(0.02)
+
+    def _other_server(self) -> str:
+        try:
+            return f" or its Valkey server (pid {int((self.folder / 'lock').read_text())})"
+        except (OSError, ValueError):
+            return ""
 
     def _give_folder_free(self) -> None:
         if self._lock is not None:
