@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from google.protobuf.message import Message
 
 from chaos.eventually import eventually
 from ddq import errors
+from ddq.cli.work.memory import resident_bytes
 from ddq.client import Access, Client
 from ddq.client.rpc.call_stream import IDLE_S, CallStream
 from ddq.client.rpc.multiplex import BUSY_S
@@ -89,12 +89,6 @@ async def never(_: Any) -> Message:
     """An answer that does not come."""
     await asyncio.Event().wait()
     raise AssertionError
-
-
-def memory_bytes() -> int:
-    """What this process has in memory."""
-    pages = int(Path("/proc/self/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE")
 
 
 async def be_busy(client: Client, server: Server) -> None:
@@ -217,12 +211,12 @@ async def test_requests_without_a_caller_are_not_kept() -> None:
 
     stream = CallStream(Stuck(), lambda _: None, lambda _: None, lambda _: None)
     await eventually(lambda: stream.is_accepted, None)
-    before = memory_bytes()
+    before = resident_bytes()
     for _ in range(100):
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0):
                 await stream.call("Enqueue", bytes(MIB), 30)
-    assert memory_bytes() < before + 30 * MIB
+    assert resident_bytes() < before + 30 * MIB
     stream.close(transport_failure(grpc.StatusCode.CANCELLED, "the test is over"))
 
 
