@@ -43,7 +43,7 @@ from ddq.paths import data_folder, expand_path
 from ddq.sizes import SIZE_FORMS, parse_size
 from ddq.text import read_text
 
-_OTHER_VARIABLES = {"DDQ_CONFIG", "DDQ_TOKEN"}
+_OTHER_VARIABLES = {"DDQ_CONFIG", "DDQ_TEST_ADDRESS", "DDQ_TOKEN"}
 """A file may hold a token only if it holds nothing else: token_file."""
 _SIMILARITY = 0.8
 """From which on an unknown variable of the environment is taken for a misspelled setting."""

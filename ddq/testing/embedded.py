@@ -16,6 +16,7 @@ from ddq.client import Access
 from ddq.client.access import VARIABLES
 from ddq.outbox import Outbox
 from ddq.testing.clocks import DueTimes, use_real_time
+from ddq.testing.external import VARIABLE, ExternalServer
 from ddq.testing.loop import close_loop
 from ddq.testing.outbox import OutboxRows
 from ddq.testing.patches import Patcher, Patches
@@ -34,13 +35,35 @@ def temporary_queue() -> Iterator[Queue]:
     """Yield an empty Queue, as the ``ddq_queue`` fixture does, for tests that run without pytest.
 
     In a ``unittest`` or Django test case, write ``self.enterContext(temporary_queue())`` in
-    ``setUp``. The first use starts a server, which runs until the process exits.
+    ``setUp``. The first use starts a server, which runs until the process exits. If
+    ``DDQ_TEST_ADDRESS`` is set, the server at that address is used instead.
 
     Raises:
-        RuntimeError: another test queue is in use.
+        RuntimeError: another test queue is in use, or the server has topics of other programs.
     """
-    with Patches() as patches, emptied_queue(_shared_server(os.getpid()), patches) as queue:
-        yield queue
+    with Patches() as patches:
+        if address := os.environ.get(VARIABLE):
+            ExternalServer.use(address, patches)
+        with emptied_queue(address or _shared_server(os.getpid()), patches) as queue:
+            yield queue
+
+
+@contextlib.contextmanager
+def session_server() -> Iterator[str]:
+    """Yield the address in ``DDQ_TEST_ADDRESS``, or else that of a temporary server."""
+    if not (address := os.environ.get(VARIABLE)):
+        with running_server() as address:
+            yield address
+        return
+    with Patches() as patches:
+        server = ExternalServer.use(address, patches)
+        # Tests can use the address without a Queue, so check it first, and clean up after them.
+        with temporary_queue():
+            pass
+        yield address
+        if server.has_topics:
+            with temporary_queue():
+                pass
 
 
 @functools.cache
@@ -55,6 +78,11 @@ def _shared_server(_pid: int) -> str:
 @contextlib.contextmanager
 def running_server() -> Iterator[str]:
     """Start a temporary ``ddq dev`` server, and yield its address."""
+    if sys.platform == "win32":
+        raise RuntimeError(
+            f"the test queue cannot start its server on Windows; set {VARIABLE} to the HOST:PORT "
+            "of an empty `ddq dev` in WSL or in a container, or run the tests in WSL"
+        )
     environment = {
         name: text
         for name, text in os.environ.items()
@@ -106,6 +134,10 @@ def emptied_queue(address: str, patches: Patcher) -> Iterator[Queue]:
     patches.setattr(Outbox, "observer", rows.observe)
     patches.setattr(Outbox, "databases_of_test", rows.databases)
     with connection.client as client, rows.watching():
+        if server := ExternalServer.in_use.get(address):
+            with server.reserved(client):
+                yield Queue(address, client, due_times, rows, server.require_own)
+            return
         for topic in list(client.list_topics()):
             client.delete_topic(topic.name)
         yield Queue(address, client, due_times, rows)

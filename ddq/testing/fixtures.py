@@ -4,14 +4,17 @@ from collections.abc import Iterator
 
 import pytest
 
-from ddq.testing.embedded import emptied_queue, running_server
+from ddq.testing.embedded import emptied_queue, session_server
 from ddq.testing.queue import Queue
 
 
 @pytest.fixture(scope="session")
 def ddq_address() -> Iterator[str]:
-    """Start a temporary ``ddq dev`` server for the pytest session, and yield its address."""
-    with running_server() as address:
+    """Start a temporary ``ddq dev`` server for the pytest session, and yield its address.
+
+    If ``DDQ_TEST_ADDRESS`` is set, yield that address instead. Its server must have no topics.
+    """
+    with session_server() as address:
         yield address
 
 

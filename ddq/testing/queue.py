@@ -48,6 +48,7 @@ class Queue:
     client: SyncClient
     _due_times: DueTimes = field(default_factory=DueTimes, repr=False)
     _outbox_rows: OutboxRows = field(default_factory=OutboxRows, repr=False)
+    _require_own: Callable[[Iterable[Task]], None] = field(default=lambda _: None, repr=False)
 
     def relay(self) -> None:
         """Send the outbox rows that the test has written. The other methods do this first."""
@@ -89,6 +90,7 @@ class Queue:
                 for state in states or (TaskState.SCHEDULED, TaskState.READY):
                     for task in self.client.list_tasks(topic, state, key=key, with_payload=True):
                         found[topic, task.id] = task
+        self._require_own(found.values())
         stored = sorted(found.values(), key=lambda task: (_due_time(task), task.id))
         # The second sort is stable, so the order of enqueueing decides while the clock is frozen.
         return sorted(map(self._due_times.shown, stored), key=_due_time)
