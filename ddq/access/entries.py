@@ -11,6 +11,7 @@ import json
 import os
 import re
 import stat
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -109,6 +110,11 @@ def changing(path: Path) -> Iterator[list[Entry]]:
     Raises:
         AccessFileError: it cannot be read or written.
     """
+    if sys.platform == "win32":
+        raise AccessFileError(
+            "an access file cannot be changed on Windows; run the command in WSL, or on the "
+            "server's machine"
+        )
     path = path.resolve()
     try:
         with _locked(path) as folder:

@@ -116,7 +116,8 @@ def _own() -> _Shared:
     return _shared
 
 
-os.register_at_fork(after_in_child=_own)
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_own)
 
 
 def gates() -> Any:
@@ -148,6 +149,12 @@ def remove_socket(path: str) -> None:
 
 
 def _start(settings: Settings) -> tuple[str, subprocess.Popen[bytes]]:
+    if sys.platform == "win32":
+        # Not an OSError, which Celery would take for an outage and retry.
+        raise KombuError(
+            "ddq's Celery transport does not work on Windows; run the application in WSL or in a "
+            "container"
+        )
     parent = None if len(os.fsencode(tempfile.gettempdir())) <= _PATH_MAX_BYTES else "/tmp"  # noqa: S108
     # Only this user can enter the folder.
     path = str(Path(tempfile.mkdtemp(prefix="ddq-celery-", dir=parent), "socket"))

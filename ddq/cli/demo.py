@@ -6,7 +6,7 @@ import asyncio
 
 import typer
 
-from ddq.cli.common.exits import CommandError, ExitCode, guarded
+from ddq.cli.common.exits import CommandError, ExitCode, guarded, reject_on_windows
 from ddq.cli.common.signals import stopping
 from ddq.config import StartupError
 
@@ -17,6 +17,7 @@ def demo() -> None:
     Starts a temporary server on a free port, and removes its data afterwards. Exits with status 0
     if the server's counts match the enqueued tasks and the workers' reports.
     """
+    reject_on_windows("`ddq demo`")
     # Late, so that commands which only talk to a server do not load one.
     from ddq.demo.run import DemoError, run_demo  # noqa: PLC0415
 

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded, reject_on_windows
 from ddq.cli.common.signals import on_hangup
 from ddq.cli.running import Format, LogFormat
 from ddq.telemetry import logs
@@ -237,6 +237,7 @@ def node(
     reports, and opens its port once it is in sync. If all data nodes were down, the store restarts
     from the newest data; `ddq cold-start status` shows the comparison.
     """
+    reject_on_windows("`ddq node`")
     # Process 1 of a container ignores a signal that has no handler. Nothing needs saving yet.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(ExitCode.OK))
     # Late, so that other commands do not load it.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ddq import __version__
+from ddq.cli.common.exits import ExitCode, reject_on_windows
 from ddq.cli.common.output import say
 from ddq.cli.common.settings_flags import configured
 from ddq.cli.running import (
@@ -35,6 +36,7 @@ def scheduler(
     Without a scheduler, delayed tasks are never delivered.
     """
     if processes > 1:
+        reject_on_windows("--processes", "use WSL, or start several schedulers", ExitCode.USAGE)
         from ddq.cli.multiprocess import run_several  # noqa: PLC0415 - loaded when used
 
         run_several(

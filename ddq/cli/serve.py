@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from ddq import __version__, native
+from ddq.cli.common.exits import reject_on_windows
 from ddq.cli.common.options import parse_address
 from ddq.cli.common.output import say
 from ddq.cli.common.settings_flags import configured
@@ -69,6 +70,7 @@ def dev(
 
     Stop it with Ctrl-C. Tasks are kept in the data folder for the next start.
     """
+    reject_on_windows("`ddq dev`")
     say(f"ddq {__version__}: starting a server, a scheduler and an embedded store …")
 
     def ready(info: ServerInfo) -> None:
@@ -126,6 +128,7 @@ def serve(
     Any number of servers can share a store. Each store also needs at least one scheduler: run `ddq
     scheduler`, or give a server --scheduler.
     """
+    reject_on_windows("`ddq serve`")
     if processes > 1:
         _serve_together(
             settings, store, listen, scheduler, processes, metrics_listen, log_level, log_format

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ddq.cli.common.exits import CommandError, ExitCode, complain
+from ddq.cli.common.exits import CommandError, ExitCode, complain, reject_on_windows
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable
 
@@ -32,6 +32,9 @@ async def opened_store(url_text: str, settings: Settings) -> AsyncIterator[tuple
 
     try:
         url = check_options(settings, url_text)
+        if url.kind in {"unix", "embedded"}:
+            remedy = "run the command in WSL, or give a redis:// URL"
+            reject_on_windows(f"the store {url}", remedy, ExitCode.USAGE)
         if url.kind == "unix" and url.path and url.path.name == "valkey.sock":
             # The socket of an embedded store is elsewhere if its folder has a long path.
             is_there = os.access(url.path, os.F_OK)

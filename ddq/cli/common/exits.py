@@ -98,6 +98,16 @@ class UsageError(CommandError):
         super().__init__(message, ExitCode.USAGE)
 
 
+def reject_on_windows(
+    what: str,
+    remedy: str = "run it in WSL or in ddq's container image",
+    code: ExitCode = ExitCode.UNAVAILABLE,
+) -> None:
+    """Raise CommandError on Windows, for a command or a flag that needs a POSIX system."""
+    if sys.platform == "win32":
+        raise CommandError(f"{what} does not work on Windows; {remedy}", code)
+
+
 def exit_code(error: DdqError) -> ExitCode:
     """Return the exit status for an error."""
     for kind, code in _CODES:

@@ -7,6 +7,7 @@ import contextlib
 import logging
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import replace
 
@@ -51,6 +52,11 @@ async def working_store(
         StartupError: the store is not there.
         DdqError: the embedded store could not be started, or ended.
     """
+    if sys.platform == "win32" and url.kind == "unix":
+        raise StartupError(
+            f"the store {url} does not work on Windows; run the command in WSL, or give a "
+            "redis:// URL"
+        )
     async with _store_process(url, settings.store_wait_ms / MS_PER_SECOND, stop) as reachable:
         if url.kind == "embedded":
             # No other process can lead on an embedded store, so after a crash the

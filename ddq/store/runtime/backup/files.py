@@ -129,6 +129,8 @@ def new_file(path: Path, *, overwrite: bool) -> Iterator[IO[bytes]]:
         partial.replace(target)
     finally:
         partial.unlink(missing_ok=True)
+    if sys.platform == "win32":
+        return  # It cannot open a folder to sync it.
     folder = os.open(target.parent, os.O_RDONLY)
     try:
         os.fsync(folder)
