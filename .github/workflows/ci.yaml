@@ -98,6 +98,38 @@ jobs:
       - run: make test-pure
       - run: make test-root
 
+  macos:
+    name: the embedded store and the test queue on macOS
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - run: make test ARGS="$TESTS"
+        env:
+          TESTS: >-
+            -m 'not root' tests/unit/test_child.py tests/store/test_embedded.py
+            tests/client/test_multiplex.py tests/app/test_external_server.py
+
+  windows:
+    name: the errors of unsupported commands on Windows
+    runs-on: windows-2025
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      # The Makefile and tests/conftest.py need a POSIX system.
+      - run: python -m pip install --require-hashes -r requirements.lock
+      - run: python -m pytest --confcutdir=tests/cli -m "not slow and not long" tests/cli/test_windows.py
+
   e2e:
     name: end to end, from other languages
     runs-on: ubuntu-24.04
