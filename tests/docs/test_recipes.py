@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import sys
 import urllib.error
@@ -29,6 +30,7 @@ from ddq.errors import InvalidArgument, TaskIdConflict, Unauthenticated
 from ddq.testing import ddq_address, ddq_queue
 from tests.support.certificates import authority, server_pair
 from tests.support.server import serving
+from tests.topology.test_real_tls import free_port
 from tools.repo import ROOT
 
 __all__ = ["ddq_address", "ddq_queue"]
@@ -136,8 +138,9 @@ def test_a_task_moves_or_is_replaced(ddq_queue):
     service.replace("a", "ada", "milk", DUE)
     assert pending() == [("milk", DUE)]
     service.remind.cancel("a")
-    with contextlib.suppress(TaskIdConflict):
-        service.schedule("a", "ada", "milk", DUE)
+    service.schedule("a", "ada", "milk", DUE)
+    with pytest.raises(TaskIdConflict):
+        service.schedule("a", "ada", "milk", DUE + HOUR)
     assert pending() == []
     service.replace("a", "ada", "milk", DUE)
     assert pending() == [("milk", DUE)]
@@ -331,6 +334,22 @@ async def test_an_app_connects_by_variables_or_by_arguments(remote):
     async with Client(remote, access=Access(tls_ca="ca.pem")) as without_token:
         with pytest.raises(Unauthenticated):
             await without_token.get_task("reminders", "tea")
+
+
+async def test_the_server_accepts_the_token_and_promotes_a_task():
+    shutil.copytree(
+        ROOT / "deploy/compose", "deploy/compose", ignore=shutil.ignore_patterns("secrets", ".env")
+    )
+    address = f"127.0.0.1:{free_port()}"
+    script = BLOCKS["server"].replace("0.0.0.0:50051", f"{address} --metrics-listen 127.0.0.1:0")
+    async with started("sh", "-ec", script.replace("ddq serve", "exec ddq serve")) as server:
+        assert server.stdout is not None
+        await server.stdout.readuntil(address.encode())
+        access = Access(tls_ca="deploy/compose/secrets/ca.pem", token_file="token")
+        async with Client(address, access=access) as client:
+            await client.enqueue("reminders", task_id="tea", delay=timedelta(milliseconds=100))
+            (lease,) = await client.retrieve("reminders", wait=timedelta(seconds=30))
+    assert lease.task.id == "tea"
 
 
 SLOW_TASK = """
