@@ -121,6 +121,7 @@ async def test_the_figures_of_a_server_and_a_scheduler(store_server: StoreServer
             'ddq_topic_oldest_ready_age_seconds{topic="jobs"}',
             'ddq_topic_workers{topic="jobs"}',
             'ddq_topic_tasks_waiting_for_key{topic="jobs"}',
+            'ddq_topic_key_stalled_seconds{topic="jobs"}',
             *(f'ddq_topic_promoted_{end}{{topic="jobs"}}' for end in ("total", "created")),
             *(
                 f'ddq_topic_outcomes_{end}{{outcome="{outcome}",topic="jobs"}}'

@@ -18,6 +18,7 @@ from chaos.plan.scenarios.catalogue import scenario
 from chaos.runner.campaign import RunOutcome
 from chaos.runner.mutations import found_by
 from ddq import task
+from ddq.app.retries import RetryRule
 from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.rpc.order import TaskLocks
@@ -33,6 +34,7 @@ from ddq.server.delivery.long_poll import Retrieval
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.store.barrier import DataNodes
 from ddq.store.pipeline import runner
+from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.router import Router
 from ddq.store.pipeline.term_sender import TermSender
@@ -42,6 +44,7 @@ from ddq.store.topology.election import Elections
 from ddq.store.topology.sentinel import SentinelTopology
 from ddq.task import Durability
 from ddq.worker import handlers
+from ddq.worker.completer import Completer
 from ddq.worker.heartbeater import Heartbeater
 from models.promises import BY_ID
 
@@ -91,6 +94,10 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             Retrieval.retrieve,
             vars(runner)["Receipt"],
             SentinelTopology.connect,
+            SentinelTopology._tell,
+            GroupCommit.run,
+            Completer._send_result,
+            RetryRule.begin,
             spec.WhichOneof("schedule"),
         ]
 
