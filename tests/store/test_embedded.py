@@ -96,13 +96,16 @@ async def test_two_do_not_share_a_folder(folder: Path, monkeypatch: pytest.Monke
     await second.stop()
 
 
+@pytest.mark.parametrize("has_lock", [True, False], ids=["locked", "lock deleted, or of 0.8.0"])
 async def test_a_server_that_outlives_its_ddq_keeps_the_folder(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+    folder: Path, monkeypatch: pytest.MonkeyPatch, has_lock: bool
 ) -> None:
     first, second = EmbeddedStore(folder), EmbeddedStore(folder)
     await first.start()
     try:
         first._give_folder_free()  # as the death of its process does
+        if not has_lock:
+            (folder / "lock").unlink()
         monkeypatch.setattr(embedded, "LOCK_WAIT_S", 0)
         with pytest.raises(StoreStartError, match="in use") as caught:
             await second.start()
@@ -110,7 +113,7 @@ async def test_a_server_that_outlives_its_ddq_keeps_the_folder(
 
         monkeypatch.setattr(embedded, "LOCK_WAIT_S", TIMEOUT_S)
         restart = asyncio.create_task(second.start())
-        await asyncio.sleep(0)  # it has found the folder locked
+        await asyncio.sleep(0)  # it has begun to wait
         os.kill(first.pid, signal.SIGTERM)
         await restart
     finally:

@@ -12,7 +12,10 @@ from pathlib import Path
 import pytest
 import redis
 
-from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
+from ddq.errors import StoreUnreachable
+from ddq.store.runtime import lifecycle
+from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError, socket_path_of
+from ddq.store.topology import StoreUrl
 
 PARENT = """
 import asyncio, sys
@@ -107,3 +110,17 @@ async def test_a_long_path_has_its_socket_elsewhere(tmp_path: Path) -> None:
     assert not store.socket_path.is_relative_to(folder)
     await store.start()
     await store.stop()
+
+
+async def test_a_store_that_exits_during_the_first_check_is_named(tmp_path: Path) -> None:
+    stop = asyncio.Event()
+
+    async def check() -> None:
+        with redis.Redis(unix_socket_path=str(socket_path_of(tmp_path))) as client:
+            os.kill(client.info("server")["process_id"], signal.SIGKILL)
+        await stop.wait()
+        raise StoreUnreachable("the store has closed the connection")
+
+    with pytest.raises(StoreStartError, match=r"exited unexpectedly.*valkey\.log"):
+        async with lifecycle._store_process(StoreUrl("embedded", path=tmp_path), 60, stop):
+            await lifecycle.wait_for_store(check, "embedded", 60, stop)

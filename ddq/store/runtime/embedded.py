@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import hashlib
 import logging
 import os
 import signal
+import socket
 import sys
 import tempfile
 from pathlib import Path
@@ -117,9 +119,6 @@ class EmbeddedStore:
                     # The folder stays locked for as long as the server runs, even without ddq.
                     pass_fds=[lock.fileno()],
                 )
-            # It is only for an error message, so a full disk must not prevent the start.
-            with contextlib.suppress(OSError):
-                os.write(lock.fileno(), b"%d\n" % self._process.pid)
             await self._wait_until_ready()
         except BaseException:
             await self.stop()
@@ -130,9 +129,8 @@ class EmbeddedStore:
         try:
             self.folder.mkdir(0o700, parents=True, exist_ok=True)
             # Two servers on one append-only file would destroy it.
-            self._lock = (self.folder / "lock").open("a")
-            await self._wait_for_lock(self._lock)
-            self._lock.truncate(0)
+            self._lock = (self.folder / "lock").open("w")
+            await self._wait_for_folder(self._lock)
             trim_zeros(self.folder)
             trim_transaction(self.folder)
         except AllZerosError as error:
@@ -140,8 +138,9 @@ class EmbeddedStore:
             raise StoreStartError(str(error)) from None
         except BlockingIOError:
             self._give_folder_free()
+            other = await self._other_server()
             raise StoreStartError(
-                f"the data folder {self.folder} is in use by another ddq{self._other_server()}; "
+                f"the data folder {self.folder} is in use by another ddq{other}; "
                 "stop that one, or choose another folder"
             ) from None
         except OSError as error:
@@ -154,25 +153,44 @@ class EmbeddedStore:
             raise
         return self._lock
 
-    @staticmethod
-    async def _wait_for_lock(file: IO[str]) -> None:
+    async def _wait_for_folder(self, lock: IO[str]) -> None:
+        """Take the lock and wait until no server listens, or raise BlockingIOError."""
         import fcntl  # noqa: PLC0415 - Windows has none
 
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + LOCK_WAIT_S
         while True:
-            try:
-                return fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                if loop.time() >= deadline_s:
-                    raise
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                # A server holds no lock if the file was deleted, or if 0.8.0 has started it.
+                if not self._has_listener():
+                    return
+            if loop.time() >= deadline_s:
+                raise BlockingIOError
             await asyncio.sleep(0.02)
 
-    def _other_server(self) -> str:
+    def _has_listener(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            # EAGAIN: the listener's backlog is full.
+            return probe.connect_ex(str(self.socket_path)) in {0, errno.EAGAIN}
+
+    async def _other_server(self) -> str:
+        """Return the words that name the folder's server in an error, if that server responds."""
+        client = self._client()
         try:
-            return f" or its Valkey server (pid {int((self.folder / 'lock').read_text())})"
-        except (OSError, ValueError):
+            async with asyncio.timeout(1):
+                pid = (await client.info("server"))["process_id"]
+        except (OSError, redis.exceptions.RedisError):
             return ""
+        finally:
+            await client.aclose()
+        return f" or its Valkey server (pid {pid})"
+
+    def _client(self) -> redis.asyncio.Redis:
+        return redis.asyncio.Redis(
+            unix_socket_path=str(self.socket_path), retry=Retry(NoBackoff(), 0)
+        )
 
     def _give_folder_free(self) -> None:
         if self._lock is not None:
@@ -239,9 +257,7 @@ class EmbeddedStore:
             exited.cancel()
 
     async def _answers(self) -> bool:
-        client = redis.asyncio.Redis(
-            unix_socket_path=str(self.socket_path), retry=Retry(NoBackoff(), 0)
-        )
+        client = self._client()
         try:
             await client.ping()
         except (OSError, redis.exceptions.RedisError):

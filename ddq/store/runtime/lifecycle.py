@@ -122,6 +122,9 @@ async def _store_process(
     watcher = asyncio.create_task(watch(), name="ddq embedded store")
     try:
         yield StoreUrl("unix", path=embedded.socket_path)
+    except StartupError:
+        if not ended:
+            raise
     finally:
         watcher.cancel()
         await embedded.stop()
