@@ -6,17 +6,17 @@ only if all its tasks are among them. A topic serves as a lock, so that processe
 
 import contextlib
 import functools
+import os
+import secrets
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
-from typing import Any, ClassVar
+from typing import ClassVar
 
-from ddq.client import Client, SyncClient, Task, TaskState
-from ddq.client.codec.batch import Item
-from ddq.client.rpc import methods
-from ddq.client.rpc.items import EnqueueRpc
+from ddq.client import SyncClient, Task, TaskState, TopicSettings
 from ddq.errors import DdqError, TopicExists, TopicNotFound
 from ddq.testing.clocks import RealTime
+from ddq.testing.ownership import Ownership
 from ddq.testing.patches import Patcher
 
 VARIABLE = "DDQ_TEST_ADDRESS"
@@ -25,6 +25,8 @@ LOCK_TOPIC = "ddq-test-queue-lock"
 WAIT_S = 30.0
 """The longest wait for one test of another process, or for the scheduler."""
 _POLL_S = 0.02
+_MARKS = 80_000_000
+"""The number of different locks: milliseconds, of less than a day."""
 _STORED = (TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED, TaskState.DEAD)
 """In the order of a task's life, so that one which advances meanwhile is in a later list."""
 
@@ -38,7 +40,8 @@ class ExternalServer:
     def __init__(self, address: str) -> None:
         self._address = address
         self._where = f"the test server at {address} ({VARIABLE})"
-        self._own: dict[str, set[str]] = {}
+        self._own = Ownership(address, ignored_topic=LOCK_TOPIC)
+        self._salt = secrets.randbelow(_MARKS)
         self._has_scheduler = False
         self._abandoned_lock: bytes | None = None
 
@@ -47,7 +50,7 @@ class ExternalServer:
         """Return the server, and note what all clients create until the patches are undone."""
         if address not in cls.in_use:
             server = _server_at(address)
-            server._watch_clients(patches)  # noqa: SLF001 - of this class
+            server._own.watch_clients(patches)  # noqa: SLF001 - of this class
             patches.setattr(cls, "in_use", cls.in_use | {address: server})
         return cls.in_use[address]
 
@@ -55,31 +58,6 @@ class ExternalServer:
     def has_topics(self) -> bool:
         """Whether this process may have left topics on the server."""
         return bool(self._own)
-
-    def _watch_clients(self, patches: Patcher) -> None:
-        # Before the request is sent: a call that fails or is cancelled may still take effect.
-        def note(kind: object, items: Sequence[Item[Any]]) -> None:
-            if isinstance(kind, EnqueueRpc):
-                for item in items:
-                    self._own.setdefault(item.topic, set()).add(item.id)
-
-        def call(client: Client, rpc: methods.Rpc, what: str, *rest: Any, **options: Any) -> Any:
-            if rpc is methods.CREATE_TOPIC:
-                self._own.setdefault(what, set())
-            return send(client, rpc, what, *rest, **options)
-
-        def call_item(client: Client, kind: Any, item: Any, *rest: Any, **options: Any) -> Any:
-            note(kind, [item])
-            return send_item(client, kind, item, *rest, **options)
-
-        def call_batches(client: Client, kind: Any, items: Any, *rest: Any, **options: Any) -> Any:
-            note(kind, items)
-            return send_batches(client, kind, items, *rest, **options)
-
-        calls = {"_call": call, "_call_item": call_item, "_call_batches": call_batches}
-        send, send_item, send_batches = (getattr(Client, name) for name in calls)
-        for name, replacement in calls.items():
-            patches.setattr(Client, name, replacement)
 
     @contextlib.contextmanager
     def reserved(self, client: SyncClient) -> Iterator[None]:
@@ -106,7 +84,6 @@ class ExternalServer:
             with contextlib.suppress(TopicNotFound):
                 if client.get_topic(LOCK_TOPIC).uid == lock:
                     client.delete_topic(LOCK_TOPIC)
-            self._own.pop(LOCK_TOPIC, None)
 
     def require_own(self, tasks: Iterable[Task]) -> None:
         """Raise RuntimeError for tasks of others, which a test must neither see nor run."""
@@ -114,16 +91,19 @@ class ExternalServer:
             raise self._rejection(topics)
 
     def _is_own(self, task: Task) -> bool:
-        return task.id in self._own.get(task.topic, ())
+        return self._own.has(task.topic, task.id)
 
     def _lock(self, client: SyncClient) -> bytes:
         """Wait until this process has created the lock's topic, and return the topic's uid."""
         holder, deadline_s = b"", RealTime.monotonic() + WAIT_S
+        # The settings name the holder, which thus finds its lock after a lost reply or an outage.
+        mark = timedelta(hours=1, milliseconds=(self._salt + os.getpid()) % _MARKS)
+        settings = TopicSettings(tombstone_retention=mark)
         while True:
-            with contextlib.suppress(TopicExists):  # it is being deleted
-                topic, created = client.create_topic(LOCK_TOPIC)
-                if created:
-                    return topic.uid
+            with contextlib.suppress(TopicExists):
+                return client.create_topic(LOCK_TOPIC, settings=settings)[0].uid
+            with contextlib.suppress(TopicNotFound):
+                topic = client.get_topic(LOCK_TOPIC)
                 if topic.uid != holder:
                     holder, deadline_s = topic.uid, RealTime.monotonic() + WAIT_S
             # Only the first test waits for a lock that is never released.
@@ -139,13 +119,13 @@ class ExternalServer:
     def _delete_own(self, client: SyncClient) -> None:
         """Delete the topics that have only tasks of this process, and reject any others."""
         others = []
-        for name in [topic.name for topic in client.list_topics() if topic.name != LOCK_TOPIC]:
-            with contextlib.suppress(TopicNotFound):
-                if name in self._own and self._has_only_own_tasks(client, name):
-                    client.delete_topic(name)
-                else:
-                    others.append(name)
-        self._own.clear()
+        with self._own.forgetting():
+            for name in {topic.name for topic in client.list_topics()} - {LOCK_TOPIC}:
+                with contextlib.suppress(TopicNotFound):
+                    if self._own.has(name) and self._has_only_own_tasks(client, name):
+                        client.delete_topic(name)
+                    else:
+                        others.append(name)
         if others:
             raise self._rejection(others)
 

@@ -1,11 +1,13 @@
 """The test queue on the server of DDQ_TEST_ADDRESS, where it deletes only what it has created."""
 
 import asyncio
+import contextlib
 import os
 import re
 import socket
 import subprocess
 import sys
+import threading
 from datetime import UTC, datetime, timedelta
 
 import grpc
@@ -14,12 +16,15 @@ import time_machine
 
 from ddq.app import App
 from ddq.cli import main
-from ddq.client import NewTask, SyncClient
+from ddq.client import NewTask, OnConflict, SyncClient
 from ddq.config_loader import misspelled_variables
+from ddq.errors import Overloaded, TaskIdConflict
 from ddq.testing import external, temporary_queue
 from ddq.testing.embedded import running_server
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc as rpc
+from ddq.v1.delay_queue_admin_service_pb2 import CreateTopicRequest
+from ddq.v1.delay_queue_admin_service_pb2_grpc import DelayQueueAdminServiceStub
 from tests.support.server import serving
 
 app = App("mail")
@@ -110,6 +115,84 @@ def test_a_task_that_appears_during_a_test_is_kept(outside, external_address, to
         test()
     assert topics(outside) == [topic]
     assert outside.get_task(topic, "theirs").attempt == 0
+
+
+@pytest.mark.parametrize("is_own_topic", [True, False])
+@pytest.mark.parametrize("on_conflict", [OnConflict.FAIL, OnConflict.RETURN_EXISTING])
+@pytest.mark.parametrize("is_batch", [True, False])
+def test_an_enqueue_does_not_adopt_a_task_with_its_id(
+    outside, external_address, is_own_topic, on_conflict, is_batch
+):
+    def test():
+        with temporary_queue() as queue:
+            if is_own_topic:
+                send.enqueue("ann")
+            enqueue_as_another_program(external_address, "mail")
+            with contextlib.suppress(TaskIdConflict):
+                if is_batch:
+                    task = NewTask(b"mine", "theirs", on_conflict=on_conflict)
+                    queue.client.enqueue_batch("mail", [task])
+                else:
+                    queue.client.enqueue("mail", b"mine", task_id="theirs", on_conflict=on_conflict)
+
+    with pytest.raises(RuntimeError, match="did not create, in mail;"):
+        test()
+    assert outside.get_task("mail", "theirs").attempt == 0
+
+
+@pytest.mark.parametrize("call", ["create_topic", "enqueue"])
+def test_a_call_does_not_adopt_an_empty_topic(outside, external_address, call):
+    def test():
+        with temporary_queue() as queue, grpc.insecure_channel(external_address) as channel:
+            admin = DelayQueueAdminServiceStub(channel)
+            admin.CreateTopic(CreateTopicRequest(name="orders"), timeout=30)
+            getattr(queue.client, call)("orders")
+
+    with pytest.raises(RuntimeError, match="did not create, in orders;"):
+        test()
+    assert topics(outside) == ["orders"]
+
+
+def test_a_repeated_enqueue_keeps_the_task_its_own(outside):
+    with temporary_queue() as queue:
+        for _ in range(2):
+            send.options(task_id="ann").enqueue("ann")
+        assert len(queue.run(app)) == 1
+    assert topics(outside) == []
+
+
+def test_a_lock_that_it_could_not_release_is_still_its_own(outside, monkeypatch):
+    def fail(*_):
+        raise Overloaded("try again")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SyncClient, "delete_topic", fail)
+        with pytest.raises(Overloaded), temporary_queue():
+            send.enqueue("ann")
+    assert topics(outside) == [external.LOCK_TOPIC, "mail"]
+    monkeypatch.setattr(external, "WAIT_S", 0)
+    with temporary_queue() as queue:
+        assert queue.enqueued(send) == []
+    assert topics(outside) == []
+
+
+def test_a_task_that_a_thread_enqueues_during_the_cleanup_is_its_own(outside, monkeypatch):
+    delete = SyncClient.delete_topic
+
+    def delete_before_a_late_task(client, name):
+        delete(client, name)
+        if name == "mail":
+            thread = threading.Thread(target=outside.enqueue, args=["mail"])
+            thread.start()
+            thread.join()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(SyncClient, "delete_topic", delete_before_a_late_task)
+        with temporary_queue():
+            send.enqueue("ann")
+    assert topics(outside) == ["mail"]
+    with temporary_queue():
+        assert topics(outside) == [external.LOCK_TOPIC]
 
 
 def test_what_a_killed_test_left_is_kept_until_it_is_deleted(outside, monkeypatch):
