@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import typer
+from typer.core import TyperCommand
 from typer.main import get_command
 
 from ddq import paths
@@ -54,7 +56,8 @@ def options():
 
 
 def parsed(option, text):
-    value = option.process_value(None, [text] if option.multiple else text)
+    context = typer.Context(TyperCommand("ddq"))
+    value = option.process_value(context, [text] if option.multiple else text)
     return value[0] if option.multiple else value
 
 

@@ -36,4 +36,6 @@ def with_parameters(wrapper: F, parameters: Iterable[inspect.Parameter]) -> F:
         for each in parameters
     ]
     wrapper.__signature__ = inspect.Signature(declared, return_annotation=None)  # type: ignore[attr-defined]
+    # Newer versions of Typer prefer these to the signature.
+    wrapper.__annotations__ = {each.name: each.annotation for each in declared}
     return wrapper
