@@ -124,7 +124,7 @@ def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):
     run(python, ROOT / "tools/conda_install.py", tmp_path / "conda", f"python={claimed[-1]}")
     run(UV, "venv", "--python", tmp_path / "conda/bin/python", tmp_path / "newest")
     newest = tmp_path / "newest/bin/python"
-    install(newest, f"{wheel}[console,otel]", "pytest", "django", "sqlalchemy")
+    install(newest, f"{wheel}[celery,console,otel]", "pytest", "django", "sqlalchemy")
     assert "ddq.server.main" in run(newest, "-I", "-c", IMPORT_ALL)
     assert "delivered" in run(newest, TRY, "pure")
 
