@@ -6,7 +6,6 @@ and then asks the server, cannot miss both.
 
 import asyncio
 import contextlib
-import functools
 import time
 from collections.abc import Iterator
 
@@ -17,7 +16,7 @@ from ddq.client.api.results import LAST_READ_S, ONLY_READ_S
 from ddq.client.results import PAUSE_MIN_S, Polling
 from ddq.errors import NotFound, TaskCancelled, TaskDead, TaskNotFound, TaskPending, TopicNotFound
 from ddq.outbox import OutboxRow, RowState
-from ddq.telemetry.logs import escaping_logger
+from ddq.telemetry.logs import escaping_logger, once
 from ddq.worker.job import current_job
 
 log = escaping_logger(__name__)
@@ -115,7 +114,7 @@ class Wait:
             raise
 
 
-@functools.cache
+@once
 def _warn_of_shared_slots(waiting: str, awaited: str) -> None:
     """Warn once for each pair of topics."""
     log.warning(

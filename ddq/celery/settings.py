@@ -1,6 +1,5 @@
 """Reads the broker's URL and the transport options."""
 
-import functools
 import ipaddress
 import logging
 import math
@@ -20,6 +19,7 @@ _KOMBU_OPTIONS = {
 }
 """Kombu keeps its retry policy among the transport options."""
 _SSL_NAMES = {"ca_certs": "tls_ca", "certfile": "tls_cert", "keyfile": "tls_key"}
+_warned: dict[str, object] = {}
 
 
 @dataclass(frozen=True)
@@ -37,10 +37,12 @@ class Settings:
     access: tuple[tuple[str, Any], ...] = field(default=(), repr=False)
 
 
-@functools.cache
 def warn_once(text: str) -> None:
     """Log a warning, at most once in a process."""
-    log.warning(text)
+    claim = object()
+    # Atomic, so only one of several threads logs the text.
+    if _warned.setdefault(text, claim) is claim:
+        log.warning(text)
 
 
 def settings_of(connection: Any) -> Settings:

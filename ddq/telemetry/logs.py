@@ -13,7 +13,7 @@ import re
 import sys
 import traceback
 import uuid
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextvars import ContextVar
 from typing import Any, TextIO
 
@@ -142,6 +142,22 @@ def escaping_logger(name: str) -> logging.Logger:
     logger = logging.getLogger(name)
     logger.addFilter(_escape_record)
     return logger
+
+
+def once(warn: Callable[..., None]) -> Callable[..., None]:
+    """Return a function that calls `warn` only the first time that it gets the same arguments.
+
+    Unlike ``functools.cache``, it also skips the calls of other threads during the first call.
+    """
+    claims: dict[tuple[str, ...], object] = {}
+
+    def warn_once(*arguments: str) -> None:
+        claim = object()
+        # Atomic without a lock, which a forked child could inherit while it is held.
+        if claims.setdefault(arguments, claim) is claim:
+            warn(*arguments)
+
+    return warn_once
 
 
 def _escape_record(record: logging.LogRecord) -> bool:

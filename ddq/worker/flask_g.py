@@ -15,6 +15,8 @@ from collections.abc import Collection, Iterator
 from types import FunctionType, ModuleType
 from typing import Any
 
+from ddq.telemetry.logs import once
+
 log = logging.getLogger("ddq.worker")
 
 _SHARED = "_ddq_shared_sessions"
@@ -105,4 +107,4 @@ def warn_of_sharing(shared: str) -> None:
     )
 
 
-_warn_once = functools.cache(warn_of_sharing)
+_warn_once = once(warn_of_sharing)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import os
 import sys
 import traceback
 
-from ddq.telemetry.logs import within_one_event
+from ddq.telemetry.logs import once, within_one_event
 from ddq.worker.job import current_job
 
 log = logging.getLogger("ddq.worker")
@@ -31,7 +30,7 @@ def _check_fork() -> None:
         _warn_once()
 
 
-@functools.cache
+@once
 def _warn_once() -> None:
     log.warning(
         "a handler has forked, and gRPC's fork support can crash or hang such children: start the "

@@ -18,8 +18,8 @@ TOMORROW = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
 
 
 @pytest.fixture(autouse=True)
-def _fresh_warnings():
-    settings.warn_once.cache_clear()
+def _fresh_warnings(monkeypatch):
+    monkeypatch.setattr(settings, "_warned", {})
 
 
 def stored(site, state=TaskState.SCHEDULED):
