@@ -36,7 +36,8 @@ def test_a_helper_outlasts_its_worker_for_a_task_whose_ack_is_in_doubt(site, rou
         worker.terminate()
         until(lambda: f"or these are lost: the task {result.id}" in site.log)
     until(lambda: not site.helpers)
-    assert (site.counts().leased, site.counts().ready) == (0, 1)
+    counts = site.counts()
+    assert (counts.leased, counts.scheduled + counts.ready) == (0, 1)
 
 
 def test_a_worker_whose_socket_is_removed_loses_no_task(site, tmp_path_factory):

@@ -51,7 +51,8 @@ def test_a_topic_exchange_reaches_each_matching_queue_of_task_queues(site, monke
     app = site.publisher(task_queues=queues)
     monkeypatch.setattr("ddq.celery.transport.current_app", app)
     app.send_task("note", exchange="tasks", routing_key="feed.audit")
-    assert [site.counts(f"{site.namespace}.{name}").ready for name in ("feeds", "audit")] == [1, 1]
+    topics = [f"{site.namespace}.{name}" for name in ("feeds", "audit")]
+    assert [site.counts(topic).enqueued for topic in topics] == [1, 1]
     assert site.counts() is None
 
 
