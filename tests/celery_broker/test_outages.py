@@ -76,5 +76,6 @@ def test_tasks_that_start_at_once_share_few_connections(site, route):
     with route.closed():
         os.kill(worker.pid, signal.SIGCONT)
         until(lambda: site.log.count("left to a later delivery") == 150)
-        assert len([*Path(f"/proc/{worker.pid}/fd").iterdir()]) < 100
+        # Only sockets: each of Celery's threads also opens files for a moment.
+        assert sum(each.is_socket() for each in Path(f"/proc/{worker.pid}/fd").iterdir()) < 100
     until(lambda: len(site.runs) == 150)
