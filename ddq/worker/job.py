@@ -27,7 +27,8 @@ class Retry(Exception):  # noqa: N818 - a request, not an error
 
     Args:
         reason: stored as the task's last error.
-        delay: the time until the next attempt. None uses the backoff of the retry policy.
+        delay: the time until the next attempt. None uses the backoff of the retry policy. A
+            negative delay counts as zero.
     """
 
     def __init__(self, reason: str = "", *, delay: timedelta | None = None) -> None:
@@ -49,7 +50,8 @@ class Snooze(Exception):  # noqa: N818 - a request, not an error
     After 10,000 snoozes, each further one counts as a failed attempt with the same delay.
 
     Args:
-        delay: the time until the task is due again, from 1 ms to 10 years.
+        delay: the time until the task is due again, at most 10 years. A delay below 1 ms, or a
+            negative delay, counts as 1 ms.
         reason: stored as the task's snooze reason, or as its last error if the attempt counts.
     """
 
@@ -314,7 +316,8 @@ class Job:
         """Plan another run of this task id, to be enqueued atomically with the ack.
 
         Nothing is enqueued if the handler fails. The last call wins, from any thread. The arguments
-        are those of ``Client.run_again``; invalid ones raise TypeError or ValueError.
+        are those of ``Client.run_again``; invalid ones raise TypeError or ValueError. A negative
+        delay counts as zero.
         """
         self.next_run = NextRun(delay, due, payload, headers)
 
