@@ -16,7 +16,7 @@ from tools.repo import ROOT
 
 pytestmark = pytest.mark.timeout(900)
 
-RELEASES = ("522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6")
+RELEASES = ("522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6", "81ad0c33")
 NEW = Version("new", ROOT, Path(sys.executable))
 # The lock files are updated, as in any upgrade of a dependency.
 BUILDS = {

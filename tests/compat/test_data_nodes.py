@@ -48,6 +48,7 @@ def source(commit, tmp_path_factory):
         by_age("0d9d3b04", True),
         by_age("ed49891f", True),
         by_age("844f9fa6", True),
+        by_age("81ad0c33", True),
     ],
 )
 async def test_nodes_are_upgraded_one_at_a_time(source, cold, tmp_path):

@@ -30,6 +30,7 @@ from tools.repo import ROOT
 
 RELEASES = (
     "77e4862", "080dfe2", "f39a168", "522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6",
+    "81ad0c33",
 )  # fmt: skip
 NEW = Version("new", ROOT, Path(sys.executable))
 WITH_SERVERS = pytest.mark.parametrize("old", [by_age(each) for each in RELEASES], indirect=True)

@@ -13,6 +13,7 @@ from chaos.clusters import ClusterError
 _ROOT = Path(__file__).resolve().parents[3]
 
 COMMITS = {
+    "0.9.0": "81ad0c33",
     "0.8.0": "844f9fa6",
     "0.7.0": "ed49891f",
     "0.6.0": "0d9d3b04",
@@ -21,7 +22,7 @@ COMMITS = {
     "0.3.0": "f39a168",
     "0.1.0": "cdfde70e",
 }
-FORMATS = {"0.8.0": 5, "0.7.0": 4, "0.6.0": 4, "0.5.0": 3, "0.4.0": 3, "0.3.0": 2}
+FORMATS = {"0.9.0": 5, "0.8.0": 5, "0.7.0": 4, "0.6.0": 4, "0.5.0": 3, "0.4.0": 3, "0.3.0": 2}
 """The releases that an upgrade starts from, with the format of the stores that they create."""
 
 # The packages that it needs are those of this environment, and only ddq itself is its own.
