@@ -69,11 +69,13 @@ var (
 )
 
 // RetryAfter fails the attempt, and replaces the retry policy's backoff with the delay.
+// A negative delay counts as 0.
 func RetryAfter(delay time.Duration, err error) error {
 	return &failure{err: err, delay: new(max(delay, 0))}
 }
 
 // Snooze runs the task again after the delay, without using an attempt.
+// A delay below 1 ms, or a negative delay, counts as 1 ms.
 func Snooze(delay time.Duration) error {
 	return &failure{err: errors.New("snoozed"), delay: new(max(delay, time.Millisecond)), snooze: true}
 }

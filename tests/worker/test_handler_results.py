@@ -175,7 +175,7 @@ async def test_a_handler_that_cancels_itself_has_failed() -> None:
 
 
 class StrictQueue(FakeQueue):
-    """Refuses delays as the client and the server do."""
+    """Refuses delays of the wrong type as the client does, and negative ones as the server does."""
 
     async def nack(self, ref: LeaseRef, **verdict: Any) -> Nacked:
         convert.verdict(verdict["error"], verdict["delay"], dead_letter=verdict["dead_letter"])

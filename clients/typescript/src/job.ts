@@ -78,25 +78,37 @@ export function jobOf(
   });
 }
 
-/** Throw it to fail the attempt, and to retry after this delay instead of the policy's backoff. */
+/** A delay such as `resetTime - Date.now()` may just have passed, which must not cost an attempt. */
+function atLeast(leastMs: number, delayMs: number): number {
+  const ms = Number.isFinite(delayMs) ? Math.max(delayMs, leastMs) : delayMs;
+  return checkMs("delayMs", ms, leastMs);
+}
+
+/**
+ * Throw it to fail the attempt, and to retry after this delay instead of the policy's backoff. A
+ * negative delay counts as 0.
+ */
 export class Retry extends Error {
   override name = "Retry";
   readonly delayMs: number;
 
   constructor(delayMs: number, message?: string, options?: { cause?: unknown }) {
     super(message, options);
-    this.delayMs = checkMs("delayMs", delayMs);
+    this.delayMs = atLeast(0, delayMs);
   }
 }
 
-/** Throw it to run the task again after this delay, without using an attempt. */
+/**
+ * Throw it to run the task again after this delay, without using an attempt. A delay below 1 ms, or
+ * a negative delay, counts as 1 ms.
+ */
 export class Snooze extends Error {
   override name = "Snooze";
   readonly delayMs: number;
 
   constructor(delayMs: number, reason?: string) {
     super(reason);
-    this.delayMs = checkMs("delayMs", delayMs, 1);
+    this.delayMs = atLeast(1, delayMs);
   }
 }
 

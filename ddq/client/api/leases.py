@@ -22,6 +22,7 @@ from ddq.client.types import (
     Released,
     Snoozed,
 )
+from ddq.config import LIMITS
 from ddq.errors import DdqError
 from ddq.task import DropCause
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -32,6 +33,9 @@ _EXTEND = ItemRpc(methods.EXTEND, convert.extended)
 _RELEASE = ItemRpc(methods.RELEASE, convert.released)
 _SNOOZE = ItemRpc(methods.SNOOZE, convert.snoozed)
 _ACK_ALL = AckAllRpc(methods.ACK, convert.acked)
+
+_AT_ONCE = timedelta(0)
+_SHORTEST_SNOOZE = timedelta(milliseconds=LIMITS.snooze_min_ms)
 
 
 class LeaseCalls(Invoker):
@@ -146,7 +150,7 @@ class LeaseCalls(Invoker):
         Without ``delay`` or ``due``, the next occurrence is due immediately.
 
         Args:
-            delay: the time until the next occurrence is due.
+            delay: the time until the next occurrence is due. A negative delay counts as zero.
             due: the time at which it is due, as a timezone-aware datetime.
             payload, headers: the content of the next occurrence. If both are None, the current
                 content is reused. If only one is given, the other is empty.
@@ -157,7 +161,7 @@ class LeaseCalls(Invoker):
         """
         _check_lease(lease)
         request = pb.RunAgainRequest(topic=lease.topic, id=lease.id, lease_token=lease.token)
-        convert.put_schedule(request.next, delay, due)
+        convert.put_schedule(request.next, _at_least(_AT_ONCE, delay), due)
         if payload is not None or headers is not None:
             request.next.content.CopyFrom(convert.content(payload or b"", headers or {}))
         reply = await self._call_on_task(
@@ -183,12 +187,13 @@ class LeaseCalls(Invoker):
         Args:
             error: a message that is stored as the task's ``last_error``, cut to 2,048 bytes.
             delay: the time until the retry. Defaults to the backoff of the task's retry policy.
+                A negative delay counts as zero.
             dead_letter: make the task dead now, even if it has attempts left.
 
         Raises:
             LeaseLost, TaskNotFound, OutcomeUnknown
         """
-        verdict = convert.verdict(error, delay, dead_letter=dead_letter)
+        verdict = convert.verdict(error, _at_least(_AT_ONCE, delay), dead_letter=dead_letter)
         return await self._settle(_NACK, lease, timeout_s, verdict=verdict)
 
     async def nack_batch(
@@ -205,7 +210,7 @@ class LeaseCalls(Invoker):
         Raises:
             DdqError: the whole batch failed with the same error.
         """
-        verdict = convert.verdict(error, delay, dead_letter=dead_letter)
+        verdict = convert.verdict(error, _at_least(_AT_ONCE, delay), dead_letter=dead_letter)
         return await self._settle_batch(_NACK, leases, timeout_s, verdict=verdict)
 
     async def extend(
@@ -266,14 +271,15 @@ class LeaseCalls(Invoker):
         """Postpone a leased task by ``delay``, without using an attempt.
 
         Args:
-            delay: the time until the task is due again, 1 ms to 10 years.
+            delay: the time until the task is due again, at most 10 years. A delay below 1 ms, or a
+                negative delay, counts as 1 ms.
             reason: a note that is shown as the task's ``snooze_reason`` until its next lease.
 
         Raises:
             SnoozeLimit: the task has been snoozed 10,000 times. The lease is still valid.
             LeaseLost, TaskNotFound, OutcomeUnknown
         """
-        put_off = convert.duration("delay", delay)
+        put_off = convert.duration("delay", _at_least(_SHORTEST_SNOOZE, delay))
         reason = convert.note("reason", reason)
         return await self._settle(_SNOOZE, lease, timeout_s, delay=put_off, reason=reason)
 
@@ -290,7 +296,7 @@ class LeaseCalls(Invoker):
         Raises:
             DdqError: the whole batch failed with the same error.
         """
-        put_off = convert.duration("delay", delay)
+        put_off = convert.duration("delay", _at_least(_SHORTEST_SNOOZE, delay))
         reason = convert.note("reason", reason)
         return await self._settle_batch(_SNOOZE, leases, timeout_s, delay=put_off, reason=reason)
 
@@ -315,6 +321,15 @@ class LeaseCalls(Invoker):
         return await self._call_batches(
             kind, items, timeout_s, on_result=on_result, ids_may_recur=True
         )
+
+
+def _at_least(least: timedelta, delay: timedelta | None) -> timedelta | None:
+    """Raise a delay to the server's minimum. The codec rejects a value of another type.
+
+    A delay such as ``reset_time - now`` may just have passed. Its rejection would use an attempt,
+    or end a series of runs.
+    """
+    return least if isinstance(delay, timedelta) and delay < least else delay
 
 
 def _check_lease(lease: LeaseRef) -> None:
