@@ -54,11 +54,31 @@ type Enqueued struct {
 	IsSuccessor bool
 }
 
+// EnqueuedWithState is the result for one task, with the state of the task that has its id.
+type EnqueuedWithState struct {
+	// A further field in Enqueued would break programs that compare it, or build it without keys.
+	Enqueued
+
+	// State is SUCCEEDED, DEAD, CANCELLED or PURGED if the id belongs to a finished task, so that
+	// nothing was scheduled. It is UNSPECIFIED if no server has reported a state.
+	State ddqv1.TaskState
+}
+
 // Enqueue adds one task, and creates the topic if necessary.
+//
+// The id of a finished task stays taken, so the same task again schedules nothing. Enqueue then logs
+// a warning, unless OnConflict is RETURN_EXISTING. To handle that case, call [Client.EnqueueWithState].
 func (c *Client) Enqueue(ctx context.Context, topic string, task Task) (Enqueued, error) {
+	result, err := c.EnqueueWithState(ctx, topic, task)
+	c.warnOfFinished(topic, []Task{task}, []EnqueuedWithState{result})
+	return result.Enqueued, err
+}
+
+// EnqueueWithState is like [Client.Enqueue], but returns the task's state and logs no warning.
+func (c *Client) EnqueueWithState(ctx context.Context, topic string, task Task) (EnqueuedWithState, error) {
 	item, err := task.item()
 	if err != nil {
-		return Enqueued{ID: item.Task.Id, Err: err}, err
+		return enqueued(item.Task, nil, nil, err), err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -72,16 +92,28 @@ func (c *Client) Enqueue(ctx context.Context, topic string, task Task) (Enqueued
 
 // EnqueueBatch adds tasks in as few requests as the limits allow. It is not atomic: it returns a
 // result for each task, in order, and the first of their errors. Options.Timeout limits the whole batch.
+// Finished ids cause one warning for the batch; see [Client.Enqueue].
 func (c *Client) EnqueueBatch(ctx context.Context, topic string, tasks []Task) ([]Enqueued, error) {
+	withStates, err := c.EnqueueBatchWithState(ctx, topic, tasks)
+	c.warnOfFinished(topic, tasks, withStates)
+	results := make([]Enqueued, len(withStates))
+	for i, result := range withStates {
+		results[i] = result.Enqueued
+	}
+	return results, err
+}
+
+// EnqueueBatchWithState is like [Client.EnqueueBatch], but returns the tasks' states and logs no warning.
+func (c *Client) EnqueueBatchWithState(ctx context.Context, topic string, tasks []Task) ([]EnqueuedWithState, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	results := make([]Enqueued, len(tasks))
+	results := make([]EnqueuedWithState, len(tasks))
 	var items []*ddqv1.BatchEnqueueItem
-	var targets []*Enqueued
+	var targets []*EnqueuedWithState
 	var size int
 	for i, task := range tasks {
 		item, err := task.item()
-		if results[i] = (Enqueued{ID: item.Task.Id, Err: err}); err != nil {
+		if results[i] = enqueued(item.Task, nil, nil, err); err != nil {
 			continue
 		}
 		if len(items) == batchMaxItems || (len(items) > 0 && size+proto.Size(item) > batchMaxBytes) {
@@ -93,13 +125,13 @@ func (c *Client) EnqueueBatch(ctx context.Context, topic string, tasks []Task) (
 	if len(items) > 0 {
 		c.enqueueItems(ctx, topic, items, targets)
 	}
-	if i := slices.IndexFunc(results, func(r Enqueued) bool { return r.Err != nil }); i >= 0 {
+	if i := slices.IndexFunc(results, func(r EnqueuedWithState) bool { return r.Err != nil }); i >= 0 {
 		return results, fmt.Errorf("task %s: %w", results[i].ID, results[i].Err)
 	}
 	return results, nil
 }
 
-func (c *Client) enqueueItems(ctx context.Context, topic string, items []*ddqv1.BatchEnqueueItem, targets []*Enqueued) {
+func (c *Client) enqueueItems(ctx context.Context, topic string, items []*ddqv1.BatchEnqueueItem, targets []*EnqueuedWithState) {
 	id := requestID(items...)
 	errs := c.retry(ctx, rpc{"BatchEnqueue", true}, len(items), func(ctx context.Context, pending []int) (statuses []*status.Status, err error) {
 		reply, err := c.stub.BatchEnqueue(ctx, &ddqv1.BatchEnqueueRequest{Topic: topic, Items: pick(items, pending), RequestId: id})
@@ -155,15 +187,44 @@ func requestID(items ...*ddqv1.BatchEnqueueItem) string {
 	return ""
 }
 
-func enqueued(spec *ddqv1.TaskSpec, result *ddqv1.EnqueueResult, known []string, err error) Enqueued {
+func enqueued(spec *ddqv1.TaskSpec, result *ddqv1.EnqueueResult, known []string, err error) EnqueuedWithState {
 	if result == nil {
-		return Enqueued{ID: spec.Id, Err: err}
+		return EnqueuedWithState{Enqueued: Enqueued{ID: spec.Id, Err: err}}
 	}
 	if ignored := ignoredOptions(spec, known); len(ignored) > 0 {
 		err = &Error{Reason: ErrOptionIgnored, Code: codes.Unknown, Message: "an older server enqueued " + spec.Id +
 			" without its " + strings.Join(ignored, " and ") + "; cancel the task if it must not run like that, and upgrade the servers"}
 	}
-	return Enqueued{spec.Id, result.Created, result.DueTime.AsTime(), err, result.IsSuccessor}
+	return EnqueuedWithState{Enqueued{spec.Id, result.Created, result.DueTime.AsTime(), err, result.IsSuccessor}, result.State}
+}
+
+var finishedStates = []ddqv1.TaskState{
+	ddqv1.TaskState_TASK_STATE_SUCCEEDED, ddqv1.TaskState_TASK_STATE_DEAD,
+	ddqv1.TaskState_TASK_STATE_CANCELLED, ddqv1.TaskState_TASK_STATE_PURGED,
+}
+
+// warnOfFinished logs the enqueues that scheduled nothing, for a caller that does not get their states.
+func (c *Client) warnOfFinished(topic string, tasks []Task, results []EnqueuedWithState) {
+	var first EnqueuedWithState
+	var count int
+	for i, result := range results {
+		isExpected := tasks[i].OnConflict == ddqv1.OnConflict_ON_CONFLICT_RETURN_EXISTING
+		if result.Created || isExpected || !slices.Contains(finishedStates, result.State) {
+			continue
+		}
+		if count++; count == 1 {
+			first = result
+		}
+	}
+	if count > 0 {
+		c.log.Warn("nothing was scheduled, because the task with this id is finished. To schedule it again, "+
+			"set OnConflict to REPLACE_IF_FINISHED; RETURN_EXISTING silences this warning",
+			"topic", topic, "id", first.ID, "state", stateName(first.State), "count", count)
+	}
+}
+
+func stateName(state ddqv1.TaskState) string {
+	return strings.TrimPrefix(state.String(), "TASK_STATE_")
 }
 
 // ignoredOptions names the fields of a [Task] that are set, but unknown to the server.

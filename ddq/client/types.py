@@ -290,6 +290,8 @@ class Enqueued:
     Attributes:
         created: False if a task with this id already existed and was kept, because it has the same
             content or ``on_conflict`` was RETURN_EXISTING.
+        state: the task's state. SUCCEEDED, DEAD, CANCELLED or PURGED means that the id belongs to a
+            finished task, so nothing was scheduled. REPLACE_IF_FINISHED replaces such a task.
         is_successor: True if DEBOUNCE_OR_FOLLOW kept the new task as the successor of a leased
             task. ``state``, ``revision`` and ``incarnation`` then describe the leased task. The
             successor is due at ``due_time``, or when the lease ends if that is later.

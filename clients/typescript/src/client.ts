@@ -71,6 +71,10 @@ export class Client {
     this.#connection.close();
   }
 
+  /**
+   * Add one task. If the result's `state` is SUCCEEDED, DEAD, CANCELLED or PURGED, the id belongs to
+   * a finished task, so nothing was scheduled. `OnConflict.REPLACE_IF_FINISHED` replaces such a task.
+   */
   async enqueue(topic: string, task: NewTask, options?: CallOptions): Promise<api.EnqueueResult> {
     const limits = this.#enqueueOptions(options, [task]);
     const { result, error } = await this.#producer.sendOne(topic, itemOf(task), limits);
