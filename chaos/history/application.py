@@ -161,6 +161,7 @@ class Result(Line):
         created: False if an enqueue found a task under its id, and left it.
         revision: of the task after the request; it never decreases for one id. 0: not known.
         running: how many tasks a cancel by key left with their workers; 1 for a successor.
+        task_state: the state that an enqueue has reported, for the conformance suite.
     """
 
     op: Literal["enqueue", "cancel", "call"]
@@ -171,6 +172,7 @@ class Result(Line):
     created: bool = True
     revision: int = 0
     running: int = 0
+    task_state: str = ""
 
 
 class Inventory(Line):

@@ -20,7 +20,7 @@ from ddq.worker import DeadLetter, Job, Retry, Snooze, Worker
 TOPIC = os.environ.get("TOPIC", "application")
 FEATURES = [
     "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
-    "name-server", "report", "results", "second-signal", "tls",
+    "name-server", "past-delay", "report", "results", "second-signal", "task-state", "tls",
 ]  # fmt: skip
 HOUR_MS = 3_600_000
 
@@ -127,7 +127,7 @@ async def answer(client: Client, request: dict[str, Any]) -> None:
                 emit("result", **line, outcome="failed", error=f"the result is {data!r}")
                 return
         else:
-            await client.enqueue(
+            enqueued = await client.enqueue(
                 TOPIC,
                 request["payload"].encode(),
                 task_id=None if options.get("generate_id") else request["id"],
@@ -136,6 +136,8 @@ async def answer(client: Client, request: dict[str, Any]) -> None:
                 key=request.get("key"),
                 key_limit=options.get("key_limit"),
             )
+            if options.get("report_state"):
+                line["task_state"] = enqueued.state.name
     except DdqError as error:
         outcome = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
         emit("result", **line, outcome=outcome, error=f"{error.reason}: {error}")

@@ -20,11 +20,12 @@ type request struct {
 	Type, ID, Payload, Key string
 	DelayMs                int `json:"delay_ms"`
 	Options                struct {
-		GenerateID bool `json:"generate_id"`
-		Headers    map[string]string
-		KeyLimit   int `json:"key_limit"`
-		TimeoutMs  int `json:"timeout_ms"`
-		Expected   string
+		GenerateID  bool `json:"generate_id"`
+		ReportState bool `json:"report_state"`
+		Headers     map[string]string
+		KeyLimit    int `json:"key_limit"`
+		TimeoutMs   int `json:"timeout_ms"`
+		Expected    string
 	}
 }
 

@@ -6,7 +6,7 @@ import asyncio
 from datetime import UTC, datetime, timedelta
 
 from chaos.history.application import Cancel, End, Result, Start
-from ddq.client import NewTask, TaskState
+from ddq.client import NewTask, RetryPolicy, TaskState
 from ddq.config import LIMITS
 from tests.conformance.trial import (
     FOREVER_S,
@@ -41,6 +41,30 @@ async def basics(t: Trial) -> None:
     await t.outcome(Result, "taken", "failed")
     error = t.lines(Result, "taken")[0].error
     require("TASK_ID_CONFLICT" in error, f"the error does not name its reason: {error}")
+
+
+async def finished_id(t: Trial) -> None:
+    """An enqueue of a finished id schedules nothing, and the caller gets the task's state."""
+    t.needs("task-state")
+    await t.set_up(default_retry_policy=ONCE)
+    producer, _ = await asyncio.gather(t.start("producer"), t.start("worker"))
+    for state, orders, delay_ms in (
+        (TaskState.SCHEDULED, payload(), LATER_MS),
+        (TaskState.CANCELLED, payload(), LATER_MS),
+        (TaskState.SUCCEEDED, payload(), 0),
+        (TaskState.DEAD, payload(failures=1), 0),
+    ):
+        task_id = state.name.lower()
+        request = t.enqueue(task_id, orders, delay_ms=delay_ms, options={"report_state": True})
+        producer.send(request)
+        await t.outcome(Result, task_id, "ok")
+        if state is TaskState.CANCELLED:
+            await t.admin.cancel(t.topic, task_id)
+        await t.reaches(task_id, state)
+        producer.send(request)
+        await t.outcome(Result, task_id, "ok", 2)
+        seen = t.lines(Result, task_id)[1].task_state
+        require(seen == state.name, f"the enqueue of a {state.name} id reported the state {seen!r}")
 
 
 async def max_run(t: Trial) -> None:
@@ -133,6 +157,38 @@ async def rejected_delay(t: Trial) -> None:
     for error in ("retry", "snooze"):
         await t.add(error, error=error, delay_ms=2 * LIMITS.delay_max_ms)
         await t.reaches(error, TaskState.DEAD)
+
+
+async def past_delay(t: Trial) -> None:
+    """A snooze of zero or less uses no attempt, and such a retry delay means at once."""
+    t.needs("errors")
+    t.needs("delay")
+    t.needs("past-delay")
+    # The handler snoozes on every run, so the rate keeps the tasks far from the snooze limit.
+    await t.set_up(max_leases_per_second=10)
+    await t.start("worker")
+    hour = timedelta(hours=1)
+    twice = RetryPolicy(max_attempts=2, initial_backoff=hour, max_backoff=hour)
+    for delay_ms in (0, -50):
+        await t.add(
+            task_id := f"snooze{delay_ms}", error="snooze", delay_ms=delay_ms, retry_policy=ONCE
+        )
+        await _runs_again(t, task_id)
+        await t.admin.cancel(t.topic, task_id, revoke_lease=True)
+        await t.add(
+            task_id := f"retry{delay_ms}", error="retry", delay_ms=delay_ms, retry_policy=twice
+        )
+        await t.line(Start, task_id)
+        await t.reaches(task_id, TaskState.DEAD)
+
+
+async def _runs_again(t: Trial, task_id: str) -> None:
+    async def has_run_twice() -> bool:
+        task = await t.admin.get_task(t.topic, task_id)
+        require(task.state is not TaskState.DEAD, f"{task_id} lost an attempt: {task.last_error}")
+        return len(t.lines(Start, task_id)) > 1
+
+    await t.until(has_run_twice, f"{task_id} did not run again")
 
 
 async def trace_context(t: Trial) -> None:

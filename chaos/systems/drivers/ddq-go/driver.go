@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -22,7 +23,7 @@ var topic = cmp.Or(os.Getenv("TOPIC"), "application")
 
 var features = []string{
 	"block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
-	"name-server", "prefetch", "report", "results", "second-signal", "tls",
+	"name-server", "past-delay", "prefetch", "report", "results", "second-signal", "task-state", "tls",
 }
 
 func main() {
@@ -46,7 +47,12 @@ func main() {
 			if r.Options.GenerateID {
 				task.ID = ""
 			}
-			_, err := client.Enqueue(ctx, topic, task)
+			enqueued, err := client.EnqueueWithState(ctx, topic, task)
+			if err == nil && r.Options.ReportState {
+				state := strings.TrimPrefix(enqueued.State.String(), "TASK_STATE_")
+				emit("result", fields{"op": r.Type, "id": r.ID, "outcome": "ok", "task_state": state})
+				return
+			}
 			result(r, err, !errors.Is(err, ddq.ErrOutcomeUnknown))
 		case "cancel":
 			err := client.Cancel(ctx, topic, r.ID)

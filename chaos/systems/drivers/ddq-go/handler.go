@@ -29,12 +29,12 @@ func (e *requestError) Error() string {
 
 // handle adds the orders of the conformance suite to those of perform.
 func handle(ctx context.Context, job *ddq.Job) error {
-	var orders struct {
+	orders := struct {
 		Mode, Error, Secret, Header string
 		DelayMs                     int64 `json:"delay_ms"`
 		Result                      *string
 		Repeat                      int
-	}
+	}{DelayMs: time.Hour.Milliseconds()}
 	must(json.Unmarshal(job.Payload, &orders))
 	if orders.Result != nil && job.Attempt == 1 {
 		job.SetResult(bytes.Repeat([]byte(*orders.Result), cmp.Or(orders.Repeat, 1)))
@@ -50,7 +50,7 @@ func handle(ctx context.Context, job *ddq.Job) error {
 	if orders.Mode == "crash" {
 		os.Exit(70)
 	}
-	delay := cmp.Or(time.Duration(orders.DelayMs)*time.Millisecond, time.Hour)
+	delay := time.Duration(orders.DelayMs) * time.Millisecond
 	switch orders.Error {
 	case "retry":
 		return ddq.RetryAfter(delay, errors.New("later"))

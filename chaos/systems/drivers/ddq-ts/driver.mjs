@@ -9,7 +9,7 @@ import { DelayQueueService } from "ddq/v1/delay_queue_service_pb";
 
 const FEATURES = [
   "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
-  "name-server", "prefetch", "report", "results", "second-signal", "tls",
+  "name-server", "past-delay", "prefetch", "report", "results", "second-signal", "task-state", "tls",
 ];
 const HOUR_MS = 3_600_000;
 
@@ -98,13 +98,15 @@ async function wait(id, { timeout_ms: timeoutMs, expected }) {
 
 async function answer({ type: op, id, payload, key, delay_ms: delayMs, options }) {
   if (op === "inspect") return inspect();
-  const { generate_id, headers, key_limit: keyLimit } = options ?? {};
+  const { generate_id, headers, key_limit: keyLimit, report_state } = options ?? {};
   const task = { id: generate_id ? undefined : id, payload, delayMs, headers, key, keyLimit };
   try {
+    let enqueued;
     if (op === "cancel") await client.cancel(topic, id);
     else if (op === "call") await wait(id, options);
-    else await client.enqueue(topic, task);
-    emit("result", { op, id, outcome: "ok" });
+    else enqueued = await client.enqueue(topic, task);
+    const task_state = report_state ? TaskState[enqueued.state] : undefined;
+    emit("result", { op, id, outcome: "ok", task_state });
   } catch (error) {
     const isDefinite = [RejectedError, TypeError, RangeError].some((kind) => error instanceof kind);
     const outcome = isDefinite || op === "call" ? "failed" : "unknown";
