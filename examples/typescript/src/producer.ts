@@ -5,7 +5,8 @@ const [topic, id, payload] = process.argv.slice(2);
 if (!id || payload === undefined) throw new Error("usage: producer TOPIC ID PAYLOAD");
 
 try {
-  const { created } = await new Client().enqueue(topic, { id, payload, delayMs: 1_000 });
+  const client = new Client();
+  const { created } = await client.enqueue(topic, { id, payload, delayMs: 1_000 });
   console.log(`enqueued ${id}, created: ${created}`);
 } catch (error) {
   if (!(error instanceof DdqError)) throw error;

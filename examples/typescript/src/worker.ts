@@ -14,7 +14,8 @@ const topics = process.argv.slice(2);
 if (topics.length !== 1) throw new Error("usage: worker TOPIC");
 
 try {
-  await new Client().work(topics[0], handle, { graceMs: 10_000 });
+  const client = new Client();
+  await client.work(topics[0], handle, { graceMs: 10_000 });
 } catch (error) {
   if (!(error instanceof DdqError)) throw error;
   console.error(error.message);
