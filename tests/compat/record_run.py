@@ -44,8 +44,8 @@ def thin_out(waits):
 def pack(folder, archive):
     """Pack the files that the checker reads and its results, without owners or times."""
     with tarfile.open(archive, "w:xz") as packed:
-        for file in sorted(folder.glob("*.json*")):
-            member = tarfile.TarInfo(file.name)
+        for file in sorted([*folder.glob("*.json*"), *folder.rglob("*.log")]):
+            member = tarfile.TarInfo(file.relative_to(folder).as_posix())
             member.size = file.stat().st_size
             packed.addfile(member, io.BytesIO(file.read_bytes()))
 
