@@ -1,5 +1,7 @@
 """Import paths of earlier releases, which keep working for good (ADR 002).
 
+Public names need a line here when they move, and so do internal names of 0.9.0 and earlier.
+
 An old path resolves to the same object as the new one, so `isinstance`, `mock.patch` and pickles
 work with either. Nothing is imported before it is asked for. All paths are relative to `ddq`.
 """

@@ -39,8 +39,10 @@ def python_api() -> str:
         ),
         (
             "Import from these modules. All others, such as `ddq.store`, `ddq.server` and the "
-            "submodules of `ddq.client`, are ddq's implementation. Import paths of earlier "
-            "releases [keep working](../adr/002-gitflow-and-versioning.md#versions)."
+            "submodules of `ddq.client`, are ddq's implementation. Import paths of releases up "
+            "to 0.9.0 [keep working](../adr/002-gitflow-and-versioning.md#versions), internal "
+            "ones included. Internal names that are newer than 0.9.0 carry no promise, and any "
+            "release can rename or remove them."
         ),
     ]
     for package in map(importlib.import_module, PACKAGES):

@@ -5,12 +5,10 @@ release, and import nothing from the tests, because the child has that release o
 """
 
 import asyncio
-import contextlib
 import dataclasses
 import enum
 import hashlib
 import importlib
-import importlib.util
 import inspect
 import json
 import re
@@ -21,7 +19,6 @@ import uuid
 from datetime import timedelta
 from pathlib import Path
 
-PUBLIC_MODULES = ("ddq.client", "ddq.worker", "ddq.errors")
 HOUR = timedelta(hours=1)
 WAIT = timedelta(seconds=20)
 TOPICS = {"plain": 1, "sharded": 4}
@@ -229,55 +226,6 @@ async def probe_program(address, topic):
         await rejected(errors.TopicNotFound, client.get_topic(topic))
 
 
-def shown(default):
-    """Show only the type of a complex default, which may hold secrets."""
-    simple = bool | int | float | str | bytes | tuple | timedelta | enum.Enum | None
-    return repr(default) if isinstance(default, simple) else f"<{type(default).__name__}>"
-
-
-def describe(value):
-    found = {}
-    if isinstance(value, enum.Enum):
-        return {"value": repr(value.value)}
-    if isinstance(value, bool | int | float | str):
-        return {"value": repr(value)}
-    if inspect.isclass(value) and issubclass(value, BaseException):
-        found["bases"] = {base.__name__: True for base in value.__mro__}
-    if inspect.isroutine(value):
-        found["async"] = inspect.iscoroutinefunction(value)
-    if inspect.isroutine(value) or (inspect.isclass(value) and not issubclass(value, enum.Enum)):
-        found["parameters"] = None
-        with contextlib.suppress(ValueError):  # built-in ones have no signature
-            found["parameters"] = [
-                (
-                    each.name,
-                    each.kind.name,
-                    None if each.default is each.empty else shown(each.default),
-                )
-                for each in inspect.signature(value).parameters.values()
-            ]
-    return found
-
-
-def python_surface():
-    found = {}
-    for module in map(importlib.import_module, PUBLIC_MODULES):
-        names = getattr(module, "__all__", None) or [
-            name
-            for name, value in vars(module).items()
-            if name[0] != "_"
-            and (name.isupper() or getattr(value, "__module__", "") == module.__name__)
-        ]
-        for name in names:
-            value, path = getattr(module, name), f"{module.__name__}.{name}"
-            found[path] = describe(value)
-            if inspect.isclass(value):
-                own = [base for base in value.__mro__ if base.__module__.startswith("ddq")]
-                for member in {each for base in own for each in vars(base) if each[0] != "_"}:
-                    found[f"{path}.{member}"] = describe(getattr(value, member, None))
-    return found
-
-
 def choices(parameter):
     annotation = parameter.type_descriptor.annotation
     kinds = [annotation, *getattr(annotation, "__args__", ())]
@@ -322,18 +270,6 @@ def proto_surface(folder):
     return found
 
 
-def defined_in(name):
-    """List what a package exports, or the public classes and functions that a module defines."""
-    module = importlib.import_module(name)
-    return getattr(module, "__all__", None) or [
-        key
-        for key, value in vars(module).items()
-        if key[0] != "_"
-        and (inspect.isclass(value) or inspect.isfunction(value))
-        and value.__module__ == name
-    ]
-
-
 def probe_surface():
     from typer.main import get_command
 
@@ -342,18 +278,11 @@ def probe_surface():
     from ddq.cli.exits import ExitCode
 
     package = Path(ddq.__file__).parent
-    files = [path.relative_to(package.parent).with_suffix("") for path in package.rglob("*.py")]
-    modules = [".".join(file.parts).removesuffix(".__init__") for file in files]
-    if importlib.util.find_spec("django.tasks") is None:
-        # These modules need Django 6, which does not run on Python 3.11.
-        modules = [name for name in modules if not name.startswith("ddq.django_tasks")]
     rules = subprocess.run(["make", "-pqRr", "help"], capture_output=True, text=True, check=False)
     return {
-        "python": python_surface(),
         "cli": cli_surface(get_command(app), "ddq"),
         "exit status": {code.name: int(code) for code in ExitCode},
         "proto": proto_surface(package / "v1"),
-        "internal modules": {name: defined_in(name) for name in modules},
         "Make targets": re.search(r"^\.PHONY:(.*)", rules.stdout, re.MULTILINE)[1].split()
         + [f"{stem}*" for stem in re.findall(r"^([\w-]+)%:", rules.stdout, re.MULTILINE)],
     }

@@ -1,9 +1,7 @@
 """Programs and stored data of every released commit work with this checkout."""
 
 import asyncio
-import importlib
 import shutil
-import subprocess
 import sys
 from datetime import timedelta
 from fnmatch import fnmatch
@@ -24,45 +22,18 @@ from ddq.store.schema.records import FORMAT
 from tests.compat.differences import lost
 from tests.compat.previous import by_age
 from tests.compat.probes import cli_surface
-from tests.compat.version import CLI, Version, metrics
+from tests.compat.promises import RELEASES, api_changes, lost_import_paths
+from tests.compat.version import CLI, Version, metrics, unpack
 from tests.support.server import serving
 from tools.repo import ROOT
 
-RELEASES = (
-    "77e4862", "080dfe2", "f39a168", "522d390d", "6a04e9e2", "0d9d3b04", "ed49891f", "844f9fa6",
-    "81ad0c33",
-)  # fmt: skip
 NEW = Version("new", ROOT, Path(sys.executable))
 WITH_SERVERS = pytest.mark.parametrize("old", [by_age(each) for each in RELEASES], indirect=True)
-
-# Parts of the implementation that have no successor. No package exported them, no page named them,
-# and no method of JobStore took or returned them.
-REMOVED_INTERNALS = {
-    "ddq.cli.running": "told_of_metrics",
-    "ddq.client.batch": "BatchAnswer BatchOutcome BatchReply DatedExchange NoAnswer Resumed are_ok "
-    "failure_of is_ok is_one_batch run_batch",
-    "ddq.client.calls": "Deadline Failed",
-    "ddq.client.coalesce": "Attempt Form",
-    "ddq.client.new_tasks": "enqueued_results",
-    "ddq.client.storetime": "Asked",
-    "ddq.metrics": "Alert",
-    "ddq.server.delivery.patience": "FAILURES_MAX_COUNT MaySkip Patience Query Route",
-    "ddq.server.delivery.retry_notes": "RetryNotes",
-    "ddq.server.delivery.shard_query": "is_broken_connection",
-    "ddq.server.methods": "Malformed",
-    "ddq.wire": "enqueue_result leased_task",
-}
 
 
 @pytest.fixture(scope="module", params=RELEASES)
 def old(request, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release").resolve()
-    archive = subprocess.run(
-        ["git", "archive", request.param], cwd=ROOT, capture_output=True, check=False
-    )
-    assert archive.returncode == 0, f"{archive.stderr.decode()}Run: git fetch --unshallow"
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return Version("old", folder, Path(sys.executable))
+    return unpack(request.param, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture(scope="module")
@@ -91,13 +62,19 @@ def data(stored, tmp_path_factory):
     return shutil.copytree(stored[0], copy, ignore=shutil.ignore_patterns("*.sock"))
 
 
-@pytest.mark.parametrize("kind", ["python", "exit status", "proto"])
+@pytest.fixture(scope="module")
+def current_api():
+    return NEW.probe_names("public_api")
+
+
+def test_the_public_python_api_is_kept(old, current_api):
+    changes = api_changes(old.probe_names("public_api"), current_api)
+    assert not changes, "\n".join([f"restore the API of {old.name}:", *changes])
+
+
+@pytest.mark.parametrize("kind", ["exit status", "proto"])
 def test_names_and_signatures_are_kept(offered, current, kind):
-    # redrive([]) redrove every task, which was a wrong result; the default changed with that.
-    # A worker computes its prefetch by default; 0 and other numbers keep their meanings.
-    allowed = ("redrive: default", "Worker: default of prefetch")
-    changes = lost(offered[kind], current[kind], kind)
-    assert [change for change in changes if not any(each in change for each in allowed)] == []
+    assert list(lost(offered[kind], current[kind], kind)) == []
 
 
 def assert_commands_are_kept(offered, current):
@@ -133,12 +110,8 @@ def test_make_targets_are_kept(offered, current):
         assert any(fnmatch(target, rule) for rule in current["Make targets"]), target
 
 
-def test_old_import_paths_resolve(offered):
-    missing = []
-    for path, names in offered["internal modules"].items():
-        module = importlib.import_module(path)
-        kept = set(names) - set(REMOVED_INTERNALS.get(path, "").split())
-        missing += [f"{path}.{name}" for name in sorted(kept) if not hasattr(module, name)]
+def test_old_import_paths_resolve(old):
+    missing = lost_import_paths(old, NEW)
     assert not missing, f"add these to ddq/_compat.py: {missing}"
 
 

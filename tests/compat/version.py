@@ -11,6 +11,8 @@ import time
 import urllib.request
 from pathlib import Path
 
+from tools.repo import ROOT
+
 TIMEOUT_S = 180
 CLI = "import sys; from ddq.cli import main; sys.exit(main())"
 
@@ -52,9 +54,12 @@ class Version:
             raise StepError(f"{what} ({self.name}): {last_line(done.stderr)}")
         return done.stdout
 
-    def probe(self, name, *arguments):
-        script = Path(__file__).with_name("probes.py")
-        return json.loads(self.run(name, "-P", script, name, given=json.dumps(arguments)))
+    def probe(self, name, *arguments, script="probes.py"):
+        path = Path(__file__).with_name(script)
+        return json.loads(self.run(name, "-P", path, name, given=json.dumps(arguments)))
+
+    def probe_names(self, name, *arguments):
+        return self.probe(name, *arguments, script="python_names.py")
 
     @contextlib.contextmanager
     def serving(self, data):
@@ -78,6 +83,16 @@ class Version:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+
+
+def unpack(commit, folder, *paths):
+    """Fill a folder with a commit's files, or with some of them, and return that version."""
+    archive = subprocess.run(
+        ["git", "archive", commit, *paths], cwd=ROOT, capture_output=True, check=False
+    )
+    assert archive.returncode == 0, f"{archive.stderr.decode()}Run: git fetch --unshallow"
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return Version(commit, folder.resolve(), Path(sys.executable))
 
 
 def last_line(text):
