@@ -152,10 +152,13 @@ WAGTAIL_ADD := $(BIN)/uv pip install --quiet --python $(WAGTAIL_ENV)/bin/python
 $(DJANGO_ENV)/bin/python $(WAGTAIL_ENV)/bin/python: | $(READY)
 	@$(CONDA_INSTALL) "$(CURDIR)/$(@:/bin/python=)" python=3.12
 
-.PHONY: test-django
-test-django: $(READY) $(DJANGO_ENV)/bin/python ## test the backend for django.tasks; DJANGO=6.0 selects a version (needs the network)
+.PHONY: django-packages
+django-packages: $(READY) $(DJANGO_ENV)/bin/python
 	@$(DJANGO_ADD) --constraints requirements.lock -r pyproject.toml pytest pytest-asyncio pytest-timeout
 	@$(DJANGO_ADD) 'django==$(DJANGO).*' django-maintenance-tasks==0.2.1 django-tasks==0.12.0 'psycopg[binary,pool]'
+
+.PHONY: test-django
+test-django: django-packages ## test the backend for django.tasks; DJANGO=6.0 selects a version (needs the network)
 	@PYTHONPATH="$(CURDIR)" $(DJANGO_ENV)/bin/python -m pytest --confcutdir tests/django_tasks tests/django_tasks $(ARGS)
 
 # These packages go into folders that come before .venv, so that they can replace the locked Celery.
@@ -163,9 +166,12 @@ CELERY ?= 5
 CELERY_ADD := $(BIN)/uv pip install --quiet --python $(BIN)/python --target
 CELERY_PROGRAMS := $(CURDIR)/.tools/celery-programs
 
-.PHONY: test-celery
-test-celery: $(READY) #+ test Celery's transport, also with gevent, web servers and Flower; CELERY=5.5 selects a version (needs the network)
+.PHONY: celery-packages
+celery-packages: $(READY)
 	@$(CELERY_ADD) "$(CELERY_PROGRAMS)" --constraints requirements.lock gevent gunicorn uwsgi flower
+
+.PHONY: test-celery
+test-celery: celery-packages #+ test Celery's transport, also with gevent, web servers and Flower; CELERY=5.5 selects a version (needs the network)
 	@$(CELERY_ADD) .tools/celery-$(CELERY) --upgrade 'celery==$(CELERY).*'
 	@PATH="$(CELERY_PROGRAMS)/bin:$$PATH" PYTHONPATH="$(CURDIR)/.tools/celery-$(CELERY):$(CELERY_PROGRAMS)" \
 		$(BIN)/python -m pytest -n $(JOBS) tests/celery_broker tests/celery_ecosystem $(ARGS)

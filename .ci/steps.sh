@@ -98,11 +98,15 @@ untimed_gate() (
 
 short_version_tests() { check make compat LENGTH=short ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
 
-old_tests() {
+# Run the previous release's tests of the suites that an expression for `pytest -k` selects.
+old_suites() {
     local which=changed
     if $full; then which=all; fi
-    check make compat OLD_TESTS=$which ARGS='-k test_the_old_tests_pass'
+    check make compat OLD_TESTS=$which ARGS="-k 'test_the_old_tests_pass and $1'"
 }
+
+# The other two suites need more packages, and run in django_tests and celery_tests.
+old_tests() { old_suites 'not django and not celery'; }
 
 client_tests() { check make test-clients; }
 
@@ -190,13 +194,17 @@ upgrade_tests() { check make compat LENGTH=long ARGS="--durations=10 -k '$UPGRAD
 
 long_version_tests() { check make compat LENGTH=long ARGS="--durations=10 -k 'not ($UPGRADES)'"; }
 
-django_tests() { check make test-django; }
+django_tests() {
+    check make test-django
+    old_suites django
+}
 
 wagtail_tests() { check make test-wagtail; }
 
 celery_tests() {
     local version
     for version in 5.5 5.6 5; do check make test-celery CELERY=$version JOBS=2; done
+    old_suites celery
 }
 
 install_tests() { check make test-install; }

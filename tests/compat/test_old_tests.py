@@ -5,13 +5,11 @@ import os
 import pytest
 
 from tests.compat.old_tests import runners, tree
-from tests.compat.old_tests.selection import CHANGES, LEFT_OUT, PYTHON_TESTS, RELEASE, Change
+from tests.compat.old_tests.selection import CHANGES, LEFT_OUT, RELEASE, SUITES, Change
 from tests.compat.old_tests.unchanged import without_unchanged
 from tests.compat.old_tests.verdict import is_selected, problems
 
 pytestmark = pytest.mark.timeout(2 * runners.TIMEOUT_S)
-
-SUITES = {"python": PYTHON_TESTS, "go": ["go"], "typescript": ["typescript"]}
 
 
 @pytest.fixture
@@ -20,14 +18,14 @@ def folder(tmp_path):
     return tmp_path
 
 
-@pytest.mark.parametrize("language", SUITES)
-def test_the_old_tests_pass(folder, language):
+@pytest.mark.parametrize("suite", SUITES)
+def test_the_old_tests_pass(folder, suite):
     if os.environ.get("OLD_TESTS") != "changed":
-        found = problems(folder, SUITES[language], CHANGES)
-    elif changed := without_unchanged(folder, SUITES[language]):
+        found = problems(folder, SUITES[suite], CHANGES)
+    elif changed := without_unchanged(folder, SUITES[suite]):
         found = problems_of(folder, changed, CHANGES)
     else:
-        pytest.skip(f"the {language} tests of {RELEASE} are the same as today's")
+        pytest.skip(f"the {suite} tests of {RELEASE} are the same as today's")
     assert not found, "\n".join(found)
 
 

@@ -6,12 +6,14 @@ import tempfile
 from pathlib import Path
 
 from tests.compat.old_tests import tree
-from tests.compat.old_tests.selection import CHANGES, PYTHON_TESTS, RELEASE
+from tests.compat.old_tests.selection import CHANGES, RELEASE, SUITES
 from tests.compat.old_tests.verdict import problems
 
 parser = argparse.ArgumentParser(prog="make compat-tests", description=__doc__)
 parser.add_argument("targets", nargs="*", help="go, typescript, or a path or name of Python tests")
-targets = parser.parse_args().targets or [*PYTHON_TESTS, "go", "typescript"]
+given = parser.parse_args().targets
 with tempfile.TemporaryDirectory(prefix="ddq-old-") as folder:
     tree.build(Path(folder), RELEASE)
-    sys.exit("\n".join(problems(Path(folder), targets, CHANGES)) or 0)
+    suites = [given] if given else SUITES.values()
+    found = [each for targets in suites for each in problems(Path(folder), targets, CHANGES)]
+    sys.exit("\n".join(found) or 0)

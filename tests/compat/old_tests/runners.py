@@ -7,10 +7,12 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
-from tests.compat.old_tests.selection import LEFT_OUT
+from tests.compat.old_tests.selection import CELERY_TESTS, DJANGO_TESTS, LEFT_OUT
 from tests.environment import AMBIENT
+from tools.repo import ROOT
 
 Results = dict[str, bool]
 """Whether each test passed. A skipped test did not."""
@@ -28,28 +30,75 @@ def run(folder: Path, targets: Sequence[str], only: Sequence[str] = ()) -> Resul
     """
     others = {"go": _go, "typescript": _typescript}
     paths = [each for each in targets if each not in others]
-    results = _python(folder, paths, only) if paths else {}
+    results: Results = {}
+    for environment in dict.fromkeys(map(_environment_of, paths)):
+        own = [each for each in paths if _environment_of(each) is environment]
+        for test, passed in _python(folder, own, only, environment).items():
+            results[test] = results.get(test, True) and passed
     for language, runner in others.items():
         if language in targets:
             results |= runner(folder / "clients" / language)
     return results
 
 
-def _python(folder: Path, paths: Sequence[str], only: Sequence[str]) -> Results:
+@dataclass(frozen=True)
+class _Environment:
+    """The packages that some Python tests need, as the Makefile installs them for today's tests.
+
+    Attributes:
+        make_target: installs the packages.
+        packages: a folder that comes before the packages of `python`.
+    """
+
+    make_target: str | None = None
+    python: Path = Path(sys.executable)
+    packages: Path | None = None
+    options: tuple[str, ...] = ("-p", "tests.stalls.fixtures")
+    has_xdist: bool = True
+
+
+_VENV = _Environment()
+_CELERY = _Environment("celery-packages", packages=ROOT / ".tools/celery-programs")
+_DJANGO = _Environment(
+    "django-packages",
+    ROOT / ".tools/django/bin/python",
+    options=("--confcutdir", *DJANGO_TESTS),
+    has_xdist=False,
+)
+
+
+def _environment_of(path: str) -> _Environment:
+    if path.startswith(DJANGO_TESTS):
+        return _DJANGO
+    return _CELERY if path.startswith(CELERY_TESTS) else _VENV
+
+
+def _python(
+    folder: Path, paths: Sequence[str], only: Sequence[str], environment: _Environment
+) -> Results:
+    if environment.make_target:
+        subprocess.run(["make", "--silent", environment.make_target], cwd=ROOT, check=True)
     for path in LEFT_OUT:
         assert (folder / path).exists(), f"the release has no {path}; remove it from LEFT_OUT"
     shutil.copy(Path(__file__).with_name(f"{_PLUGIN}.py"), folder)
     (folder / "only.json").write_text(json.dumps(only))
     report = folder / "results.json"
     report.unlink(missing_ok=True)
-    command = [sys.executable, "-m", "pytest", "-p", _PLUGIN, "-q", "--tb=short", "--no-showlocals"]
-    command += ["--continue-on-collection-errors", "--timeout=600", "-p", "tests.stalls.fixtures"]
+    command = [str(environment.python), "-m", "pytest", "-p", _PLUGIN, *environment.options, "-q"]
+    command += ["--tb=short", "--no-showlocals", "--continue-on-collection-errors", "--timeout=600"]
     command += [f"--ignore={path}" for path in LEFT_OUT]
     if os.geteuid() != 0:
         command += ["-m", "not root"]
-    if len(paths) > 1 or (folder / paths[0].partition("::")[0]).is_dir():
+    has_several = len(paths) > 1 or (folder / paths[0].partition("::")[0]).is_dir()
+    if has_several and environment.has_xdist:
         command += ["-n", "2", "--dist", "worksteal"]
-    status, _ = _call([*command, *paths], folder, PYTHONPATH=str(folder))
+    variables = {"PYTHONPATH": str(folder)}
+    if packages := environment.packages:
+        variables = {
+            "PYTHONPATH": f"{folder}:{packages}",
+            "PATH": f"{packages}/bin:{os.environ['PATH']}",
+        }
+    status, _ = _call([*command, *paths], folder, **variables)
     assert status in {0, 1}, f"pytest stopped with status {status}; see its output"
     return _complete("python", status, json.loads(report.read_text()) if report.exists() else {})
 

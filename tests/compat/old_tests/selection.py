@@ -19,6 +19,18 @@ PYTHON_TESTS = (
     "tests/service/test_workers.py",
 )
 
+DJANGO_TESTS = ("tests/django_tasks",)
+CELERY_TESTS = ("tests/celery_broker", "tests/celery_ecosystem")
+
+SUITES = {
+    "python": PYTHON_TESTS,
+    "outbox": ("tests/outbox",),
+    "django": DJANGO_TESTS,
+    "celery": CELERY_TESTS,
+    "go": ("go",),
+    "typescript": ("typescript",),
+}
+
 # Python files that are not run, with the reason.
 LEFT_OUT = {
     "tests/worker/test_model.py": "Its random simulations take too long, and it fails for every "
