@@ -128,6 +128,9 @@ func (c classifier) attempt(ctx context.Context, limit *attemptLimit, method str
 		if c.target.mistake != nil {
 			e.Message += ": " + c.target.mistake.Error()
 		}
+		e.Message += closedAtOnceHint(e.Message, c.transport.Info().SecurityProtocol == "tls")
+	case strings.Contains(e.Message, "from server: 502"):
+		e.Message += "; the server behind the proxy may be down, or " + atConnectionLimit
 	case strings.Contains(e.Message, "RST_STREAM"): // gRPC reports some resets as RESOURCE_EXHAUSTED.
 		e.retryable = true
 	case e.Code == codes.Internal:

@@ -4,6 +4,7 @@ import { isIP } from "node:net";
 import tls from "node:tls";
 import type { Endpoint, Target } from "./address.js";
 import { after } from "./clock.js";
+import { AT_CONNECTION_LIMIT } from "./errors.js";
 import { aborted, atMost, onAbort, within } from "./time.js";
 
 const CONNECT_TIMEOUT_MS = 10_000;
@@ -40,7 +41,7 @@ export function dial(
           winner ??= session;
           end();
         });
-        const failure = endOf(session);
+        const failure = endOf(session, origin.startsWith("https:"));
         failures.push(failure);
         await atMost(HEAD_START_MS, failure, over);
       }
@@ -72,11 +73,22 @@ export function dialOne(
 }
 
 /** Return why a session ended. The listener stays, since an unheard error would end the process. */
-function endOf(session: ClientHttp2Session): Promise<Error> {
-  return new Promise((resolve) => {
-    session.on("error", resolve);
-    session.once("close", () => resolve(new Error("the server closed the connection")));
+async function endOf(session: ClientHttp2Session, usesTls: boolean): Promise<Error> {
+  // A server at its connection limit sends nothing, so it completes no TLS handshake.
+  let isSecured = false;
+  session.once("connect", () => {
+    isSecured = usesTls;
   });
+  const failure = await new Promise<NodeJS.ErrnoException | undefined>((resolve) => {
+    session.on("error", resolve).once("close", () => resolve(undefined));
+  });
+  const error = failure ?? new Error("the server closed the connection");
+  const wasClosed = !failure || failure.code === "ECONNRESET" || failure.code === "EPIPE";
+  if (wasClosed && !isSecured) {
+    const causes = usesTls ? "be starting, or" : "be starting, require TLS, or be";
+    error.message += `; the server may ${causes} ${AT_CONNECTION_LIMIT}`;
+  }
+  return error;
 }
 
 /** Return the target's servers, with the IP addresses of a name instead of the name. */

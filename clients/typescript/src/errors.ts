@@ -112,9 +112,14 @@ export function lostStore(outcome: unknown): boolean {
 /** The answers of a proxy without a route. A server that lacks a method has another message. */
 const NO_ROUTE = ["HTTP 404", ""];
 
+export const AT_CONNECTION_LIMIT =
+  "at its connection limit (--connections-max-count); see the server's log";
+const BAD_GATEWAY = `HTTP 502; the server behind the proxy may be down, or ${AT_CONNECTION_LIMIT}`;
+
 /** `hasSucceeded` says that the address has worked, so that a missing route is an outage. */
 export function failureOf(error: ConnectError, hasSucceeded = false): Failure {
-  const { code, rawMessage: message } = error;
+  const { code, rawMessage } = error;
+  const message = rawMessage === "HTTP 502" ? BAD_GATEWAY : rawMessage;
   const info = error.findDetails(ErrorInfoSchema).find(({ domain }) => domain === "ddq.v1");
   if (!info) {
     const definite = NO_HANDLER.includes(code);

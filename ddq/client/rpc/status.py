@@ -117,6 +117,8 @@ _REMEDIES = (
     ("WRONG_VERSION_NUMBER", "the server does not use TLS; remove the client's TLS settings"),
 )
 """Words of gRPC, and what they mean."""
+_CLOSED_AT_ONCE = ("Socket closed", "onnection reset", "Broken pipe")
+_AT_LIMIT = "at its connection limit (--connections-max-count); see the server's log"
 
 
 def _remedy(said: str, *, encrypted: bool) -> str | None:
@@ -124,11 +126,11 @@ def _remedy(said: str, *, encrypted: bool) -> str | None:
         if words in said:
             detail = said.partition(f"{words}: ")[2].removesuffix(": OK")
             return f"{remedy} ({detail})" if detail else remedy
-    if "Socket closed" in said or "onnection reset" in said:
+    if any(words in said for words in _CLOSED_AT_ONCE):
         missing = "a client certificate (tls_cert, tls_key)" if encrypted else "TLS (tls, tls_ca)"
         return (
             "the server closed the connection at once; is it starting, or does it require "
-            f"{missing}?"
+            f"{missing}? It may also be {_AT_LIMIT}"
         )
     return None
 
@@ -166,6 +168,8 @@ def transport_failure(code: grpc.StatusCode, message: str) -> Failure:
             "client_max_body_size 0"
         )
         return Failure(error, definite=True, repeatable=False, from_proxy=True)
+    if "http2 header with status: 502" in message:
+        message += f"; the server behind the proxy may be down, or {_AT_LIMIT}"
     kind = _REFUSED_BY_TRANSPORT.get(code)
     if kind is not None:
         return Failure(kind(message), definite=kind.definite, repeatable=kind.repeatable)
