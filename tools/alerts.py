@@ -429,6 +429,16 @@ ALERTS = (
         quiet=OTHER_ERROR | {'ddq_calls_refused_total{bound="waiting"}': constant(7)},
     ),
     Alert(
+        "DdqConnectionLimit", "warning", 0,
+        "increase(ddq_connection_limit_seconds_total[5m]) > 0",
+        "a server has reached its connection limit and closed new connections, so further "
+        "producers and workers could not connect",
+        "raise `--connections-max-count`, add server processes, or share one client in each "
+        "program. Behind nginx, each call in flight takes a connection",
+        fires={"ddq_connection_limit_seconds_total": once()},
+        quiet={"ddq_connection_limit_seconds_total": constant(7)},
+    ),
+    Alert(
         "DdqLeasesLost", "warning", 10,
         'sum(rate(ddq_items_refused_total{reason="LEASE_LOST"}[5m])) > 1',
         "workers lose their leases before they finish, because they stall or lose their "

@@ -278,6 +278,15 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
                 "stalled": rate("ddq_calls_stalled_total"),
             }, "reqps",
         ),
+        Chart(
+            "Client connections", "Open connections of each server, across its processes.",
+            {"{{instance}}": f"sum by (instance) (ddq_connections{{{CHOSEN}}})"},
+        ),
+        Chart(
+            "Processes at the connection limit",
+            "Average number of server processes that close new connections at once.",
+            {"{{instance}}": rate("ddq_connection_limit_seconds_total", "instance")},
+        ),
     ),
     "Store": (
         Chart(

@@ -17,6 +17,7 @@ from ddq.config import MS_PER_SECOND, Settings, StartupError, split_address
 from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.overload.admission import Admission, known_waiting_calls
+from ddq.server.overload.connections import Connections
 from ddq.server.overload.shedding import UnknownMethods
 from ddq.server.overload.slow_clients import Transfers
 from ddq.server.services.admin import AdminService
@@ -25,6 +26,7 @@ from ddq.server.throttled_log import quiet_grpc
 from ddq.server.transport.dispatch import Registrar
 from ddq.server.transport.handler import CallFactory, RunningCalls, servicer
 from ddq.server.transport.listener import (
+    ConnectionCounter,
     allow_connections,
     close_connections,
     grpc_options,
@@ -147,9 +149,10 @@ async def _serve(
     stop: asyncio.Event,
     on_ready: Callable[[str], None],
 ) -> None:
-    service = QueueService(store, ReadyNotifier(store.hints))
+    connections = Connections(store.settings, store.metrics)
+    service = QueueService(store, ReadyNotifier(store.hints), connections)
     health_servicer = health.aio.HealthServicer()
-    registrar = _make_server(store, service, health_servicer, guard, options)
+    registrar = _make_server(store, service, health_servicer, guard, options, connections)
     server, admission = registrar.server, registrar.admission
     host, _ = split_address(options.listen)
     try:
@@ -173,6 +176,9 @@ async def _serve(
             background = [
                 group.create_task(admission.transfers.end_stalled(), name="ddq stalled calls"),
                 group.create_task(service.workers.run(), name="ddq workers"),
+                group.create_task(
+                    connections.watch(ConnectionCounter(port).count), name="ddq connections"
+                ),
             ]
             if guard is not None:
                 background.append(group.create_task(guard.follow(), name="ddq access file"))
@@ -215,13 +221,17 @@ def _make_server(
     health_servicer: Any,
     guard: Guard | None,
     options: ServerOptions,
+    connections: Connections,
 ) -> Registrar:
     allow_connections(store.settings.connections_max_count)
     server = grpc.aio.server(options=grpc_options(store.settings, shares_port=options.shares_port))
     transfers = Transfers(store.settings, store.metrics, close_connections)
     admission = Admission(store.settings, store.metrics, known_waiting_calls(), transfers)
+    connections.calls_count = admission.calls_count
     running = RunningCalls()
-    made = Registrar(server, admission, store.metrics, running, guard=guard)
+    made = Registrar(
+        server, admission, store.metrics, running, guard=guard, connections=connections
+    )
     registrar: Any = made
     factory = CallFactory(store.settings, store.clock)
     settings = store.settings

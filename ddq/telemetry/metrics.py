@@ -147,6 +147,15 @@ class Metrics:
         "calls aborted because the client was too slow to send its request or to read the response",
         "server",
     )
+    connections: Gauge = metric(
+        "ddq_connections", "open client connections; counted only on Linux", "server"
+    )
+    connections_full: Counter = metric(
+        "ddq_connection_limit_seconds_total",
+        "time during which a server process had connections_max_count connections, and closed new "
+        "ones at once; sampled up to five times a second, only on Linux",
+        "server",
+    )
 
     store_running: Gauge = metric(
         "ddq_store_requests_running",

@@ -835,6 +835,32 @@ tests:
   - eval_time: 15m
     alertname: DdqOverload
     exp_alerts: []
+- name: DdqConnectionLimit fires
+  interval: 15s
+  input_series:
+  - series: ddq_connection_limit_seconds_total
+    values: 0x52 1x8
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqConnectionLimit
+    exp_alerts:
+    - exp_labels:
+        severity: warning
+      exp_annotations:
+        summary: A server has reached its connection limit and closed new connections, so further producers
+          and workers could not connect.
+        action: Raise `--connections-max-count`, add server processes, or share one client in each program.
+          Behind nginx, each call in flight takes a connection.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqConnectionLimit does not fire
+  interval: 15s
+  input_series:
+  - series: ddq_connection_limit_seconds_total
+    values: 7x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqConnectionLimit
+    exp_alerts: []
 - name: DdqLeasesLost fires
   interval: 15s
   input_series:

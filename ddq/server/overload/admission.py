@@ -242,6 +242,10 @@ class Admission:
         self._connection_counts[peer] = count + 1
         return None
 
+    def calls_count(self, peer: str) -> int:
+        """Return the number of calls in flight on a connection."""
+        return self._connection_counts.get(peer, 0)
+
     def leave(self, peer: str, size_bytes: int = 0) -> None:
         """Release the slot of a call, and the bytes that were reserved for it."""
         self._running_bytes -= size_bytes

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from ddq.config import Settings
+from ddq.server.overload.connections import Connections
 from ddq.server.transport.handler import idle_s
 from ddq.server.workers.tracker import current_peer
 from ddq.store.hints import DoneHint, Hint, HintSource, id_hash
@@ -31,7 +32,10 @@ Read = Callable[..., Awaitable[Outcome[Task]]]
 class ResultWaits:
     """The GetTask calls that wait for their task to end."""
 
-    def __init__(self, settings: Settings, hints: HintSource) -> None:
+    def __init__(
+        self, settings: Settings, hints: HintSource, connections: Connections | None = None
+    ) -> None:
+        self._connections = connections or Connections(settings)
         self._max_count = int(CALLS_SHARE * settings.calls_running_max_count)
         self._peer_max_count = int(CALLS_SHARE * settings.connection_calls_max_count)
         self._count = 0
@@ -47,21 +51,29 @@ class ResultWaits:
         peer = current_peer.get()
         if self._count >= self._max_count or self._peer_counts[peer] >= self._peer_max_count:
             return await read(is_awaited=False)
+        with self._connections.holding(peer) as may_hold:
+            if not may_hold:
+                return await read(is_awaited=False)
+            # Before the read, or the hint could pass unseen.
+            with self._listening((topic, id_hash(task_id)), peer) as hinted:
+                return await self._read_until_ended(read, hinted, wait_s, deadline_s)
+
+    async def _read_until_ended(
+        self, read: Read, hinted: asyncio.Event, wait_s: float, deadline_s: float
+    ) -> Outcome[Task]:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
         until_s = now_s + min(wait_s, WAIT_MAX_S, TIMEOUT_SHARE * (deadline_s - now_s))
-        # Before the read, or the hint could pass unseen.
-        with self._listening((topic, id_hash(task_id)), peer) as hinted:
+        outcome = await read(is_awaited=True)
+        # A hint may concern a task with the same hash, or a task that a successor has replaced.
+        while outcome.unwrap().state in _PENDING and self._max_count:
+            if not await _is_set_by(hinted, until_s):
+                break
+            hinted.clear()
             outcome = await read(is_awaited=True)
-            # A hint may concern a task with the same hash, or a task that a successor has replaced.
-            while outcome.unwrap().state in _PENDING and self._max_count:
-                if not await _is_set_by(hinted, until_s):
-                    break
-                hinted.clear()
-                outcome = await read(is_awaited=True)
-                if loop.time() >= until_s:
-                    break
-            return outcome
+            if loop.time() >= until_s:
+                break
+        return outcome
 
     def end(self) -> None:
         """End all waits, and let no later call wait."""

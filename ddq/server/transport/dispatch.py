@@ -20,6 +20,7 @@ from grpc.aio import EOF
 from ddq.access import Caller, Guard, Waiting, rule_of
 from ddq.errors import DdqError, InvalidArgument
 from ddq.server.overload.admission import PUBLIC, Admission
+from ddq.server.overload.connections import Connections
 from ddq.server.overload.shedding import SERVICE, AdmissionHandler, enable_shedding
 from ddq.server.overload.slow_clients import Transfers, this_task
 from ddq.server.status import HandlerFailedError, abort, abort_with, leave_if_late
@@ -44,6 +45,7 @@ class Registrar:
 
     Args:
         guard: None allows every client everything.
+        connections: decides whether a StreamCalls stream may open.
     """
 
     def __init__(
@@ -54,13 +56,14 @@ class Registrar:
         calls: RunningCalls | None = None,
         *,
         guard: Guard | None = None,
+        connections: Connections | None = None,
     ) -> None:
         self.server = server
         self.admission = admission
         self.metrics = metrics or null_metrics()
         self.calls = calls or RunningCalls()
         self.guard = guard
-        self.multiplexer = Multiplexer({}, admission)
+        self.multiplexer = Multiplexer({}, admission, connections)
 
     def add_generic_rpc_handlers(self, handlers: Sequence[object]) -> None:
         """Do nothing: the same handlers are passed to add_registered_method_handlers."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import socket
-from collections.abc import Callable, Iterable
+import stat
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -29,6 +31,7 @@ OTHER_FILES_COUNT = 256
 """Open files beside the connections: the store's, the log, libraries."""
 
 _OPEN_FILES = Path("/proc/self/fd")
+_INTERNET = frozenset({socket.AF_INET, socket.AF_INET6})
 
 
 def grpc_options(settings: Settings, *, shares_port: bool) -> list[tuple[str, int]]:
@@ -93,6 +96,41 @@ def allow_connections(count: int) -> None:
         )
 
 
+class ConnectionCounter:
+    """Counts the connections that this process has accepted on a port.
+
+    Like gRPC's limit, and unlike its statistics, it includes those that are still in a handshake.
+    """
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        self._is_accepted: dict[int, bool] = {}
+        """By the socket's inode. Examining a socket takes several times as long as finding it."""
+
+    def count(self) -> int:
+        """Return the number of connections, or 0 where the system does not list open files."""
+        known, self._is_accepted = self._is_accepted, {}
+        for descriptor in _descriptors():
+            try:
+                file = os.fstat(descriptor)
+                if stat.S_ISSOCK(file.st_mode):
+                    is_accepted = known.get(file.st_ino)
+                    if is_accepted is None:
+                        is_accepted = self._examine(descriptor)
+                    self._is_accepted[file.st_ino] = is_accepted
+            except OSError:
+                continue  # It was closed meanwhile.
+        return sum(self._is_accepted.values())
+
+    def _examine(self, descriptor: int) -> bool:
+        with _borrowed(descriptor) as sock:
+            return (
+                sock.family in _INTERNET
+                and sock.getsockname()[1] == self._port
+                and not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+            )
+
+
 def stop_listening(port: int) -> None:
     """Close this process's listening sockets of a port, so that others get all new connections.
 
@@ -136,15 +174,26 @@ def _host_and_port(peer: str) -> tuple[str, str]:
 
 def _for_each_socket(act: Callable[[socket.socket], None]) -> None:
     """Act on the open internet sockets of this process; one for which that fails is skipped."""
-    if not _OPEN_FILES.is_dir():
-        return
-    for path in _OPEN_FILES.iterdir():
+    for descriptor in _descriptors():
         # Not a socket, not connected, or closed meanwhile.
-        with contextlib.suppress(OSError):
-            sock = socket.socket(fileno=int(path.name))
-            try:
-                if sock.family in {socket.AF_INET, socket.AF_INET6}:
-                    act(sock)
-            finally:
-                # It is gRPC's.
-                sock.detach()
+        with contextlib.suppress(OSError), _borrowed(descriptor) as sock:
+            if sock.family in _INTERNET:
+                act(sock)
+
+
+def _descriptors() -> list[int]:
+    """Return the open files, or none if they cannot be listed."""
+    try:
+        return [int(name) for name in os.listdir(_OPEN_FILES)]  # noqa: PTH208 - paths are slower
+    except OSError:
+        return []
+
+
+@contextlib.contextmanager
+def _borrowed(descriptor: int) -> Iterator[socket.socket]:
+    sock = socket.socket(fileno=descriptor)
+    try:
+        yield sock
+    finally:
+        # It is gRPC's.
+        sock.detach()

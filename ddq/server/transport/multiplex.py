@@ -12,8 +12,10 @@ from typing import Any
 
 import grpc.aio
 
-from ddq.errors import DdqError, InvalidArgument
+from ddq.config import Settings
+from ddq.errors import DdqError, InvalidArgument, Overloaded
 from ddq.server.overload.admission import Admission
+from ddq.server.overload.connections import Connections
 from ddq.server.status import HandlerFailedError, to_status
 from ddq.server.transport.handler import STREAM_CALLS
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -33,7 +35,13 @@ class Multiplexer:
         methods: ``Method.dispatch`` of each RPC that may be multiplexed, by name.
     """
 
-    def __init__(self, methods: dict[str, Dispatch], admission: Admission) -> None:
+    def __init__(
+        self,
+        methods: dict[str, Dispatch],
+        admission: Admission,
+        connections: Connections | None = None,
+    ) -> None:
+        self._connections = connections or Connections(Settings())
         self.methods = methods
         self._admission = admission
         self._streams: set[Write] = set()
@@ -45,9 +53,22 @@ class Multiplexer:
         await asyncio.gather(*[write(draining) for write in self._streams], return_exceptions=True)
 
     async def serve(self, requests: AsyncIterator[pb.StreamCallsRequest], context: Any) -> None:
-        """Serve one stream until its client closes it."""
+        """Serve one stream until its client closes it.
+
+        Raises:
+            Overloaded: the stream would take a connection that the server cannot spare.
+        """
+        with self._connections.holding(context.peer()) as may_hold:
+            if not may_hold:
+                raise Overloaded(
+                    "the server is short of connections (connections_max_count); send unary calls"
+                )
+            await self._serve(requests, context)
+
+    async def _serve(self, requests: AsyncIterator[pb.StreamCallsRequest], context: Any) -> None:
         calls: set[asyncio.Task[None]] = set()
         writing = asyncio.Lock()
+        takes_connection = not self._connections.is_shared(context.peer())
 
         async def write(response: pb.StreamCallsResponse) -> None:
             # gRPC allows one write at a time.
@@ -63,6 +84,9 @@ class Multiplexer:
                 call = asyncio.create_task(self._run(request, context, write))
                 calls.add(call)
                 call.add_done_callback(calls.discard)
+                if takes_connection and self._connections.is_short:
+                    takes_connection = False
+                    await write(pb.StreamCallsResponse(draining=True))
             while calls:
                 await asyncio.wait(calls)
         finally:

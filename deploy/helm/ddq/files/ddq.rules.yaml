@@ -280,6 +280,16 @@ groups:
         the queue to the store is full (`store_queue_max_count`, `store_queue_max_bytes`): use a faster
         disk, or more shards on more nodes.'
       runbook: docs/OPERATIONS.md#what-to-alert-on
+  - alert: DdqConnectionLimit
+    expr: increase(ddq_connection_limit_seconds_total[5m]) > 0
+    labels:
+      severity: warning
+    annotations:
+      summary: A server has reached its connection limit and closed new connections, so further producers
+        and workers could not connect.
+      action: Raise `--connections-max-count`, add server processes, or share one client in each program.
+        Behind nginx, each call in flight takes a connection.
+      runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqLeasesLost
     expr: sum(rate(ddq_items_refused_total{reason="LEASE_LOST"}[5m])) > 1
     for: 10m
