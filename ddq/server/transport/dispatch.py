@@ -37,6 +37,12 @@ log = logging.getLogger("ddq.server.methods")
 PUBLIC_REQUEST_MAX_S = 5.0
 """Timeout for reading a request that needs no token. It limits how long an anonymous client can
 hold memory with incomplete requests."""
+BORROWED = {
+    "grpc.health.v1.Health": {"Check", "Watch"},
+    "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo"},
+}
+"""The methods that are served of gRPC's own services. Their packages also declare methods whose
+handlers only raise, such as Health/List. Left unregistered, these get UNIMPLEMENTED from gRPC."""
 DEADLINE_EXCEEDED = grpc.StatusCode.DEADLINE_EXCEEDED
 
 
@@ -72,6 +78,8 @@ class Registrar:
         """Register the methods of one service."""
         by_path: dict[str, Any] = {}
         for name, handler in handlers.items():
+            if name not in BORROWED.get(service, handlers):
+                continue
             method = Method(self, service, name, handler)
             # Every request is declared as a stream, which is the same on the wire. Otherwise gRPC
             # would read it before the call can be rejected or timed out.
