@@ -1,5 +1,6 @@
 """Compare arguments with their decoded JSON, and restore the details that JSON leaves out."""
 
+import contextlib
 import copy
 from collections import deque
 from datetime import datetime, time
@@ -11,10 +12,12 @@ from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
 from typing_extensions import TypedDict  # pydantic rejects that of typing before Python 3.12
 
+from ddq.app.members import originals
 from ddq.app.rejections import (
     Path,
     class_error,
     key_error,
+    merged_error,
     omitted_error,
     post_init_error,
     table_error,
@@ -84,13 +87,9 @@ def check_conversion(given: Any, validated: Any, path: Path = ()) -> None:
             )
         given = with_keys_of(given, validated)
         check_conversion(list(given), list(validated), (*path, "keys"))
-    elif isinstance(given, set | frozenset) and isinstance(validated, set | frozenset):
-        # A conversion can change the order, so pair equal members, and then the remaining ones.
-        members = {each: each for each in validated}
-        for each in given:
-            check_conversion(each, members.get(each, each), path)
-        given, validated = given - validated, validated - given
     before, after = parts(given) or {}, parts(validated) or {}
+    if isinstance(given, set | frozenset) and isinstance(validated, set | frozenset):
+        before = originals(before, after)
     for name, part in before.items():
         if name in after:
             check_conversion(part, after[name], (*path, name))
@@ -118,6 +117,8 @@ def differences(sent: Any, received: Any, path: Path = (), *, strict: bool = Fal
             return {}  # not even a zone, so that the bytes are those of 0.3.0
     if isinstance(sent, datetime | time):
         return _time_differences(sent, received, path)
+    if isinstance(sent, set | frozenset) and not strict:
+        return _member_differences(sent, received, path)
     if before is not None:
         return _part_differences(sent, received, path, strict)
     if not _equal(sent, received):
@@ -152,6 +153,23 @@ def has_types(details: Details) -> bool:
 
 def _is_a(value: object, kind: type, strict: bool) -> bool:
     return type(value) is kind if strict else isinstance(value, kind)
+
+
+def _member_differences(sent: Any, received: Any, path: Path) -> Details:
+    """Return the details of a set, which name a member by its position in the decoded set."""
+    # Pairing by position comes first: where two pairings work, as for a date and its midnight,
+    # the other would change the bytes that a repeated id is compared with.
+    with contextlib.suppress(ValueError):
+        return _part_differences(sent, received, path, strict=False)
+    before, after = parts(sent) or {}, parts(received) or {}
+    if len(after) != len(before):
+        raise (merged_error if len(after) < len(before) else value_error)(sent, path)
+    inner = {
+        name: found
+        for name, member in originals(before, after).items()
+        if (found := differences(member, after[name], (*path, name)))
+    }
+    return Details(parts=inner) if inner else Details()
 
 
 def _part_differences(sent: Any, received: Any, path: Path, strict: bool) -> Details:
@@ -197,10 +215,6 @@ def _paired_parts(
         isinstance(sent, deque) and sent.maxlen != received.maxlen
     ):
         raise value_error(sent, path)
-    if isinstance(sent, set | frozenset) and not strict and sent == received:
-        # A subclass may sort differently from its base class.
-        twins = {member: member for member in sent}
-        before = {name: twins[member] for name, member in after.items()}
     return before, after
 
 

@@ -66,6 +66,15 @@ def key_error(sent: object, received: object, path: Path) -> ValueError:
     return _error(path, f"a key of type {was} would arrive as {becomes}; {advice}")
 
 
+def merged_error(sent: object, path: Path) -> ValueError:
+    """Return the error for a set that would arrive with fewer members."""
+    return _error(
+        path,
+        f"JSON would merge members of this {type(sent).__name__}, such as a date and its text, or "
+        "two datetimes of one instant; pass a list, and annotate it as a list",
+    )
+
+
 def repeated_key_error(sent: object, path: Path) -> ValueError:
     """Return the error for a form that has several values for a key."""
     advice = f"pass {_flattening(sent)} for one value per key"
