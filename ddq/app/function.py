@@ -9,7 +9,7 @@ from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, Unpack, cas
 
 from ddq.app.bulk import PreparedCall
 from ddq.app.connection import Connection
-from ddq.app.limits import check_name, check_task
+from ddq.app.limits import CONDITIONAL, check_name, check_task
 from ddq.app.payload import ArgumentError, Codec, Encoded
 from ddq.app.results import ResultCodec
 from ddq.app.retries import RetryRule
@@ -144,6 +144,9 @@ class TaskFunction(Generic[P, R]):
         ``task_id`` and ``on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW``, each enqueue replaces the
         pending call and restarts its delay. ``debounce_limit`` is optional here, also for DEBOUNCE.
 
+        A ``delay`` or ``due`` replaces the time of an earlier ``options``. ``reschedule`` reads
+        that time too, and the cancels read only ``timeout_s`` and ``using``.
+
         Args:
             using: the transaction of the ``*_on_commit`` methods: the alias of a Django database,
                 or a SQLAlchemy session or connection, with which the other methods raise TypeError.
@@ -152,6 +155,11 @@ class TaskFunction(Generic[P, R]):
         changed = object.__new__(type(self))
         changed.__dict__ = self.__dict__.copy()
         changed._options = self._options | options
+        if options.get("due") is not None:
+            if "delay" not in options:
+                changed._options.pop("delay", None)
+        elif options.get("delay") is not None:
+            changed._options.pop("due", None)
         changed._using = using or self._using
         if using and not isinstance(using, str) and self._transactions.outbox is not None:
             changed._connect = _reject_direct_call
@@ -303,7 +311,12 @@ class TaskFunction(Generic[P, R]):
     ) -> RescheduleResult:
         """Change the due time of the task with this id if it is still pending.
 
-        Give ``delay``, which counts from now, or ``due``. Without both, the task is due now.
+        Give ``delay``, which counts from now, or ``due``. Without both, the task gets the time
+        of ``options``, or is due now if the options have none.
+
+        Raises:
+            RevisionMismatch: the task does not have the ``expected_revision`` of ``options``. Next
+                to an ``on_conflict`` that replaces tasks, that option applies only to enqueues.
         """
         return self._connect().call(functools.partial(self._reschedule, task_id, delay, due))
 
@@ -417,9 +430,20 @@ class TaskFunction(Generic[P, R]):
     async def _reschedule(
         self, task_id: str, delay: timedelta | None, due: datetime | None, client: Client
     ) -> RescheduleResult:
-        timeout_s = self._options.get("timeout_s")
+        options = self._options
+        if delay is None and due is None:
+            delay, due = options.get("delay"), options.get("due")
+        # An enqueue with these same options may have raised the revision already.
+        guards_enqueue = options.get("on_conflict") in CONDITIONAL
         try:
-            await client.reschedule(self.topic, task_id, delay=delay, due=due, timeout_s=timeout_s)
+            await client.reschedule(
+                self.topic,
+                task_id,
+                delay=delay,
+                due=due,
+                expected_revision=None if guards_enqueue else options.get("expected_revision"),
+                timeout_s=options.get("timeout_s"),
+            )
         except TaskLeased:
             return RescheduleResult.RUNNING
         except TaskFinished:
