@@ -26,6 +26,9 @@ __all__ = ["SQLAlchemyOutbox", "outbox_table"]
 R = TypeVar("R")
 _Bind: TypeAlias = sa.Engine | sa.Connection
 
+_turns = weakref.WeakValueDictionary[tuple[sa.Engine, asyncio.AbstractEventLoop], asyncio.Lock]()
+"""Lookups take turns on an engine's only connection, which can neither open nor query for two."""
+
 
 def outbox_table(metadata: sa.MetaData) -> sa.Table:
     """Add the outbox's table to your metadata, so that ``create_all`` or Alembic creates it."""
@@ -258,7 +261,7 @@ class _Database:
         """Return whether a read uses the same connection as its caller."""
         return (
             isinstance(self.bind, sa.Connection)
-            or isinstance(self.bind.pool, sa.StaticPool | sa.SingletonThreadPool)
+            or isinstance(self.bind.pool, sa.pool.StaticPool | sa.pool.SingletonThreadPool)
             or _is_in_memory(self.bind)
         )
 
@@ -274,7 +277,8 @@ class _Database:
             return await aio.AsyncSession().run_sync(lambda _: self.read(query))
         if not self._shares_connection():
             return await aio.AsyncSession().run_sync(lambda _: self._read_apart(query))
-        async with aio.AsyncEngine(bind.engine).connect() as connection:
+        turn = _turns.setdefault((bind.engine, asyncio.get_running_loop()), asyncio.Lock())
+        async with turn, aio.AsyncEngine(bind.engine).connect() as connection:
             return await connection.run_sync(lambda sync: query(functools.partial(_execute, sync)))
 
     @contextlib.contextmanager
@@ -328,7 +332,7 @@ class _AsyncEngineThread:
         from sqlalchemy.ext import asyncio as aio  # noqa: PLC0415 - needs greenlet
 
         # A second connection to an in-memory database would find that database empty.
-        self._shares_pool = isinstance(engine.pool, sa.StaticPool)
+        self._shares_pool = isinstance(engine.pool, sa.pool.StaticPool)
         self._engine = (
             aio.AsyncEngine(engine)
             if self._shares_pool

@@ -76,6 +76,23 @@ from newsletter.tasks import hold_pool
 call_command("migrate")
 hold_pool.enqueue()
 """
+POLL_AFTER_CUT = """
+import psycopg
+from django.core.management import call_command
+from ddq.outbox import bounded
+from newsletter.tasks import welcome
+
+bounded.LINGER_S = 3_600
+call_command("migrate")
+task_id = welcome.enqueue("ann").id
+with psycopg.connect("host={PGHOST} user={PGUSER} dbname={PGDATABASE}", autocommit=True) as admin:
+    for _ in range(3):
+        print(welcome.get_result(task_id).status)
+        admin.execute(
+            "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity "
+            "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+        )
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -147,6 +164,14 @@ def test_two_relays_and_a_task_run_with_a_pool_of_one_connection(settings):
         append("tasks.py", HOLD_POOL)
         python(*SHELL, START_HOLD_POOL)
         assert "2 acked" in python(*WORK, "django.tasks:default", "--count=2")
+
+
+@pytest.mark.parametrize("settings", ["", LOGIN_BY_POOL], ids=["plain", "login_by_pool"])
+def test_get_result_survives_a_cut_connection(settings):
+    with running_postgres() as server:
+        append("settings.py", POOL_SETTINGS.format(**server.environment) + settings)
+        append("settings.py", '\nTASKS["default"]["OPTIONS"]["results"] = True')
+        assert python(*SHELL, POLL_AFTER_CUT.format(**server.environment)).count("READY") == 3
 
 
 @pytest.mark.parametrize(

@@ -95,6 +95,39 @@ if connection.vendor == "postgresql":
 print("ended")
 """
 
+POLLER = """
+import asyncio, django, pytest
+django.setup()
+from django.db import OperationalError, connection
+from ddq.errors import TaskPending
+from ddq.outbox import bounded
+from tasks import App, DjangoOutbox, note
+
+def cut():
+    connection.cursor().execute(
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity "
+        "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    )
+
+bounded.LINGER_S = 3_600
+kept = App("shop", outbox=DjangoOutbox()).task(note, keep_result=True)
+task_id = kept.enqueue_on_commit("")
+polls = [
+    lambda: kept.result(task_id, timeout_s=0),
+    lambda: asyncio.run(kept.result_async(task_id, timeout_s=0)),
+]
+for poll in 2 * polls:
+    cut()
+    with pytest.raises(TaskPending, match="has committed"):
+        poll()
+cut()
+connection.settings_dict["NAME"] = "gone"
+for poll in polls:
+    with pytest.raises(OperationalError, match='"gone" does not exist'):
+        poll()
+print("ended")
+"""
+
 TESTS = """
 from datetime import timedelta
 from contextlib import nullcontext
@@ -222,6 +255,12 @@ def test_a_worker_relays_the_committed_rows_of_each_database(run, engine):
 def test_a_locked_table_ends_a_wait_and_lets_the_process_exit(run, engine):
     with locked(engine):
         assert "ended" in run("python", "-c", WAITER)
+
+
+@pytest.mark.parametrize("engine", ["postgresql"], indirect=True)
+def test_a_lookup_survives_a_cut_connection_but_reports_a_lost_database(run, engine):
+    engine.dispose()  # The program would cut the fixture's idle connection too.
+    assert "ended" in run("python", "-c", POLLER)
 
 
 def test_the_test_queue_sees_the_rows_of_a_test_case(run):

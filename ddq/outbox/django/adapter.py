@@ -28,6 +28,8 @@ _LIMIT_STATEMENTS = """SELECT set_config('statement_timeout', CAST(LEAST(:limit_
     1000 * EXTRACT(EPOCH FROM CAST(current_setting('statement_timeout') AS INTERVAL)) AS INTEGER
 ), 0)) AS TEXT), true)"""
 """Sets the timeout within the transaction, unless the caller's own timeout is shorter."""
+_BROKEN_MAX_COUNT = 100
+"""Limits the retries of a lookup, each of which discards one broken connection."""
 _QUERY_CANCELED = "57014"
 _TIMEOUT_MAX_MS = 2**31 - 1
 _resize_lock = threading.Lock()
@@ -143,11 +145,18 @@ class _Database:
 
     def _read_apart(self, query: Callable[[Execute], R]) -> R:
         hold_in_thread(self._own_connection)
-        try:
-            return self.read(query)
-        except Exception:
-            connections[self.name].close()  # It may be broken.
-            raise
+        connection = connections[self.name]
+        # The database may have cut this thread's idle connection, and those in Django's pool.
+        retries = _BROKEN_MAX_COUNT
+        while True:
+            try:
+                return self.read(query)
+            except Exception:
+                was_cut = connection.connection is not None and not connection.is_usable()
+                connection.close()
+                if not (was_cut and retries):
+                    raise
+                retries -= 1
 
     @contextlib.contextmanager
     def _own_connection(self) -> Iterator[None]:
