@@ -27,20 +27,22 @@ REMOVED_INTERNALS = {
     "ddq.wire": "enqueue_result leased_task",
 }
 
+# Each is a whole line of the report, so that it excuses no other change of the same name.
 INTENDED_CHANGES = (
     # redrive([]) redrove every task, which was a wrong result; the default changed with that.
-    "redrive: default",
+    "public ddq.client.Client members redrive: default of task_ids: () -> None",
+    "public ddq.client.SyncClient members redrive: default of task_ids: () -> None",
     # A worker computes its prefetch by default; 0 and other numbers keep their meanings.
-    "Worker: default of prefetch",
+    "public ddq.worker.Worker: default of prefetch: 0 -> None",
     # In the first release, the worker itself set this attribute. It has been a property since.
-    "Job members lost writable",
+    "public ddq.worker.Job members lost writable: missing",
 )
 
 
 def api_changes(old_api, new_api):
     """List the changes that break a program, given two results of the probe `public_api`."""
     changes = lost(old_api, new_api, "public")
-    return [change for change in changes if not any(each in change for each in INTENDED_CHANGES)]
+    return [change for change in changes if change not in INTENDED_CHANGES]
 
 
 def lost_import_paths(old, new, releases=RELEASES):

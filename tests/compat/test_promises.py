@@ -65,6 +65,7 @@ BREAKS = {
     "Queue members client": ("testing/queue.py", r"\n    client: ", "\n    connection: "),
     "ddq.testing.ddq_queue": ("testing/__init__.py", ', "ddq_queue"', ""),
     "SyncClient members __exit__": ("client/sync.py", "def __exit__", "def _exit"),
+    "Worker: default of prefetch": ("worker/worker.py", r"( prefetch: .*= )None", r"\g<1>5"),
     "TaskLeased bases": ("errors.py", r"TaskLeased\(\w+\)", "TaskLeased(DdqError)"),
     "queue_app: parameter backend": ("django_tasks/backend.py", r"\*, backend:", "*, alias:"),
     "tracing.enable: parameter provider": ("telemetry/tracing.py", r"\(provider:", "(source:"),
