@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import inspect
@@ -39,26 +40,21 @@ _postponed: contextvars.ContextVar[list[_Call] | None] = contextvars.ContextVar(
 )
 
 
-class AsyncTeardown:
+class AsyncTeardown(contextlib.nullcontext[None]):
     """Awaits the async teardown functions of a context that is popped in the event loop.
 
     Flask would run them in another loop, which cannot use the attempt's connections.
     """
 
     def __init__(self, job: Job) -> None:
+        super().__init__()
         self._job = job
         self._calls: list[_Call] = []
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_: object) -> None:
-        pass
 
     async def __aenter__(self) -> None:
         self._token = _postponed.set(self._calls)
 
-    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+    async def __aexit__(self, *raised: Any) -> None:
         _postponed.reset(self._token)
         if not self._calls:
             return
@@ -71,7 +67,7 @@ class AsyncTeardown:
                 if attempt := asyncio.current_task():
                     attempt.uncancel()
                 self._job.saw_stop = saw_stop
-        _report(running.result(), error)
+        _report(running.result(), raised[1])
 
     async def _run(self) -> list[Exception]:
         failures = []

@@ -1,8 +1,8 @@
-"""Notice a commit that does not save what its attempt has changed through SQLAlchemy.
+"""Notice a commit that does not save what its attempt has changed in a shared SQLAlchemy session.
 
-That happens in two ways. A query or a row of the import belongs to the import's session, while the
-task commits its own. Or tasks share a session, and one rolls back the changes of another.
-SQLAlchemy's events report both, whichever object of the application holds the session.
+A session is shared if the import or a start hook has left it. A task may change rows there and
+commit its own session instead, or another task may roll the changes back. A session that a task
+opens is never judged, and no row is edited.
 """
 
 from __future__ import annotations
@@ -15,54 +15,56 @@ import logging
 import re
 import sys
 import threading
-import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from dataclasses import dataclass, field
 from typing import Any
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from ddq.worker.job import DeadLetter
 
 log = logging.getLogger("ddq.worker")
 
+_ADVICE = (
+    "a session, a query or a row that the import or a start hook keeps is not the task's, so use "
+    "db.session, build the query and load the rows in the task, or run the worker with "
+    "--flask-context shared --concurrency 1"
+)
 _IN_OTHER_SESSION = (
     "the task committed its own database session, but its changes were in another session and are "
-    "not saved; a session, a query or a row that the import or a start hook keeps is not the "
-    "task's, so use db.session, build the query and load the rows in the task, or run the worker "
-    "with --flask-context shared --concurrency 1"
+    f"not saved; {_ADVICE}"
 )
 _DISCARDED = (
     "another task has rolled back or closed the database session that this task shares, so this "
     "task's commit did not save its changes; open a session for each task in @app.middleware"
 )
-_START = r"(?:\s|\(|--[^\n]*|/\*.*?\*/)*+"
-_READ = re.compile(
-    _START + r"(?:select|values|table|show|describe|explain|pragma|set|savepoint|release|rollback"
-    r"|begin|with\b(?!.*\b(?:insert|(?<!for )update|delete|merge)\s))\b",
-    re.IGNORECASE | re.DOTALL,
+_LEFT = f"a database session that tasks share has changes that may never be committed; {_ADVICE}"
+_VERB = re.compile(
+    r"(?is)(?:\s|\(|--[^\n]*|/\*.*?\*/)*+(?:(?P<read>select|values|table|show|describe|explain|set"
+    r"|pragma|savepoint|release|rollback|begin|with\b(?!.*\b(?:insert|(?<!for )update|delete|merge)"
+    r"\s))|(?P<write>insert|update|delete|merge|replace|create|alter|drop|truncate|with))\b"
 )
 
 
-@dataclass(slots=True)
+@dataclass
 class _Changes:
-    """One attempt's uncommitted changes in one session.
+    """One attempt's uncommitted changes in one session. Only a shared session's rows are listed."""
 
-    Attributes:
-        rows: the names of the changed attributes by the row's identity; None for new rows.
-        has_statement: the session has sent a write since the attempt's first change.
-        is_missed: the attempt has since committed another session from the same factory.
-    """
-
-    rows: dict[object, set[str]] = field(default_factory=dict)
-    is_missed: bool = False
+    rows: WeakSet[Any] = field(default_factory=WeakSet)
+    connections: WeakSet[Any] = field(default_factory=WeakSet)  # These have sent a write.
     is_discarded: bool = False
-    has_statement: bool = False
+    is_missed: bool = False  # The attempt has since committed a session from the same factory.
 
-    def are_real(self, session: Any) -> bool:
-        """Return False if the task has undone the changes, as ``Session.expire`` does."""
-        if self.has_statement or self.is_discarded or (None in self.rows and session.new):
+    def are_real(self, session: Any, targets: Set[object] = frozenset()) -> bool:
+        """Return whether a change is unsaved. A write to ``targets`` may have saved its copy."""
+        if self.is_discarded or any(map(_awaits_commit, self.connections)):
             return True
-        rows = [session.identity_map.get(key) for key in [*self.rows] if key is not None]
-        return any(row is not None and session.is_modified(row) for row in rows)
+        deleted = session.deleted
+        return any(
+            (row.pending or kept in deleted or session.is_modified(kept))
+            and targets.isdisjoint([None, row.mapper, *(each.name for each in row.mapper.tables)])
+            for row in self.rows
+            if row.session is session and (kept := row.obj()) is not None
+        )
 
 
 class Writes:
@@ -70,8 +72,10 @@ class Writes:
 
     def __init__(self) -> None:
         # Weak, so that a session which a task drops still returns its connection to the pool.
-        self._changes: weakref.WeakKeyDictionary[Any, _Changes] = weakref.WeakKeyDictionary()
-        self._has_lost_changes = False
+        self.changes: WeakKeyDictionary[Any, _Changes] = WeakKeyDictionary()
+        self.targets: set[object] = set()  # Mappers and table names written elsewhere; None is any.
+        self.last_write: object = None  # A loop may repeat a statement many thousands of times.
+        self.has_lost_changes = False
 
     @contextlib.contextmanager
     def recording(self) -> Iterator[None]:
@@ -80,6 +84,11 @@ class Writes:
         _in_flight.add(self)
         try:
             yield
+        except BaseException:
+            # A retry would take the uncommitted changes for finished work. But an application may
+            # commit a session of its own making later, such as a log of failures.
+            self._finish(flask_sessions())
+            raise
         finally:
             _in_flight.discard(self)
             _current.reset(token)
@@ -87,205 +96,218 @@ class Writes:
     def check(self) -> None:
         """Raise if the attempt has called commit, and changes from before that are not saved."""
         with _lock:
-            suspects = [pair for pair in self._changes.items() if pair[1].is_missed]
-        if missed := [session for session, changes in suspects if changes.are_real(session)]:
-            self._roll_back(missed)
-            # A retry would repeat the task's work and fail in the same way.
-            raise DeadLetter(_IN_OTHER_SESSION)
-        if self._has_lost_changes:
-            raise RuntimeError(_DISCARDED)
+            missed = [pair for pair in self.changes.items() if pair[1].is_missed]
+            lost = [session for session, each in missed if each.are_real(session, self.targets)]
+        self._finish(lost)
+        if lost or self.has_lost_changes:
+            # After a commit of the wrong session, a retry would only fail in the same way.
+            raise DeadLetter(_IN_OTHER_SESSION) if lost else RuntimeError(_DISCARDED)
 
-    def abandon(self) -> None:
-        """Keep a retry from taking the failed attempt's uncommitted changes for finished work."""
-        with _lock:
-            _abandoned.update(self._changes)
-            others = [each for each in [*_in_flight] if each is not self]
-            sessions = [
-                session
-                for session in self._changes
-                # Another library's session may hold the changes of tasks that have finished.
-                if any(base.__module__.startswith("flask_") for base in type(session).__mro__)
-                and not any(session in each for each in others)
-            ]
-        self._roll_back(sessions)
-
-    def _roll_back(self, sessions: list[Any]) -> None:
-        for session in sessions:
+    def _finish(self, failed: list[Any]) -> None:
+        """Roll back the failed sessions in which that undoes only this attempt; warn of others."""
+        for session in [*_shared]:
+            with _lock:
+                own = self.changes.pop(session, None)
+                undoes = own and session in failed
+                if not undoes and (session.deleted or (own and own.are_real(session))):
+                    _left.add(session)
+                if session in _left and session not in _warned:
+                    _warned.add(session)
+                    log.warning(_LEFT)
+                is_used = session in _left or any(session in each.changes for each in [*_in_flight])
             try:
-                session.rollback()
+                if undoes and not is_used:
+                    session.rollback()
             except Exception:
                 log.exception("could not roll back the database session of the import")
 
-    def note(self, session: Any, key: object, name: str = "") -> None:
-        """Record a change of the row with this identity, or of one of its attributes."""
-        if session not in self._changes:
-            self._changes[session] = _Changes()
-        self._changes[session].rows.setdefault(key, set()).add(name)
-
-    def wrote(self, session: Any, *, is_own: bool) -> None:
-        """Record a writing statement. Another attempt's flush also sends this attempt's changes."""
-        if is_own or session in self._changes:
-            self._changes.setdefault(session, _Changes()).has_statement = True
-
-    def take_over(self, session: Any, key: object, name: str | None) -> list[Any]:
-        """Forget other sessions' changes of a row or one attribute, and return those sessions."""
-        found = []
-        for other, changes in [*self._changes.items()] if key is not None else ():
-            if other is not session and (names := changes.rows.get(key)) is not None:
-                found += [other] * (name in names)
-                names -= names if name is None else {name}
-                if not names:
-                    del changes.rows[key]
-                if not (changes.rows or changes.has_statement):
-                    del self._changes[other]
-        return found
-
-    def committed(self, session: Any, *, is_own: bool) -> None:
-        """Record the commit of a session by this attempt or by other code."""
-        changes = self._changes.get(session)
-        if changes is not None and (is_own or not changes.is_discarded):
-            self._has_lost_changes |= changes.is_discarded
-            self._changes.pop(session, None)
-        # Each sessionmaker has a class of its own.
-        if is_own and type(session) is not sys.modules["sqlalchemy.orm"].Session:
-            for other, each in [*self._changes.items()]:
-                each.is_missed |= type(other) is type(session)
-
-    def discarded(self, session: Any, *, is_own: bool) -> None:
-        """Record that this attempt or another has ended a session's transaction."""
-        if is_own:
-            self._changes.pop(session, None)
-        elif (changes := self._changes.get(session)) is not None:
-            changes.is_discarded = True
-
-    def __contains__(self, session: object) -> bool:
-        return session in self._changes
-
-    def __bool__(self) -> bool:
-        return bool(self._changes)
-
 
 _current: contextvars.ContextVar[Writes | None] = contextvars.ContextVar("ddq_writes", default=None)
-_lock = threading.RLock()
-"""Guards all Writes, which the threads of their own task and of other tasks change."""
+_lock = threading.RLock()  # Threads of the same task and of other tasks change a Writes.
 _in_flight: set[Writes] = set()
-_sessions: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
-"""By connection."""
-_abandoned: weakref.WeakSet[Any] = weakref.WeakSet()
-"""The sessions that hold changes of a failed attempt."""
+_users: WeakKeyDictionary[Any, ref[Any]] = WeakKeyDictionary()  # The session of each connection.
+_shared: WeakSet[Any] = WeakSet()
+_left: WeakSet[Any] = WeakSet()  # Shared sessions with changes for which no attempt is judged.
+_warned: WeakSet[Any] = WeakSet()
+_flushing: WeakSet[Any] = WeakSet()
+
+
+def flask_sessions() -> list[Any]:
+    """Return the shared sessions whose class is a Flask extension's."""
+    return [s for s in _shared if any(c.__module__.startswith("flask_") for c in type(s).__mro__)]
 
 
 def has_uncommitted() -> bool:
     """Return whether the current attempt has changes that it has not committed."""
-    return bool(_current.get())
+    with _lock:
+        used = dict((_current.get() or Writes()).changes)
+        own = (session for session in used if session not in _shared)
+        return any(changes.are_real(session) for session, changes in used.items()) or any(
+            each.new or each.deleted or any(map(each.is_modified, each.dirty)) for each in own
+        )
+
+
+def _awaits_commit(connection: Any) -> bool:
+    if connection.invalidated or not connection.in_transaction():
+        return False
+    # The driver may be in autocommit mode, or another user of a StaticPool may have committed.
+    is_outside = getattr(connection.connection, "in_transaction", None) is False
+    return not (is_outside or getattr(connection.connection, "autocommit", None) is True)
 
 
 def watch_sessions() -> bool:
-    """Listen to all sessions; return False unless SQLAlchemy 1.4 or newer is loaded."""
+    """Listen to transactions; return False unless SQLAlchemy 1.4 or newer is loaded."""
     if is_loaded := hasattr(sys.modules.get("sqlalchemy.orm"), "ORMExecuteState"):
         _listen()
     return is_loaded
 
 
 def find_open_transactions() -> None:
-    """Find the connections of the transactions that began before ``watch_sessions``."""
+    """Watch the existing sessions as shared ones, and find their transactions' connections."""
     if not watch_sessions():
         return
     sa, orm = sys.modules["sqlalchemy"], sys.modules["sqlalchemy.orm"]
-    for transaction in gc.get_objects():
-        if type(transaction) is orm.SessionTransaction:
+    objects = gc.get_objects()
+    if not any(each is orm.Session for each in objects):
+        gc.unfreeze()  # The application has frozen its objects, which hides them.
+        objects = gc.get_objects()
+        gc.freeze()
+    for each in objects:
+        if issubclass(type(each), orm.Session) and "identity_map" in vars(each):
+            _share(sa, each)
+        elif type(each) is orm.SessionTransaction and each.session:
             # Session.connection would open a connection if the transaction has none.
-            parts = gc.get_referents(transaction)
+            parts = gc.get_referents(each)
             for _ in range(2):
-                parts += gc.get_referents(*[each for each in parts if type(each) is dict])
-            for each in parts:
-                if issubclass(type(each), sa.engine.Connection) and transaction.session:
-                    _on_begin(transaction.session, transaction, each)
+                parts += gc.get_referents(*[part for part in parts if type(part) is dict])
+            for part in parts:
+                if issubclass(type(part), sa.engine.Connection):
+                    _on_begin(each.session, each, part)
+
+
+def _share(sa: Any, session: Any) -> None:
+    # A task of another worker in this process may have opened the session.
+    if session in _shared or any(session in each.changes for each in [*_in_flight]):
+        return
+    _shared.add(session)
+    listen = sa.event.listen
+    listen(session, "before_attach", _on_attach, raw=True)
+    listen(session, "loaded_as_persistent", lambda _, row: _listen_to(row.mapper), raw=True)
+    listen(session, "before_flush", _claim_deletes)
+    listen(session, "before_flush", lambda flushed, *_: _flushing.add(flushed))
+    for row in session:
+        _listen_to(sa.inspect(row).mapper)
+        if sa.inspect(row).pending or session.is_modified(row):
+            _left.add(session)
 
 
 @functools.cache
 def _listen() -> None:
     sa, orm = sys.modules["sqlalchemy"], sys.modules["sqlalchemy.orm"]
-    listen = sa.event.listen
-    listen(orm.QueryableAttribute, "set", _on_set, raw=True)
-    for name in ("append", "remove", "modified"):
-        listen(orm.QueryableAttribute, name, _on_change, raw=True)
-    listen(orm.Session, "before_attach", _on_attach, raw=True)
-    # Not do_orm_execute, since any listener of that event breaks yield_per with selectinload.
-    listen(orm.Session, "after_begin", _on_begin)
-    listen(sa.engine.Engine, "after_cursor_execute", _on_statement)
-    listen(orm.Session, "after_commit", _on_commit)
-    listen(orm.Session, "after_transaction_end", _on_end)
+    sa.event.listen(orm.Session, "after_transaction_create", _on_create)
+    sa.event.listen(orm.Session, "after_begin", _on_begin)
+    sa.event.listen(orm.Session, "after_commit", _on_commit)
+    sa.event.listen(orm.Session, "after_transaction_end", _on_end)
+    # Any listener of do_orm_execute breaks yield_per with selectinload, and any listener of an
+    # engine's own events slows a short statement by a third.
+    for name in ("do_execute", "do_executemany", "do_execute_no_params"):
+        sa.event.listen(sa.engine.Dialect, name, _on_statement)
+
+
+@functools.cache
+def _listen_to(mapper: Any) -> None:
+    """Learn which attempt changes a row. Models without a row in a shared session pay nothing."""
+    listen = sys.modules["sqlalchemy"].event.listen
+    for each in (*mapper.column_attrs, *mapper.relationships):
+        for name in ("set", "append", "remove", "modified"):
+            listen(mapper.class_manager[each.key], name, _on_change, raw=True)
+
+
+def _changes_in(session: Any, author: Writes | None) -> _Changes:
+    """Return an attempt's changes, or note that the session has changes of an unknown author."""
+    if author is not None:
+        with _lock:
+            return author.changes.get(session) or author.changes.setdefault(session, _Changes())
+    if session in _shared:
+        _left.add(session)
+    return _Changes()
 
 
 def _on_attach(session: Any, row: Any) -> None:
-    if (writes := _current.get()) is not None:
-        with _lock:
-            writes.take_over(session, row.key, None)
-            writes.note(session, row.key)
-
-
-def _on_change(row: Any, *rest: Any) -> None:
-    if (writes := _current.get()) is not None and (session := row.session) is not None:
-        name = getattr(rest[-1], "key", "")
-        with _lock:
-            writes.take_over(session, row.key, name)
-            writes.note(session, row.key, name)
-
-
-def _on_set(row: Any, value: object, old: object, initiator: Any) -> None:
-    if (writes := _current.get()) is None or (session := row.session) is None:
-        return
-    name = getattr(initiator, "key", "")
     with _lock:
-        others = writes.take_over(session, row.key, name)
-        if value is not old:
-            writes.note(session, row.key, name)
-    # Session.merge has copied the change. The other session would flush it again, for another task.
-    for other in others if name in row.mapper.columns else ():
-        if (copied := other.identity_map.get(row.key)) is not None and (
-            vars(copied).get(name, old) is value
-        ):
-            sys.modules["sqlalchemy.orm.attributes"].set_committed_value(copied, name, value)
+        _listen_to(row.mapper)
+        _changes_in(session, _current.get()).rows.add(row)
+
+
+def _on_change(row: Any, *_: object) -> None:
+    if (session := row.session) is not None and session in _shared:
+        _on_attach(session, row)
+    elif session is not None and (writes := _current.get()) is not None:
+        writes.targets.add(row.mapper)
+
+
+def _claim_deletes(session: Any, *_: object) -> None:
+    for row in session.deleted:
+        # Session.delete has no event, so only an attempt that runs alone is its known author.
+        author = _current.get() if len(_in_flight) == 1 and session not in _left else None
+        _changes_in(session, author).rows.add(sys.modules["sqlalchemy"].inspect(row))
+
+
+def _on_create(session: Any, _transaction: object) -> None:
+    if session not in _shared and (writes := _current.get()) is not None:
+        _changes_in(session, writes)
+        writes.last_write = None
 
 
 def _on_begin(session: Any, _transaction: object, connection: object) -> None:
-    _sessions[connection] = weakref.ref(session)
+    _users[connection] = ref(session)
 
 
-def _on_statement(connection: object, cursor: object, statement: str, *_: object) -> None:
-    if (
-        not _in_flight
-        or (found := _sessions.get(connection)) is None
-        or (session := found()) is None
-    ):
+def _on_statement(_cursor: object, statement: object, *rest: Any) -> None:
+    writes, connection = _current.get(), (context := rest[-1]) and context.root_connection
+    if connection is None or (writes and writes.last_write == (statement, id(connection))):
         return
-    if session in _abandoned or not (_READ.match(statement) or _autocommits(cursor)):
-        own = _current.get()
-        with _lock:
-            for writes in [*_in_flight]:
-                writes.wrote(session, is_own=writes is own)
-
-
-def _autocommits(cursor: object) -> bool:
-    driver = getattr(cursor, "connection", None)
-    is_outside = getattr(driver, "in_transaction", None) is False
-    return is_outside or getattr(driver, "autocommit", None) is True
+    if (verb := isinstance(statement, str) and _VERB.match(statement)) and verb["read"]:
+        return
+    session = (user := _users.get(connection)) and user()
+    with _lock:
+        if session in _flushing:  # Any query can start a flush, which sends everybody's changes.
+            for each in [each for each in [*_in_flight] if session in each.changes]:
+                is_unsaved = each.changes[session].are_real(session, each.targets)
+                _changes_in(session, each if is_unsaved else None).connections.add(connection)
+        elif session is not None:
+            author = writes if verb or session not in _shared else None
+            _changes_in(session, author).connections.add(connection)
+    if writes and session not in _shared:
+        writes.last_write = statement, id(connection)
+        table = getattr(getattr(context.compiled, "statement", None), "table", None)
+        writes.targets.add(getattr(table, "name", None))
 
 
 def _on_commit(session: Any) -> None:
-    if not session.in_nested_transaction():
-        own = _current.get()
-        with _lock:
-            for writes in [*_in_flight]:
-                writes.committed(session, is_own=writes is own)
+    if session.in_nested_transaction():
+        return
+    own = _current.get()
+    with _lock:
+        for writes in [*_in_flight]:
+            changes = writes.changes.get(session)
+            if changes and (writes is own or not changes.is_discarded):
+                writes.has_lost_changes |= writes.changes.pop(session).is_discarded
+        # Each sessionmaker has a class of its own.
+        if own is not None and type(session) is not sys.modules["sqlalchemy.orm"].Session:
+            for other in [each for each in _shared if type(each) is type(session)]:
+                _claim_deletes(other)
+                own.changes.get(other, _Changes()).is_missed = True
 
 
 def _on_end(session: Any, transaction: Any) -> None:
+    _flushing.discard(session)
     if transaction.parent is None:
-        _abandoned.discard(session)
-        own = _current.get()
+        _left.discard(session)
         with _lock:
             for writes in [*_in_flight]:
                 # A thread that the task has started does not know its attempt.
-                writes.discarded(session, is_own=own is None or writes is own)
+                if session not in _shared or _current.get() in {None, writes}:
+                    writes.changes.pop(session, None)
+                elif changes := writes.changes.get(session):
+                    changes.is_discarded = True

@@ -67,7 +67,9 @@ def flask_attempts(*, is_shared: bool, async_slots: int) -> Iterator[None]:
 def manages_flask() -> bool:
     """Return whether attempts get their own Flask application context."""
     flask: Any = sys.modules.get("flask")
-    return _has_context(flask) and _is_new(flask) and not (_is_shared.get() or _is_quart(flask))
+    is_managed = _has_context(flask) and _is_new(flask) and not _is_shared.get()
+    # Quart, whose contexts are async, can be patched in under Flask's name.
+    return is_managed and not inspect.iscoroutinefunction(flask.globals.app_ctx.push)
 
 
 def _has_context(module: Any) -> bool:
@@ -79,11 +81,6 @@ def _is_new(flask: Any) -> bool:
     return "app_ctx" in vars(flask.globals)
 
 
-def _is_quart(flask: Any) -> bool:
-    """Return whether Quart, whose contexts are async, is patched in under Flask's name."""
-    return inspect.iscoroutinefunction(flask.globals.app_ctx.push)
-
-
 @contextlib.contextmanager
 def flask_context(job: Job) -> Iterator[None]:
     """Push a new application context, whose ``g`` starts with the values of the current context."""
@@ -91,12 +88,8 @@ def flask_context(job: Job) -> Iterator[None]:
     writes = lost_writes.Writes() if job.flask_writes is None else job.flask_writes
     job.flask_writes = None
     with writes.recording():
-        try:
-            with _own_context(job):
-                yield
-        except BaseException:
-            writes.abandon()
-            raise
+        with _own_context(job):
+            yield
         if job.moves_to_loop:
             job.flask_writes = writes
         else:
@@ -119,7 +112,7 @@ def _own_context(job: Job) -> Iterator[None]:
                 _attach(job.flask_rows)
             yield
     except BaseException as error:
-        job.flask_rows = _loaded_rows()
+        job.flask_rows = tuple(registry()) if (registry := _registry()) and registry.has() else ()
         pop(context, error, _teardown_place(context))
         own = vars(context.g)
         job.flask_values = {name: each for name, each in own.items() if not is_session(each)}
@@ -145,19 +138,7 @@ def _registry() -> Any:
     # In Flask-SQLAlchemy-Lite, ``session`` is a property that opens a session.
     scoped: Any = inspect.getattr_static(database, "session", None)
     scoping: Any = sys.modules.get("sqlalchemy.orm.scoping")
-    is_scoped = scoping is not None and issubclass(type(scoped), scoping.scoped_session)
-    return scoped.registry if is_scoped else None
-
-
-def _loaded_rows() -> tuple[object, ...]:
-    return tuple(registry()) if (registry := _registry()) and registry.has() else ()
-
-
-def _rows_of_the_import() -> tuple[object, ...]:
-    # An application's own scopefunc may work only within a task.
-    scope = getattr(_registry(), "scopefunc", None)
-    is_default = inspect.isfunction(scope) and scope.__module__.startswith("flask_sqlalchemy")
-    return _loaded_rows() if is_default else ()
+    return scoped.registry if scoping and issubclass(type(scoped), scoping.scoped_session) else None
 
 
 def _attach(rows: tuple[object, ...]) -> None:
@@ -192,7 +173,7 @@ def _teardown_place(context: Any) -> Where:
 
 
 def _warn_of_flask_sessions(async_slots: int) -> None:
-    if models := {type(row).__name__ for row in _rows_of_the_import()}:
+    if models := {type(row).__name__ for each in lost_writes.flask_sessions() for row in each}:
         log.warning(
             "the import or a start hook keeps rows of %(models)s; each task has its own "
             "db.session, whose commit does not save changes to these rows; load them in the task",

@@ -2,9 +2,11 @@
 
 import asyncio
 import contextvars
+import gc
 import sqlite3
 import sys
 import threading
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import timedelta
@@ -13,9 +15,11 @@ from types import SimpleNamespace
 import pytest
 import sqlalchemy as sa
 from flask import Flask, g
+from psycopg import sql
 from sqlalchemy import orm
 from werkzeug.local import LocalProxy
 
+from chaos.clusters.postgres import running_postgres
 from ddq.app import App, AppGroup, current_job
 from ddq.client import Client
 from ddq.worker import AttemptStopped, DeadLetter, Worker
@@ -109,11 +113,11 @@ def test_tasks_that_share_a_connection_in_g_do_not_wait_for_each_other(work):
 @pytest.mark.parametrize("end", ["rollback", "close", "commit"])
 @pytest.mark.parametrize("write", ["row", "statement"])
 def test_a_task_fails_if_another_discards_its_write(shop, work, write, end):
-    g.sessions, engine = {}, shop.session.get_bind()
+    g.sessions = {"default": orm.Session(shop.session.get_bind())}
     added, ended = asyncio.Event(), asyncio.Event()
 
     async def bill():
-        session = g.sessions["default"] = orm.Session(engine)
+        session = g.sessions["default"]
         if write == "row":
             session.add(shop.entry(name="invoice"))
         else:
@@ -141,6 +145,7 @@ CHANGES = {
     "statement": lambda query, _row: query.session.execute(sa.text(f"/* a */ {UPDATE}")),
     "row": lambda _query, row: setattr(row, "name", "sent"),
 }
+WARNING = "has changes that may never be committed"
 
 
 @pytest.mark.parametrize("change", CHANGES)
@@ -182,17 +187,99 @@ def test_a_retry_does_not_see_the_failed_attempts_changes_in_the_imports_session
     assert counts == [1, 1]
 
 
-def test_a_retry_is_not_acked_on_the_failed_attempts_changes_in_another_session(shop, work):
+def test_a_failed_attempts_changes_stay_in_a_session_of_the_applications_making(shop, work, caplog):
     make = orm.sessionmaker(shop.session.get_bind())
-    with make() as kept:
+    with make() as failures:
 
         def send():
-            if not kept.scalar(sa.text("SELECT count(*) FROM entry")):
-                kept.execute(sa.text(INSERT))
-                raise ConnectionError
+            failures.execute(sa.text(INSERT))
+            raise ConnectionError
+
+        def report():
+            assert failures.scalar(sa.text("SELECT count(*) FROM entry"))
             make().commit()
 
-        assert [type(each) for each in work(send, send)] == [ConnectionError, DeadLetter]
+        assert [type(each) for each in work(send, report)] == [ConnectionError]
+        failures.commit()
+    assert (saved(shop), caplog.text.count(WARNING)) == (["invoice"], 1)
+
+
+@pytest.mark.parametrize("author", ["import", "finished task"])
+def test_a_dead_task_rolls_back_no_change_of_other_code(shop, draft, work, caplog, author):
+    kept = orm.object_session(draft)
+
+    def note():
+        kept.add(shop.entry(name="note"))
+
+    def send():
+        draft.name = "sent"
+        shop.session.commit()
+
+    errors = work(*([note, send] if author == "finished task" else note() or [send]))
+    assert ([type(each) for each in errors], WARNING in caplog.text) == ([DeadLetter], True)
+    kept.commit()
+    assert "note" in saved(shop)
+
+
+def test_a_task_that_also_saves_other_rows_is_still_dead(shop, draft, work):
+    sa.Table("audit", metadata := sa.MetaData(), sa.Column("id", sa.Integer))
+    metadata.create_all(shop.session.get_bind())
+
+    def send():
+        draft.name = "sent"
+        shop.session.execute(metadata.tables["audit"].insert().values(id=1))
+        shop.session.commit()
+
+    assert [type(each) for each in work(send)] == [DeadLetter]
+
+
+def test_each_of_several_running_tasks_with_a_lost_change_is_dead(shop, work):
+    shop.session.add_all(rows := [shop.entry(name=str(each)) for each in range(5)])
+    shop.session.commit()
+    assert shop.entry.query.all() == rows  # Threads must not load through one session at once.
+    together = threading.Barrier(6, timeout=30)
+
+    def task(row):
+        def run():
+            if row:
+                row.name = f"sent {id(row)}"
+            together.wait()
+            shop.session.commit()
+            together.wait()
+
+        return run
+
+    failed = []
+    work(*map(task, [*rows, None]), concurrency=6, on_error=lambda job, _: failed.append(job.id))
+    assert sorted(failed) == list("01234")
+    assert not shop.session.dirty
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_deletion_in_the_imports_session_is_noticed(shop, draft, work, flushes):
+    kept = orm.object_session(draft)
+    errors = work(lambda: (kept.delete(draft), flushes and kept.flush(), shop.session.commit()))
+    assert ([type(each) for each in errors], saved(shop)) == ([DeadLetter], ["draft"])
+
+
+def test_a_change_by_a_thread_that_does_not_know_its_task_is_only_logged(shop, draft, work, caplog):
+    def send():
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(setattr, draft, "name", "sent")
+        shop.session.commit()
+
+    assert draft.name == "draft"
+    assert (work(send), draft.name, WARNING in caplog.text) == ([], "sent", True)
+
+
+def test_the_sessions_of_an_application_that_freezes_its_objects_are_found(shop, draft, work):
+    gc.freeze()
+    try:
+        errors = work(lambda: (setattr(draft, "name", "sent"), shop.session.commit()))
+        assert gc.get_freeze_count() > 1000
+    finally:
+        gc.unfreeze()
+    assert [type(each) for each in errors] == [DeadLetter]
 
 
 def test_a_write_in_a_transaction_of_the_import_is_noticed(shop, work):
@@ -255,6 +342,7 @@ def test_a_change_that_another_task_has_flushed_is_still_lost(shop, draft, work)
     async def count():
         await changed.wait()
         query.count()
+        shop.session.commit()
         flushed.set()
 
     assert [type(each) for each in work(send, count, concurrency=2)] == [DeadLetter]
@@ -280,8 +368,8 @@ def test_only_the_task_with_the_lost_change_fails(shop, draft, work):
     assert (failed, saved(shop)) == (["0"], ["draft", "invoice"])
 
 
-@pytest.mark.parametrize("how", ["merge", "own commit"])
-def test_a_task_that_saves_a_row_of_the_import_itself_succeeds(shop, work, how):
+@pytest.mark.parametrize("how", ["merge", "statement", "own commit"])
+def test_a_task_that_saves_a_row_of_the_import_itself_succeeds(shop, work, caplog, how):
     class Counter(orm.declarative_base()):
         __tablename__ = "counter"
         id = sa.Column(sa.Integer, primary_key=True)
@@ -291,19 +379,64 @@ def test_a_task_that_saves_a_row_of_the_import_itself_succeeds(shop, work, how):
     shop.session.add(counter := Counter(count=0))
     shop.session.commit()
 
-    query = shop.session.query(Counter)
-
     def task():
-        query.one().count += 1
+        counter.count += 1
         if how == "merge":
             shop.session.merge(counter)
+        elif how == "statement":
+            shop.session.execute(sa.update(Counter).values(count=counter.count))
         shop.session.commit()
         if how == "own commit":
             orm.object_session(counter).commit()
+        elif counter.count == 2:
+            orm.object_session(counter).flush()
 
     assert work(task, task) == []
+    assert (WARNING in caplog.text) == (how != "own commit")
     with shop.web.app_context():
         assert shop.session.get(Counter, 1).count == 2
+
+
+# A task's own sessions
+
+
+def test_a_task_keeps_no_memory_for_the_rows_that_it_has_flushed(shop, draft, work):
+    sizes = []
+
+    def task():
+        tracemalloc.start()
+        for batch in range(6):
+            shop.session.add_all(rows := [shop.entry(name=f"{batch} {n}") for n in range(300)])
+            shop.session.flush()
+            for row in rows:
+                row.name += " sent"
+            shop.session.flush()
+            shop.session.expunge_all()
+            only_ddq = [tracemalloc.Filter(inclusive=True, filename_pattern="*/ddq/worker/*")]
+            sizes.append(len(tracemalloc.take_snapshot().filter_traces(only_ddq).traces))
+        tracemalloc.stop()
+
+    assert work(task) == []
+    assert sizes[-1] - sizes[1] < 300
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("where", ["own", "import"])
+def test_a_statement_need_not_be_a_str(shop, work, caplog, where):
+    with running_postgres() as server:
+        make = orm.sessionmaker(engine := sa.create_engine(server.url()))
+
+        def task():
+            with make() as own:
+                statement = sql.SQL("CREATE TABLE {} ()").format(sql.Identifier("of May"))
+                (own if where == "own" else kept).connection().exec_driver_sql(statement)
+                own.commit()
+
+        with make() as kept:
+            assert work(task) == []
+        assert sa.inspect(engine).has_table("of May") == (where == "own")
+        engine.dispose()
+    assert (WARNING in caplog.text) == (where == "import")
 
 
 # Async teardown functions
@@ -350,7 +483,11 @@ def test_a_stop_request_does_not_interrupt_an_async_teardown(shop, work):
 
 
 @pytest.mark.parametrize(
-    ("left", "told"), [("nothing", None), ("row", AttemptStopped), ("sqlite", AttemptStopped)]
+    ("left", "told"),
+    [
+        *((each, None) for each in ("nothing", "read")),
+        *((each, AttemptStopped) for each in ("row", "change", "flush", "statement", "sqlite")),
+    ],
 )
 def test_a_late_ack_counts_unless_work_was_rolled_back(shop, work, left, told):
     seen, verdicts = [], []
@@ -360,8 +497,17 @@ def test_a_late_ack_counts_unless_work_was_rolled_back(shop, work, left, told):
         shop.add("invoice")
         shop.session.commit()
         g.db = sqlite3.connect(":memory:")
-        if left == "row":
+        if left in {"row", "flush"}:
             shop.add("left for the teardown")
+        if left in {"read", "flush"}:
+            shop.names()
+        elif left == "change":
+            shop.entry.query.one().name = "sent"
+        elif left == "statement":
+            # The same statement again, in a new transaction.
+            for end in (shop.session.commit, tuple):
+                shop.session.execute(sa.text(UPDATE))
+                end()
         elif left == "sqlite":
             g.db.execute("BEGIN")
         current_job().is_given_up = True

@@ -54,4 +54,35 @@ class Change:
     edits: tuple[tuple[str, str, str], ...] = ()
 
 
-CHANGES: tuple[Change, ...] = ()
+_FLASK = "tests/app/test_flask_lost_work.py"
+
+CHANGES: tuple[Change, ...] = (
+    *(
+        Change(
+            f"{_FLASK}::test_a_task_fails_if_another_discards_its_write[{write}-{end}]",
+            "A task opens this session, so ddq does not judge it. The edit opens it at import.",
+            (
+                (_FLASK, 'g.sessions["default"] = orm.Session(engine)', 'g.sessions["default"]'),
+                (
+                    _FLASK,
+                    "g.sessions, engine = {}, shop.session.get_bind()",
+                    'g.sessions = {"default": orm.Session(shop.session.get_bind())}',
+                ),
+            ),
+        )
+        for write in ("row", "statement")
+        for end in ("rollback", "close")
+    ),
+    Change(
+        f"{_FLASK}::test_a_retry_is_not_acked_on_the_failed_attempts_changes_in_another_session",
+        "The second task only reads the shared session, as a correct task may. ddq cannot tell "
+        "whether that task relies on the failed task's changes, and logs a warning.",
+        ((_FLASK, "== [ConnectionError, DeadLetter]", "== [ConnectionError]"),),
+    ),
+    Change(
+        f"{_FLASK}::test_a_task_that_saves_a_row_of_the_import_itself_succeeds[merge]",
+        "ddq edits no row, so the import's row stays modified after a merge, and the import's query "
+        "flushes it. The edit omits that query; --flask-context shared runs the program as it is.",
+        ((_FLASK, "query.one().count += 1", "counter.count += 1"),),
+    ),
+)
