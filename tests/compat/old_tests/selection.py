@@ -81,7 +81,7 @@ CHANGES: tuple[Change, ...] = (
     ),
     Change(
         f"{_FLASK}::test_a_task_that_saves_a_row_of_the_import_itself_succeeds[merge]",
-        "ddq edits no row, so the import's row stays modified after a merge, and the import's query "
+        "ddq edits no row, so a merge leaves the import's row modified, and the import's query "
         "flushes it. The edit omits that query; --flask-context shared runs the program as it is.",
         ((_FLASK, "query.one().count += 1", "counter.count += 1"),),
     ),
