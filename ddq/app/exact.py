@@ -87,8 +87,14 @@ def check_conversion(given: Any, validated: Any, path: Path = ()) -> None:
             )
         given = with_keys_of(given, validated)
         check_conversion(list(given), list(validated), (*path, "keys"))
+    if are_sets := isinstance(given, set | frozenset) and isinstance(validated, set | frozenset):
+        # Most members have an equal counterpart, and only the others need to be sorted.
+        members = {each: each for each in validated}
+        for each in given:
+            check_conversion(each, members.get(each, each), path)
+        given, validated = given - validated, validated - given
     before, after = parts(given) or {}, parts(validated) or {}
-    if isinstance(given, set | frozenset) and isinstance(validated, set | frozenset):
+    if are_sets:
         before = originals(before, after)
     for name, part in before.items():
         if name in after:

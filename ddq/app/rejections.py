@@ -112,6 +112,8 @@ def mapping_error(sent: object, path: Path) -> ValueError:
 
 def conversion_advice(error_type: str, value: object) -> str:
     """Return the text to append to one of pydantic's errors about a value, if there is any."""
+    if error_type == "set_item_not_hashable":
+        return ", but JSON makes a tuple a list; annotate the members, such as set[tuple[int, int]]"
     if error_type != "string_type":
         return ""
     # Not for every type: str() of a secret, an Enum or a database row is not its value.

@@ -140,6 +140,19 @@ def test_members_that_json_would_merge_are_rejected_with_a_remedy(app, annotatio
     assert delivered(App("shop"), list, [*value]) == [*value]
 
 
+@pytest.mark.parametrize(
+    ("rejected", "advice", "followed", "value"),
+    [
+        (set, r"such as set\[tuple\[int, int\]\]", set[tuple[int, int]], {(1, 2)}),
+        (list[date] | set[date], "annotate it as exactly set", set, {NINTH, TENTH}),
+    ],
+)
+def test_the_advice_for_a_rejected_set_helps(app, rejected, advice, followed, value):
+    with pytest.raises(ArgumentError, match=advice):
+        delivered(app, rejected, value)
+    assert delivered(App("shop"), followed, value) == value
+
+
 def test_the_stored_form_counts_positions_in_the_decoded_set(app):
     """Workers of every release sort the decoded members, and repeated ids compare the bytes."""
     payload = echo(app, set).payload
