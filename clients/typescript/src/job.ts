@@ -80,8 +80,9 @@ export function jobOf(
 
 /** A delay such as `resetTime - Date.now()` may just have passed, which must not cost an attempt. */
 function atLeast(leastMs: number, delayMs: number): number {
-  const ms = Number.isFinite(delayMs) ? Math.max(delayMs, leastMs) : delayMs;
-  return checkMs("delayMs", ms, leastMs);
+  // Not for a string or null, which a comparison would convert.
+  const hasPassed = typeof delayMs === "number" && delayMs < leastMs;
+  return checkMs("delayMs", hasPassed ? leastMs : delayMs, leastMs);
 }
 
 /**

@@ -4,7 +4,7 @@ import { Retry, Snooze, TaskState } from "../src/index.js";
 import { serve } from "./fake.js";
 
 test("a delay that has just passed is raised to the server's minimum", () => {
-  const delays = [-Number.MAX_VALUE, -50, -0, 0, 0.5, 2];
+  const delays = [-Infinity, -50, -0, 0, 0.5, 2];
   assert.deepEqual(
     delays.map((ms) => new Snooze(ms).delayMs),
     [1, 1, 1, 1, 1, 2],
@@ -15,8 +15,8 @@ test("a delay that has just passed is raised to the server's minimum", () => {
   );
 });
 
-test("a delay that is no finite number is rejected", () => {
-  for (const delay of [Number.NaN, Infinity, -Infinity, "5", null, undefined]) {
+test("a delay that is no number, or never ends, is rejected", () => {
+  for (const delay of [Number.NaN, Infinity, "5", null, undefined]) {
     assert.throws(() => new Snooze(delay as number), RangeError);
     assert.throws(() => new Retry(delay as number), RangeError);
   }
