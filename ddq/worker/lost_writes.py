@@ -25,14 +25,10 @@ from ddq.worker.job import DeadLetter
 log = logging.getLogger("ddq.worker")
 
 _ADVICE = (
-    "a session, a query or a row that the import or a start hook keeps is not the task's, so use "
-    "db.session, build the query and load the rows in the task, or run the worker with "
-    "--flask-context shared --concurrency 1"
+    "use db.session, and build queries and load rows in the task instead of at import or in a "
+    "start hook, or run the worker with --flask-context shared --concurrency 1"
 )
-_IN_OTHER_SESSION = (
-    "the task committed its own database session, but its changes were in another session and are "
-    f"not saved; {_ADVICE}"
-)
+_MISSED = f"the task committed its own session, but its changes in another are not saved; {_ADVICE}"
 _DISCARDED = (
     "another task has rolled back or closed the database session that this task shares, so this "
     "task's commit did not save its changes; open a session for each task in @app.middleware"
@@ -60,10 +56,10 @@ class _Changes:
             return True
         deleted = session.deleted
         return any(
-            (row.pending or kept in deleted or session.is_modified(kept))
+            (row.obj() in deleted or _is_changed(row))
             and targets.isdisjoint([None, row.mapper, *(each.name for each in row.mapper.tables)])
             for row in self.rows
-            if row.session is session and (kept := row.obj()) is not None
+            if row.session is session
         )
 
 
@@ -74,7 +70,9 @@ class Writes:
         # Weak, so that a session which a task drops still returns its connection to the pool.
         self.changes: WeakKeyDictionary[Any, _Changes] = WeakKeyDictionary()
         self.targets: set[object] = set()  # Mappers and table names written elsewhere; None is any.
-        self.last_write: object = None  # A loop may repeat a statement many thousands of times.
+        # The last write on each connection, and the last changed row: a repeat needs no record.
+        self.statements: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
+        self.last_row: object = None
         self.has_lost_changes = False
 
     @contextlib.contextmanager
@@ -101,7 +99,7 @@ class Writes:
         self._finish(lost)
         if lost or self.has_lost_changes:
             # After a commit of the wrong session, a retry would only fail in the same way.
-            raise DeadLetter(_IN_OTHER_SESSION) if lost else RuntimeError(_DISCARDED)
+            raise DeadLetter(_MISSED) if lost else RuntimeError(_DISCARDED)
 
     def _finish(self, failed: list[Any]) -> None:
         """Roll back the failed sessions in which that undoes only this attempt; warn of others."""
@@ -140,11 +138,16 @@ def flask_sessions() -> list[Any]:
 def has_uncommitted() -> bool:
     """Return whether the current attempt has changes that it has not committed."""
     with _lock:
-        used = dict((_current.get() or Writes()).changes)
-        own = (session for session in used if session not in _shared)
-        return any(changes.are_real(session) for session, changes in used.items()) or any(
-            each.new or each.deleted or any(map(each.is_modified, each.dirty)) for each in own
+        return any(map(_awaits_commit, (writes := _current.get() or Writes()).statements)) or any(
+            changes.are_real(s) if s in _shared else s.new or s.deleted or s.dirty
+            for s, changes in writes.changes.items()
         )
+
+
+def _is_changed(row: Any) -> bool:
+    # Session.is_modified would load an expired composite, and that query would flush.
+    parts = (*row.mapper.column_attrs, *row.mapper.relationships) if row.modified else ()
+    return row.pending or any(row.attrs[each.key].history.has_changes() for each in parts)
 
 
 def _awaits_commit(connection: Any) -> bool:
@@ -182,32 +185,34 @@ def find_open_transactions() -> None:
                 parts += gc.get_referents(*[part for part in parts if type(part) is dict])
             for part in parts:
                 if issubclass(type(part), sa.engine.Connection):
-                    _on_begin(each.session, each, part)
+                    _users[part] = ref(each.session)
 
 
 def _share(sa: Any, session: Any) -> None:
-    # A task of another worker in this process may have opened the session.
     if session in _shared or any(session in each.changes for each in [*_in_flight]):
-        return
+        return  # Another worker of this process has found it, or its task has opened it.
     _shared.add(session)
-    listen = sa.event.listen
-    listen(session, "before_attach", _on_attach, raw=True)
-    listen(session, "loaded_as_persistent", lambda _, row: _listen_to(row.mapper), raw=True)
-    listen(session, "before_flush", _claim_deletes)
-    listen(session, "before_flush", lambda flushed, *_: _flushing.add(flushed))
-    for row in session:
-        _listen_to(sa.inspect(row).mapper)
-        if sa.inspect(row).pending or session.is_modified(row):
+    listen = functools.partial(sa.event.listen, session)
+    listen("before_attach", _on_attach, raw=True)
+    listen("loaded_as_persistent", lambda *_: _listen_to_rows())
+    # Any query can flush the changes of others. But only its flush shows who deleted a row.
+    listen("before_flush", lambda s, *_: None if s.deleted and s not in _left else _flushing.add(s))
+    # The attempt's statements may have come before the savepoint or after it.
+    listen("after_soft_rollback", lambda s, ended: _disown(s) if ended.nested else None)
+    for row in map(sa.inspect, session):
+        _listen_to_rows()
+        if _is_changed(row):
             _left.add(session)
 
 
 @functools.cache
 def _listen() -> None:
     sa, orm = sys.modules["sqlalchemy"], sys.modules["sqlalchemy.orm"]
-    sa.event.listen(orm.Session, "after_transaction_create", _on_create)
-    sa.event.listen(orm.Session, "after_begin", _on_begin)
-    sa.event.listen(orm.Session, "after_commit", _on_commit)
-    sa.event.listen(orm.Session, "after_transaction_end", _on_end)
+    listen = functools.partial(sa.event.listen, orm.Session)
+    listen("after_transaction_create", lambda s, _: s in _shared or _changes_in(s, _current.get()))
+    listen("after_begin", lambda session, _, connection: _users.update({connection: ref(session)}))
+    listen("after_commit", _on_commit)
+    listen("after_transaction_end", _on_end)
     # Any listener of do_orm_execute breaks yield_per with selectinload, and any listener of an
     # engine's own events slows a short statement by a third.
     for name in ("do_execute", "do_executemany", "do_execute_no_params"):
@@ -215,12 +220,13 @@ def _listen() -> None:
 
 
 @functools.cache
-def _listen_to(mapper: Any) -> None:
-    """Learn which attempt changes a row. Models without a row in a shared session pay nothing."""
-    listen = sys.modules["sqlalchemy"].event.listen
-    for each in (*mapper.column_attrs, *mapper.relationships):
-        for name in ("set", "append", "remove", "modified"):
-            listen(mapper.class_manager[each.key], name, _on_change, raw=True)
+def _listen_to_rows() -> None:
+    """Learn which attempt changes a row. Only a row in a shared session makes this necessary."""
+    sa, orm = sys.modules["sqlalchemy"], sys.modules["sqlalchemy.orm"]
+    with_key = {"include_key": True} if sa.__version__ > "2" else {}  # This spares a wrapper.
+    # On the class, since a new listener on one attribute would fail a validator that is running.
+    for name in ("set", "append", "remove", "modified"):
+        sa.event.listen(orm.QueryableAttribute, name, _on_change, raw=True, retval=True, **with_key)
 
 
 def _changes_in(session: Any, author: Writes | None) -> _Changes:
@@ -235,69 +241,64 @@ def _changes_in(session: Any, author: Writes | None) -> _Changes:
 
 def _on_attach(session: Any, row: Any) -> None:
     with _lock:
-        _listen_to(row.mapper)
+        _listen_to_rows()
         _changes_in(session, _current.get()).rows.add(row)
 
 
-def _on_change(row: Any, *_: object) -> None:
-    if (session := row.session) is not None and session in _shared:
-        _on_attach(session, row)
-    elif session is not None and (writes := _current.get()) is not None:
-        writes.targets.add(row.mapper)
+def _on_change(row: Any, value: object, *_: object, **__: object) -> object:
+    writes = _current.get()
+    if (writes is None or writes.last_row is not row) and (session := row.session) is not None:
+        if session in _shared:
+            _on_attach(session, row)
+        elif writes:
+            writes.last_row = row
+            writes.targets.add(row.mapper)
+    return value
 
 
-def _claim_deletes(session: Any, *_: object) -> None:
-    for row in session.deleted:
-        # Session.delete has no event, so only an attempt that runs alone is its known author.
-        author = _current.get() if len(_in_flight) == 1 and session not in _left else None
-        _changes_in(session, author).rows.add(sys.modules["sqlalchemy"].inspect(row))
-
-
-def _on_create(session: Any, _transaction: object) -> None:
-    if session not in _shared and (writes := _current.get()) is not None:
-        _changes_in(session, writes)
-        writes.last_write = None
-
-
-def _on_begin(session: Any, _transaction: object, connection: object) -> None:
-    _users[connection] = ref(session)
+def _disown(session: Any) -> None:
+    with _lock:
+        if (_current.get() or Writes()).changes.pop(session, None):
+            _left.add(session)
 
 
 def _on_statement(_cursor: object, statement: object, *rest: Any) -> None:
     writes, connection = _current.get(), (context := rest[-1]) and context.root_connection
-    if connection is None or (writes and writes.last_write == (statement, id(connection))):
+    if connection is None or (writes and writes.statements.get(connection) is statement):
         return
     if (verb := isinstance(statement, str) and _VERB.match(statement)) and verb["read"]:
         return
-    session = (user := _users.get(connection)) and user()
     with _lock:
-        if session in _flushing:  # Any query can start a flush, which sends everybody's changes.
-            for each in [each for each in [*_in_flight] if session in each.changes]:
-                is_unsaved = each.changes[session].are_real(session, each.targets)
-                _changes_in(session, each if is_unsaved else None).connections.add(connection)
-        elif session is not None:
-            author = writes if verb or session not in _shared else None
-            _changes_in(session, author).connections.add(connection)
-    if writes and session not in _shared:
-        writes.last_write = statement, id(connection)
-        table = getattr(getattr(context.compiled, "statement", None), "table", None)
-        writes.targets.add(getattr(table, "name", None))
+        if (session := (user := _users.get(connection)) and user()) in _shared:
+            if session not in _flushing:
+                _changes_in(session, writes if verb else None)
+            for each in [*_in_flight]:
+                each.changes.get(session, _Changes()).connections.add(connection)
+        elif writes:
+            writes.statements[connection] = statement
+            table = getattr(getattr(context.compiled, "statement", None), "table", None)
+            writes.targets.add(getattr(table, "name", None))
 
 
 def _on_commit(session: Any) -> None:
     if session.in_nested_transaction():
         return
-    own = _current.get()
+    own, sa = _current.get(), sys.modules["sqlalchemy"]
     with _lock:
         for writes in [*_in_flight]:
             changes = writes.changes.get(session)
             if changes and (writes is own or not changes.is_discarded):
                 writes.has_lost_changes |= writes.changes.pop(session).is_discarded
         # Each sessionmaker has a class of its own.
-        if own is not None and type(session) is not sys.modules["sqlalchemy.orm"].Session:
-            for other in [each for each in _shared if type(each) is type(session)]:
-                _claim_deletes(other)
-                own.changes.get(other, _Changes()).is_missed = True
+        if own is None or type(session) is sa.orm.Session:
+            return
+        for other in [s for s in _shared if type(s) is type(session) and s.bind is session.bind]:
+            if other.deleted and len(_in_flight) == 1 and other not in _left:  # No event says who.
+                _changes_in(other, own).rows.update(map(sa.inspect, other.deleted))
+            if (changes := own.changes.get(other)) and changes.are_real(other):
+                changes.is_missed = True
+                if not changes.are_real(other, own.targets):
+                    _disown(other)
 
 
 def _on_end(session: Any, transaction: Any) -> None:

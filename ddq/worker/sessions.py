@@ -85,8 +85,7 @@ def _is_new(flask: Any) -> bool:
 def flask_context(job: Job) -> Iterator[None]:
     """Push a new application context, whose ``g`` starts with the values of the current context."""
     lost_writes.watch_sessions()
-    writes = lost_writes.Writes() if job.flask_writes is None else job.flask_writes
-    job.flask_writes = None
+    writes, job.flask_writes = job.flask_writes or lost_writes.Writes(), None
     with writes.recording():
         with _own_context(job):
             yield

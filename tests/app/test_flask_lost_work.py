@@ -2,13 +2,14 @@
 
 import asyncio
 import contextvars
+import dataclasses
 import gc
 import sqlite3
 import sys
 import threading
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -395,6 +396,83 @@ def test_a_task_that_saves_a_row_of_the_import_itself_succeeds(shop, work, caplo
     assert (WARNING in caplog.text) == (how != "own commit")
     with shop.web.app_context():
         assert shop.session.get(Counter, 1).count == 2
+
+
+@pytest.fixture
+def point(shop):
+    """A model with a composite and a validator, and two rows that no session has loaded."""
+
+    @dataclasses.dataclass
+    class Place:
+        x: int
+        y: int
+
+    class Point(orm.declarative_base()):
+        __tablename__ = "point"
+        id = sa.Column(sa.Integer, primary_key=True)
+        x, y, name = sa.Column(sa.Integer), sa.Column(sa.Integer), sa.Column(sa.Text)
+        place = orm.composite(Place, x, y)
+        check = staticmethod(lambda: None)
+
+        @orm.validates("name")
+        def validate(self, _key, name):
+            self.check()
+            return name
+
+    Point.metadata.create_all(shop.session.get_bind())
+    shop.session.execute(sa.text("INSERT INTO point (id) VALUES (1), (2)"))
+    shop.session.commit()
+    return Point
+
+
+def test_a_validator_may_load_the_first_row_of_the_imports_session(shop, point, work):
+    point.check = shop.session.query(point).all
+    assert work(lambda: setattr(shop.session.get(point, 1), "name", "home")) == []
+
+
+def test_looking_for_changes_sends_no_statement(shop, point, work):
+    row, statements = shop.session.get(point, 1), []
+    shop.session.commit()
+    sa.event.listen(shop.session.get_bind(), "before_execute", lambda *a: statements.append(a))
+    errors = work(lambda: (setattr(row, "name", "home"), shop.session.commit()))
+    assert ([type(each) for each in errors], statements) == ([DeadLetter], [])
+
+
+def test_a_flushed_change_is_lost_whatever_the_own_session_has_written(shop, point, work):
+    row = shop.session.get(point, 1)
+
+    def task():
+        shop.session.get(point, 2).name = "work"
+        shop.session.commit()
+        row.name = "home"
+        orm.object_session(row).flush()
+        shop.session.commit()
+
+    assert [type(each) for each in work(task)] == [DeadLetter]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_savepoint_that_was_rolled_back_is_no_loss(shop, draft, work, fails):
+    kept = orm.object_session(draft)
+
+    def task():
+        with suppress(sa.exc.IntegrityError), kept.begin_nested() as savepoint:
+            kept.execute(sa.insert(shop.entry).values(name="draft" if fails else "new"))
+            savepoint.rollback()
+        shop.session.commit()
+
+    assert work(task) == []
+
+
+def test_a_session_of_the_same_class_on_another_database_is_not_the_tasks(shop, work):
+    class Session(orm.Session): ...
+
+    def task():
+        audit.add(shop.entry(name="for the stop hook"))
+        Session(shop.session.get_bind()).commit()
+
+    with Session(sa.create_engine("sqlite://")) as audit:
+        assert (work(task), len(audit.new)) == ([], 1)
 
 
 # A task's own sessions
