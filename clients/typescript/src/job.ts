@@ -81,7 +81,7 @@ export function jobOf(
 /** A delay such as `resetTime - Date.now()` may just have passed, which must not cost an attempt. */
 function atLeast(leastMs: number, delayMs: number): number {
   // Not for a string or null, which a comparison would convert.
-  const hasPassed = typeof delayMs === "number" && delayMs < leastMs;
+  const hasPassed = typeof delayMs === "number" && delayMs <= leastMs;
   return checkMs("delayMs", hasPassed ? leastMs : delayMs, leastMs);
 }
 
