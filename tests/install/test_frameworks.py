@@ -41,6 +41,24 @@ def check():
     session.commit()
     return is_seen
 """
+SHARED_SESSION = """
+import flask, sqlalchemy as sa, sqlalchemy.orm
+flask.Flask("shop").app_context().push()
+class Node(sa.orm.declarative_base()):
+    __tablename__ = "node"
+    id = sa.Column(sa.Integer, primary_key=True)
+    parent = sa.Column(sa.ForeignKey("node.id"))
+    children = sa.orm.relationship("Node")
+kept = sa.orm.Session()
+kept.add(root := Node())
+def check():
+    was_clean = not ddq.worker.lost_writes.has_uncommitted()
+    root.parent = 7
+    is_seen = ddq.worker.lost_writes.has_uncommitted()
+    root.children.append(child := Node())
+    sa.orm.attributes.flag_modified(root, "parent")
+    return was_clean and is_seen and root.parent == 7 and child in root.children
+"""
 DJANGO = """
 import django, django.conf, django.urls
 django.conf.settings.configure(FORCE_SCRIPT_NAME="/shop")
@@ -70,6 +88,8 @@ VERSIONS = {
     "flask==2.1.3 werkzeug==2.1.2": (FLASK, False),
     "flask-sqlalchemy-lite": (LITE, True),
     "sqlalchemy==1.4.0": (SQLALCHEMY, True),
+    "sqlalchemy==1.4.1": (SHARED_SESSION, True),
+    "sqlalchemy==2.0.0": (SHARED_SESSION, True),
     "sqlalchemy==1.3.24": (SQLALCHEMY, False),
     "django==3.2.4": (DJANGO, True),
     "django==3.2.3": (DJANGO, False),
