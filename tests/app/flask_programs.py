@@ -16,7 +16,7 @@ CREATE TABLE orders (id INTEGER PRIMARY KEY, status TEXT);
 CREATE TABLE note (id INTEGER PRIMARY KEY, status TEXT, order_id INTEGER);
 INSERT INTO orders VALUES (1, 'paid'), (2, 'paid'), (3, 'paid');
 """
-OWN_SESSIONS = ("db", "db", "db", "second", "archive", "bound")
+OWN_SESSIONS = ("second", "archive", "bound")
 OWN_STEPS = (
     *("set", "set", "merge", "merge", "commit", "commit", "add", "append", "delete", "update"),
     *("text", "flush", "rollback", "close", "expire", "expunge", "read", "savepoint", "release"),
@@ -38,11 +38,13 @@ IMPORTS_STEPS = (
 
 def own_program(random):
     """Return steps that use only sessions which the program opens."""
-    steps = [
-        (random.choice(OWN_SESSIONS), random.choice(OWN_STEPS), random.randint(1, 2))
-        for _ in range(random.randint(1, 9))
-    ]
-    return steps + [("db", "commit", 1)] * random.randint(0, 1)
+    # A few kinds of step in each program meet more often than all kinds would.
+    names, other = random.sample(OWN_STEPS, k=random.randint(2, 6)), random.choice(OWN_SESSIONS)
+    choices = [("db", "set"), *((where, name) for where in ("db", other) for name in names)]
+    choices += [(random.choice(OWN_SESSIONS), name) for name in ("merge", "commit")]
+    steps = [(*random.choice(choices), random.randint(1, 2)) for _ in range(random.randint(1, 8))]
+    steps = [("db", "set", 1)] * random.randint(0, 1) + steps
+    return steps + [("db", "commit", 1)] * (random.random() < 0.8)
 
 
 def imports_program(random):
