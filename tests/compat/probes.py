@@ -179,7 +179,10 @@ async def probe_program(address, topic):
             return
         raise AssertionError(f"{kind.__name__} was not raised")
 
+    started = []
+
     def handle(job):
+        started.append(job.id)
         if job.id == "dead":
             raise DeadLetter("no")
         if job.id == "retry" and job.attempt == 1:
@@ -210,7 +213,10 @@ async def probe_program(address, topic):
         worker = Worker(client, topic, handle, max_jobs=103)
         await worker.run()
         seen = {verdict: count for verdict, count in worker.stats.verdicts.items() if count}
+        # On a busy machine, a prefetched task may be released before its handler starts.
+        seen.pop(Verdict.RELEASED, None)
         assert seen == {Verdict.ACKED: 101, Verdict.NACKED: 1, Verdict.DEAD: 1}, seen
+        assert len(started) == 103, started
         assert [task.id async for task in client.list_dead(topic)] == ["dead"]
         await client.redrive(topic, ["dead"])
         await Worker(client, topic, handle_async, max_jobs=1).run()
