@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, ref
 
+from ddq.worker.flask_g import _warn_once
 from ddq.worker.job import DeadLetter
 
 log = logging.getLogger("ddq.worker")
@@ -207,8 +208,7 @@ def _share(sa: Any, session: Any) -> None:
 
 @functools.cache
 def _listen() -> None:
-    sa, orm = sys.modules["sqlalchemy"], sys.modules["sqlalchemy.orm"]
-    listen = functools.partial(sa.event.listen, orm.Session)
+    listen = functools.partial((sa := sys.modules["sqlalchemy"]).event.listen, sa.orm.Session)
     listen("after_transaction_create", lambda s, _: s in _shared or _changes_in(s, _current.get()))
     listen("after_begin", lambda session, _, connection: _users.update({connection: ref(session)}))
     listen("after_commit", _on_commit)
@@ -257,9 +257,8 @@ def _on_change(row: Any, value: object, *_: object, **__: object) -> object:
 
 
 def _disown(session: Any) -> None:
-    with _lock:
-        if (_current.get() or Writes()).changes.pop(session, None):
-            _left.add(session)
+    if (_current.get() or Writes()).changes.pop(session, None):
+        _left.add(session)
 
 
 def _on_statement(_cursor: object, statement: object, *rest: Any) -> None:
@@ -308,7 +307,9 @@ def _on_end(session: Any, transaction: Any) -> None:
         with _lock:
             for writes in [*_in_flight]:
                 # A thread that the task has started does not know its attempt.
-                if session not in _shared or _current.get() in {None, writes}:
+                if _current.get() in {None, writes}:
                     writes.changes.pop(session, None)
-                elif changes := writes.changes.get(session):
-                    changes.is_discarded = True
+                elif session in _shared:
+                    writes.changes.get(session, _Changes()).is_discarded = True
+                elif writes.changes.pop(session, None):
+                    _warn_once("a database session that a task has opened")

@@ -107,8 +107,7 @@ def _own_context(job: Job) -> Iterator[None]:
     context.push()
     try:
         with lending(outer, holders, context.g):
-            if job.flask_rows:
-                _attach(job.flask_rows)
+            _attach(job.flask_rows)
             yield
     except BaseException as error:
         job.flask_rows = tuple(registry()) if (registry := _registry()) and registry.has() else ()
@@ -142,7 +141,7 @@ def _registry() -> Any:
 
 def _attach(rows: tuple[object, ...]) -> None:
     """Let an error hook save the rows of its attempt, without the attempt's uncommitted changes."""
-    if not (registry := _registry()):
+    if not (rows and (registry := _registry())):
         return
     sa, session = sys.modules["sqlalchemy"], registry()
     for row in rows:

@@ -23,7 +23,8 @@ from werkzeug.local import LocalProxy
 from chaos.clusters.postgres import running_postgres
 from ddq.app import App, AppGroup, current_job
 from ddq.client import Client
-from ddq.worker import AttemptStopped, DeadLetter, Worker
+from ddq.worker import AttemptStopped, DeadLetter, Worker, lost_writes
+from ddq.worker.flask_g import warn_of_sharing
 from tests.app.test_env_file import work as command
 from tests.app.test_flask import shop, work
 
@@ -135,6 +136,28 @@ def test_a_task_fails_if_another_discards_its_write(shop, work, write, end):
     errors = work(bill, preview, concurrency=2)
     assert (len(errors), saved(shop)) == ((0, ["invoice"]) if end == "commit" else (1, []))
     assert all("another task has rolled back" in str(each) for each in errors)
+
+
+def test_a_rollback_of_a_session_that_another_task_has_opened_is_logged(
+    shop, work, caplog, monkeypatch
+):
+    monkeypatch.setattr(lost_writes, "_warn_once", warn_of_sharing)  # whatever ran before
+    session = orm.scoped_session(orm.sessionmaker(shop.session.get_bind()))
+    added, ended = asyncio.Event(), asyncio.Event()
+
+    async def bill():
+        session.add(shop.entry(name="invoice"))
+        added.set()
+        await ended.wait()
+        session.commit()
+
+    async def preview():
+        await added.wait()
+        session.rollback()
+        ended.set()
+
+    assert work(bill, preview, concurrency=2) == []
+    assert "share a database session that a task has opened" in caplog.text
 
 
 # Queries and rows of the import
