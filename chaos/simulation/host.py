@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from chaos.simulation.machine.disk import Disk
 from chaos.simulation.machine.network import End
+from chaos.simulation.plan import Moment
 from chaos.simulation.store import sentinel, valkey
 from chaos.simulation.store.protocol import Session
 from chaos.simulation.store.sentinel import Sentinel, SentinelFile
@@ -30,6 +31,12 @@ START_S = 0.3
 """The time that a data node takes to start, and to load its data."""
 KEEPER_S = 1.0
 """The time after which the keeper replaces a guard that has died."""
+_MOMENTS = {
+    "promotes": Moment.PROMOTION,
+    "promises": Moment.FENCE,
+    "leads term": Moment.TERM,
+    "begins a full copy": Moment.COPY,
+}
 
 
 class Host:
@@ -80,6 +87,11 @@ class Host:
         order = ("SENTINEL", "FAILOVER", sentinel.MASTER_NAME, *words)
         self.sentinel.process.later(0.0, self.sentinel.execute, self._console, order)
 
+    def _tell(self, name: str, what: str) -> None:
+        self._world.tell(name, what)
+        if moment := next((_MOMENTS[verb] for verb in _MOMENTS if what.startswith(verb)), None):
+            self._world.signal(moment)
+
     def start_sentinel(self) -> None:
         """Start the Sentinel from its file."""
         world, name = self._world, f"sentinel {self.ip}"
@@ -89,14 +101,14 @@ class Host:
             self.sentinel_disk,
             self._sentinel_file,
             wall_s=partial(world.wall_s, self.ip),
-            tell=partial(world.tell, name),
+            tell=partial(self._tell, name),
         )
         self.sentinel.listen()
 
     def start_node(self, *, is_first: bool = False) -> None:
         """Start ``ddq node``. Without terms, the node follows the Sentinels without comparing."""
         world, setup, name = self._world, self._world.setup, f"node {self.ip}"
-        wall_s, tell = partial(world.wall_s, self.ip), partial(world.tell, name)
+        wall_s, tell = partial(world.wall_s, self.ip), partial(self._tell, name)
         setting = Setting(world.engine, self.folder, self.config, setup.copy_s, wall_s, tell)
         process, run_id = (
             world.network.add(name, self.ip),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Collection, Sequence
+from enum import StrEnum
 from typing import NamedTuple
 
 import msgspec
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from chaos.simulation.setup import Setup
 
+LEAD_S = 0.01
 SINGLES_COUNT = 4
 STORMS_COUNT = 2
 BLOWS_COUNT = 7
@@ -29,6 +31,23 @@ BLOWS = {
 }
 LOSING_DATA = frozenset({"empty-disk", "truncated-log", "full-disk", "restart-then-isolate"})
 _RESTARTING = {*LOSING_DATA, "kill", "kill-host", "silent-host", "power-loss-everywhere"}
+
+
+class Moment(StrEnum):
+    """An instant at which the traffic and the faults are aimed."""
+
+    FAULT = "fault"
+    """A fault begins in LEAD_S."""
+    HEALING = "healing"
+    """A fault ends in LEAD_S."""
+    PROMOTION = "promotion"
+    """A Sentinel sends its order to the replica that it has chosen."""
+    FENCE = "fence"
+    """A node makes a new promise."""
+    TERM = "term"
+    """A leader has stamped a new term."""
+    COPY = "copy"
+    """A replica begins to receive a full copy."""
 
 
 class Card(NamedTuple):

@@ -12,7 +12,7 @@ from chaos.history.writer import HistoryWriter
 from chaos.simulation.faults import Injection, needs_old_links
 from chaos.simulation.host import Host
 from chaos.simulation.outcome import Finding
-from chaos.simulation.plan import Fault, Round
+from chaos.simulation.plan import LEAD_S, Fault, Moment, Round
 from chaos.simulation.store.watch import LINK_AGE_MIN_S
 from chaos.simulation.waits import RETURN_S, STORM_S, TERM_S, Waits
 from chaos.simulation.world import World
@@ -73,13 +73,17 @@ class Rounds:
         if self.waits.are_judged and not await self._until(self._is_calm, 2 * SENTINELS_S):
             raise NoRecoveryError("the store keeps changing its leader or copying without a fault")
 
-    def _inject(self, fault: Fault) -> Injection:
+    async def _inject(self, fault: Fault) -> Injection:
+        self._world.signal(Moment.FAULT)
+        await asyncio.sleep(LEAD_S)
         injection = Injection(self._world, fault, self._damaged)
         self._world.tell(f"FAULT {fault.number}:", str(injection))
         self._note(injection, "inject")
         return injection
 
-    def _heal(self, injection: Injection) -> None:
+    async def _heal(self, injection: Injection) -> None:
+        self._world.signal(Moment.HEALING)
+        await asyncio.sleep(LEAD_S)
         injection.heal()
         self._world.tell(f"fault {injection.fault.number}", "ends")
 
@@ -100,7 +104,7 @@ class Rounds:
         await asyncio.sleep(fault.begin_s + LINK_AGE_MIN_S * needs_old_links(fault))
         first_line, failovers_count = len(world.timeline), waits.failovers_count
         waits.end_round()
-        injection = self._inject(fault)
+        injection = await self._inject(fault)
         # Only the waits excuse this fault, so the checker gets no time in which it is active.
         self._note(injection, "heal")
         waits.begin("the fault itself", injection.wait_s)
@@ -112,7 +116,7 @@ class Rounds:
             await asyncio.sleep(setup.down_after_s + 1.5)
         # A fault may also make ddq wait for its end.
         await self._until(self._is_calm, setup.down_after_s + setup.leader_lease_s + 10)
-        self._heal(injection)
+        await self._heal(injection)
         is_awaited = injection.healing_s and self._loop.now_s < waits.until_s
         waits.begin(
             "the end of the fault", RETURN_S + TERM_S if is_awaited else injection.healing_s
@@ -150,9 +154,9 @@ class Rounds:
     async def _storm(self, faults: Sequence[Fault]) -> None:
         async def play(fault: Fault) -> None:
             await asyncio.sleep(fault.begin_s)
-            injection = self._inject(fault)
+            injection = await self._inject(fault)
             await asyncio.sleep(fault.hold_s or 0.0)
-            self._heal(injection)
+            await self._heal(injection)
             self._note(injection, "heal")
 
         # A storm follows another storm as soon as the store is whole.

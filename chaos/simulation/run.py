@@ -11,29 +11,24 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from redis.asyncio import Redis
-
 from chaos.checker.bounds import Bounds
 from chaos.checker.excuses.rounds import REPAIRED
 from chaos.checker.judge import Judgement, judge, write_results
-from chaos.history.final import collect_final
 from chaos.history.notes import PhaseNote, RunNote
 from chaos.history.run_folder import Run
 from chaos.history.writer import HistoryWriter
+from chaos.simulation.drain import DRAIN_S, drain, save_final_state
 from chaos.simulation.machine.loop import SpinError
 from chaos.simulation.outcome import NOT_JUDGED, Finding, Outcome
 from chaos.simulation.plan import Plan
 from chaos.simulation.rounds import NoRecoveryError, Rounds
 from chaos.simulation.store.engine import Engine
-from chaos.simulation.traffic import SCHEDULERS, SERVERS, TOPIC, Traffic
+from chaos.simulation.traffic import SCHEDULERS, SERVERS, Traffic
 from chaos.simulation.world import EPOCH_S, World, simulated
-from chaos.systems.ddq.journal import write_journal
-from ddq.errors import DdqError, RollbackDetected
-from ddq.store.runtime.lifecycle import store_call
+from ddq.errors import DdqError
 
 BOUNDS = Bounds(recovery_ms=250, takeover_ms=0, store_timeout_ms=0)
 """With the checker's own 250 ms, ddq has half a second after each wait of waits.py."""
-DRAIN_S = 30.0
 SPIN_RATE = 200
 SPIN_S = 2
 """A process spins if it sends one peer over SPIN_RATE messages a second for longer than this."""
@@ -81,7 +76,7 @@ async def _play(world: World, plan: Plan, run: Run, rounds: Rounds, writer: Hist
     setup, traffic = plan.setup, Traffic(world, writer)
     note = RunNote(
         1_000 * EPOCH_S,
-        {TOPIC: traffic.topic},
+        traffic.topics,
         "simulation",
         plan.seed,
         durability=setup.durability,
@@ -95,51 +90,15 @@ async def _play(world: World, plan: Plan, run: Run, rounds: Rounds, writer: Hist
     await rounds.until_whole()
     for name in (*SERVERS, *SCHEDULERS):
         world.start(name, world.run_server if name in SERVERS else world.run_scheduler)
-    await traffic.create_topic()
+    await traffic.create_topics()
     traffic.start()
     await rounds.play(plan.rounds)
-    traffic.is_producing = False
-    is_drained = await _drain(world, traffic, rounds.findings)
+    is_drained = await drain(world, traffic, rounds.findings)
     rounds.waits.stop()
     writer.note("simulation", "phase", PhaseNote(REPAIRED))
-    for name, process in world.processes.items():
-        if name not in SERVERS:
-            process.kill()
-    await asyncio.sleep(0.1)
-    final = await collect_final(traffic.client(), [TOPIC], drained=is_drained, trimmed={TOPIC: [0]})
-    # The journal's ids come from the real clock.
-    world.network.is_traced = False
-    async with Redis(host=world.leader.ip, protocol=2) as store:
-        await write_journal(run.journal, store, {TOPIC: 1})
-    run.write_final(final)
-    run.write_problems([])
+    await save_final_state(world, traffic, run, is_drained=is_drained)
     if not is_drained:
         raise NoRecoveryError(f"the workers had not finished the tasks after {DRAIN_S:g} s")
-
-
-async def _drain(world: World, traffic: Traffic, findings: list[Finding]) -> bool:
-    client, end_s = traffic.client(), world.loop.now_s + DRAIN_S
-    while world.loop.now_s < end_s:
-        await asyncio.sleep(0.5)
-        try:
-            counts = (await client.stats(TOPIC)).shards[0].counts
-        except RollbackDetected as error:
-            findings.append(Finding(world.loop.now_s, "G2", f"G2 no loss: {error}"))
-            await _accept_rollback(world)
-        except DdqError:
-            continue
-        else:
-            if not (counts.scheduled or counts.ready or counts.leased or traffic.producers_count):
-                return True
-    return False
-
-
-async def _accept_rollback(world: World) -> None:
-    """Let the store serve again after a loss, so that the checker can name the lost tasks."""
-    store = world.open_store()
-    await store.recovery_api.accept_rollback_of_registry(store_call(store))
-    topic = await store.topics.require(TOPIC, store_call(store))
-    await store.recovery_api.accept_rollback(topic, store_call(store))
 
 
 async def _watch_for_spins(world: World) -> None:

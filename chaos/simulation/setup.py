@@ -13,6 +13,8 @@ class Setup(msgspec.Struct, frozen=True):
         syncs_always: whether the nodes have ``appendfsync always``.
         shares_disk: whether each Sentinel keeps its file on its node's disk, as in the runbook.
         delays_s: the shortest and the longest time that a message travels.
+        shards_count: the shards of the topic that the checker judges.
+        runs_worker: whether the library's Worker runs too, on a topic of its own.
     """
 
     hosts_count: int = 3
@@ -24,6 +26,8 @@ class Setup(msgspec.Struct, frozen=True):
     syncs_always: bool = False
     shares_disk: bool = True
     delays_s: tuple[float, float] = (0.0001, 0.002)
+    shards_count: int = 1
+    runs_worker: bool = False
 
     def __str__(self) -> str:
         parts = [
@@ -33,5 +37,7 @@ class Setup(msgspec.Struct, frozen=True):
             f"copies of {self.copy_s:g} s",
             *["appendfsync always"] * self.syncs_always,
             *["Sentinels on the data disks"] * self.shares_disk,
+            *[f"{self.shards_count} shards"] * (self.shards_count > 1),
+            *["a Worker"] * self.runs_worker,
         ]
         return ", ".join(parts)

@@ -24,6 +24,7 @@ from chaos.simulation.host import DiskProbe, Host
 from chaos.simulation.machine.loop import Loop, Process
 from chaos.simulation.machine.network import Network
 from chaos.simulation.outcome import Line
+from chaos.simulation.plan import Moment
 from chaos.simulation.setup import Setup
 from chaos.simulation.store import sentinel, valkey
 from chaos.simulation.store.engine import Engine
@@ -68,6 +69,7 @@ class World:
         url, settings, scripts: those of the servers and schedulers that start from now on.
         processes: the newest process of each server, scheduler and client. Its host is its name.
         clock_errors_s: how far the clock of each host is ahead.
+        listeners: each is called at every Moment.
     """
 
     def __init__(self, engine: Engine, setup: Setup, seed: int) -> None:
@@ -82,6 +84,7 @@ class World:
         )
         self.scripts: Mapping[str, Script] | None = None
         self.timeline: list[Line] = []
+        self.listeners: list[Callable[[Moment], object]] = []
         self.connections: list[AbstractConnection] = []
         self.hosts: list[Host] = []
         self.processes: dict[str, Process] = {}
@@ -92,6 +95,11 @@ class World:
     def tell(self, who: str, what: str) -> None:
         """Add an event to the timeline."""
         self.timeline.append(Line(self.loop.now_s, f"{who} {what}"))
+
+    def signal(self, moment: Moment) -> None:
+        """Call the listeners, in the process of the simulation itself."""
+        for listener in self.listeners:
+            self.loop.system.soon(listener, moment)
 
     def run_id(self, name: str) -> str:
         """Return the run id of a process."""

@@ -402,7 +402,10 @@ class Valkey(Server):
             names = [n for w in words for n in ([w] if w in config else matching(config, w))]
             return tuple([word for name in names for word in (name, config[name])])
         if verb == "SET":
+            user = config["masteruser"]
             config.update(zip(words[::2], words[1::2], strict=True))
+            if config["masteruser"] != user:
+                self.tell(f"promises {config['masteruser'].replace('ddq-term-', 'term ')}")
             self.downstream.count_good()
         elif verb == "REWRITE":
             if not self.disk.replace_file(self.process):
@@ -423,6 +426,8 @@ class Valkey(Server):
             self.downstream.drop(user)
             return int(users.pop(user, None) is not None)
         if verb == "SETUSER":
+            if user not in users:
+                self.tell(f"leads {user.replace('ddq-term-', 'term ')}")
             kept = {r for r in users.get(user, ()) if r[0] != "#" or "resetpass" not in rules}
             denied = {"resetpass", *(f"+{rule[1:]}" for rule in rules if rule[0] == "-")}
             users[user] = {*kept, *rules} - denied
