@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -16,9 +17,12 @@ if TYPE_CHECKING:
 
 TRANSFER_SHARE = 0.75
 """The share of a full copy in which the master sends. The replica loads in the rest."""
+PART_S = 0.25
+"""A transfer consists of parts that take this long at most. The sockets' buffers hold one part."""
+PART_BYTES = 4_000_000
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class Replica:
     """A replica, as its master sees it.
 
@@ -26,9 +30,11 @@ class Replica:
         state: "online", or "wait_bgsave" before and during the transfer of a full copy.
         periodic_offset: the offset in its last report of each second. FAILOVER needs such a
             report: a real report for WAIT stops short of the request for that report.
+        heard_s: the time of its last report. In a transfer, when it could last take data.
     """
 
     session: Session
+    upstream: Upstream
     address: Address
     user: str
     heard_s: float
@@ -49,6 +55,7 @@ class Downstream:
         self._node = node
         self.replicas: dict[Session, Replica] = {}
         self.copy_began_s: float | None = None
+        self._receivers: list[Replica] = []
         self.good_count = self.copies_count = self.resyncs_count = 0
 
     def online(self) -> list[Replica]:
@@ -81,7 +88,7 @@ class Downstream:
             node.follow(None)
         if node.source or node.successor:
             return ReplyError("NOMASTERLINK")
-        replica = Replica(session, upstream.address, user, node.loop.now_s)
+        replica = Replica(session, upstream, upstream.address, user, node.loop.now_s)
         session.is_replica, self.replicas[session] = True, replica
         last_offset = {node.lineage: node.data.offset, node.previous[0]: node.previous[1]}
         if offset <= last_offset.get(lineage, -1):
@@ -96,28 +103,44 @@ class Downstream:
     def _begin_copy(self) -> None:
         node = self._node
         waiting = [each for each in self.replicas.values() if each.state != "online"]
-        if waiting and self.copy_began_s is None:
-            self.copy_began_s = node.loop.now_s
+        if waiting and not self._receivers:
+            self.copy_began_s, self._receivers = node.loop.now_s, waiting
             for replica in waiting:
+                replica.heard_s = node.loop.now_s
                 node.reply(replica.session, ("copy", node.lineage, node.data))
-            node.process.later(
-                TRANSFER_SHARE * node.copy_s, self._end_copy, waiting, self.copy_began_s
-            )
+            transfer_s = TRANSFER_SHARE * node.copy_s
+            parts_count = max(1, math.ceil(transfer_s / PART_S))
+            part_s = transfer_s / parts_count
+            node.process.later(part_s, self._send_part, waiting, parts_count, part_s)
 
-    def _end_copy(self, receivers: list[Replica], began_s: float) -> None:
+    def _send_part(self, receivers: list[Replica], left_count: int, part_s: float) -> None:
+        """Send the next part to all receivers, or to none if one of them cannot take it."""
         node = self._node
-        if self.copy_began_s == began_s:
-            self.copy_began_s = None
+        if not receivers:
+            return
+        able = [r for r in receivers if r.upstream.takes(r.session.end, is_last=left_count == 1)]
+        for replica in able:
+            replica.heard_s = node.loop.now_s
+        if len(able) == len(receivers):
+            left_count -= 1
             for replica in receivers:
-                replica.state, replica.heard_s = "online", node.loop.now_s
-                node.reply(replica.session, ("load", node.lineage, node.data))
-            self.count_good()
+                node.reply(replica.session, ("part", None, None))
+        if left_count:
+            node.process.later(part_s or PART_S, self._send_part, receivers, left_count, part_s)
+            return
+        self.copy_began_s, self._receivers = None, []
+        for replica in receivers:
+            replica.state = "online"
+            node.reply(replica.session, ("load", node.lineage, node.data))
+        self.count_good()
 
     def forget(self, session: Session) -> None:
         """Remove a replica whose link has closed. A transfer without receivers ends."""
-        if self.replicas.pop(session, None):
+        if replica := self.replicas.pop(session, None):
             self.count_good()
-            if len(self.online()) == len(self.replicas):
+            if replica in self._receivers:
+                self._receivers.remove(replica)
+            if not self._receivers:
                 self.copy_began_s = None
 
     def drop(self, user: str | None = None) -> None:
@@ -138,7 +161,7 @@ class Downstream:
         if is_due and self.replicas and not (node.source or node.successor):
             node.append(node.data.then(node.loop.now_s))
         for replica in list(self.replicas.values()):
-            if replica.state != "online":
+            if replica.state != "online" and replica not in self._receivers:
                 node.reply(replica.session, ("alive", None, None))
             elif node.loop.now_s > replica.heard_s + int(node.config["repl-timeout"]):
                 node.drop(replica.session)
@@ -152,6 +175,7 @@ class Upstream:
     Attributes:
         state: "down", "handshake", "transfer", "loading" or "up".
         down_since_s: when the link was last up; None if it never was.
+        read_bytes, total_bytes: what the last transfer has brought, and what all transfers have.
     """
 
     def __init__(self, node: Valkey) -> None:
@@ -159,6 +183,7 @@ class Upstream:
         self.state = "down"
         self.down_since_s: float | None = None
         self.heard_s = 0.0
+        self.read_bytes = self.total_bytes = 0
         self._end: End | None = None
         self._newest = node.data
 
@@ -172,6 +197,14 @@ class Upstream:
             login = node.config["masteruser"] or "default", node.config["masterauth"]
             has = node.lineage, node.data.offset, node.successor is not None
             end.send([("PSYNC", self, login, has)])
+
+    def takes(self, sender: End, *, is_last: bool) -> bool:
+        """Return whether the master can send a part of a copy. The buffers take the last part."""
+        node = self._node
+        is_open = not (sender.is_dropped or sender.peer is None or sender.peer.is_dropped)
+        passes = is_open and node.network.reaches(sender.process.host, node.process.host)
+        is_stalled = node.loop.now_s < node.disk.stalled_until_s
+        return not is_stalled and (is_last or (passes and node.process.runs))
 
     def close(self) -> None:
         """End the link."""
@@ -217,6 +250,9 @@ class Upstream:
                 node.end_failover()
             if kind == "copy":
                 self._begin_copy()
+            elif kind == "part":
+                self.read_bytes += PART_BYTES
+                self.total_bytes += PART_BYTES
             elif kind == "load":
                 self.state, self._newest = "loading", data
                 node.downstream.drop()
@@ -234,7 +270,7 @@ class Upstream:
     def _begin_copy(self) -> None:
         node = self._node
         if node.disk.creates_files:
-            self.state = "transfer"
+            self.state, self.read_bytes = "transfer", 0
             node.tell("begins a full copy")
         else:
             self.close()

@@ -346,6 +346,7 @@ class Valkey(Server):
             run_id=self.run_id,
             role="slave" if self.source else "master",
             total_connections_received=self.connections_count,
+            total_net_repl_input_bytes=upstream.total_bytes,
             sync_full=downstream.copies_count,
             sync_partial_ok=downstream.resyncs_count,
             connected_slaves=len(downstream.replicas),
@@ -363,6 +364,7 @@ class Valkey(Server):
             info["master_last_io_seconds_ago"] = int(now_s - upstream.heard_s) if is_up else -1
             info["master_sync_in_progress"] = int(upstream.state in {"transfer", "loading"})
             if info["master_sync_in_progress"]:
+                info["master_sync_read_bytes"] = upstream.read_bytes
                 info["master_sync_last_io_seconds_ago"] = int(now_s - upstream.heard_s)
             info["slave_repl_offset"] = self.data.offset
             info["slave_priority"] = int(self.config["replica-priority"])

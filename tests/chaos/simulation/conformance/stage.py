@@ -5,6 +5,7 @@ import contextlib
 import resource
 import shlex
 import signal
+import subprocess
 import time
 
 import hiredis
@@ -25,6 +26,11 @@ from tests.node.terms.bare import PATIENCE_S, PORT
 CLOSED = "the connection is closed"
 KEYS_COUNT = 20
 """A real copy of this many large keys takes ``copy_s``."""
+STALLING_DISK = """
+#include <unistd.h>
+int sync_file_range() { while (access("stalled", F_OK) == 0) usleep(10000); return 0; }
+"""
+"""Holds back the call with which a real replica writes out each 8 MB of a copy."""
 
 
 def now_s():
@@ -112,7 +118,8 @@ class RealProgram(Program):
 
     async def launch(self):
         command = [str(wheel_server()), "./conf", *self._options]
-        self._child = await launch(command, log=self._folder / "log", cwd=self._folder)
+        log, env = self._folder / "log", self.stage.env
+        self._child = await launch(command, log=log, cwd=self._folder, env=env)
         self.stage.stack.push_async_callback(self._child.kill)
 
     async def kill(self):
@@ -129,6 +136,10 @@ class RealProgram(Program):
         size_bytes = 0 if is_full else resource.RLIM_INFINITY
         resource.prlimit(self._child.pid, resource.RLIMIT_CORE, (0, 0))
         resource.prlimit(self._child.pid, resource.RLIMIT_FSIZE, (size_bytes, -1))
+
+    def stall_for(self, duration_s):
+        (flag := self._folder / "stalled").touch()
+        asyncio.get_running_loop().call_later(duration_s, flag.unlink)
 
     def is_alive(self):
         return self._child.alive
@@ -156,6 +167,9 @@ class SimulatedProgram(Program):
     def set_full(self, is_full):
         self._disk.is_full = is_full
 
+    def stall_for(self, duration_s):
+        self._disk.stalled_until_s = now_s() + duration_s
+
     def is_alive(self):
         return self._process.is_alive
 
@@ -163,6 +177,9 @@ class SimulatedProgram(Program):
 class Stage:
     def __init__(self):
         self.stack, self._numbers = contextlib.AsyncExitStack(), iter(range(11, 99))
+
+    def allow_stalls(self):
+        """Make ``stall_for`` work for the nodes that start later."""
 
     async def node(self, copy_s=0.0, **settings):
         config = {name.replace("_", "-"): str(value) for name, value in settings.items()}
@@ -198,8 +215,13 @@ class RealStage(Stage):
     def __init__(self, folder):
         super().__init__()
         self.folder, net = folder, LoopbackNet.take(folder)
-        self.ip = net.ip
+        self.ip, self.env = net.ip, {}
         self.stack.callback(net.release)
+
+    def allow_stalls(self):
+        library = self.env["LD_PRELOAD"] = str(self.folder / "stall.so")
+        command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
+        subprocess.run(command, input=STALLING_DISK, text=True, check=True)
 
     def new_program(self, number, port):
         return RealProgram(self, number, port)
