@@ -86,6 +86,8 @@ class Program:
     async def link(self, *commands):
         """Return a connection on which these commands have run."""
         reader, writer = await asyncio.open_connection(self.ip, self.port)
+        # A writer that is collected before it is closed causes a warning.
+        self.stage.stack.callback(writer.close)
         self.stage.stack.callback(writer.transport.abort)
         link = Link(reader, writer)
         for each in commands:
