@@ -55,6 +55,7 @@ from chaos.history.writer import HistoryWriter
 from ddq import client as ddq
 from ddq.client import Client
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
+from ddq.config import LIMITS
 from ddq.errors import DdqError
 
 P = ParamSpec("P")
@@ -369,13 +370,13 @@ class Recorder:
     snooze = _recorded(
         Client.snooze,
         "snooze",
-        lambda given: _lease(Snooze, given.lease, ms(given.delay) or 0),
+        lambda given: _lease(Snooze, given.lease, _snooze_ms(given)),
         convert.snoozed,
     )
     snooze_batch = _recorded_batch(
         Client.snooze_batch,
         "snooze",
-        lambda given: [_lease(Snooze, lease, ms(given.delay) or 0) for lease in given.leases],
+        lambda given: [_lease(Snooze, lease, _snooze_ms(given)) for lease in given.leases],
         convert.snoozed,
     )
 
@@ -443,6 +444,11 @@ class Recorder:
 def _lease(kind: Callable[..., Value], lease: ddq.LeaseRef, *settings: object) -> Value:
     """A request that proves its right by a lease's token."""
     return kind(lease.topic, lease.id, lease.token.hex(), *settings)
+
+
+def _snooze_ms(given: Arguments) -> int:
+    """Return the delay that the library sends, which is at least the server's minimum."""
+    return max(LIMITS.snooze_min_ms, ms(given.delay) or 0)
 
 
 def _reason(error: DdqError) -> str:
