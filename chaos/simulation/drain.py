@@ -16,23 +16,26 @@ from ddq.errors import DdqError, RollbackDetected
 from ddq.store.runtime.lifecycle import store_call
 
 DRAIN_S = 30.0
+CHECK_S = 0.15
 
 
 async def drain(world: World, traffic: Traffic, findings: list[Finding]) -> bool:
     """Stop the producers, and return whether the workers finish all tasks in time."""
-    traffic.is_producing = False
+    traffic.stop()
     client, end_s = traffic.client(), world.loop.now_s + DRAIN_S
     while world.loop.now_s < end_s:
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(CHECK_S)
+        is_quiet = not traffic.producers_count
         try:
-            counts = (await client.stats(TOPIC)).shards[0].counts
+            await traffic.cancel_parked(client)
+            counts = (await client.stats(TOPIC)).counts
         except RollbackDetected as error:
             findings.append(Finding(world.loop.now_s, "G2", f"G2 no loss: {error}"))
             await _accept_rollback(world)
         except DdqError:
             continue
         else:
-            if not (counts.scheduled or counts.ready or counts.leased or traffic.producers_count):
+            if is_quiet and not (counts.scheduled or counts.ready or counts.leased):
                 return True
     return False
 
@@ -51,10 +54,12 @@ async def save_final_state(world: World, traffic: Traffic, run: Run, *, is_drain
         if name not in SERVERS:
             process.kill()
     await asyncio.sleep(0.1)
-    final = await collect_final(traffic.client(), [TOPIC], drained=is_drained, trimmed={TOPIC: [0]})
+    shards = {name: topic.shards for name, topic in traffic.topics.items()}
+    trimmed = {name: [0] * count for name, count in shards.items()}
+    final = await collect_final(traffic.client(), shards, drained=is_drained, trimmed=trimmed)
     # The journal's ids come from the real clock.
     world.network.is_traced = False
     async with Redis(host=world.leader.ip, protocol=2) as store:
-        await write_journal(run.journal, store, {TOPIC: 1})
+        await write_journal(run.journal, store, shards)
     run.write_final(final)
     run.write_problems([])

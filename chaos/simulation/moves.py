@@ -1,0 +1,183 @@
+"""The requests that the clients of a simulation aim at a task. bursts.py decides when."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import partial
+from typing import Any
+
+from chaos.history.recorder import Recorder
+from ddq.client import Client, Lease, NewTask, OnConflict
+
+TOPIC = "t"
+PARKED = timedelta(minutes=10)
+"""A task with this delay waits for a client to cancel or move it."""
+DELAYS_S = (0.0, 0.0, 0.01, 0.1, 0.4, 1.0)
+
+Request = Callable[[Recorder], Awaitable[object]]
+"""Sends the same request each time that it is called."""
+
+
+@dataclass(eq=False, slots=True)
+class Subject:
+    """A task id that several clients act on, and what they know about it.
+
+    Attributes:
+        options: the key and the key limit of each task with this id.
+        leases: all that workers have received, oldest first.
+        revision: the task's revision in its latest enqueue's reply.
+        requests_count: the requests that were aimed at it.
+        doubts_count: those of them that are open, or have an unknown outcome.
+        was_parked: whether the drain may have to cancel the task.
+    """
+
+    id: str
+    options: dict[str, Any]
+    leases: list[Lease] = field(default_factory=list)
+    revision: int | None = None
+    requests_count: int = 0
+    doubts_count: int = 0
+    was_parked: bool = False
+
+
+class Moves:
+    """Draws requests of the kinds that one seed uses. A kind's method has the kind's name."""
+
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
+        self._modes = self._some([*OnConflict], 0.6)
+        self._has_deadlines, self._has_revisions = rng.random() < 0.4, rng.random() < 0.4
+        self._revoking_share = rng.choice((0.0, 0.3, 0.7))
+        others = [self.enqueue, self.reschedule, self.cancel_by_key, self.read, self.redrive]
+        self.on_tasks = [*self._some(others, 0.6), *[self.cancel] * rng.choice((1, 2, 2, 4))]
+        verdicts = [self.nack, self.extend, self.release, self.snooze, self.run_again, self.bury]
+        self.on_leases = [*self._some(verdicts, 0.5), self.ack, self.ack]
+
+    def _some(self, kinds: list[Any], share: float) -> list[Any]:
+        return [each for each in kinds if self._rng.random() < share] or [self._rng.choice(kinds)]
+
+    def delay(self) -> timedelta:
+        """Draw a short delay."""
+        return timedelta(seconds=self._rng.choice(DELAYS_S))
+
+    def task(self, subject: Subject, mode: OnConflict, delay: timedelta) -> NewTask:
+        """Return a task with a payload that no other task has."""
+        subject.was_parked |= delay == PARKED
+        has_deadline = self._has_deadlines and self._rng.random() < 0.3
+        expects = self._has_revisions and mode is OnConflict.REPLACE_IF_SCHEDULED
+        return NewTask(
+            f"{subject.id}/{self._rng.getrandbits(32):x}".encode(),
+            subject.id,
+            delay=delay,
+            on_conflict=mode,
+            expected_revision=subject.revision if expects else None,
+            expire_after=timedelta(seconds=self._rng.choice((0.01, 0.5))) if has_deadline else None,
+            **subject.options,
+        )
+
+    # Requests of producers
+
+    def enqueue(self, subject: Subject, mode: OnConflict | None = None) -> Request:
+        """Enqueue the id, whether it is free or not."""
+        delay = self._rng.choice((PARKED, self.delay()))
+        task = self.task(subject, mode or self._rng.choice(self._modes), delay)
+
+        async def send(via: Recorder) -> None:
+            subject.revision = (await via.enqueue_task(TOPIC, task)).revision
+
+        return send
+
+    def create(self, subject: Subject) -> Request:
+        """Enqueue the id as most applications do."""
+        return self.enqueue(subject, OnConflict.FAIL)
+
+    def reuse(self, subject: Subject) -> Request:
+        """Give the id a new task, which a late retry of an earlier request must leave alone."""
+        modes = (OnConflict.REPLACE_IF_FINISHED, OnConflict.DEBOUNCE_OR_FOLLOW)
+        return self.enqueue(subject, self._rng.choice(modes))
+
+    def cancel(self, subject: Subject) -> Request:
+        """Cancel the task by its id."""
+        revokes = self._rng.random() < self._revoking_share
+        return lambda via: via.cancel(TOPIC, subject.id, revoke_lease=revokes)
+
+    def cancel_by_key(self, subject: Subject) -> Request:
+        """Cancel the task and its neighbours."""
+        if not subject.options:
+            return self.cancel(subject)
+        revokes, request_id = self._rng.random() < self._revoking_share, self._request_id()
+        key = subject.options["key"]
+        return lambda via: via.cancel_by_key(
+            TOPIC, key, revoke_lease=revokes, request_id=request_id
+        )
+
+    def reschedule(self, subject: Subject) -> Request:
+        """Make the task due soon."""
+        delay, revision = self.delay(), subject.revision if self._has_revisions else None
+        return lambda via: via.reschedule(
+            TOPIC, subject.id, delay=delay, expected_revision=revision
+        )
+
+    def read(self, subject: Subject) -> Request:
+        """Read the task and its result."""
+        return lambda via: via.get_task(TOPIC, subject.id)
+
+    def redrive(self, subject: Subject) -> Request:
+        """Give the task a new run if it is dead."""
+        return lambda via: via.redrive(TOPIC, [subject.id])
+
+    def replayable(self, subject: Subject) -> Callable[[Recorder | Client], Awaitable[object]]:
+        """Return a cancel or a replacement whose request id the store keeps for an hour."""
+        request_id = f"keep:{self._request_id()}"
+        task = self.task(subject, OnConflict.DEBOUNCE_OR_FOLLOW, PARKED)
+        cancels, revokes = self._rng.random() < 0.7, self._rng.random() < self._revoking_share
+
+        async def send(via: Recorder | Client) -> object:
+            if cancels:
+                options: Any = {"revoke_lease": revokes, "request_id": request_id}
+                return (await via.cancel_batch(TOPIC, [subject.id], **options))[0].unwrap()
+            return (await via.enqueue_batch(TOPIC, [task], request_id=request_id))[0].unwrap()
+
+        return send
+
+    def _request_id(self) -> str:
+        return f"{self._rng.getrandbits(64):x}"
+
+    # Requests of workers
+
+    def _lease(self, subject: Subject) -> Lease:
+        """Return the task's latest lease, or sometimes a superseded one."""
+        return self._rng.choice((*subject.leases[-2:], subject.leases[-1]))
+
+    def ack(self, subject: Subject) -> Request:
+        """Finish the task, perhaps with a result that no other ack has."""
+        result = self._rng.choice((None, self._request_id().encode()))
+        return partial(Recorder.ack, lease=self._lease(subject), result=result)
+
+    def nack(self, subject: Subject) -> Request:
+        """Fail the attempt."""
+        return partial(Recorder.nack, lease=self._lease(subject), error="failed")
+
+    def bury(self, subject: Subject) -> Request:
+        """Make the task dead."""
+        return partial(Recorder.nack, lease=self._lease(subject), error="dead", dead_letter=True)
+
+    def extend(self, subject: Subject) -> Request:
+        """Let the lease end at another time."""
+        duration = timedelta(seconds=self._rng.choice((0.1, 1.0, 2.0)))
+        return partial(Recorder.extend, lease=self._lease(subject), duration=duration)
+
+    def release(self, subject: Subject) -> Request:
+        """Return the task to the ready ones."""
+        return partial(Recorder.release, lease=self._lease(subject))
+
+    def snooze(self, subject: Subject) -> Request:
+        """Postpone the task without using an attempt."""
+        return partial(Recorder.snooze, lease=self._lease(subject), delay=self.delay())
+
+    def run_again(self, subject: Subject) -> Request:
+        """Finish the task, and schedule its next run."""
+        return partial(Recorder.run_again, lease=self._lease(subject), delay=self.delay())
