@@ -24,8 +24,10 @@ from ddq.client import Client, Lease, OnConflict
 from ddq.errors import DdqError
 
 PROCESS = "p0"
-RACES = {Moment.FAULT: 5, Moment.HEALING: 2, Moment.PROMOTION: 2, Moment.TERM: 3}
+RACES = {Moment.FAULT: 6, Moment.HEALING: 2, Moment.PROMOTION: 2, Moment.TERM: 3}
 """The races of a burst. Any other moment gets one race."""
+AIMS = ("waiting", "waiting", "leased", "leased", "used", "new")
+"""The races take these kinds of id in turn, so that a large burst has every kind of write."""
 RACES_PER_S, SAVED_RACES_COUNT = 1.5, 14
 """The budget of the bursts: how fast it grows, and its limit."""
 REPEAT_S = 0.2
@@ -56,6 +58,7 @@ class Bursts:
         self._has_keys = rng.random() < 0.7
         self._key_limit = rng.choice((0, 0, 1, 2)) * (world.setup.shards_count == 1)
         self._numbers = itertools.count(1)
+        self._aims = itertools.cycle(rng.sample(AIMS, len(AIMS)))
         self._waiting: list[Subject] = []
         self._recent: list[Subject] = []
         self._held: list[tuple[Subject, asyncio.Event]] = []
@@ -148,15 +151,16 @@ class Bursts:
 
     def _race_on_any(self, after_s: float) -> Coroutine[Any, Any, None]:
         """Return a race on a leased, a waiting, a used or a new id."""
-        rng, moves, draw = self._rng, self.moves, self._rng.random()
+        rng, moves, aim = self._rng, self.moves, next(self._aims)
         self._recent = [each for each in self._recent[-6:] if _has_room(each)]
-        if draw < 0.35 and self._held:
+        if aim == "leased" and self._held:
             subject, is_wanted = self._held.pop(rng.randrange(len(self._held)))
             is_wanted.set()
             kinds = moves.on_leases if rng.random() < 0.7 else [*moves.on_tasks, moves.reuse]
-        elif draw < 0.6 and self._waiting:
-            subject, kinds = self._waiting.pop(), [*moves.on_tasks, moves.cancel, moves.cancel]
-        elif draw < 0.8 and self._recent:
+        elif aim in {"leased", "waiting"} and self._waiting:
+            subject = self._waiting.pop()
+            kinds = [moves.cancel] if rng.random() < 0.5 else moves.on_tasks
+        elif aim != "new" and self._recent:
             subject, kinds = rng.choice(self._recent), [*moves.on_tasks, moves.reuse, moves.reuse]
         else:
             subject, kinds = self.new_subject(), [moves.create, moves.create, moves.enqueue]

@@ -27,7 +27,7 @@ async def drain(world: World, traffic: Traffic, findings: list[Finding]) -> bool
         await asyncio.sleep(CHECK_S)
         is_quiet = not traffic.producers_count
         try:
-            await traffic.cancel_parked(client)
+            await traffic.cancel_waiting(client)
             counts = (await client.stats(TOPIC)).counts
         except RollbackDetected as error:
             findings.append(Finding(world.loop.now_s, "G2", f"G2 no loss: {error}"))

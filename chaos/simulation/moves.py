@@ -31,7 +31,6 @@ class Subject:
         revision: the task's revision in its latest enqueue's reply.
         requests_count: the requests that were aimed at it.
         doubts_count: those of them that are open, or have an unknown outcome.
-        was_parked: whether the drain may have to cancel the task.
     """
 
     id: str
@@ -40,7 +39,6 @@ class Subject:
     revision: int | None = None
     requests_count: int = 0
     doubts_count: int = 0
-    was_parked: bool = False
 
 
 class Moves:
@@ -65,7 +63,6 @@ class Moves:
 
     def task(self, subject: Subject, mode: OnConflict, delay: timedelta) -> NewTask:
         """Return a task with a payload that no other task has."""
-        subject.was_parked |= delay == PARKED
         has_deadline = self._has_deadlines and self._rng.random() < 0.3
         expects = self._has_revisions and mode is OnConflict.REPLACE_IF_SCHEDULED
         return NewTask(
