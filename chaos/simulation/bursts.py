@@ -195,8 +195,8 @@ class Bursts:
         moves = self.moves
         if kind in {moves.cancel, moves.cancel_by_key}:
             return [moves.reuse, moves.reuse, moves.reuse, moves.read, moves.create, moves.cancel]
-        if kind == moves.bury:
-            return [moves.redrive, moves.redrive, moves.reuse, moves.read]
+        if kind == moves.nack:
+            return [moves.redrive, moves.redrive, moves.reuse, moves.read, *moves.on_leases]
         with_token = moves.on_leases if subject.leases else []
         return [*moves.on_tasks, *with_token, moves.read, moves.read, moves.reuse]
 

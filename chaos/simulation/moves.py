@@ -49,9 +49,10 @@ class Moves:
         self._modes = self._some([*OnConflict], 0.6)
         self._has_deadlines, self._has_revisions = rng.random() < 0.4, rng.random() < 0.4
         self._revoking_share = rng.choice((0.0, 0.3, 0.7))
+        self._fatal_share = rng.choice((0.0, 0.3, 0.7))
         others = [self.enqueue, self.reschedule, self.cancel_by_key, self.read, self.redrive]
         self.on_tasks = [*self._some(others, 0.6), *[self.cancel] * rng.choice((1, 2, 2, 4))]
-        verdicts = [self.nack, self.extend, self.release, self.snooze, self.run_again, self.bury]
+        verdicts = [self.nack, self.nack, self.extend, self.release, self.snooze, self.run_again]
         self.on_leases = [*self._some(verdicts, 0.5), self.ack, self.ack]
 
     def _some(self, kinds: list[Any], share: float) -> list[Any]:
@@ -155,12 +156,10 @@ class Moves:
         return partial(Recorder.ack, lease=self._lease(subject), result=result)
 
     def nack(self, subject: Subject) -> Request:
-        """Fail the attempt."""
-        return partial(Recorder.nack, lease=self._lease(subject), error="failed")
-
-    def bury(self, subject: Subject) -> Request:
-        """Make the task dead."""
-        return partial(Recorder.nack, lease=self._lease(subject), error="dead", dead_letter=True)
+        """Fail the attempt, or make the task dead."""
+        lease = self._lease(subject)
+        is_fatal = lease.token[1] / 256 < self._fatal_share
+        return lambda via: via.nack(lease, error="failed", dead_letter=is_fatal)
 
     def extend(self, subject: Subject) -> Request:
         """Let the lease end at another time."""
@@ -173,8 +172,15 @@ class Moves:
 
     def snooze(self, subject: Subject) -> Request:
         """Postpone the task without using an attempt."""
-        return partial(Recorder.snooze, lease=self._lease(subject), delay=self.delay())
+        lease = self._lease(subject)
+        return lambda via: via.snooze(lease, _delay_of(lease))
 
     def run_again(self, subject: Subject) -> Request:
         """Finish the task, and schedule its next run."""
-        return partial(Recorder.run_again, lease=self._lease(subject), delay=self.delay())
+        lease = self._lease(subject)
+        return lambda via: via.run_again(lease, delay=_delay_of(lease))
+
+
+def _delay_of(lease: Lease) -> timedelta:
+    """Return the same delay for each use of a token, since a second use counts as a retry."""
+    return timedelta(seconds=DELAYS_S[lease.token[0] % len(DELAYS_S)])
