@@ -151,6 +151,9 @@ class HintFeed:
 
     Args:
         topology: says where to subscribe, and when to do so again.
+
+    Attributes:
+        is_interrupted: whether the subscription has failed, and has not been replaced yet.
     """
 
     def __init__(self, topology: Topology) -> None:
@@ -158,7 +161,8 @@ class HintFeed:
         self._listeners: list[Listener] = []
         self._subscription: Subscription | None = None
         self._opening: asyncio.Timeout | None = None
-        self._changes = 0
+        self._changed = asyncio.Event()
+        self.is_interrupted = False
         topology.on_change(self._on_change)
 
     def listen(self, listener: Listener) -> None:
@@ -170,7 +174,7 @@ class HintFeed:
             listener(hint)
 
     def _on_change(self, _node: Node, _reason: str) -> None:
-        self._changes += 1
+        self._changed.set()
         if self._subscription is not None:
             self._subscription.interrupt()
         elif self._opening is not None and not self._opening.expired():
@@ -230,13 +234,14 @@ class HintFeed:
         loop = asyncio.get_running_loop()
         delay_s = RECONNECT_MIN_S
         while True:
-            changes, began_s = self._changes, loop.time()
+            began_s = loop.time()
+            self._changed.clear()
             try:
                 async with self._subscribed() as self._subscription:
-                    if changes != self._changes:
+                    if self._changed.is_set():
                         # The node was demoted before it could be distinguished from the new one.
                         continue
-                    delay_s = RECONNECT_MIN_S
+                    delay_s, self.is_interrupted = RECONNECT_MIN_S, False
                     self._deliver(Reset())
                     await self._take(self._subscription)
             except (OSError, redis.exceptions.RedisError, DdqError) as error:
@@ -246,6 +251,10 @@ class HintFeed:
                     {"error": str(error) or type(error).__name__},
                 )
             finally:
-                self._subscription = None
-            await asyncio.sleep(max(RECONNECT_MIN_S, began_s + delay_s - loop.time()))
+                self._subscription, self.is_interrupted = None, True
+            await asyncio.sleep(RECONNECT_MIN_S)
+            # The backoff belongs to the lost master, so a new master ends it.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(began_s + delay_s):
+                    await self._changed.wait()
             delay_s = min(2 * delay_s, RECONNECT_MAX_S)

@@ -14,7 +14,11 @@ from redis.asyncio.connection import AbstractConnection, UnixDomainSocketConnect
 # there, and the embedded store of an idle server is left in peace.
 SILENCE_MAX_S = 6.0
 PING_INTERVAL_S = 2.0
-OPEN_TIMEOUT_S = 5.0
+OPEN_TIMEOUT_S = 2.0
+"""TCP repeats a lost request to connect after 1 s, and then only after 2 s more.
+
+A longer attempt would therefore notice the end of a partition later than a new attempt does.
+"""
 
 
 class Subscription:
