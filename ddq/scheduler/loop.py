@@ -36,6 +36,10 @@ log = logging.getLogger(__name__)
 
 RETRY_MIN_S = 0.1
 RETRY_MAX_S = 5.0
+RETRY_PROMPT_S = 0.25
+"""The longest backoff in a store with few shards. Nothing announces that writes work again."""
+RETRIES_PER_S = 1_000
+"""With more shards, the backoff grows until their retries keep to this rate, or to RETRY_MAX_S."""
 SLOT_MOVING_RETRY_S = 0.1
 """Delay before retrying a shard whose Cluster slot is being migrated."""
 SCAN_DELAY_MAX_S = 5.0
@@ -75,7 +79,7 @@ class Scheduler:
             self._gauges,
             call=self._visit_call,
             scan_interval_s=lambda: self._sweep_s,
-            challenges=lambda: _now_s() >= self._modest_until_s,
+            challenges=self._may_take_over,
         )
         self._nudge = asyncio.Event()
         self._round: Iterator[Shard] = iter(())
@@ -178,6 +182,14 @@ class Scheduler:
         lease_s = self._settings.leader_lease_ms / MS_PER_SECOND
         self._modest_until_s = _now_s() + lease_s
 
+    def _may_take_over(self) -> bool:
+        """Return whether to take shards from active leaders. Without hints, tasks would be late."""
+        return _now_s() >= self._modest_until_s and not self._store.hints.is_interrupted
+
+    @property
+    def _backoff_max_s(self) -> float:
+        return min(RETRY_MAX_S, max(RETRY_PROMPT_S, len(self._table.shards) / RETRIES_PER_S))
+
     @property
     def _sweep_s(self) -> float:
         return self._settings.sweep_interval_ms / MS_PER_SECOND
@@ -225,7 +237,7 @@ class Scheduler:
             )
             self._again(shard, kind, self._sweep_s)
         except DdqError as error:
-            delay_s = min(RETRY_MAX_S, RETRY_MIN_S * 2**shard.failures)
+            delay_s = min(self._backoff_max_s, RETRY_MIN_S * 2**shard.failures)
             shard.failures = min(shard.failures + 1, 10)
             self._delay_takeovers()
             self._complain(shard, error, delay_s)

@@ -154,5 +154,5 @@ def test_a_failure_after_a_success_waits_as_a_first_one(engine):
             it.finish(it.client("client").add(f"x{failures_count}", 0))
             it.loop.run(it.loop.now_s + 10)
         late_ms = lateness_ms(it)
-        assert 1_400 <= late_ms["x4"] <= 1_600, "0.1 + 0.2 + 0.4 + 0.8 s"
+        assert 700 <= late_ms["x4"] <= 900, "0.1 + 0.2 + 0.25 + 0.25 s"
         assert 90 <= late_ms["x1"] <= 120, f"G6 bounded lateness: {late_ms}"

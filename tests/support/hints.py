@@ -12,6 +12,8 @@ class NoHints:
         listeners: those that have subscribed.
     """
 
+    is_interrupted = False
+
     def __init__(self) -> None:
         self.listeners: list[Listener] = []
 
