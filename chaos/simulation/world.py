@@ -19,7 +19,7 @@ from unittest import mock
 
 from redis.asyncio.connection import AbstractConnection
 
-from chaos.simulation import rpc
+from chaos.simulation import libraries, rpc
 from chaos.simulation.host import DiskProbe, Host
 from chaos.simulation.machine.loop import Loop, Process
 from chaos.simulation.machine.network import Network
@@ -177,14 +177,17 @@ class World:
         """Run the loops and the services of ``ddq serve``."""
         store = self.open_store()
         service = QueueService(store, ReadyNotifier(store.hints))
-        rpc.serve(self.network, store, service)
-        await _run_loops(store, service.workers.run())
+        health = Health()
+        health.started()
+        rpc.serve(self.network, store, service, health)
+        await _run_loops(store, health, service.workers.run())
 
     async def run_scheduler(self) -> None:
         """Run the loops of ``ddq scheduler``."""
         store = self.open_store()
         scheduler = Scheduler(store)
-        await _run_loops(store, scheduler.run(asyncio.Event()), scheduler.worker_gauges.run())
+        loops = scheduler.run(asyncio.Event()), scheduler.worker_gauges.run()
+        await _run_loops(store, Health(), *loops)
 
     def close(self) -> None:
         """Kill every process, and let their tasks end."""
@@ -206,8 +209,8 @@ class World:
         assert not left, f"tasks outlive the simulation: {left}"
 
 
-async def _run_loops(store: Store, *own: Coroutine[Any, Any, object]) -> None:
-    loops = store.router.topology.run(), store.hints.run(), watch_store(store, Health()), *own
+async def _run_loops(store: Store, health: Health, *own: Coroutine[Any, Any, object]) -> None:
+    loops = store.router.topology.run(), store.hints.run(), watch_store(store, health), *own
     async with asyncio.TaskGroup() as group:
         for each in loops:
             group.create_task(each)
@@ -230,6 +233,7 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
         world.connections.append(connection)
 
     stand_ins = {
+        **libraries.stand_ins(world.network),
         "redis.asyncio.connection.AbstractConnection.__init__": remember,
         "time.time": lambda: world.wall_s(loop.current.host),
         "time.time_ns": lambda: int(time.time() * 1e6) * 1_000,

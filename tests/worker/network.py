@@ -7,7 +7,6 @@ from collections import deque
 import grpc
 from google.protobuf.message_factory import GetMessageClass
 
-from chaos.simulation import rpc
 from ddq.client import Client
 from ddq.client.rpc.status import (
     AttemptFailedError,
@@ -134,14 +133,30 @@ class Call:
         self.abort(grpc.StatusCode.CANCELLED)
 
 
-class Connection(rpc.Connection):
+class Stub:
+    """Its methods are their names, which ``Connection.call`` receives."""
+
+    def __getattr__(self, name):
+        return name
+
+
+class Connection:
     """Stands in for ddq.client.rpc.connection.Connection."""
+
+    queue = admin = Stub()
+    is_closed = False
 
     def __init__(self, network, address, certificates, metadata):
         self._network = network
         self.certificates = certificates
         self.loop = asyncio.get_running_loop()
         self.open = functools.partial(Call, network)
+
+    def check_process(self):
+        pass
+
+    async def close(self):
+        self.is_closed = True
 
     async def ready(self, remaining_s):
         began_s = self.loop.time()
