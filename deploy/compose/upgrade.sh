@@ -41,10 +41,35 @@ is_in_sync() {
     compose exec --no-TTY "$1" valkey-cli -p 7000 info replication | grep -E 'role:master|master_link_status:up' >/dev/null
 }
 
+# Waits for all data nodes except the one that $2 names. $1 is the step that must wait.
+wait_until_in_sync() {
+    local node behind said=
+    for _ in $(seq 600); do
+        behind=
+        for node in data1 data2 data3; do
+            [ "$node" = "${2-}" ] || is_in_sync "$node" 2>/dev/null || behind+=" $node"
+        done
+        [ -n "$behind" ] || return 0
+        [ "$behind" = "$said" ] || echo "upgrade: waiting to $1; not in sync:$behind" >&2
+        said=$behind
+        sleep 1
+    done
+    echo "upgrade: gave up waiting to $1; not in sync after over 10 minutes:$behind. Look at their logs, and run upgrade.sh again" >&2
+    exit 1
+}
+
+replace_data_node() {
+    wait_until_in_sync "replace $1" "$1"
+    replace "$1"
+}
+
 # The Sentinel can crash if the old master stops before the Sentinel has seen the promotion.
 is_promoting() { compose exec --no-TTY sentinel1 valkey-cli -p 26379 sentinel master mymaster | grep wait_promotion >/dev/null; }
 
+# The old master needs a full copy afterwards. Writes would wait for that copy if a replica were not in sync.
 hand_over() {
+    wait_until_in_sync "move the master from $1"
+    is_master "$1" || return 0
     compose exec --no-TTY sentinel1 valkey-cli -e -p 26379 sentinel failover mymaster coordinated >/dev/null
     for _ in $(seq 30); do
         is_master "$1" || is_promoting || return 0
@@ -96,9 +121,9 @@ for node in data1 data2 data3; do
 done
 master=
 for node in data1 data2 data3; do
-    if is_master "$node"; then master=$node; else replace "$node"; fi
+    if is_master "$node"; then master=$node; else replace_data_node "$node"; fi
 done
 if [ -n "$master" ]; then
     hand_over "$master"
-    replace "$master"
+    replace_data_node "$master"
 fi

@@ -14,6 +14,7 @@ case "$*" in
 *"--no-recreate data1 data2 data3") ;;
 *" up "*)
     echo "${!#}" >>replaced
+    [ ! -e "data2.after-${!#}" ] || cp "data2.after-${!#}" data2
     grep -qs role:master "${!#}" || echo master_link_status:up >"${!#}" ;;
 *"info replication") cat "$6" ;;
 *"config get masteruser") cat "$6.user" ;;
@@ -21,9 +22,18 @@ case "$*" in
 *"config --quiet") [ -e .env ] ;;
 *"ps --all --quiet server") printf 'server-1\\nserver-2\\n' ;;
 "rm "*) echo "$2" >>replaced ;;
-*"failover"*) echo master_link_status:up >data1 ;;
+*"failover"*)
+    echo failover >>replaced
+    echo master_link_status:down >data1
+    echo role:master >data2
+    [ ! -e data3.after-failover ] || cp data3.after-failover data3 ;;
 esac
 """
+CATCH_UP = """#!/bin/sh
+echo slept >>replaced
+sed -i s/down/up/ data2 data3
+"""
+DOWN = "master_link_status:down"
 FILES = {".env": "", "docker": DOCKER, "data1": "role:master", "data2": "master_link_status:up"}
 
 
@@ -31,7 +41,7 @@ def start_upgrade(folder, files):
     for name, text in (FILES | files).items():
         if text is not None:
             (folder / name).write_text(text)
-    (folder / "docker").chmod(0o755)
+            (folder / name).chmod(0o755)
     script = shutil.copy(ROOT / "deploy/compose/upgrade.sh", folder)
     env = {"PATH": f"{folder}:{os.environ['PATH']}"}
     return subprocess.Popen([script], env=env, stderr=subprocess.PIPE, text=True)
@@ -69,6 +79,36 @@ def test_a_store_with_terms_gets_no_image_without_them(tmp_path, files, is_refus
     assert (tmp_path / "replaced").exists() != is_refused
     running = next(iter(files)).removesuffix(".user")
     assert (f"exec {running} ddq terms disable" in said) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("lagging", "steps", "message"),
+    [
+        (
+            "data2.after-data3",
+            ["slept", "failover"],
+            "move the master from data1; not in sync: data2",
+        ),
+        ("data3.after-failover", ["failover", "slept"], "replace data1; not in sync: data3"),
+    ],
+)
+def test_the_master_moves_and_stops_only_beside_replicas_in_sync(tmp_path, lagging, steps, message):
+    files = {"data3": "master_link_status:up", lagging: DOWN, "sleep": CATCH_UP}
+    with start_upgrade(tmp_path, files) as upgrade:
+        assert upgrade.communicate()[1] == f"upgrade: waiting to {message}\n"
+    assert upgrade.returncode == 0
+    assert (tmp_path / "replaced").read_text().split()[-4:] == ["data3", *steps, "data1"]
+
+
+def test_the_master_stays_if_a_replica_never_catches_up(tmp_path):
+    files = {"data3": "master_link_status:up", "data2.after-data3": DOWN}
+    brief = {"sleep": "#!/bin/sh", "seq": "#!/bin/sh\necho 1 2 3"}
+    with start_upgrade(tmp_path, files | brief) as upgrade:
+        waiting, gave_up = upgrade.communicate()[1].splitlines()
+    assert upgrade.returncode == 1
+    assert "waiting to move the master" in waiting
+    assert "data2. Look at their logs, and run upgrade.sh again" in gave_up
+    assert (tmp_path / "replaced").read_text().split()[-1] == "data3"
 
 
 def test_a_second_run_waits_for_the_first(tmp_path):

@@ -79,7 +79,8 @@ async def restart_data_nodes(
 
 
 async def coordinate_failover(cluster: SentinelCluster) -> None:
-    """Move the master without a loss, and wait until the old master is a replica in sync."""
+    """Move the master without a loss. Wait until all replicas are in sync, before and after."""
+    await cluster.wait_until_in_sync(STEP_TIMEOUT_S)
     await cluster.failover(coordinated=True)
     await agreed_master(cluster)
     await cluster.wait_until_in_sync(STEP_TIMEOUT_S)
