@@ -166,6 +166,8 @@ async def rewrite_log(cluster: Cluster, node: StoreNode) -> None:
         info = as_info(await cluster.command(node, "INFO", "persistence"))
         return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
 
+    # A storm with slow copies has set a delay, and sets it again by itself.
+    await cluster.command(node, "CONFIG", "SET", "rdb-key-save-delay", "0")
     await cluster.command(node, "BGREWRITEAOF")
     problem = f"{node.name} did not finish the rewrite of its log"
     await eventually(has_ended, _REWRITE_TIMEOUT_S, problem, poll_s=_POLL_S)

@@ -10,7 +10,7 @@ from chaos.clusters import Ability, NotAvailableError
 from chaos.faults import kind
 from chaos.faults.model import PROCESS_TARGETS
 from chaos.mutants import WITHOUT_TERMS
-from chaos.plan.features import FEATURES, ONE_SCHEDULER, REQUEST_AGE_MS, server_mode
+from chaos.plan.features import FEATURES, ONE_SCHEDULER, REQUEST_AGE_MS, SLOW_COPIES, server_mode
 from chaos.plan.plan import NO_TERMS, RunPlan
 from chaos.plan.scenarios.catalogue import scenario
 from chaos.systems.ddq.options import SystemOptions
@@ -18,6 +18,7 @@ from chaos.workloads import LONG_TIMEOUTS, find_workload
 
 PLAIN = "plain"
 FEATURE_SHARE = 1 / 3
+SLOW_COPIES_SHARE = 1 / 4
 
 
 def with_variant(plan: RunPlan, asked: str | None = None) -> RunPlan:
@@ -33,6 +34,8 @@ def with_variant(plan: RunPlan, asked: str | None = None) -> RunPlan:
     if asked is None:
         rng = random.Random(f"variant/{plan.scenario}/{plan.seed}")
         drawn = [name for name in FEATURES if rng.random() < FEATURE_SHARE and not plan.setup]
+        if rng.random() < SLOW_COPIES_SHARE and _suits_slow_copies(plan):
+            drawn.append(SLOW_COPIES)
         return with_rule(replace(plan, variant=tuple(n for n in drawn if n not in conflicts)))
     names = () if asked == PLAIN else tuple(asked.split(","))
     known = (*scenario(plan.scenario).features, NO_TERMS)
@@ -50,6 +53,10 @@ def with_rule(plan: RunPlan) -> RunPlan:
     needs = scenario(plan.scenario).needs(plan)
     is_excluded = needs.sharded or needs.endpoint or (plan.setup and not plan.setup.allows_terms)
     return plan.with_terms(False) if is_excluded or plan.mutation in WITHOUT_TERMS else plan
+
+
+def _suits_slow_copies(plan: RunPlan) -> bool:
+    return SLOW_COPIES in scenario(plan.scenario).features and not (plan.setup or plan.mutation)
 
 
 def _conflicts(plan: RunPlan) -> dict[str, str]:

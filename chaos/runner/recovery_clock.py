@@ -17,6 +17,7 @@ from chaos.checker.facts.timeline import MS
 from chaos.clusters import ClusterError, StoreNode
 from chaos.clusters.process.sentinel import MASTER_NAME, SentinelCluster
 from chaos.clusters.resp import ReplyError, as_pairs
+from chaos.runner.copies import Copies
 
 CALM_MS = 3_000
 """How long a round continues after its deadline, with no fault as an excuse."""
@@ -26,6 +27,11 @@ ELECTION_MS = 5_000
 """With terms, a silent node or a guard's order counts only until this time beyond down-after."""
 POSTPONED_MAX_MS = 30_000
 """A round that is postponed for longer, beyond down-after, is not judged."""
+COPIES_MAX_MS = 53_000
+"""Writes may wait for slow copies until this time beyond down-after. That allows for an election
+and two copies, because a master serves one batch of replicas at a time."""
+COPIES_WATCHED_MS = 90_000
+"""Beside working writes, further copies can follow, such as that of a leader that handed over."""
 SILENT_MS = 2_000
 """A Sentinel pings every second, but flags a master only after down-after, and never in TILT."""
 _PROBE_TIMEOUT_S = 1.0
@@ -37,8 +43,10 @@ FAILOVER = "a Sentinel ran a failover"
 ORDERED = "a Sentinel ran a failover that a guard had ordered"
 STARTING = "a restarted node was starting"
 RETURNED = "a node returned"
+COPY = "too few nodes were in sync until a full copy ended"
 SLOW_MASTER = "the Sentinels promoted the node with the slow disk"
 TIMING_RULE = "the timing rule waited for all replicas"
+_RANKED = (SLOW_MASTER, FAILOVER, ORDERED, MASTER_DOWN, STARTING, COPY, RETURNED, TIMING_RULE)
 
 
 class RecoveryClock:
@@ -49,6 +57,7 @@ class RecoveryClock:
         started_ns: when the faults were healed; by default now.
         lost: the nodes that the lasting fault has taken away.
         slow: the nodes whose disk the lasting fault has made slow.
+        copies: watches the full copies, in a storm with slow copies.
 
     Attributes:
         postponed_ms: by how much each reason has moved the deadline.
@@ -64,7 +73,11 @@ class RecoveryClock:
         started_ns: int | None = None,
         lost: frozenset[StoreNode] = frozenset(),
         slow: frozenset[StoreNode] = frozenset(),
+        copies: Copies | None = None,
     ) -> None:
+        self._copies, self._lost = copies, lost
+        self._copying_ips: set[str] = set()
+        self._copy_seen_until_ns = 0
         self._cluster, self._now_ns, self._probe = cluster, now_ns, probe
         self._grace_ns = (TERM_CHANGE_MS + bounds.recovery_ms) * MS
         self._sentinels = [node for node in cluster.sentinels if node not in lost]
@@ -78,9 +91,14 @@ class RecoveryClock:
         self.postponed_ms: Counter[str] = Counter()
 
     async def run(self, is_done: Callable[[], Awaitable[bool]] | None = None) -> bool:
-        """Wait until the calm seconds end, or return True if ``is_done`` before they begin."""
+        """Wait until the calm seconds end, or return True if ``is_done`` before they begin.
+
+        A slow copy that writes do not wait for moves no deadline, but ``is_done`` waits for it.
+        """
         probed_ns, is_missed = 0, False
-        while self._now_ns() < self.deadline_ns + CALM_MS * MS:
+        while self._now_ns() < self.deadline_ns + CALM_MS * MS or (
+            is_done and not is_missed and self._now_ns() < self._copy_seen_until_ns
+        ):
             if is_done and self._now_ns() < self.deadline_ns and await is_done():
                 return True
             await asyncio.sleep(_POLL_S)
@@ -92,7 +110,8 @@ class RecoveryClock:
                     self.postponed_ms[reason] += added_ms
                     self.deadline_ns += added_ms * MS
                 is_hopeless = reason == SLOW_MASTER and reason in self.postponed_ms
-                if is_hopeless or self._has_passed(POSTPONED_MAX_MS):
+                copies_ms = COPIES_WATCHED_MS if self._copy_seen_until_ns else 0
+                if is_hopeless or self._has_passed(POSTPONED_MAX_MS + copies_ms):
                     break
             elif probed_ns < self.deadline_ns <= self._now_ns():
                 probed_ns = self.deadline_ns
@@ -111,7 +130,9 @@ class RecoveryClock:
         cluster = self._cluster
         reasons = set(
             await asyncio.gather(
-                *map(self._of_sentinel, self._sentinels), *map(self._of_node, self._starting)
+                *map(self._of_sentinel, self._sentinels),
+                *map(self._of_node, self._starting),
+                self._of_copies(),
             )
         )
         if not cluster.has_terms:
@@ -122,9 +143,24 @@ class RecoveryClock:
                 reasons.add(TIMING_RULE)
         elif self._has_passed(ELECTION_MS):
             # By now the guards must choose a leader without the Sentinels.
-            reasons -= {ORDERED, MASTER_DOWN, STARTING}
-        ranked = (SLOW_MASTER, FAILOVER, ORDERED, MASTER_DOWN, STARTING, RETURNED, TIMING_RULE)
-        return next((reason for reason in ranked if reason in reasons), "")
+            reasons -= {MASTER_DOWN, STARTING}
+            # The guards also order a failover if the Sentinels' choice copies for too long.
+            if self._copying_ips.isdisjoint(self._named.values()):
+                reasons.discard(ORDERED)
+        return next((reason for reason in _RANKED if reason in reasons), "")
+
+    async def _of_copies(self) -> str:
+        if self._copies is None or self._has_passed(COPIES_WATCHED_MS):
+            self._copying_ips.clear()
+            return ""
+        seen = await self._copies.look(self._lost)
+        has_ended = not self._copying_ips.isdisjoint(seen.online_ips)
+        self._copying_ips = (self._copying_ips - seen.online_ips) | seen.copying_ips
+        if seen.copying_ips:
+            self._copy_seen_until_ns = self._now_ns() + self._grace_ns
+        if seen.blocks_writes:
+            return "" if self._has_passed(COPIES_MAX_MS) else COPY
+        return RETURNED if has_ended else ""
 
     async def _of_sentinel(self, sentinel: StoreNode) -> str:
         words = ("SENTINEL", "MASTER", MASTER_NAME)

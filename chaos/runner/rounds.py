@@ -11,22 +11,29 @@ from chaos.clusters.process.terms import have_joined
 from chaos.eventually import NotYetError
 from chaos.faults.model import Evidence
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
+from chaos.faults.slow_copies import SlowCopies
 from chaos.faults.stranding import STRAND
 from chaos.history.notes import RoundNote
 from chaos.history.run_folder import Run
 from chaos.plan.scenarios.decks import LASTING, RESTART_BEFORE
 from chaos.plan.scenarios.storm import faults_ms, takes_a_node
 from chaos.runner.background import in_background
+from chaos.runner.copies import Copies
 from chaos.runner.recovery_clock import CALM_MS, RecoveryClock
 from chaos.runner.session import RecordedSession
 from chaos.runner.starvation import was_starved
 
+SLOW_ROUNDS_COUNT = 3
+"""Only these first rounds have slow copies, because each such round waits for one or two copies."""
 _IN_SYNC_TIMEOUT_S = 0.5
 _HAND_OVER_S = 3.0
 
 
 class Rounds:
     """Plays rounds, and records them for chaos/checker/excuses/rounds.py.
+
+    Args:
+        slow_copies: given in a storm with slow copies.
 
     Attributes:
         judged_count: the rounds that had a lasting fault and enough CPU, up to their deadline.
@@ -35,8 +42,9 @@ class Rounds:
         starved: the lasting fault of the last round, if that round lacked CPU.
     """
 
-    def __init__(self, session: RecordedSession) -> None:
-        self._session = session
+    def __init__(self, session: RecordedSession, slow_copies: SlowCopies | None = None) -> None:
+        self._session, self._slow_copies = session, slow_copies
+        self._copies = Copies(session.sentinel, session.plan.mode) if slow_copies else None
         self._began_ns = self._injected_ns = session.writer.now_ns()
         self._hit: list[str] = []
         self._is_whole = True
@@ -48,6 +56,8 @@ class Rounds:
     async def play(self, schedule: Schedule) -> Schedule:
         """Play one round with its first stranding and lasting fault; return the played steps."""
         session, context = self._session, self._session.deployment.context
+        has_slow_copies = all(step.round <= SLOW_ROUNDS_COUNT for step in schedule.steps)
+        self._slow_down_copies(has_slow_copies)
         lasting = next((step for step in schedule.steps if step.stays), None)
         # While a node lacks data, another damaged disk would exceed what ddq promises.
         brief = schedule.only(lambda step: not step.stays and self._is_whole)
@@ -61,6 +71,7 @@ class Rounds:
         self.starved = None
         if lasting and takes_a_node(lasting.target):
             await self._prepare_loss(schedule, lasting)
+            self._slow_down_copies(has_slow_copies)
         if session.has_stalled:
             return played
         staying = schedule.only(lambda step: step is lasting)
@@ -69,6 +80,7 @@ class Rounds:
         self._injected_ns = session.writer.now_ns()
         await play(staying, context, self._record, session.staying)
         is_judged = await self._recover(lasting if session.faults.staying else None)
+        self._slow_down_copies(False)
         if lasting and session.faults.staying:
             self.judged_count += is_judged
             if is_judged and is_aimed:
@@ -80,6 +92,11 @@ class Rounds:
             await self._let_nodes_rejoin()
         return played.then(staying)
 
+    def _slow_down_copies(self, is_on: bool) -> None:
+        """Copies are fast for the lone restart and the repair, which the storm only waits for."""
+        if self._slow_copies:
+            self._slow_copies.is_on = is_on
+
     async def _prepare_loss(self, schedule: Schedule, lasting: Step) -> None:
         session = self._session
         await self._let_nodes_rejoin()
@@ -87,6 +104,7 @@ class Rounds:
         with contextlib.suppress(ClusterError):
             await session.sentinel.wait_until_in_sync(_HAND_OVER_S)
         if self._is_whole and (kind := RESTART_BEFORE.get(lasting.target)):
+            self._slow_down_copies(False)
             restart = Step(kind, "replica", settle=False, limit_ms=lasting.limit_ms)
             alone = replace(schedule, tracks=((restart,),))
             await play(alone, session.deployment.context, self._record)
@@ -117,6 +135,7 @@ class Rounds:
             started_ns=self._injected_ns,
             lost=frozenset() if is_slow else nodes,
             slow=nodes if is_slow else frozenset(),
+            copies=self._copies,
         )
         now_ns = session.writer.now_ns
         session.inspect_while(lambda: now_ns() >= clock.deadline_ns)
@@ -138,7 +157,11 @@ class Rounds:
         """
         session = self._session
         clock = RecoveryClock(
-            session.sentinel, session.plan.bounds(), session.writer.now_ns, session.faults.probe
+            session.sentinel,
+            session.plan.bounds(),
+            session.writer.now_ns,
+            session.faults.probe,
+            copies=self._copies,
         )
         self._is_whole = await clock.run(self._have_rejoined)
         if not self._is_whole:

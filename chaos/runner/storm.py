@@ -8,10 +8,12 @@ from dataclasses import replace
 from chaos.checker.excuses.rounds import REPAIRED
 from chaos.checker.gates import DEPOSED, RECOVERIES, STRANDED
 from chaos.faults.nemesis import Schedule, play
+from chaos.faults.slow_copies import COPY_MS, SlowCopies
 from chaos.faults.stranding import STRAND
+from chaos.plan.features import SLOW_COPIES
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.plan.scenarios.storm import TRIES_COUNT
-from chaos.runner.rounds import Rounds
+from chaos.runner.rounds import SLOW_ROUNDS_COUNT, Rounds
 from chaos.runner.sentinel_rest import restart_disconnected, until_elections_end
 from chaos.runner.session import RecordedSession
 
@@ -27,7 +29,16 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
     Raises:
         ClusterError: a fault could not be healed, or an election did not end.
     """
-    if any(step.round for step in schedule.steps):
+    if SLOW_COPIES in session.plan.variant:
+        session.console.print(
+            f"slow copies: a full copy takes {COPY_MS / 1_000:g} s "
+            f"in the first {SLOW_ROUNDS_COUNT} rounds",
+            highlight=False,
+        )
+        slow_copies = SlowCopies(session.sentinel)
+        async with slow_copies.running():
+            played = await _play_rounds(session, schedule, slow_copies)
+    elif any(step.round for step in schedule.steps):
         played = await _play_rounds(session, schedule)
     else:
         # The replay of a storm that release 0.7.0 has saved.
@@ -42,9 +53,12 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
     session.enter(REPAIRED)
 
 
-async def _play_rounds(session: RecordedSession, schedule: Schedule) -> Schedule:
-    plan, began_s, rounds = session.plan, time.monotonic(), Rounds(session)
-    longest_s = LONGEST * max(plan.down_after_ms, _DOWN_AFTER_MIN_MS) / 1_000
+async def _play_rounds(
+    session: RecordedSession, schedule: Schedule, slow_copies: SlowCopies | None = None
+) -> Schedule:
+    plan, began_s, rounds = session.plan, time.monotonic(), Rounds(session, slow_copies)
+    copies_ms = 2 * COPY_MS * SLOW_ROUNDS_COUNT if slow_copies else 0
+    longest_s = (LONGEST * max(plan.down_after_ms, _DOWN_AFTER_MIN_MS) + copies_ms) / 1_000
     played = owed = schedule.only(lambda _: False)
     for number in sorted({step.round for step in schedule.steps}):
         dealt = _round(owed, schedule, number)

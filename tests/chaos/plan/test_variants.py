@@ -3,6 +3,7 @@
 import importlib
 import pkgutil
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
@@ -10,7 +11,8 @@ from chaos import workloads
 from chaos.clusters import NotAvailableError
 from chaos.faults import Mode
 from chaos.measure.matrix.rows import ROWS
-from chaos.plan.features import FEATURES, REQUEST_AGE_MS
+from chaos.plan.features import FEATURES, REQUEST_AGE_MS, SLOW_COPIES
+from chaos.plan.generator import complete
 from chaos.plan.plan import RunPlan, read_plan, save_plan
 from chaos.plan.scenarios.catalogue import CORE, scenario
 from chaos.plan.variants import with_variant
@@ -75,3 +77,26 @@ def test_the_cut_of_an_election_outlasts_the_timer_that_blocks_writes(down_after
 def test_a_scenario_with_a_cluster_keeps_its_backend(backend):
     plan = replace(PLAN, scenario="retries-under-resets", cluster=backend)
     assert with_variant(plan).cluster == backend
+
+
+def test_a_quarter_of_the_storms_and_no_other_run_draws_slow_copies():
+    storm = complete(RunPlan("storm", 1, Mode.QUORUM, cluster="docker"))
+    storm = replace(storm, schedules=(storm.schedules[0].only(lambda step: step.round == 1),))
+
+    def count(plan):
+        return sum(SLOW_COPIES in with_variant(replace(plan, seed=n)).variant for n in range(200))
+
+    assert 40 <= count(storm) <= 60
+    assert count(PLAN) == count(replace(storm, mutation="any")) == 0
+
+
+def test_slow_copies_shift_no_other_draw_and_are_replayed(tmp_path):
+    storm = RunPlan("storm", 4, Mode.QUORUM, cluster="docker")
+    slow = complete(storm)
+    with mock.patch("chaos.plan.variants.SLOW_COPIES_SHARE", 0):
+        fast = complete(storm)
+    assert fast.variant == ("pure-python", "large-payloads", "limits")
+    assert slow == replace(fast, variant=(*fast.variant, SLOW_COPIES))
+    save_plan(tmp_path / "plan", slow, {}, [])
+    assert read_plan(tmp_path / "plan").variant == slow.variant
+    assert complete(storm, variant=",".join(slow.variant)) == slow

@@ -8,7 +8,15 @@ from chaos.clusters import ClusterError, NodeKind, StoreNode
 from chaos.faults import Mode
 from chaos.plan.plan import RunPlan
 from chaos.runner import recovery_clock
-from chaos.runner.recovery_clock import FAILOVER, MASTER_DOWN, STARTING, RecoveryClock
+from chaos.runner.copies import Copies
+from chaos.runner.recovery_clock import (
+    COPY,
+    FAILOVER,
+    MASTER_DOWN,
+    RETURNED,
+    STARTING,
+    RecoveryClock,
+)
 
 SECOND_NS = 1_000_000_000
 DATA = [StoreNode(f"d{n}", NodeKind.DATA, f"h{n}", f"ip{n}", 1) for n in range(3)]
@@ -37,12 +45,12 @@ class Store:
     async def sleep(self, seconds):
         self.now_s += seconds
 
-    async def timed(self, write_error=None, **nodes):
+    async def timed(self, write_error=None, is_done=None, **nodes):
         bounds = RunPlan("storm", 1, Mode.QUORUM).bounds()
         probe = mock.AsyncMock(side_effect=write_error)
         clock = RecoveryClock(self, bounds, lambda: int(self.now_s * SECOND_NS), probe, **nodes)
         with mock.patch("asyncio.sleep", self.sleep):
-            await clock.run()
+            self.is_done = await clock.run(is_done)
         return clock.deadline_ns / SECOND_NS, set(clock.postponed_ms)
 
 
@@ -90,3 +98,66 @@ async def test_a_round_that_stays_postponed_ends_before_its_deadline(state, has_
 async def test_a_failover_does_not_move_a_missed_deadline(write_error, deadline_s):
     store = Store(lambda now_s: ELECTING if now_s > 9 else {}, 10)
     assert (await store.timed(write_error))[0] == deadline_s
+
+
+class CopyingStore(Store):
+    """Its master d0 lists each replica as copying until the time in ``copies_s``."""
+
+    def __init__(self, copies_s, state=None):
+        super().__init__(state or {}, 999)
+        self.copies_s = copies_s
+
+    async def command(self, node, *words, **options):
+        if words[0] != "INFO":
+            return await super().command(node, *words, **options)
+        states = ["online" if self.now_s > end_s else "wait_bgsave" for end_s in self.copies_s]
+        lines = [f"slave{n}:ip=ip{n + 1},port=1,state={state}" for n, state in enumerate(states)]
+        return "\r\n".join(["slave_read_only:1", *(lines if node == DATA[0] else [])])
+
+    async def watched(self, mode=Mode.QUORUM, lost=(), **options):
+        return await self.timed(copies=Copies(self, mode), lost=frozenset(lost), **options)
+
+
+@pytest.mark.parametrize(
+    ("copies_s", "mode", "lost", "deadline_s", "reasons"),
+    [
+        ((20, 40), Mode.QUORUM, [], 25.25, {COPY, RETURNED}),
+        ((20, 40), Mode.ALL, [], 45.25, {COPY, RETURNED}),
+        ((20, 0), Mode.QUORUM, DATA[2:], 25.25, {COPY, RETURNED}),
+        ((20, 0), Mode.QUORUM, [], 8, set()),
+        ((0, 20), Mode.QUORUM, DATA[2:], 8, set()),
+        ((9, 0), Mode.QUORUM, [], 14.25, {RETURNED}),
+    ],
+    ids=["both copy", "all", "host lost", "majority in sync", "copy to a lost host", "joins"],
+)
+async def test_a_copy_postpones_only_if_writes_wait(copies_s, mode, lost, deadline_s, reasons):
+    assert await CopyingStore(copies_s).watched(mode, lost) == (deadline_s, reasons)
+
+
+async def test_a_round_whose_copies_never_end_is_judged():
+    store = CopyingStore((999, 999))
+    assert await store.watched(write_error=TimeoutError) == (60, {COPY})
+    assert store.now_s == 63
+
+
+async def test_a_storm_without_slow_copies_allows_no_time_for_them():
+    assert await CopyingStore((20, 20)).timed() == (8, set())
+
+
+@pytest.mark.parametrize(("named", "deadline_s"), [("ip1", 15), ("ip0", 8)])
+async def test_a_late_order_counts_only_if_the_sentinels_choice_copies(named, deadline_s):
+    store = CopyingStore(
+        (99, 0), lambda now_s: {"ip": named} | (ORDERED if 9 < now_s <= 10 else {})
+    )
+    assert (await store.watched())[0] == deadline_s
+
+
+@pytest.mark.parametrize(
+    ("copy_s", "write_error", "ended"),
+    [(20, None, (True, 20.25)), (999, None, (False, 97)), (20, TimeoutError, (False, 11))],
+)
+async def test_the_wait_for_all_nodes_outlasts_a_copy_while_writes_work(copy_s, write_error, ended):
+    store = CopyingStore((copy_s, 0))
+    is_done = mock.AsyncMock(side_effect=lambda: store.now_s > copy_s)
+    await store.watched(write_error=write_error, is_done=is_done)
+    assert (store.is_done, store.now_s) == ended

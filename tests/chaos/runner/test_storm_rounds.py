@@ -153,3 +153,21 @@ async def test_the_card_of_a_busy_worker_does_not_wait_for_the_end_of_a_strandin
         await Rounds(session).play(replay)
     parts = [{step.kind for step in call.args[0].steps} for call in play.call_args_list]
     assert parts == [first, {"strand", "kill", "pause"} - first] * 2
+
+
+@pytest.mark.parametrize(("number", "is_slow"), [(3, True), (4, False)])
+async def test_copies_are_slow_in_the_faults_of_the_first_rounds(number, is_slow):
+    session = mock.AsyncMock(plan=planned(), has_stalled=False, writer=mock.Mock(now_ns=int))
+    session.sentinel.nodes, session.inspect_while = [], mock.Mock()
+    slow_copies, seen = mock.Mock(), []
+    run = mock.AsyncMock(side_effect=lambda *_: seen.append(slow_copies.is_on) or True)
+    clock = mock.Mock(run=run, deadline_ns=1, postponed_ms={})
+    session.deployment.folder = Path()
+    schedule = Schedule(((Step("kill", "master-host", stays=True, round=number),),), 2_000)
+    with (
+        mock.patch("chaos.runner.rounds.RecoveryClock", return_value=clock),
+        mock.patch("chaos.faults.nemesis._play_step"),
+    ):
+        await Rounds(session, slow_copies).play(schedule)
+    # The waits follow the brief faults, the lone restart, the lasting fault and the repair.
+    assert seen == [is_slow, False, is_slow, False]
