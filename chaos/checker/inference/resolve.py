@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
+from chaos.checker.excuses.workers import STREAM
 from chaos.checker.facts.cases import Case, is_successor
 from chaos.checker.inference.timing import error_ms
 from chaos.checker.view import MS, RunView
@@ -251,14 +252,13 @@ def may_have_lapsed(view: RunView, op: Op) -> bool:
     The client retries a Retrieve within one operation, and the retry omits leases that have expired
     by then. A slow Retrieve may therefore have made leases that its reply does not show.
 
-    A ``wait_ms`` longer than the lease marks a stream's reply, which the history records as a
-    Retrieve. A stream's reply is never retried, so no lease can have lapsed while it waited for a
-    task, and only the time beyond ``wait_ms`` counts.
+    The history records a stream's reply as a Retrieve. Such a reply is never retried, so no lease
+    can have lapsed while it waited for a task, and only the time beyond ``wait_ms`` counts.
     """
     lease_ms = min(
         op.request.lease_ms or view.settings(topic).lease_ms for topic in op.request.topics
     )
-    wait_ms = op.request.wait_ms if op.request.wait_ms > lease_ms else 0
+    wait_ms = op.request.wait_ms if STREAM in op.request.request_id else 0
     lapse_ns = (wait_ms + lease_ms - error_ms(view, op.begin_ns, op.closed_ns)) * MS
     return op.closed_ns - op.begin_ns >= lapse_ns
 
