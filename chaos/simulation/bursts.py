@@ -1,7 +1,7 @@
 """Sends bursts of requests at the moments of a simulation, and few requests in between.
 
-A burst consists of *races*. In a race, one client sends a request about a task, and a client of the
-other server repeats that request or sends another one, at the same time or right after the reply.
+A burst consists of *races*. In a race, a client sends a request about a task. Clients of either
+server then repeat that request or send others, at the same time or right after the reply.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
+from chaos.checker.search.search import STATUS
 from chaos.history.recorder import Recorder
 from chaos.history.writer import HistoryWriter
 from chaos.simulation.moves import TOPIC, Moves, Request, Subject
@@ -34,8 +35,11 @@ REPEAT_S = 0.2
 """A moment is ignored if one of its kind was this recent."""
 IDLE_S = 1.5
 """The mean time between the races that are aimed at no moment."""
-REQUESTS_MAX_COUNT, DOUBTS_MAX_COUNT = 9, 3
+REQUESTS_MAX_COUNT, DOUBTS_MAX_COUNT = 12, 4
 """An id gets no request beyond these limits, since the checker tries all orders of its requests."""
+GAPS_S = (0.0, 0.0, 0.002, 0.03, 0.5, None)
+"""The next request of a race follows the last one's reply, or this much later at most. So it may
+share that request's barrier, or arrive before its retry."""
 RUNGS_S = (0.004, 0.007, 0.010, 0.013)
 """Tasks with these delays fall due while a fault begins or ends, LEAD_S after their enqueue."""
 
@@ -56,6 +60,7 @@ class Bursts:
         self.subjects: dict[str, Subject] = {}
         self._clients: Sequence[Sequence[Client]] = ()
         self._has_keys = rng.random() < 0.7
+        self._replayed_share = rng.choice((0.0, 0.1, 0.2))
         self._key_limit = rng.choice((0, 0, 1, 2)) * (world.setup.shards_count == 1)
         self._numbers = itertools.count(1)
         self._aims = itertools.cycle(rng.sample(AIMS, len(AIMS)))
@@ -147,7 +152,7 @@ class Bursts:
             for delay_s in delays_s
         ]
         with suppress(DdqError):
-            await self._recorder(self._rng.randrange(2)).enqueue_batch(TOPIC, tasks, timeout_s=0.5)
+            await self._recorder().enqueue_batch(TOPIC, tasks, timeout_s=0.5)
 
     def _race_on_any(self, after_s: float) -> Coroutine[Any, Any, None]:
         """Return a race on a leased, a waiting, a used or a new id."""
@@ -169,26 +174,20 @@ class Bursts:
     # Races
 
     async def _race(self, subject: Subject, kind: Kind, after_s: float) -> None:
-        rng, moves = self._rng, self.moves
-        near, far = rng.sample(range(2), 2)
+        rng = self._rng
         self._recent.append(subject)
         await self.rest(after_s)
         # At FAST, a failover may lose the store's record of a request.
-        if kind == moves.cancel and rng.random() < 0.2 and self._world.setup.durability != "fast":
-            await self._replay(subject, near, far)
+        if rng.random() < self._replayed_share and self._world.setup.durability != "fast":
+            await self._replay(subject)
             return
-        request = kind(subject)
-        first = asyncio.ensure_future(self._send(subject, request, near))
-        # The rival arrives before the first request is confirmed, before its retry, or after both.
-        await asyncio.wait([first], timeout=rng.choice((0.001, 0.004, 0.03, 0.5, None)))
-        if rng.random() < 0.35:
-            await self._send(subject, request, far)
-        else:
-            await self._send(subject, rng.choice(self._rivals(subject, kind))(subject), far)
-        if rng.random() < 0.3:
-            await first
-            await self._send(subject, rng.choice((request, moves.read(subject))), near)
-        await first
+        first = kind(subject)
+        sent = self._start(self._send(subject, first))
+        for _ in range(rng.choice((1, 1, 2, 3))):
+            await asyncio.wait([sent], timeout=rng.choice(GAPS_S))
+            is_repeat = rng.random() < 0.4
+            request = first if is_repeat else rng.choice(self._rivals(subject, kind))(subject)
+            sent = self._start(self._send(subject, request))
 
     def _rivals(self, subject: Subject, kind: Kind) -> list[Kind]:
         """Return the kinds of request that would show or undo the effect of this kind."""
@@ -200,37 +199,38 @@ class Bursts:
         with_token = moves.on_leases if subject.leases else []
         return [*moves.on_tasks, *with_token, moves.read, moves.read, moves.reuse]
 
-    async def _replay(self, subject: Subject, near: int, far: int) -> None:
-        """Repeat a confirmed request with its request id, after the task id has been reused."""
+    async def _replay(self, subject: Subject) -> None:
+        """Repeat an answered request with its request id, after the task id has been reused."""
         request = self.moves.replayable(subject)
-        if await self._send(subject, request, near):
-            await self._send(subject, self.moves.reuse(subject), far)
+        if await self._send(subject, request):
+            await self._send(subject, self.moves.reuse(subject))
             # The history lacks the duplicate, so any effect is one that no client has requested.
             with suppress(DdqError):
-                await request(self._recorder(far).unrecorded)
-            await self._send(subject, self.moves.read(subject), near)
+                await request(self._recorder().unrecorded)
+            await self._send(subject, self.moves.read(subject))
 
-    async def _send(self, subject: Subject, request: Request, server: int) -> bool:
-        """Send a request unless the id has had enough, and return whether it has succeeded."""
+    async def _send(self, subject: Subject, request: Request) -> bool:
+        """Send a request unless the id has had enough. Return whether the store has answered it."""
         if not _has_room(subject):
             return False
-        recorder = self._recorder(server)
+        recorder = self._recorder()
         subject.requests_count += 1
         subject.doubts_count += 1
         try:
             await request(recorder)
-        except DdqError:
-            return False
+        except DdqError as error:
+            return error.reason in STATUS
         finally:
             subject.doubts_count -= not recorder.unknowns
         return True
 
-    def _recorder(self, server: int) -> Recorder:
+    def _recorder(self) -> Recorder:
+        server = self._rng.randrange(len(self._clients))
         client = self._rng.choice(self._clients[server])
         return Recorder(self._writer, client, f"p{server}h{next(self._numbers)}")
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        self._world.processes[PROCESS].start(work)
+    def _start(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+        return self._world.processes[PROCESS].start(work)
 
 
 def _has_room(subject: Subject) -> bool:
