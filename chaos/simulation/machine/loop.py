@@ -128,6 +128,11 @@ class Step:
         return self.when_s
 
 
+def _or_current(context: contextvars.Context | None) -> contextvars.Context:
+    # An empty context is false, but a task must keep it from step to step.
+    return contextvars.copy_context() if context is None else context
+
+
 class _Task(asyncio.Task[T]):
     """A task whose place in a set does not depend on its address in memory."""
 
@@ -169,7 +174,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         """See asyncio.AbstractEventLoop."""
-        step = Step(self.current, callback, args, context or contextvars.copy_context())
+        step = Step(self.current, callback, args, _or_current(context))
         self.ready.append(step)
         return step
 
@@ -177,7 +182,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         """See asyncio.AbstractEventLoop."""
-        step = Step(self.current, callback, args, context or contextvars.copy_context())
+        step = Step(self.current, callback, args, _or_current(context))
         return self.schedule(max(when, self.now_s) + LATE_S, step)
 
     def call_later(self, delay: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
