@@ -36,6 +36,7 @@ async def drain(world: World, traffic: Traffic, findings: list[Finding]) -> bool
             continue
         else:
             if is_quiet and not (counts.scheduled or counts.ready or counts.leased):
+                findings += await traffic.application.finish(client) if traffic.application else []
                 return True
     return False
 
