@@ -64,7 +64,8 @@ def short(
     (storm,) = named_plans([STORM.name], template, out, durability)
     out.print(LEGEND)
     # The simulation takes one core. Only the storm judges real times, so it runs alone.
-    with started_simulation(Request(template.seed, SEEDS_COUNT, mutation=mutation)) as finish:
+    request = Request(template.seed, SEEDS_COUNT, mutation=mutation, processes_count=1)
+    with started_simulation(request) as finish:
         outcomes = [run_drills(out, mutation)]
         if not (fail_fast and _has_invalid(outcomes)):
             outcomes.append(_outbox_outcome(template.seed, out))

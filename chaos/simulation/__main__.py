@@ -9,14 +9,12 @@ import msgspec
 
 from chaos.simulation.request import Request
 from chaos.simulation.search import search
-from chaos.simulation.store.engine import started_engine
 from ddq.store.runtime.binary import StoreStartError
 
 if __name__ == "__main__":
     request = msgspec.json.decode(sys.argv[1], type=Request)
     try:
-        with started_engine() as engine:
-            search(engine, request, partial(print, flush=True))
+        search(request, partial(print, flush=True))
     except (OSError, StoreStartError) as error:
         folders = " and ".join(filter(None, ("TMPDIR", request.folder)))
         sys.exit(f"chaos: {error}; the simulation needs free space and write access in {folders}")

@@ -5,21 +5,31 @@ from __future__ import annotations
 import itertools
 import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import ExitStack
 from typing import Any
 
 from chaos.simulation.host import Host
 from chaos.simulation.machine.loop import Process
-from chaos.simulation.machine.network import RETRANSMIT_S, End, Path
+from chaos.simulation.machine.network import End, Path
 from chaos.simulation.plan import LOSING_DATA, Fault
 from chaos.simulation.store.engine import Entry
 from chaos.simulation.traffic import SCHEDULERS, SERVERS, WORKERS
+from chaos.simulation.waits import DROPPED_LINKS_S, RETURN_S
 from chaos.simulation.world import World
 
-DROPPED_LINKS_S = 6.0
-"""A process gives up a silent connection to the store after this time, and so does a guard."""
-_NAMES = {"server": SERVERS, "scheduler": SCHEDULERS, "worker": WORKERS}
+_NAMES = {
+    "server": SERVERS,
+    "scheduler": SCHEDULERS,
+    "active-scheduler": SCHEDULERS,
+    "worker": WORKERS,
+}
+_SLOWING = frozenset({"slow", "stutter", "lost-replies", "clock-jump", "writes-rejected"})
+_BRIEF = frozenset({"reset", "dropped-links"})
+_COMPOUND = frozenset(
+    {"partition-any", "cut-links", "restart-then-isolate", "failover-lagging", "promote"}
+)
+_SPARING_DATA = frozenset({"sentinel-crash", "script-flush"})
 
 
 def needs_old_links(fault: Fault) -> bool:
@@ -38,19 +48,27 @@ class Injection:
 
     Attributes:
         name: the host or process that is hit.
+        processes: the servers, schedulers and workers that are hit.
         is_mild: whether ddq must ride it out without a failover or a full copy.
+        slows_down: whether its target works on, but late or only now and then.
+        spares_data: whether it gives no reason to end a copy, or to choose another leader.
         wait_s, healing_s: how long its start and its end may delay writes, besides waits.py.
     """
 
     def __init__(self, world: World, fault: Fault, damaged: dict[Host, str]) -> None:
         self._world, self._network, self.fault = world, world.network, fault
         self._undo, self._damaged, self._detail = ExitStack(), damaged, ""
+        self._paths: list[Path] = []
         self.is_of_store, self._is_leader = fault.target not in _NAMES, fault.target == "leader"
         self._leader = world.leader
         self._replicas = [host for host in world.hosts if host is not self._leader]
-        self._host = self._leader if self._is_leader else self._pick(self._replicas)
-        self.name = self._host.ip if self.is_of_store else self._pick(_NAMES[fault.target])
+        self._host = self._leader if self._is_leader else self._pick(self._fitting_replicas())
+        self.name = self._host.ip if self.is_of_store else self._pick(self._fitting_processes())
+        self.processes = set() if self.is_of_store else {self.name}
+        self.slows_down, self.is_compound = fault.kind in _SLOWING, fault.kind in _COMPOUND
+        self.spares_data = fault.kind in _SPARING_DATA
         self.is_mild, self.wait_s, self.healing_s = not self._is_leader, 0.0, 0.0
+        self._has_hit_host = True
         if fault.kind in LOSING_DATA and not self._may_lose_data():
             self._detail = "left out, because another node has lost data"
         else:
@@ -60,9 +78,46 @@ class Injection:
         detail = f" ({self._detail})" if self._detail else ""
         return f"{self.fault.kind} of the {self.fault.target} {self.name}{detail}"
 
-    def heal(self) -> None:
-        """Undo the fault, and start the processes that it has ended."""
-        self._undo.close()
+    @property
+    def holds_up_requests(self) -> bool:
+        """Return whether requests can be late even while the store works and their server runs."""
+        is_of_server = bool(self.processes & {*SERVERS}) and self.fault.kind != "kill"
+        return is_of_server or (self.is_of_store and self.slows_down)
+
+    @property
+    def lasts(self) -> bool:
+        """Return whether the fault has an effect until it is healed, or only at its start."""
+        return self.fault.kind not in _BRIEF
+
+    def count_among(self, outside: Collection[str]) -> int:
+        """Return how many parts of the fault ``heal`` would undo, given these hosts."""
+        is_inside = self.is_of_store and self._has_hit_host and self.name not in outside
+        return is_inside + sum(
+            {*path}.isdisjoint(outside) for path in self._paths if self.is_of_store
+        )
+
+    def heal(self, outside: Collection[str] = ()) -> None:
+        """Undo the fault, except at these hosts, and start the processes that it has ended."""
+        healed = [path for path in self._paths if {*path}.isdisjoint(outside)]
+        self._paths = [path for path in self._paths if path not in healed]
+        self._network.heal(healed)
+        if self.name not in outside:
+            self._undo.close()
+
+    def _fitting_replicas(self) -> list[Host]:
+        """Return the replicas that fit the target, or else all replicas."""
+        replicas, failovers = self._replicas, [h.sentinel.failover for h in self._world.hosts]
+        chosen = {each.chosen.address for each in failovers if each and each.chosen}
+        newest = max(replicas, key=lambda host: (host.stamp.term, host.stamp.count))
+        fitting = {
+            "copier": [host for host in replicas if host.node.upstream.state == "transfer"],
+            "successor": [host for host in replicas if host.address in chosen] or [newest],
+        }
+        return fitting.get(self.fault.target) or replicas
+
+    def _fitting_processes(self) -> Collection[str]:
+        is_active = self.fault.target == "active-scheduler"
+        return (is_active and self._world.active_schedulers) or _NAMES[self.fault.target]
 
     def _pick(self, choices: Any) -> Any:
         return choices[self.fault.pick % len(choices)]
@@ -184,11 +239,14 @@ class Injection:
         errors_s, jump_s = self._world.clock_errors_s, self._scaled((-2.5, -0.5, 0.5, 2.5))
         errors_s[self.name], self._detail = jump_s, f"{jump_s:+g} s"
         self._undo.callback(errors_s.pop, self.name, None)
+        self.healing_s = abs(jump_s)
 
     # Disks
 
     def _disk_stall(self) -> None:
-        self._host.disk.stalled_until_s = self._world.loop.now_s + self._brief_s()
+        self.spares_data = self.fault.target == "copier"
+        for_s = (self.spares_data and self.fault.hold_s) or self._brief_s()
+        self._host.disk.stalled_until_s = self._world.loop.now_s + for_s
 
     def _slow_disk(self) -> None:
         sync_s = self._scaled((0.05, 0.4, 1.3, 1.3, 4.0))
@@ -215,8 +273,8 @@ class Injection:
     def _cut_paths(self, paths: Iterable[Path]) -> None:
         cut = [(source, target) for source, target in paths if source != target]
         self._network.cut(cut)
-        self.healing_s = RETRANSMIT_S
-        self._undo.callback(self._network.heal, cut)
+        self._paths += cut
+        self._has_hit_host, self.healing_s = self.fault.restarts, RETURN_S
 
     def _cut_between(self, side: list[str], others: list[str]) -> None:
         others = [name for name in others if name not in side]
@@ -225,6 +283,7 @@ class Injection:
     def _partition_host(self) -> None:
         """Cut the host off. In a storm, a server and a scheduler are on its side."""
         beside = [] if self.fault.hold_s is None else [self._pick(SERVERS), self._pick(SCHEDULERS)]
+        self.processes |= {*beside}
         self._cut_between([self.name, *beside], self._everyone())
 
     def _partition_any(self) -> None:
@@ -233,6 +292,16 @@ class Injection:
             if rng.random() < 0.45:
                 self._cut_between([one], [other])
                 self._detail += f"{', ' * bool(self._detail)}{one} from {other}"
+
+    def _cut_links(self) -> None:
+        """Cut the paths between the hosts for which ``pick`` has a bit, the leader's first."""
+        copiers_first = sorted(self._replicas, key=lambda host: host.node.upstream.state == "up")
+        ips = [host.ip for host in (self._leader, *copiers_first)]
+        paths = [
+            p for n, p in enumerate(itertools.permutations(ips, 2)) if self.fault.pick >> n & 1
+        ]
+        self._detail = ", ".join(f"{source} to {target}" for source, target in paths)
+        self._cut_paths(paths)
 
     def _one_way_cut(self) -> None:
         is_deaf, others = self.fault.pick % 2, self._everyone()
@@ -245,7 +314,8 @@ class Injection:
         self._cut_between([self.name], [other])
 
     def _cut(self) -> None:
-        self._cut_between([self.name], self._world.ips)
+        is_worker = self.fault.target == "worker"
+        self._cut_between([self.name], list(SERVERS) if is_worker else self._world.ips)
 
     def _slow(self) -> None:
         slowed_s = self._network.slowed_s
@@ -273,12 +343,15 @@ class Injection:
             end.reset()
 
     def _lost_replies(self) -> None:
-        """Reset a share of the connections to the store just before a reply would arrive."""
+        """Reset a share of the target's connections just before a reply would be sent."""
         rng, ips = random.Random(self.fault.pick), self._world.ips
         until_s = self._world.loop.now_s + (self.fault.hold_s or 1.0)
 
         def loses(end: End, _message: object) -> bool:
-            is_hit = end.peer and end.peer.process.host == self.name and end.process.host in ips
+            caller, callee = end.peer and end.peer.process.host, end.process.host
+            is_hit = (caller == self.name and callee in ips) or end.address[
+                0
+            ] == callee == self.name
             if is_hit and self._world.loop.now_s < until_s and rng.random() < 0.2:
                 end.reset()
             return end.is_closed

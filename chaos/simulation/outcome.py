@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from chaos.checker.verdict import Verdict
 
 NOT_JUDGED = "not judged"
-_FAULT = re.compile(r"FAULT (\d+):")
 
 
 class Line(NamedTuple):
@@ -22,6 +20,11 @@ class Line(NamedTuple):
         return f"{self.at_s:10.2f} s  {self.text}"
 
     @property
+    def is_request(self) -> bool:
+        """Return whether the line shows a request about the task of a finding."""
+        return self.text.startswith("client ")
+
+    @property
     def is_fault(self) -> bool:
         """Return whether a fault begins or ends."""
         return self.text.lower().startswith("fault ")
@@ -31,13 +34,22 @@ class Finding(NamedTuple):
     """A broken rule.
 
     Attributes:
-        rule: the id of a promise; or "needless failover", "no recovery", "spin", "crash" or
-            NOT_JUDGED.
+        rule: the id of a promise, the name of a rule of the simulation, or NOT_JUDGED.
+        is_late: whether ddq only took too long, or did needless work.
     """
 
     at_s: float
     rule: str
     summary: str
+    is_late: bool = False
+
+    @property
+    def harm(self) -> str:
+        """Return what the finding means for an application's work."""
+        if self.is_late:
+            return "no work was lost, but ddq was late"
+        harms = {NOT_JUDGED: "not judged", "crash": "a process crashed", "G2": "work was lost"}
+        return harms.get(self.rule, "work was lost, repeated or wrongly reported")
 
     def __str__(self) -> str:
         return (
@@ -71,9 +83,3 @@ class Outcome:
         if not self.findings:
             return Verdict.VALID
         return Verdict.UNKNOWN if self.findings[0].rule == NOT_JUDGED else Verdict.INVALID
-
-    @property
-    def begun_numbers(self) -> set[int]:
-        """Return the numbers of the faults that began before the first finding."""
-        lines = (line for line in self.timeline if line.at_s <= self.findings[0].at_s)
-        return {int(found[1]) for line in lines if (found := _FAULT.match(line.text))}

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from chaos.simulation.plan import Plan, draw_plan
+from chaos.simulation.draw import draw_plan
+from chaos.simulation.plan import Plan
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -16,6 +17,7 @@ class Request(msgspec.Struct, frozen=True):
         faults: the numbers of the faults to keep; None keeps all.
         mutation: the name of the seeded mutation that the process runs with.
         stall: the process that stalls after each failover; see stalls.py.
+        processes_count: how many seeds are played at once; 0 for one on each core.
         folder: where the files of the last simulation are saved.
     """
 
@@ -30,6 +32,7 @@ class Request(msgspec.Struct, frozen=True):
     shrinks: bool = True
     verbose: bool = False
     folder: str = ""
+    processes_count: int = 0
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of one seed."""

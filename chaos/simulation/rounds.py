@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import math
+import contextlib
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Literal
 
-from chaos.history.notes import FaultNote, StopNote
+from chaos.history.notes import FaultNote
 from chaos.history.writer import HistoryWriter
 from chaos.simulation.faults import Injection, needs_old_links
 from chaos.simulation.host import Host
 from chaos.simulation.outcome import Finding
 from chaos.simulation.plan import LEAD_S, Fault, Moment, Round
+from chaos.simulation.rpc import SimulatedClient
 from chaos.simulation.store.watch import LINK_AGE_MIN_S
-from chaos.simulation.waits import RETURN_S, STORM_S, TERM_S, Waits
+from chaos.simulation.traffic import SERVERS, TOPIC
+from chaos.simulation.waits import MARGIN_S, RETURN_S
+from chaos.simulation.watcher import Watcher
 from chaos.simulation.world import World
+from ddq.errors import DdqError
 
-CALM_S = 1.2
-"""How long a round continues after its last wait."""
-TAKEOVER_S = 2.0
-"""G6 gives a standby this long beyond the leadership timeout."""
+CALM_S = 1.0
+"""How long a round continues after its last excuse."""
 REJOIN_S = 20.0
 """The time for all nodes to be in sync in one term, besides copies and the Sentinels' delays."""
 SENTINELS_S = 55.0
@@ -35,23 +38,23 @@ class Rounds:
     """The faults of one simulation.
 
     Attributes:
-        findings: the failovers and full copies that a mild fault has caused.
+        findings: the broken rules that the true state shows.
     """
 
     def __init__(self, world: World, writer: HistoryWriter) -> None:
         self._world, self._writer, self._loop = world, writer, world.loop
         self._damaged: dict[Host, str] = {}
-        self._takeover_s = 0.0
-        self.waits = Waits(world, writer)
         self.findings: list[Finding] = []
+        self.watcher = Watcher(world, writer, self.findings)
 
     async def play(self, rounds: Sequence[Round]) -> None:
         """Play the rounds, and wait until ddq has recovered from the last round."""
-        self.waits.start()
+        self.watcher.start()
         for each in rounds:
-            await (self._storm(each.faults) if each.is_storm else self._single(*each.faults))
+            self.watcher.outages.overlaps &= not self._are_sentinels_idle()
+            await (self._storm(each) if each.is_storm else self._single(*each.faults))
             await self.until_whole()
-        await self._calm()
+            await self._calm()
 
     async def _until(self, holds: Callable[[], object], limit_s: float) -> bool:
         end_s = self._loop.now_s + limit_s
@@ -59,112 +62,154 @@ class Rounds:
             await asyncio.sleep(0.1)
         return bool(holds())
 
+    @property
+    def _recovery_max_s(self) -> float:
+        return REJOIN_S + SENTINELS_S + len(self._world.hosts) * self._world.setup.copy_s
+
     async def until_whole(self) -> None:
         """Wait until every node is in sync, or raise NoRecoveryError."""
-        world = self._world
-        limit_s = REJOIN_S + SENTINELS_S + len(world.hosts) * world.setup.copy_s
-        if not await self._until(lambda: world.is_whole, limit_s):
+        if not await self._until(lambda: self._world.is_whole, limit_s := self._recovery_max_s):
             raise NoRecoveryError(f"the nodes were not in sync {limit_s:g} s after the last fault")
 
     def _is_calm(self) -> bool:
-        return self._loop.now_s > max(self.waits.until_s, self._takeover_s) + CALM_S
+        watcher = self.watcher
+        return not watcher.judges_time or self._loop.now_s > watcher.excuses.until_s + CALM_S
+
+    def _has_taken_over(self) -> bool:
+        return self._loop.now_s > self.watcher.excuses.takeover_s + CALM_S
 
     async def _calm(self) -> None:
-        if self.waits.are_judged and not await self._until(self._is_calm, 2 * SENTINELS_S):
+        if not await self._until(self._is_calm, 2 * SENTINELS_S):
             raise NoRecoveryError("the store keeps changing its leader or copying without a fault")
 
-    async def _inject(self, fault: Fault) -> Injection:
-        self._world.signal(Moment.FAULT)
+    async def _lead_in(self, moment: Moment) -> None:
+        self._world.signal(moment)
         await asyncio.sleep(LEAD_S)
+
+    def _inject(self, fault: Fault) -> Injection:
         injection = Injection(self._world, fault, self._damaged)
         self._world.tell(f"FAULT {fault.number}:", str(injection))
         self._note(injection, "inject")
+        self.watcher.begins(injection)
         return injection
 
-    async def _heal(self, injection: Injection) -> None:
-        self._world.signal(Moment.HEALING)
-        await asyncio.sleep(LEAD_S)
+    def _heal(self, injection: Injection) -> None:
         injection.heal()
         self._world.tell(f"fault {injection.fault.number}", "ends")
+        self.watcher.ends(injection)
 
     def _note(self, injection: Injection, phase: Literal["inject", "heal"]) -> None:
         fault = injection.fault
         note = FaultNote(fault.kind, fault.target, phase, number=str(fault.number))
         self._writer.note("simulation", "fault", note)
 
-    def _allow_takeover(self) -> None:
-        takeover_s = self._world.setup.leader_lease_s + TAKEOVER_S
-        self._takeover_s = self._loop.now_s + takeover_s
-        self._writer.note("scheduler", "stop", StopNote("SIGKILL", round(1_000 * takeover_s)))
+    def _are_sentinels_idle(self) -> bool:
+        world, sentinels = self._world, [host.sentinel for host in self._world.hosts]
+        watches = (w for each in sentinels for w in (each.master, *each.replicas, *each.peers))
+        return all(
+            each.named == world.named.address and not each.failover and not each.is_tilted
+            for each in sentinels
+        ) and all(w.is_connected and not w.is_down for w in watches)
 
     async def _single(self, fault: Fault) -> None:
-        world, waits, setup = self._world, self.waits, self._world.setup
-        await self._until(self._rest_sentinels, SENTINELS_S)
+        world, watcher, setup = self._world, self.watcher, self._world.setup
+        await self._until(self._are_sentinels_idle, SENTINELS_S)
         await self._calm()
         await asyncio.sleep(fault.begin_s + LINK_AGE_MIN_S * needs_old_links(fault))
-        first_line, failovers_count = len(world.timeline), waits.failovers_count
-        waits.end_round()
-        injection = await self._inject(fault)
-        # Only the waits excuse this fault, so the checker gets no time in which it is active.
+        first_line, failovers_count = len(world.timeline), watcher.failovers_count
+        await self._lead_in(Moment.FAULT)
+        injection = self._inject(fault)
+        # Only the watcher excuses this fault, so the checker gets no time in which it is active.
         self._note(injection, "heal")
-        waits.begin("the fault itself", injection.wait_s)
-        if fault.target == "scheduler":
-            self._allow_takeover()
-        waits.dead += [injection.name] * (fault.kind == "kill" and fault.target == "server")
-        if injection.is_mild and injection.is_of_store:
-            # Give the Sentinels and the guards the time to overreact.
-            await asyncio.sleep(setup.down_after_s + 1.5)
+        # Give the Sentinels and the guards the time to act, or to overreact.
+        await asyncio.sleep(setup.down_after_s + 1.5 if injection.is_of_store else MARGIN_S)
         # A fault may also make ddq wait for its end.
-        await self._until(self._is_calm, setup.down_after_s + setup.leader_lease_s + 10)
-        await self._heal(injection)
-        is_awaited = injection.healing_s and self._loop.now_s < waits.until_s
-        waits.begin(
-            "the end of the fault", RETURN_S + TERM_S if is_awaited else injection.healing_s
-        )
+        limit_s = setup.down_after_s + setup.leader_lease_s + 10
+        await self._until(lambda: self._is_calm() and self._has_taken_over(), limit_s)
+        await self._lead_in(Moment.HEALING)
+        self._heal(injection)
         await self.until_whole()
-        if waits.dead:
-            waits.end_round()
-            waits.dead.clear()
-        if injection.is_mild and waits.are_judged:
+        if injection.is_mild and watcher.judges_time:
             await self._calm()
-            lines = [
-                line.text for line in world.timeline[first_line:] if " begins a f" in line.text
-            ]
-            if lines or waits.failovers_count > failovers_count:
-                summary = (
-                    f"ddq must ride out {injection}, but {(lines or ['another node leads'])[0]}"
-                )
-                self.findings.append(Finding(self._loop.now_s, "needless failover", summary))
+            lines = [e.text for e in world.timeline[first_line:] if " begins a f" in e.text]
+            if lines or watcher.failovers_count > failovers_count:
+                result = (lines or ["another node leads"])[0]
+                summary = f"ddq must ride out {injection}, but {result}"
+                finding = Finding(self._loop.now_s, "needless failover", summary, is_late=True)
+                self.findings.append(finding)
 
-    def _rest_sentinels(self) -> bool:
-        """End the Sentinels' delays, and return whether they would act on a new fault at once."""
-        world, sentinels = self._world, [host.sentinel for host in self._world.hosts]
-        if not world.is_whole or any(s.named != world.named.address for s in sentinels):
-            return False
-        if any(s.failover and not s.is_tilted for s in sentinels):
-            return False
-        for each in sentinels:
-            each.tilt_until_s = each.tried_s = -math.inf
-        watches = (w for each in sentinels for w in (each.master, *each.replicas, *each.peers))
-        is_idle = not any(each.failover for each in sentinels)
-        return is_idle and all(
-            w.is_connected and w.asked_s is None and not w.is_down for w in watches
-        )
+    async def _storm(self, storm: Round) -> None:
+        plain = [fault for fault in storm.faults if not fault.after]
+        # A lasting fault has its effect once the Sentinels have acted.
+        acted_s = self._world.setup.down_after_s + RETURN_S
+        last_s = self._loop.now_s + MARGIN_S
+        last_s += max((f.begin_s + (f.hold_s or acted_s) for f in plain), default=0.0)
 
-    async def _storm(self, faults: Sequence[Fault]) -> None:
         async def play(fault: Fault) -> None:
             await asyncio.sleep(fault.begin_s)
-            injection = await self._inject(fault)
-            await asyncio.sleep(fault.hold_s or 0.0)
-            await self._heal(injection)
-            self._note(injection, "heal")
+            if not fault.after:
+                await self._lead_in(Moment.FAULT)
+            elif await self._comes(fault.after, last_s):
+                await asyncio.sleep(LEAD_S * fault.strength**2)
+            else:
+                return
+            injection = self._inject(fault)
+            if fault.hold_s is not None:
+                await asyncio.sleep(fault.hold_s)
+                await self._end(injection)
 
-        # A storm follows another storm as soon as the store is whole.
-        if not self.waits.is_after_storm:
-            await self._calm()
-        end_s = max(fault.begin_s + (fault.hold_s or 0.0) for fault in faults)
-        self.waits.begin("overlapping faults", end_s)
-        await asyncio.gather(*map(play, faults))
-        self.waits.begin("overlapping faults", STORM_S)
-        if any(fault.target == "scheduler" or fault.kind == "partition-host" for fault in faults):
-            self._allow_takeover()
+        await asyncio.gather(*map(play, storm.faults))
+        if self.watcher.active:
+            await self._watch_core(storm.watch_s)
+            await asyncio.gather(*map(self._end, self.watcher.active))
+
+    async def _end(self, injection: Injection) -> None:
+        await self._lead_in(Moment.HEALING)
+        self._heal(injection)
+        self._note(injection, "heal")
+
+    async def _comes(self, moment: Moment, until_s: float) -> bool:
+        """Wait for a moment, and return whether it has come in time."""
+        has_come = asyncio.Event()
+        self._world.listeners.append(lambda each: each is moment and has_come.set())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(until_s):
+                await has_come.wait()
+        return has_come.is_set()
+
+    async def _watch_core(self, watch_s: float) -> None:
+        """Heal all faults among a majority of the hosts, and leave the other faults in place."""
+        world, watcher, health = self._world, self.watcher, self.watcher.health
+        await asyncio.sleep(MARGIN_S)
+        outsides = itertools.combinations(world.ips[::-1], len(world.ips) - health.majority_count)
+        outside = min(outsides, key=lambda ips: sum(i.count_among(ips) for i in watcher.active))
+        world.tell("fault", f"is left in place for {', '.join(outside)}, and ends for other hosts")
+        for injection in watcher.active:
+            if injection.count_among(outside):
+                injection.heal(outside)
+                watcher.changes(injection, injection.healing_s)
+        began_s = self._loop.now_s
+
+        def is_settled() -> bool:
+            is_quiet = self._loop.now_s > max(began_s, watcher.waste.changed_s) + watch_s
+            return bool(self.findings) or (is_quiet and (self._is_calm() or not health.has_core()))
+
+        if watcher.judges_time:
+            await self._until(is_settled, self._recovery_max_s + watch_s)
+            await self._ask_for_awaited()
+
+    async def _ask_for_awaited(self) -> None:
+        """Check that ddq's errors name each host for which the store waits."""
+        watcher = self.watcher
+        awaited = watcher.health.awaited()
+        if not awaited or any(each.processes for each in watcher.active):
+            return
+        message = ""
+        try:
+            await SimulatedClient(self._world.network, SERVERS, timeout_s=5.0).stats(TOPIC)
+        except DdqError as error:
+            message = str(error)
+        named = message.partition("waits for")[2].partition(", which")[0]
+        if awaited == watcher.health.awaited() and not all(host.ip in named for host in awaited):
+            summary = f"the store waits for {awaited[0].ip}, but a client is told: {message}"
+            self.findings.append(Finding(self._loop.now_s, "unnamed host", summary, is_late=True))

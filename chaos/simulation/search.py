@@ -3,83 +3,115 @@
 from __future__ import annotations
 
 import itertools
+import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from chaos.checker.verdict import Verdict
 from chaos.simulation.outcome import NOT_JUDGED, Outcome
 from chaos.simulation.plan import Plan
+from chaos.simulation.players import outcomes_of
 from chaos.simulation.request import Request
 from chaos.simulation.run import play
 from chaos.simulation.stalls import stalled
-from chaos.simulation.store.engine import Engine
+from chaos.simulation.store.engine import Engine, started_engine
 
-TIMELINE_MAX_COUNT = 40
+TIMELINE_MAX_COUNT = 60
 FINDINGS_MAX_COUNT = 3
+LISTED_MAX_COUNT = 10
+"""A search of more seeds prints a line for this many seeds at a time."""
+SHRINKING_MAX_S = 60.0
+
+
+@dataclass(slots=True)
+class Totals:
+    """The sums over the seeds that were played."""
+
+    seeds_count: int = 0
+    failovers_count: int = 0
+    virtual_s: float = 0.0
+    excused_s: float = 0.0
+
+    def add(self, outcome: Outcome) -> None:
+        """Count a seed."""
+        self.seeds_count += 1
+        self.failovers_count += outcome.failovers_count
+        self.virtual_s += outcome.virtual_s
+        self.excused_s += outcome.excused_share * outcome.virtual_s
+
+    def __str__(self) -> str:
+        return (
+            f"{self.failovers_count} failovers in {self.virtual_s:.0f} virtual s, "
+            f"{self.excused_s / (self.virtual_s or 1):.0%} of them excused"
+        )
 
 
 def shrink(plan: Plan, outcome: Outcome, replay: Callable[[Plan], Outcome]) -> tuple[Plan, Outcome]:
-    """Return a plan from which no single fault can be left out, and which breaks the same rule."""
-    rule = outcome.findings[0].rule
-
-    def keep(numbers: list[int]) -> bool:
-        nonlocal plan, outcome
-        if numbers == plan.numbers:
-            return False
-        smaller = plan.only(numbers)
+    """Leave out faults for as long as the same rule breaks, but for SHRINKING_MAX_S at most."""
+    rule, end_s = outcome.findings[0].rule, time.monotonic() + SHRINKING_MAX_S
+    untried = plan.numbers
+    while untried and time.monotonic() < end_s:
+        smaller = plan.only({*plan.numbers} - {untried.pop()})
         result = replay(smaller)
-        is_same = bool(result.findings) and result.findings[0].rule == rule
-        if is_same:
-            plan, outcome = smaller, result
-        return is_same
-
-    # The cause is usually in the round of the finding, or in the round before.
-    begun = [each for each in plan.rounds if each.faults[0].number in outcome.begun_numbers]
-    for count in (1, 2, len(begun)):
-        if keep([fault.number for each in begun[-count:] for fault in each.faults]):
-            break
-    size = len(plan.numbers) // 2
-    while size:
-        numbers = plan.numbers
-        chunks = [numbers[first : first + size] for first in range(0, len(numbers), size)]
-        results = [keep([n for n in plan.numbers if n not in chunk]) for chunk in chunks[::-1]]
-        size = size // 2 or int(any(results))
+        if result.findings and result.findings[0].rule == rule:
+            plan, outcome, untried = smaller, result, smaller.numbers
     return plan, outcome
 
 
-def search(engine: Engine, request: Request, say: Callable[[str], None]) -> Verdict:
+def search(request: Request, say: Callable[[str], None]) -> Verdict:
     """Play the requested seeds, report on them, and return the verdict."""
-
-    def replay(plan: Plan) -> Outcome:
-        with tempfile.TemporaryDirectory() as folder, stalled(request.stall):
-            outcome = play(engine, plan, Path(folder))
-            if request.folder:
-                shutil.copytree(folder, request.folder, dirs_exist_ok=True)
-            return outcome
-
-    began_s, outcomes = time.monotonic(), list[Outcome]()
-    for seed in itertools.count(request.seed):
-        outcome = replay(plan := request.plan(seed))
-        outcomes.append(outcome)
-        say(f"seed {seed}: {plan.setup}; {outcome}")
-        if request.verbose:
-            say("\n".join(map(str, outcome.timeline)))
-        failovers_count = sum(each.failovers_count for each in outcomes)
-        is_enough = len(outcomes) >= request.seeds_count
-        if outcome.findings or (is_enough and failovers_count >= request.failovers_count):
-            break
-    verdict, virtual_s = outcomes[-1].verdict, sum(each.virtual_s for each in outcomes)
+    began_s, totals = time.monotonic(), Totals()
+    seeds: Iterator[int] = itertools.count(request.seed)
+    count = request.processes_count or _cores_count()
+    if not request.failovers_count:
+        seeds, count = itertools.islice(seeds, request.seeds_count), min(count, request.seeds_count)
+    is_listed = request.seeds_count <= LISTED_MAX_COUNT and not request.failovers_count
+    with outcomes_of(lambda e, seed: _play(request, e, request.plan(seed)), seeds, count) as played:
+        for outcome in played:
+            totals.add(outcome)
+            is_enough = totals.seeds_count >= request.seeds_count
+            if request.verbose or (is_listed and not outcome.findings):
+                say(f"seed {outcome.seed}: {request.plan(outcome.seed).setup}; {outcome}")
+            if request.verbose:
+                say("\n".join(map(str, outcome.timeline)))
+            if outcome.findings or (
+                is_enough and totals.failovers_count >= request.failovers_count
+            ):
+                break
+            if not is_listed and totals.seeds_count % LISTED_MAX_COUNT == 0:
+                goal = "" if is_enough else f" of {request.seeds_count}"
+                say(f"{totals.seeds_count}{goal} seeds from {request.seed}: {totals}")
+    harm = f"{outcome.findings[0].harm} in seed {outcome.seed}; " if outcome.findings else ""
     say(
-        f"{verdict.name:7} {'simulation':42} {time.monotonic() - began_s:3.0f} s "
-        f"{len(outcomes)} seed(s) from {request.seed}, "
-        f"{sum(each.failovers_count for each in outcomes)} failovers in {virtual_s:.0f} virtual s"
+        f"{outcome.verdict.name:7} {'simulation':42} {time.monotonic() - began_s:3.0f} s {harm}"
+        f"{totals.seeds_count} seed(s) from {request.seed}, {totals}"
     )
-    if outcomes[-1].findings:
-        _explain(request, request.plan(outcomes[-1].seed), outcomes[-1], replay, say)
-    return verdict
+    if outcome.findings or request.folder:
+        with started_engine() as engine:
+            plan, replay = request.plan(outcome.seed), partial(_play, request, engine)
+            if outcome.findings:
+                plan = _explain(request, plan, outcome, replay, say)
+            if request.folder:
+                replay(plan, request.folder)
+    return outcome.verdict
+
+
+def _cores_count() -> int:
+    has_affinity = hasattr(os, "sched_getaffinity")
+    return len(os.sched_getaffinity(0)) if has_affinity else os.cpu_count() or 1
+
+
+def _play(request: Request, engine: Engine, plan: Plan, saved_in: str = "") -> Outcome:
+    with tempfile.TemporaryDirectory() as folder, stalled(request.stall):
+        outcome = play(engine, plan, Path(folder))
+        if saved_in:
+            shutil.copytree(folder, saved_in, dirs_exist_ok=True)
+        return outcome
 
 
 def _explain(
@@ -88,21 +120,21 @@ def _explain(
     outcome: Outcome,
     replay: Callable[[Plan], Outcome],
     say: Callable[[str], None],
-) -> None:
+) -> Plan:
+    """Print the timeline and the findings of a failure, and return the plan that they are of."""
     if request.shrinks and request.faults is None and outcome.findings[0].rule != NOT_JUDGED:
         say(f"    {outcome.findings[0]}\n    to repeat all of it: {request.replay(plan)}")
         say(f"    shrinking {len(plan.numbers)} faults ...")
         plan, outcome = shrink(plan, outcome, replay)
-        if request.folder:
-            replay(plan)
+    say(f"    {plan.setup}")
     until_s = outcome.findings[0].at_s + 1.0
-    lines = [each for each in outcome.timeline if each.at_s <= until_s]
-    shown = [
-        n for n, line in enumerate(lines) if line.is_fault or n >= len(lines) - TIMELINE_MAX_COUNT
-    ]
-    for number, line in enumerate([] if request.verbose else lines):
+    lines = [] if request.verbose else [each for each in outcome.timeline if each.at_s <= until_s]
+    first = len(lines) - TIMELINE_MAX_COUNT
+    shown = {n for n, line in enumerate(lines) if line.is_fault or line.is_request or n >= first}
+    for number, line in enumerate(lines):
         if number in shown or number - 1 in shown:
             say(str(line) if number in shown else "       ...")
     for finding in outcome.findings[:FINDINGS_MAX_COUNT]:
         say(f"    {finding}")
     say(f"    replay: {request.replay(plan)}  # digest {outcome.digest}")
+    return plan

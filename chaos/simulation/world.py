@@ -90,6 +90,7 @@ class World:
         self.processes: dict[str, Process] = {}
         self.clock_errors_s: defaultdict[str, float] = defaultdict(float)
         self._mains: dict[str, Callable[[], Coroutine[Any, Any, object]]] = {}
+        self._schedulers: dict[str, Metrics] = {}
         self._entropies: dict[str, Entropy] = {}
 
     def tell(self, who: str, what: str) -> None:
@@ -165,6 +166,16 @@ class World:
         self.processes[name] = self.network.add(name, name)
         self.processes[name].start(self._mains[name]())
 
+    @property
+    def active_schedulers(self) -> list[str]:
+        """Return the running schedulers that believe that they lead a shard."""
+        return [
+            name
+            for name, metrics in sorted(self._schedulers.items())
+            if self.processes[name].runs
+            if any(each.samples[0].value for each in metrics.shards_led.collect())
+        ]
+
     def open_store(self, url: str = "", metrics: Metrics | None = None, **changes: Any) -> Store:
         """Return a store for the running process, of which no loop runs yet."""
         topology = open_topology(parse_store_url(url or self.url))
@@ -185,7 +196,7 @@ class World:
     async def run_scheduler(self) -> None:
         """Run the loops of ``ddq scheduler``."""
         store = self.open_store()
-        scheduler = Scheduler(store)
+        scheduler, self._schedulers[self.loop.current.name] = Scheduler(store), store.metrics
         loops = scheduler.run(asyncio.Event()), scheduler.worker_gauges.run()
         await _run_loops(store, Health(), *loops)
 

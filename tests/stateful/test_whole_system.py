@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.simulation.plan import draw_plan
+from chaos.simulation.draw import draw_plan
 from chaos.simulation.run import play
 from tests.profiles import seeds
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import math
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -43,7 +44,7 @@ class End:
         self.is_closed = self.is_dropped = False
         self._network = network
         self._unsent: list[object] = []
-        self._arrival_s = 0.0
+        self._arrival_s, self._unheard_s = 0.0, math.inf
 
     def send(self, message: object) -> None:
         """Send a message, after the process has stopped being held."""
@@ -74,10 +75,13 @@ class End:
         network, peer = self._network, self.peer
         if peer is None or self.is_dropped or not self._unsent:
             return
-        if network.cuts.get((self.process.host, peer.process.host)):
+        loop, path = network.loop, (self.process.host, peer.process.host)
+        # A sender that gets no acknowledgement soon only repeats its first packet.
+        is_unheard = network.cuts.get(path[::-1])
+        self._unheard_s = min(self._unheard_s, loop.now_s) if is_unheard else math.inf
+        if network.cuts.get(path) or loop.now_s > self._unheard_s + RETRANSMIT_S:
             network.waiting[self] = None
             return
-        loop = network.loop
         arrival_s = loop.now_s + network.latency_s(self.process, peer.process)
         self._arrival_s = max(self._arrival_s, arrival_s)
         for message in self._unsent:

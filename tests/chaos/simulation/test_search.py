@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from chaos.cli.app import main
+from chaos.simulation.draw import CARDS, draw_plan
 from chaos.simulation.outcome import Finding, Line, Outcome
-from chaos.simulation.plan import CARDS, Fault, Plan, Round, draw_plan
+from chaos.simulation.plan import Fault, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.search import shrink
 from chaos.simulation.setup import Setup

@@ -1,0 +1,116 @@
+"""Reads the true state of a simulation at short intervals, and passes it to the judges."""
+
+from __future__ import annotations
+
+import math
+
+from chaos.history.notes import RoleNote
+from chaos.history.writer import HistoryWriter
+from chaos.simulation.excuses import Excuses
+from chaos.simulation.faults import Injection
+from chaos.simulation.health import Health
+from chaos.simulation.machine.loop import Step
+from chaos.simulation.outages import Outages
+from chaos.simulation.outcome import Finding
+from chaos.simulation.traffic import SCHEDULERS, SERVERS
+from chaos.simulation.waits import DROPPED_LINKS_S, TERM_S, Wait
+from chaos.simulation.waste import Waste
+from chaos.simulation.world import World
+
+TICK_S = 0.05
+
+
+class Watcher:
+    """Joins outages.py, waste.py and excuses.py with the faults that are in place.
+
+    Attributes:
+        judges_time: False at FAST and without terms, for which the table of waits does not hold.
+        failovers_count: how often another node has become the leader.
+    """
+
+    def __init__(self, world: World, writer: HistoryWriter, findings: list[Finding]) -> None:
+        self._world, self._writer, self.health = world, writer, Health(world)
+        self.judges_time = world.setup.has_terms and world.setup.durability != "fast"
+        self.outages, self.waste = Outages(world, findings), Waste(world, findings)
+        self.excuses = Excuses(world, writer)
+        self.failovers_count = 0
+        self.active: list[Injection] = []
+        self._leader, self._term = world.leader, 1
+        self._timer: Step | None = None
+
+    def start(self) -> None:
+        """Begin to watch."""
+        self._writer.note(self._leader.ip, "role", RoleNote("master"))
+        self.excuses.extend("the start")
+        self._tick()
+
+    def stop(self) -> None:
+        """Stop watching, and record the last outage and the last excuses."""
+        if self._timer:
+            self._timer.cancel()
+        self.outages.end()
+        self.excuses.close()
+
+    def begins(self, injection: Injection) -> None:
+        """Take in a new fault."""
+        self.active.append(injection)
+        self.changes(injection, injection.wait_s)
+        if injection.processes & {*SCHEDULERS}:
+            self.excuses.allow_takeover()
+
+    def ends(self, injection: Injection) -> None:
+        """Take in the end of a fault."""
+        self.changes(injection, injection.healing_s)
+        self.active.remove(injection)
+
+    def changes(self, injection: Injection, for_s: float) -> None:
+        """Allow what the start or the end of a fault can cause, and a delay of this length."""
+        outages = self.outages
+        if injection.is_of_store:
+            is_recovering = outages.began_s is not None and injection.fault.hold_s is not None
+            others = [each for each in self.active if each.is_of_store and each is not injection]
+            outages.overlaps |= is_recovering or bool(others) or injection.is_compound
+            is_dropped = for_s == DROPPED_LINKS_S
+            outages.disturb(Wait.DROPPED_LINKS if is_dropped else Wait.TERM, TERM_S + for_s)
+            if not injection.spares_data:
+                self.waste.harm()
+        if injection.holds_up_requests:
+            self.excuses.extend(str(injection), for_s)
+
+    def _tick(self) -> None:
+        world, outages = self._world, self.outages
+        self._timer = world.loop.system.later(TICK_S, self._tick)
+        stamp, leader = world.stamp, world.leader
+        if leader is not self._leader and (stamp.leader == leader.node.run_id or not stamp.term):
+            self._leader, self.failovers_count = leader, self.failovers_count + 1
+            self._writer.note(leader.ip, "role", RoleNote("master"))
+        if not self.judges_time:
+            self.excuses.extend("lateness is not judged")
+            return
+        if self.waste.read(outages.worked_s if outages.began_s is None else math.inf):
+            outages.disturb()
+        if any(each.is_of_store and each.slows_down for each in self.active):
+            outages.overlaps = True
+            outages.disturb()
+        # A term can begin and end between two ticks.
+        works = self.health.working_leader() is not None and stamp.term == self._term
+        self._term = stamp.term
+        outages.check(works=works)
+        self._excuse(works=works)
+
+    def _excuse(self, *, works: bool) -> None:
+        excuses, processes = self.excuses, self._world.processes
+        excuses.set_dead({name for name in SERVERS if not processes[name].is_alive})
+        if not works:
+            excuses.extend("the store confirms no writes")
+        for injection in self.active:
+            if injection.holds_up_requests and injection.lasts:
+                excuses.extend(str(injection))
+        hit = [each for each in self.active if each.processes & {*SCHEDULERS}]
+        is_hindered = any(each.slows_down for each in hit) or all(
+            any(name in each.processes for each in hit) for name in SCHEDULERS
+        )
+        # A standby's time begins when the store works.
+        is_pending = bool(hit) or self._world.loop.now_s < excuses.takeover_s
+        if is_hindered or (is_pending and not works):
+            excuses.allow_takeover()
