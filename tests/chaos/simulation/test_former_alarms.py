@@ -1,0 +1,73 @@
+"""The situations in which drawn seeds have raised alarms, as explicit plans named by the seeds."""
+
+import pytest
+
+from chaos.simulation.plan import Fault, Plan, Round
+from chaos.simulation.run import play
+from chaos.simulation.setup import Setup
+
+pytestmark = pytest.mark.long
+
+
+def singles(seed, setup, *faults):
+    return Plan(seed, setup, [Round([fault]) for fault in faults])
+
+
+def storm(seed, setup, *faults):
+    return Plan(seed, setup, [Round(faults, is_storm=True)])
+
+
+PLANS = {
+    # A killed server cannot confirm the writes of its own producer.
+    "303204919": singles(0, Setup(copy_s=0.1), Fault("kill", "server")),
+    # The same holds for the other server.
+    "7700076": singles(0, Setup(down_after_s=1.0), Fault("kill", "server", pick=1)),
+    # A round that ends before its repair has not waited for a CPU.
+    "7700059": singles(
+        0, Setup(syncs_always=True), Fault("full-disk", "replica"), Fault("kill", "server")
+    ),
+    # A Sentinel points the replica at the new leader before the term's user exists there.
+    "6620420": singles(11, Setup(syncs_always=True), Fault("one-way-cut", begin_s=0.9)),
+    # The scheduler retries while the new leader still lacks a replica.
+    "88142090009": singles(
+        3, Setup(down_after_s=1.0, syncs_always=True), Fault("kill-host", begin_s=0.9)
+    ),
+    # A scheduler returns from a cut, and asks for the shard before it has subscribed to hints.
+    "88142090031": singles(
+        5,
+        Setup(durability="all", down_after_s=1.0, leader_lease_s=10.0),
+        Fault("cut", "scheduler", pick=1, begin_s=0.33),
+    ),
+    # A failover returns to the old master while the previous failover's Sentinel still awaits a
+    # replica. That Sentinel keeps its choice in the new epoch, so the guards order a failover.
+    "7700003-7700020-947329695": storm(
+        0,
+        Setup(down_after_s=5.0, copy_s=0.1),
+        Fault("pause", "replica", pick=1, hold_s=4.8),
+        Fault("priorities", "replica", hold_s=0.5, number=1),
+        Fault("priorities", hold_s=4.5, number=2),
+        Fault("failover-plain", begin_s=0.1, hold_s=0.1, number=3),
+        Fault("failover-plain", pick=1, begin_s=3.5, hold_s=0.1, number=4),
+    ),
+    # A coordinated failover pauses the leader, which then rejects a target that is still copying.
+    "7700081": storm(
+        0,
+        Setup(down_after_s=5.0, copy_s=6.0),
+        Fault("empty-disk", "replica", hold_s=0.1),
+        Fault("priorities", "replica", begin_s=0.6, hold_s=3.2, number=1),
+        Fault("failover", begin_s=3.5, hold_s=0.1, number=2),
+    ),
+    # A Sentinel's late report on the former master counts as a report that the new master is down.
+    "303204933": singles(
+        3,
+        Setup(down_after_s=1.0, copy_s=0.1, syncs_always=True),
+        Fault("slow-disk", strength=0.94, begin_s=0.11),
+        Fault("cable", pick=1, number=1),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", PLANS)
+def test_the_plan_has_no_findings(engine, tmp_path, name):
+    outcome = play(engine, PLANS[name], tmp_path)
+    assert not outcome.findings, "\n".join(map(str, [*outcome.timeline, *outcome.findings]))
