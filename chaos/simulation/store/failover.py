@@ -36,13 +36,13 @@ def best_replica(sentinel: Sentinel) -> Watch | None:
         for each in sentinel.replicas
         if each.is_connected and not each.is_down and now_s <= each.valid_s + 5 * PING_S
         if now_s <= each.info_s + (5 * PING_S if master.is_down else 3 * INFO_S)
-        if each.info.get("slave_priority", 100)
+        if each.as_replica.get("slave_priority", 100)
         if each.info.get("master_link_down_since_seconds", 0) <= link_down_max_s
     ]
 
     def rank(replica: Watch) -> tuple[int, int, str]:
-        info = replica.info
-        return info.get("slave_priority", 100), -info.get("slave_repl_offset", 0), info["run_id"]
+        info, run_id = replica.as_replica, replica.info["run_id"]
+        return info.get("slave_priority", 100), -info.get("slave_repl_offset", 0), run_id
 
     return min(usable, key=rank, default=None)
 

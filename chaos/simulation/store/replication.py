@@ -20,6 +20,8 @@ TRANSFER_SHARE = 0.75
 PART_S = 0.25
 """A transfer consists of parts that take this long at most. The sockets' buffers hold one part."""
 PART_BYTES = 4_000_000
+ENTRY_BYTES = 500
+"""The space that each entry takes in the backlog."""
 
 
 @dataclass(eq=False, slots=True)
@@ -91,7 +93,9 @@ class Downstream:
         replica = Replica(session, upstream, upstream.address, user, node.loop.now_s)
         session.is_replica, self.replicas[session] = True, replica
         last_offset = {node.lineage: node.data.offset, node.previous[0]: node.previous[1]}
-        if offset <= last_offset.get(lineage, -1):
+        kept_count = int(node.config["repl-backlog-size"]) // ENTRY_BYTES
+        first_offset = max(node.upstream.copied_offset, node.data.offset - kept_count)
+        if first_offset <= offset <= last_offset.get(lineage, -1):
             self.resyncs_count += 1
             self.count_good()
             return "continue", node.lineage, node.data
@@ -175,6 +179,7 @@ class Upstream:
     Attributes:
         state: "down", "handshake", "transfer", "loading" or "up".
         down_since_s: when the link was last up; None if it never was.
+        copied_offset: the offset of the last full copy, at which the node's backlog begins.
         read_bytes, total_bytes: what the last transfer has brought, and what all transfers have.
     """
 
@@ -183,7 +188,7 @@ class Upstream:
         self.state = "down"
         self.down_since_s: float | None = None
         self.heard_s = 0.0
-        self.read_bytes = self.total_bytes = 0
+        self.copied_offset = self.read_bytes = self.total_bytes = 0
         self._end: End | None = None
         self._newest = node.data
 
@@ -198,16 +203,22 @@ class Upstream:
             has = node.lineage, node.data.offset, node.successor is not None
             end.send([("PSYNC", self, login, has)])
 
+    @property
+    def _is_stalled(self) -> bool:
+        """Return whether the thread that receives a copy waits for the disk."""
+        return self.state == "transfer" and self._node.loop.now_s < self._node.disk.stalled_until_s
+
     def takes(self, sender: End, *, is_last: bool) -> bool:
         """Return whether the master can send a part of a copy. The buffers take the last part."""
         node = self._node
         is_open = not (sender.is_dropped or sender.peer is None or sender.peer.is_dropped)
         passes = is_open and node.network.reaches(sender.process.host, node.process.host)
-        is_stalled = node.loop.now_s < node.disk.stalled_until_s
-        return not is_stalled and (is_last or (passes and node.process.runs))
+        return not self._is_stalled and (is_last or (passes and node.process.runs))
 
     def close(self) -> None:
-        """End the link."""
+        """End the link. The server waits for the thread that receives a copy."""
+        if self._is_stalled:
+            self._node.disk.write(self._node.process, 0)
         if self.state == "up":
             self.down_since_s = self._node.loop.now_s
         if self._end:
@@ -217,7 +228,7 @@ class Upstream:
     def lose(self) -> None:
         """End the link. It is retried at once if it was up, and otherwise within a second."""
         was_up = self.state == "up"
-        if self.state != "loading":
+        if self.state != "loading" and not self._is_stalled:
             self.close()
         if was_up:
             self.connect()
@@ -228,6 +239,8 @@ class Upstream:
         is_silent = node.loop.now_s > self.heard_s + int(node.config["repl-timeout"])
         if is_silent and self.state not in {"down", "loading"}:
             self.close()
+        elif self._end and self._end.is_closed:
+            self.lose()
         self.acknowledge(is_periodic=True)
         self.connect()
 
@@ -278,6 +291,8 @@ class Upstream:
     def _end_load(self, lineage: object, data: Entry) -> None:
         node = self._node
         node.data, node.lineage, node.previous, self.state = data, lineage, (None, -1), "up"
+        self.copied_offset = data.offset
+        node.folder.before_copy = node.folder.data, node.loop.now_s + node.copy_s
         node.disk.write(node.process, 1)
         node.tell("has loaded its copy")
         node.receive(self._newest)

@@ -284,6 +284,6 @@ class Sentinel(Server):
 
     def _describe_replica(self, replica: Watch) -> object:
         is_chosen = self.failover is not None and self.failover.chosen is replica
-        fields, info = replica.fields("slave", *["promoted"] * is_chosen), replica.info
+        fields, info = replica.fields("slave", *["promoted"] * is_chosen), replica.as_replica
         fields["master-link-status"] = "ok" if info.get("master_link_status") == "up" else "err"
         return flat(fields | {"slave-priority": info.get("slave_priority", 100)})

@@ -27,6 +27,7 @@ CONFIG = {
     "maxmemory-policy": "noeviction",
     "min-replicas-to-write": "0",
     "min-replicas-max-lag": "2",
+    "repl-backlog-size": "10485760",
     "repl-diskless-sync-delay": "0",
     "repl-ping-replica-period": "10",
     "repl-timeout": "60",
@@ -34,16 +35,43 @@ CONFIG = {
 }
 _LOADING = ReplyError("LOADING Valkey is loading the dataset in memory")
 _MISCONF = ReplyError("MISCONF Errors writing to the AOF file: No space left on device")
+_DEFAULT_RULES = ("on", "nopass", "+psync")
 _LINK_STATES = {"down": "connect", "handshake": "connecting", "up": "connected"}
 _ONE_COMMAND = script_of("return redis.pcall(unpack(ARGV))")
 
 
 @dataclass(slots=True)
 class Folder:
-    """What outlasts a node's process: its append-only file, and the ``masteruser`` on its disk."""
+    """What outlasts a node's process. A kill loses nothing, unless a fault calls a method here.
+
+    Attributes:
+        data: the append-only file.
+        user: the ``masteruser`` in ``node.conf``.
+        users: the ``aclfile``. ddq discards the users that CONFIG REWRITE stores.
+        before_copy: the file that predates the last full copy, and when its replacement is ready.
+    """
 
     data: Entry = field(default_factory=Entry)
     user: str = ""
+    users: dict[str, set[str]] = field(default_factory=lambda: {"default": {*_DEFAULT_RULES}})
+    before_copy: tuple[Entry, float] | None = None
+
+    def lose_last(self, duration_s: float) -> None:
+        """Lose the last writes of a killed node, which postpones up to 2 s behind a slow sync."""
+        until_s = self.data.at_s - duration_s
+        while self.data.parent and self.data.at_s >= until_s:
+            self.data = self.data.parent
+
+    def lose_copy(self, now_s: float) -> bool:
+        """Lose a killed node's copy and all later writes; return False if it is too late for that.
+
+        A server that rewrites its file after a copy acknowledges writes during that rewrite.
+        """
+        before, self.before_copy = self.before_copy, None
+        if before is None or now_s >= before[1]:
+            return False
+        self.data = before[0]
+        return True
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,13 +106,14 @@ class Valkey(Server):
         self, network: Network, process: Process, disk: Disk, setting: Setting, run_id: str
     ) -> None:
         super().__init__(network, process, disk, PORT)
-        self._setting, self.run_id = setting, run_id
+        self._setting, self.folder, self.run_id = setting, setting.folder, run_id
         self.tell, self.copy_s, self.data = setting.tell, setting.copy_s, setting.folder.data
         self.config = {**CONFIG, **setting.config}
-        self.users = {"default": {"on", "nopass", "+psync"}}
+        self.users = dict(self.folder.users)
         self.scripts: dict[str, Script] = {}
         self.source: Address | None = None
         self.lineage = object()
+        self._at_start = self.data, self.lineage
         self.previous: tuple[object, int] = (None, -1)
         self.successor: tuple[Address, float] | None = None
         self.has_write_error, self._paused_until_s = False, 0.0
@@ -119,7 +148,7 @@ class Valkey(Server):
 
     def store_writes(self) -> None:
         """Append to the append-only file, and only then report to the master."""
-        folder, syncs = self._setting.folder, self.config["appendfsync"] == "always"
+        folder, syncs = self.folder, self.config["appendfsync"] == "always"
         if folder.data.content is not self.data.content:
             self.has_write_error = self.disk.is_full
             if self.has_write_error and syncs:
@@ -218,6 +247,10 @@ class Valkey(Server):
         """Serve EXEC. A pause holds back the whole transaction if it has a script."""
         if self.is_paused and any(words[0].startswith("EVAL") for words in session.queued or ()):
             return RETRY
+        is_loading = self.upstream.state == "loading"
+        if is_loading and any(words[0] == "REPLICAOF" for words in session.queued or ()):
+            session.queued = None
+            return ReplyError("EXECABORT Transaction discarded because of previous errors.")
         return super().do_exec(session)
 
     def do_ping(self, session: Session) -> object:
@@ -366,7 +399,9 @@ class Valkey(Server):
             if info["master_sync_in_progress"]:
                 info["master_sync_read_bytes"] = upstream.read_bytes
                 info["master_sync_last_io_seconds_ago"] = int(now_s - upstream.heard_s)
-            info["slave_repl_offset"] = self.data.offset
+            # The append-only file has no offset, and a load discards the old offset.
+            is_unknown = upstream.state == "loading" or (self.data, self.lineage) == self._at_start
+            info["slave_repl_offset"] = 0 if is_unknown else self.data.offset
             info["slave_priority"] = int(self.config["replica-priority"])
             if not is_up:
                 down_s = -1 if since_s is None else int(now_s - since_s)
@@ -412,7 +447,7 @@ class Valkey(Server):
         elif verb == "REWRITE":
             if not self.disk.replace_file(self.process):
                 return ReplyError("ERR Rewriting config file: No space left on device")
-            self._setting.folder.user = config["masteruser"]
+            self.folder.user = config["masteruser"]
         return OK
 
     def do_acl(self, _: Session, verb: str, user: str = "", *rules: str) -> object:
@@ -424,6 +459,9 @@ class Valkey(Server):
             return [f"user {name} {' '.join(sorted(has))}" for name, has in users.items()]
         if verb == "USERS":
             return [name.encode() for name in users]
+        if verb == "SAVE":
+            self.folder.users = dict(users)
+            return OK
         if verb == "DELUSER":
             self.downstream.drop(user)
             return int(users.pop(user, None) is not None)

@@ -28,6 +28,8 @@ class Watch:
     Attributes:
         run_id: known from the start for a Sentinel, and empty for a data node.
         info: the last reply to INFO, which arrived at ``info_s``.
+        as_replica: the last such reply of a replica. A node that has since become a master keeps
+            the priority, the offset and the link's status of that reply.
         role_s, source_s: when ``info`` first showed the node's role, and its master.
         asked_s: when the oldest PING without a valid reply was sent.
         is_down, down_s: whether it is subjectively down, and when it last became so.
@@ -38,7 +40,7 @@ class Watch:
     def __init__(self, sentinel: Sentinel, address: Address, role: str, run_id: str = "") -> None:
         self._sentinel, self.address, self.run_id = sentinel, address, run_id
         now_s = sentinel.loop.now_s
-        self.info = Info(role=role)
+        self.info, self.as_replica = Info(role=role), Info()
         self.info_s = self.down_s = self.voted_s = self.hello_s = _NEVER_S
         self.role_s = self.source_s = self.valid_s = self._pong_s = now_s
         self.asked_s: float | None = now_s
@@ -128,6 +130,8 @@ class Watch:
     def _take_info(self, info: Info) -> None:
         now_s, role, source = self._sentinel.loop.now_s, self.info["role"], self.source
         self.info, self.info_s = info, now_s
+        if info["role"] == "slave":
+            self.as_replica = info
         if info["role"] != role:
             self.role_s = self.source_s = now_s
         if self.source != source:

@@ -29,8 +29,9 @@ KEYS_COUNT = 20
 STALLING_DISK = """
 #include <unistd.h>
 int sync_file_range() { while (access("stalled", F_OK) == 0) usleep(10000); return 0; }
+int fdatasync(int file) { return sync_file_range(); }
 """
-"""Holds back the call with which a real replica writes out each 8 MB of a copy."""
+"""Holds back the syncs of the append-only file, and the writing out of each 8 MB of a copy."""
 
 
 def now_s():
@@ -115,6 +116,7 @@ class RealProgram(Program):
     def configure(self, lines, *options):
         self._folder, self._options = self.stage.folder / self.ip, options
         self._folder.mkdir()
+        (self._folder / "users.acl").touch()
         own = [f"port {self.port}", f"bind {self.ip}", f"bind-source-addr {self.ip}"]
         (self._folder / "conf").write_text("\n".join([*own, "protected-mode no", *lines, ""]))
 
@@ -260,7 +262,8 @@ class SimulatedStage(Stage):
 
     def new_node(self, number, config, copy_s):
         node = self.new_program(number, valkey.PORT)
-        setting = valkey.Setting(self._engine, valkey.Folder(), config, copy_s, time.time, print)
+        node.folder = valkey.Folder()
+        setting = valkey.Setting(self._engine, node.folder, config, copy_s, time.time, print)
         node.configure(lambda *machine: valkey.Valkey(*machine, setting, f"{number}{node.id[2:]}"))
         return node
 

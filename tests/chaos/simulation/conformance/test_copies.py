@@ -80,6 +80,38 @@ async def test_a_receiver_with_a_stalled_disk_responds_while_its_transfer_stands
 
 
 @on_both
+async def test_a_receiver_with_a_stalled_disk_cannot_end_its_transfer(stage):
+    stage.allow_stalls()
+    master, replica = await large_master(stage), await stage.node()
+    await replica(f"REPLICAOF {master}")
+    await until_at_least(replica, READ, 1)
+    began_s = now_s()
+    replica.stall_for(5)
+    await until_at_least(replica, LAST_IO, 2)
+    await master("CLIENT KILL TYPE replica")
+    await asyncio.sleep(1.2)
+    assert await replica.info("master_sync_in_progress") == "1"
+    assert await master.info("sync_full") == "1"
+    await replica(f"REPLICAOF {replica.ip} 0")
+    assert now_s() > began_s + 4.9, "the command blocks the server until the stall ends"
+
+
+@on_both
+async def test_a_replica_needs_a_copy_if_the_backlog_does_not_reach_back_to_it(stage):
+    old, new, behind = await stage.store(repl_backlog_size=16_384)
+    for node in (new, behind):
+        await node(f"REPLICAOF {node.ip} 0")
+    await old(";".join([f"SET a {'x' * 500}"] * 200))
+    await new(f"REPLICAOF {old}")
+    await new.until("master_link_status", "up")
+    assert await old.info("sync_full") == "3", "the backlog is too small"
+    await new("CONFIG SET repl-backlog-size 10000000; REPLICAOF NO ONE")
+    await behind(f"REPLICAOF {new}")
+    await behind.until("master_link_status", "up")
+    assert await new.info("sync_full") == "1", "the backlog begins at the new master's own copy"
+
+
+@on_both
 async def test_the_bytes_of_a_lost_transfer_stay_in_the_total(stage):
     master, replica = await large_master(stage), await stage.node()
     await replica(f"REPLICAOF {master}")

@@ -6,7 +6,14 @@ import pytest
 
 from chaos.clusters.resp import as_pairs
 from chaos.simulation.store import failover, sentinel, watch
-from tests.chaos.simulation.conformance.stage import CLOSED, RealStage, now_s, on_both, until
+from tests.chaos.simulation.conformance.stage import (
+    CLOSED,
+    KEYS_COUNT,
+    RealStage,
+    now_s,
+    on_both,
+    until,
+)
 
 STATES = ("select-slave", "send-slaveof-noone", "wait-promotion", "reconf-slaves")
 STEPS = [f"+failover-state-{state}" for state in STATES]
@@ -96,6 +103,36 @@ async def test_a_forced_failover_needs_no_votes_and_follows_the_priorities(stage
     assert await old("SET b 1") == "OK"
     (only,) = await stage.sentinels(await stage.store(2, replica_priority=0), 1)
     assert await only("SENTINEL FAILOVER main") == "NOGOODSLAVE"
+
+
+@on_both
+async def test_a_replica_that_has_become_a_master_keeps_its_last_priority(stage):
+    nodes = _, replica = await stage.store(2, replica_priority=0)
+    # A Sentinel reads the INFO of a replica without a link each second.
+    await replica(f"REPLICAOF {replica.ip} 0")
+    await asyncio.sleep(1.1)
+    (only,) = await stage.sentinels(nodes, 1)
+    await replica("CONFIG SET replica-priority 1; REPLICAOF NO ONE")
+    await asyncio.sleep(2.5)
+    replicas, reply = await only("SENTINEL REPLICAS main; SENTINEL FAILOVER main")
+    assert (as_pairs(replicas[0])["slave-priority"], reply) == ("0", "NOGOODSLAVE")
+    (fresh,) = await stage.sentinels(nodes, 1)
+    assert as_pairs((await fresh("SENTINEL REPLICAS main"))[0])["slave-priority"] == "100"
+
+
+@on_both
+async def test_a_loading_replica_is_chosen_without_an_offset_and_rejects_its_promotion(stage):
+    nodes = master, replica = await stage.node(), await stage.node(copy_s=12)
+    await master(";".join(f"SETRANGE {key} 20000 x" for key in range(KEYS_COUNT)))
+    await replica(f"SET own 1; SET own 2; REPLICAOF {master}")
+    await replica.until("loading", 1)
+    assert int(await replica.info("slave_repl_offset")) <= 1
+    client = await replica.link("ROLE")
+    (only,) = await stage.sentinels(nodes, 1)
+    assert await only("SENTINEL FAILOVER main") == "OK"
+    await until(lambda: field(only, "failover-state"), "wait_promotion")
+    await replica.until("loading", 0)
+    assert (await client("ROLE"))[0] == "slave"
 
 
 @on_both
