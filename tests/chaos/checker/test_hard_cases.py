@@ -250,13 +250,13 @@ def repeated_behind_the_next_run() -> SyntheticHistory:
     return history
 
 
-def lapsed_before_the_repeat() -> SyntheticHistory:
+def lapsed_before_the_repeat(wait_ms: int = 0) -> SyntheticHistory:
     """A Retrieve is repeated by the client library when its lease has expired: its reply names no
     lease, and yet a cancel was refused because of it."""
     history = SyntheticHistory(policy=QUICK)
     history.enqueue("a")
     history.promote()
-    history.retrieve(lease_ms=500, request_id="r", lost=True)
+    history.retrieve(lease_ms=500, wait_ms=wait_ms, request_id="r", lost=True)
     history.events.pop()
     history.cancel("a", process="q")
     history.wait(1)
@@ -266,6 +266,11 @@ def lapsed_before_the_repeat() -> SyntheticHistory:
     history.promote()
     history.ack(history.lease())
     return history
+
+
+def lapsed_in_a_long_poll() -> SyntheticHistory:
+    """The Retrieve may wait for longer than its lease lasts, like a stream's reply."""
+    return lapsed_before_the_repeat(wait_ms=2_000)
 
 
 def lost_and_asked_again() -> SyntheticHistory:
@@ -315,7 +320,7 @@ BENIGN = [
     handed_back, snoozed, run_again, debounced, redriven, moved, replaced, revoked,
     repeated_enqueue, late_but_unsuperseded, lost_retrieve, repeated_behind_a_lost_lease,
     repeated_behind_a_snooze, repeated_behind_the_next_run, lapsed_before_the_repeat,
-    lost_and_asked_again, lost_replies, lost_requests,
+    lapsed_in_a_long_poll, lost_and_asked_again, lost_replies, lost_requests,
 ]  # fmt: skip
 
 
