@@ -71,6 +71,7 @@ class Moves:
             subject.id,
             delay=delay,
             on_conflict=mode,
+            debounce_limit=timedelta(seconds=0.5) if mode is OnConflict.DEBOUNCE else None,
             expected_revision=subject.revision if expects else None,
             expire_after=timedelta(seconds=self._rng.choice((0.01, 0.5))) if has_deadline else None,
             **subject.options,
