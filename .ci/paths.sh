@@ -8,7 +8,7 @@ suites_of() {
     local long='long_library long_store long_node long_harness'
     case $1 in
         # The package
-        ddq/store/* | ddq/node/* | ddq/scheduler/*) echo storm root_tests ;;&
+        ddq/store/* | ddq/node/* | ddq/scheduler/*) echo simulation storm root_tests ;;&
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config*.py) echo upgrade_tests ;;&
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/* | \
             ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/diagnosis/*)
@@ -36,7 +36,7 @@ suites_of() {
 
         # The specification and the harness. Other tests use the checker and the clusters too.
         models/* | chaos/*) echo "$long" random_histories end_to_end_tests ;;&
-        chaos/*) echo root_tests storm ;;&
+        chaos/*) echo root_tests simulation storm ;;&
         chaos/clusters/* | chaos/eventually.py | chaos/log_notes.py | chaos/faults/* | chaos/systems/* | chaos/runner/*)
             echo upgrade_tests container_tests container_smoke ;;&
         chaos/application/* | chaos/clusters/* | chaos/eventually.py | chaos/history/* | chaos/systems/*)

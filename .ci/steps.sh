@@ -167,6 +167,9 @@ conformance() {
     check make conformance ARGS="${arguments[*]}"
 }
 
+# Plays new seeds each time. A failure prints the command that replays it.
+simulation() { check make simulate; }
+
 end_to_end_tests() {
     once browser_packages
     check make e2e "$(chart_tests)" ARGS=--durations=10

@@ -201,6 +201,14 @@ def test_since_adds_the_suites_of_a_changed_path(path, wanted, unwanted, ci, che
     assert unwanted not in commands
 
 
+@pytest.mark.parametrize("path", ["chaos/history/a.py", "ddq/node/a.py", "ddq/store/lua/a.lua"])
+def test_since_plays_fresh_seeds_if_the_simulated_code_has_changed(path, ci, checkout):
+    write(checkout, "ddq/console/a.css")
+    assert "simulate" not in added(ci)
+    write(checkout, path)
+    assert "make simulate" in added(ci).splitlines()
+
+
 @pytest.mark.parametrize(
     "path", ["Makefile", "requirements.lock", "ddq/new/a.py", "tests/support/a.py", "new.txt"]
 )
