@@ -64,7 +64,8 @@ def short(
     (storm,) = named_plans([STORM.name], template, out, durability)
     out.print(LEGEND)
     # The simulation takes one core. Only the storm judges real times, so it runs alone.
-    request = Request(template.seed, SEEDS_COUNT, mutation=mutation, processes_count=1)
+    first_seed = SEEDS_COUNT * template.seed  # Consecutive runs share no simulation.
+    request = Request(first_seed, SEEDS_COUNT, mutation=mutation, processes_count=1)
     with started_simulation(request) as finish:
         outcomes = [run_drills(out, mutation)]
         if not (fail_fast and _has_invalid(outcomes)):

@@ -32,14 +32,17 @@ COUNTS = {
 )
 def test_the_short_set_ends_with_its_counts(*, storm, outbox, flags, status, summary, capsys):
     run_one = mock.Mock(return_value=RunOutcome("storm", storm, measured=COUNTS, left_out=LEFT_OUT))
+    start = mock.Mock(return_value=nullcontext(lambda _: RunOutcome("simulation", "VALID")))
     with mock.patch.multiple(
         "chaos.cli.short",
-        started_simulation=lambda _: nullcontext(lambda _: RunOutcome("simulation", "VALID")),
+        started_simulation=start,
         run_drills=lambda *_: RunOutcome("drills", "VALID"),
         run_one=run_one,
         play_outbox_run=mock.Mock(side_effect=[outbox]),
     ):
         assert main(["short", "--cluster=docker", "--seed=7", "--durability=all", *flags]) == status
+    (request,) = start.call_args.args
+    assert request.seed == 7 * request.seeds_count
     plan = run_one.call_args.args[0]
     assert (plan.scenario, plan.seed, plan.mode) == ("storm", 7, Mode.ALL)
     *_, verdicts, counts = capsys.readouterr().out.splitlines()
