@@ -57,6 +57,13 @@ def simulate(
         Path | None,
         typer.Option(file_okay=False, help="Save the last history and journal in this folder."),
     ] = None,
+    require_defences: Annotated[
+        bool,
+        typer.Option(
+            "--require-defences",
+            help="End with UNKNOWN if a check in ddq never decided, and no reason is stated.",
+        ),
+    ] = False,
     verbose: Annotated[
         bool, typer.Option("--verbose", "-v", help="Print the whole timeline of each seed.")
     ] = False,
@@ -76,6 +83,7 @@ def simulate(
         shrinks=shrink,
         verbose=verbose,
         folder=str(save or ""),
+        requires_defences=require_defences,
     )
     if missing := set(request.faults or ()) - set(request.plan(request.seed).numbers):
         raise typer.BadParameter(

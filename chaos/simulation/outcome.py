@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from chaos.checker.verdict import Verdict
@@ -64,6 +64,7 @@ class Outcome:
     Attributes:
         digest: of every message and its time; equal in each replay.
         excused_share: the share of the virtual time in which lateness was excused.
+        decided: the keys of the defences that have decided; see chaos/simulation/defences.
     """
 
     seed: int
@@ -73,6 +74,7 @@ class Outcome:
     failovers_count: int
     virtual_s: float
     excused_share: float
+    decided: frozenset[int] = field(default=frozenset(), compare=False)
 
     def __str__(self) -> str:
         return f"{self.failovers_count} failovers in {self.virtual_s:.0f} s, digest {self.digest}"

@@ -19,6 +19,7 @@ class Request(msgspec.Struct, frozen=True):
         stall: the process that stalls after each failover; see stalls.py.
         processes_count: how many seeds are played at once; 0 for one on each core.
         folder: where the files of the last simulation are saved.
+        requires_defences: whether a defence that never decides, without a reason, fails the search.
     """
 
     seed: int
@@ -33,6 +34,7 @@ class Request(msgspec.Struct, frozen=True):
     verbose: bool = False
     folder: str = ""
     processes_count: int = 0
+    requires_defences: bool = False
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of one seed."""

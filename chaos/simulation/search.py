@@ -8,11 +8,14 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from contextlib import nullcontext
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
 from chaos.checker.verdict import Verdict
+from chaos.simulation.defences.python import DECIDED
+from chaos.simulation.defences.report import counting, report
 from chaos.simulation.outcome import NOT_JUDGED, Outcome
 from chaos.simulation.plan import Plan
 from chaos.simulation.players import outcomes_of
@@ -36,10 +39,12 @@ class Totals:
     failovers_count: int = 0
     virtual_s: float = 0.0
     excused_s: float = 0.0
+    decided: set[int] = field(default_factory=set)
 
     def add(self, outcome: Outcome) -> None:
         """Count a seed."""
         self.seeds_count += 1
+        self.decided |= outcome.decided
         self.failovers_count += outcome.failovers_count
         self.virtual_s += outcome.virtual_s
         self.excused_s += outcome.excused_share * outcome.virtual_s
@@ -71,7 +76,11 @@ def search(request: Request, say: Callable[[str], None]) -> Verdict:
     if not request.failovers_count:
         seeds, count = itertools.islice(seeds, request.seeds_count), min(count, request.seeds_count)
     is_listed = request.seeds_count <= LISTED_MAX_COUNT and not request.failovers_count
-    with outcomes_of(lambda e, seed: _play(request, e, request.plan(seed)), seeds, count) as played:
+    has_report = request.requires_defences or not is_listed
+    with (
+        counting() if has_report else nullcontext(),
+        outcomes_of(lambda e, seed: _play(request, e, request.plan(seed)), seeds, count) as played,
+    ):
         for outcome in played:
             totals.add(outcome)
             is_enough = totals.seeds_count >= request.seeds_count
@@ -87,8 +96,14 @@ def search(request: Request, say: Callable[[str], None]) -> Verdict:
                 goal = "" if is_enough else f" of {request.seeds_count}"
                 say(f"{totals.seeds_count}{goal} seeds from {request.seed}: {totals}")
     harm = f"{outcome.findings[0].harm} in seed {outcome.seed}; " if outcome.findings else ""
+    verdict = outcome.verdict
+    if has_report and not outcome.findings:
+        lines, missed_count = report(totals.decided, lists_all=request.verbose)
+        say("\n".join(lines))
+        if missed_count and request.requires_defences:
+            verdict, harm = Verdict.UNKNOWN, f"{missed_count} defence(s) never decided; "
     say(
-        f"{outcome.verdict.name:7} {'simulation':42} {time.monotonic() - began_s:3.0f} s {harm}"
+        f"{verdict.name:7} {'simulation':42} {time.monotonic() - began_s:3.0f} s {harm}"
         f"{totals.seeds_count} seed(s) from {request.seed}, {totals}"
     )
     if outcome.findings or request.folder:
@@ -98,7 +113,7 @@ def search(request: Request, say: Callable[[str], None]) -> Verdict:
                 plan = _explain(request, plan, outcome, replay, say)
             if request.folder:
                 replay(plan, request.folder)
-    return outcome.verdict
+    return verdict
 
 
 def _cores_count() -> int:
@@ -108,10 +123,11 @@ def _cores_count() -> int:
 
 def _play(request: Request, engine: Engine, plan: Plan, saved_in: str = "") -> Outcome:
     with tempfile.TemporaryDirectory() as folder, stalled(request.stall):
+        DECIDED.clear()
         outcome = play(engine, plan, Path(folder))
         if saved_in:
             shutil.copytree(folder, saved_in, dirs_exist_ok=True)
-        return outcome
+        return replace(outcome, decided=frozenset(DECIDED | engine.decided))
 
 
 def _explain(

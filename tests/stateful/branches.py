@@ -15,7 +15,6 @@ import inspect
 import itertools
 import logging
 import operator
-import re
 import sys
 import tempfile
 from collections import Counter
@@ -31,6 +30,8 @@ import redis
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
+from chaos.simulation.defences.lua import branches, inserted
+from chaos.simulation.defences.sites import Explanation, Site
 from chaos.simulation.store.engine import DATABASES_COUNT, Engine
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.scripts import PRELUDE, load_scripts, script_texts
@@ -50,40 +51,6 @@ _HIT_LUA = (
     "local HITS = {}\nlocal function HIT(at) if not HITS[at] then HITS[at] = true "
     f"redis.call('HINCRBY', '{HITS_KEY}', at, 1) end end\n"
 )
-_TOKEN = re.compile(r"(--[^\n]*|'(?:\\.|[^'\\])*'|\"(?:\\.|[^\"\\])*\")|\b(then|else|do)\b")
-
-
-@dataclass(frozen=True, order=True)
-class Site:
-    """A place that a run may come to.
-
-    Attributes:
-        file: "enqueue.lua", "queue.py", or "step" for an operation and its status.
-        line: in the file; 0 for a pair.
-        text: of the line, or the pair.
-    """
-
-    file: str
-    line: int
-    text: str
-
-    def __str__(self) -> str:
-        return f"{self.file}:{self.line}  {self.text}" if self.line else f"{self.file}  {self.text}"
-
-
-@dataclass(frozen=True)
-class Explanation:
-    """Why places are not visited: those in ``file`` whose text contains ``text``."""
-
-    file: str
-    text: str
-    reason: str
-
-    def fits(self, site: Site) -> bool:
-        """Whether it explains a place."""
-        return site.file == self.file and self.text in site.text
-
-
 _BY_HAND = "only what was put in by hand: tests/store/test_malformed.py"
 _DAMAGED_SUCCESSOR = "only damaged records: tests/store/test_successors.py"
 _DELETION = "a topic is deleted: tests/store/test_topics.py"
@@ -227,15 +194,12 @@ def instrument(name: str, text: str) -> tuple[str, dict[str, Site]]:
     sites: dict[str, Site] = {}
     lines = text.split("\n")
 
-    def count(found: re.Match[str]) -> str:
-        if found[2] is None:
-            return found[0]
-        line = text.count("\n", 0, found.start()) + 1
-        key = f"{name}:{line}:{len(sites)}"
-        sites[key] = Site(f"{name}.lua", line, lines[line - 1].strip())
-        return f"{found[2]} HIT('{key}')"
-
-    counted = _TOKEN.sub(count, text).split("\n")
+    statements = []
+    for branch in branches(text):
+        key = f"{name}:{branch.line}:{len(sites)}"
+        sites[key] = Site(f"{name}.lua", branch.line, lines[branch.line - 1].strip())
+        statements.append((branch, f"HIT('{key}')"))
+    counted = inserted(text, statements).split("\n")
     if name in {PRELUDE[0], "registry"}:
         # All other scripts have the prelude before them.
         first = next(at for at, line in enumerate(counted) if line and not line.startswith("--"))

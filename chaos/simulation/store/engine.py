@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import hiredis
 
 from chaos.clusters.resp import ReplyError
+from chaos.simulation.defences.lua import marked
 from chaos.simulation.store.protocol import TEXT, Words
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.keys import TERM
@@ -29,7 +30,7 @@ SNAPSHOT_EVERY = 100
 """After this many writes, an entry keeps a snapshot, from which later entries are replayed."""
 _pack: Callable[[Any], bytes] = hiredis.pack_command
 _WRAPPER = """
-local real, published, has_written = redis, {}, false
+local real, published, has_written, DECIDED = redis, {}, false, {}
 local run_id, micros, seconds = table.remove(ARGV), table.remove(ARGV), table.remove(ARGV)
 local function simulated(call)
   return function(name, ...)
@@ -47,7 +48,7 @@ end
 local redis = setmetatable({call = simulated(real.call), pcall = simulated(real.pcall)}, {__index = real})
 local reply = (function() SOURCE
 end)()
-return {reply or false, published, has_written and 1, KEYS[1] == 'TERM' and real.call('HGETALL', KEYS[1])}
+return {reply or false, published, DECIDED, has_written and 1, KEYS[1] == 'TERM' and real.call('HGETALL', KEYS[1])}
 """  # noqa: E501
 """Gives a script the virtual time and a single database, and reports the script's effects."""
 _WRITES = "HSET HINCRBY HINCRBYFLOAT INCRBY DECRBY DECR ZADD ZINCRBY SETBIT"
@@ -129,6 +130,8 @@ class Engine:
         self._contents: dict[int, Entry | None] = {}
         """The data in each database, the most recently used last."""
         self._selected = 0
+        self.decided: set[int] = set()
+        """The keys of the scripts' defences that have decided in this simulation."""
         self._call("CONFIG", "SET", *(word for pair in _SETTINGS.items() for word in pair))
         reads = self._call("COMMAND", "LIST", "FILTERBY", "ACLCAT", "read")
         names = sorted({name.decode().upper().partition("|")[0] for name in reads})
@@ -142,6 +145,7 @@ class Engine:
     def clear(self) -> None:
         """Forget all data, before a new simulation."""
         self._call("FLUSHALL")
+        self.decided.clear()
         self._contents = dict.fromkeys(range(DATABASES_COUNT))
 
     def run(
@@ -154,7 +158,7 @@ class Engine:
             node: the node's wall clock in seconds, and its run id.
         """
         if (digest := self._loaded.get(script.digest)) is None:
-            wrapped = self._wrapper.replace("SOURCE", script.body)
+            wrapped = self._wrapper.replace("SOURCE", marked(script.body))
             digest = self._call("SCRIPT", "LOAD", wrapped.encode(TEXT))
             if isinstance(digest, ReplyError):
                 return digest, data
@@ -165,8 +169,9 @@ class Engine:
         request = _pack(("EVALSHA", digest, *arguments, *clock, node[1]))
         (result,) = self._exchange([request])
         # A script that crashes keeps its writes so far.
-        is_crash = isinstance(result, ReplyError)
-        reply, published, has_written, stamp = (result, [], True, None) if is_crash else result
+        effects = (result, [], [], True, None) if isinstance(result, ReplyError) else result
+        reply, published, decided, has_written, stamp = effects
+        self.decided.update(decided)
         if has_written or published:
             data = data.then(now_s, [(channel.decode(), message) for channel, message in published])
         if has_written:
