@@ -44,6 +44,10 @@ from tools.report_failure import add_to_summary
 
 GRACE_S = 30 * 60
 """A step that runs this long past its job's budget is taken to hang."""
+DEFENCES_MIN_SEEDS_COUNT = 2_000
+"""A shorter search may miss a rare defence by chance, so it only reports the undecided ones."""
+_SEED_CPU_S = 1.25
+_SEEDS_OF_A_NIGHT_COUNT = 1_000_000
 _PYTHON = (sys.executable, "-m")
 _MAKE = ("make", "ARGS=")
 """Without the empty value, a step would inherit the job names of `make nightly-jobs ARGS=...`."""
@@ -150,11 +154,17 @@ def _simulated_mutations(budget: Budget) -> Iterator[Step]:
 
 
 def _simulation(budget: Budget) -> Iterator[Step]:
-    """Play seeds that no other night plays, at QUORUM and now and then at ALL."""
-    modes = itertools.cycle(("quorum", "quorum", "quorum", "all"))
-    for seed, mode in zip(itertools.count(10_000 * budget.seed, 10), modes):
-        flags = (f"--seed={seed}", "--seeds=10", f"--durability={mode}")
+    """Play seeds that no other night plays: a long search at QUORUM, one at ALL, then the rest."""
+    affordable_count = 60 * budget.minutes * (os.cpu_count() or 1) / _SEED_CPU_S
+    seed = _SEEDS_OF_A_NIGHT_COUNT * budget.seed
+    rest = itertools.repeat(("quorum", 0.1))
+    for mode, share in itertools.chain([("quorum", 0.65), ("all", 0.25)], rest):
+        count = max(10, round(share * affordable_count))
+        flags = [f"--seed={seed}", f"--seeds={count}", f"--durability={mode}"]
+        if mode == "quorum" and count >= DEFENCES_MIN_SEEDS_COUNT:
+            flags.append("--require-defences")
         yield Step((*_PYTHON, "chaos", "simulate", *flags), "^INVALID ")
+        seed += count
 
 
 def _chaos_command(budget: Budget, *words: str, cluster: str = "") -> tuple[str, ...]:

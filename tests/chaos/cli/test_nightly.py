@@ -241,3 +241,20 @@ def test_the_night_gives_every_search_new_seeds(tmp_path, monkeypatch):
     assert len({*tonight, *profiles.seeds(20)}) == 40
     monkeypatch.delenv("FIRST_SEED")
     assert profiles.seeds(20) == range(20)
+
+
+@pytest.mark.parametrize(("minutes", "required_count"), [(60, 1), (6, 0), (0, 0)])
+def test_the_simulation_plays_long_searches_of_new_seeds(minutes, required_count, monkeypatch):
+    monkeypatch.setattr(nightly.os, "cpu_count", lambda: 4)
+    ranges, commands = [], []
+    for night in (7, 8):
+        steps = nightly.JOBS["simulation"][1](nightly.Budget(minutes, night, "", ROOT))
+        commands = [" ".join(step.command) for step in itertools.islice(steps, 20)]
+        for command in commands:
+            first, count = map(int, re.search(r"--seed=(\d+) --seeds=(\d+)", command).groups())
+            ranges.append(range(first, first + count))
+    assert all(0 < a.start < a.stop <= b.start for a, b in itertools.pairwise(ranges))
+    assert sum(map(len, ranges[:3])) <= max(30, 4 * 60 * minutes)
+    assert ["=all" in each for each in commands[:3]] == [False, True, False]
+    assert sum("--require-defences" in each for each in commands) == required_count
+    assert ("--require-defences" in commands[0]) == bool(required_count)
