@@ -95,7 +95,7 @@ class Application:
         rng, process = self._rng, self._loop.current
         while self._is_producing:
             process.start(self._enqueue(client, [self._task() for _ in range(rng.randint(2, 4))]))
-            if self._handlers.running and rng.random() < 0.4:
+            if self._handlers.running and rng.random() < 0.6:
                 process.start(self._revoke(client, rng.choice([*self._handlers.running.values()])))
             self._moment.clear()
             try:

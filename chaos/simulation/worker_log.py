@@ -10,8 +10,9 @@ from enum import StrEnum
 from typing import Any, Self
 
 from chaos.simulation.machine.loop import Process
+from chaos.simulation.world import EPOCH_S
 from ddq.client import Client
-from ddq.client.rpc.status import AttemptFailedError, unavailable_items
+from ddq.client.rpc.status import AttemptFailedError, failure_of_status, unavailable_items
 from ddq.client.stream.subscription import StreamCall
 from ddq.errors import LeaseLost, Unimplemented
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -101,12 +102,17 @@ class Delivery:
     """A lease that has reached a Worker.
 
     Attributes:
+        grants: when a reply granted or extended the lease, and its expiry by that reply.
+        refused_s: when a reply to a heartbeat said that the lease is lost.
         began_s, told_s: when its handler began, and when it ended or was asked to stop.
         is_once: whether the function of an ``at_most_once`` task has begun.
     """
 
     life: Life
     received_s: float
+    token: bytes
+    grants: list[tuple[float, float]]
+    refused_s: float = math.inf
     began_s: float = math.inf
     told_s: float = math.inf
     end: End | None = None
@@ -116,6 +122,15 @@ class Delivery:
 
 Deliveries = dict[tuple[str, int], Delivery]
 """By the task's id, and the revision that its lease has given it."""
+
+
+def store_s(store_ms: int) -> float:
+    """Return a time of the store's clock as virtual time."""
+    return store_ms / 1_000 - EPOCH_S
+
+
+def _expiry_s(message: Any) -> float:
+    return store_s(message.lease_expire_time.ToMilliseconds())
 
 
 class WatchedClient(Client):
@@ -132,9 +147,21 @@ class WatchedClient(Client):
 
     def note_leases(self, leased: Iterable[pb.LeasedTask]) -> None:
         """Note the leases of a reply."""
+        now_s = self.life.process.loop.now_s
         for each in leased:
-            delivery = Delivery(self.life, self.life.process.loop.now_s)
+            delivery = Delivery(self.life, now_s, each.lease_token, [(now_s, _expiry_s(each))])
             self.deliveries.setdefault((each.task.id, each.task.revision), delivery)
+
+    def _note_heartbeats(self, request: Any, reply: Any) -> None:
+        now_s = self.life.process.loop.now_s
+        items, results = getattr(request, "items", [request]), getattr(reply, "results", [reply])
+        by_token = {each.token: each for each in self.deliveries.values()}
+        for item, result in zip(items, results, strict=True):
+            delivery = by_token[item.lease_token]
+            if result.HasField("result"):
+                delivery.grants.append((now_s, _expiry_s(result.result)))
+            elif isinstance(failure_of_status(result.status).error, LeaseLost):
+                delivery.refused_s = min(delivery.refused_s, now_s)
 
     async def _attempt(self, method: Any, request: Any, timeout_s: float, on_overdue: Any) -> Any:
         life, is_poll, is_fine = self.life, isinstance(request, pb.RetrieveRequest), False
@@ -149,6 +176,8 @@ class WatchedClient(Client):
         else:
             is_fine = not unavailable_items(reply)
             self.note_leases(reply.tasks if is_poll else ())
+            if request.DESCRIPTOR.name.endswith("ExtendRequest"):
+                self._note_heartbeats(request, reply)
             return reply
         finally:
             life.open_calls.remove(due_s)

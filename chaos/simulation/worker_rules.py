@@ -5,13 +5,12 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
 from chaos.history.journal import Entry
 from chaos.simulation.outcome import Finding
-from chaos.simulation.worker_log import PROMPT_S, Deliveries, Delivery, End
-from chaos.simulation.world import EPOCH_S
+from chaos.simulation.worker_log import PROMPT_S, TICK_S, Deliveries, Delivery, End, store_s
 from ddq.worker import Verdict
 
 RULE = "worker"
@@ -53,10 +52,6 @@ class Lease(NamedTuple):
         return next(reports, None)
 
 
-def _seconds(store_ms: int) -> float:
-    return store_ms / 1_000 - EPOCH_S
-
-
 def judge(
     entries: Sequence[Entry], deliveries: Deliveries, *, clocks_agree: bool
 ) -> Iterator[Finding]:
@@ -66,7 +61,7 @@ def judge(
     for (task, revision), delivery in deliveries.items():
         at_s, problems = delivery.received_s, []
         if lease := leases.get((task, revision)):
-            at_s = _seconds(lease.last.at_ms)
+            at_s = store_s(lease.last.at_ms)
             problems += [*_wrong_reports(lease, delivery), *_wrong_verdicts(lease, delivery)]
             problems += _wrong_times(lease, delivery) if clocks_agree else ()
         elif (task, revision) not in known:
@@ -102,12 +97,12 @@ def _wrong_reports(lease: Lease, delivery: Delivery) -> Iterator[str]:
     last, end, life = lease.report, delivery.end, delivery.life
     if last is None:
         return
-    if end is not End.IS_STOPPED:
-        allowed = _REPORTS[end] if end or delivery.began_s == math.inf else set()
-    else:
-        allowed = {"nack"} if delivery.told_s >= delivery.began_s + life.max_run_s else set()
-        if delivery.told_s >= life.overtime_s:
-            allowed.add("nack" if delivery.is_once else "release")
+    allowed = {*_REPORTS.get(end, ())} if end or delivery.began_s == math.inf else set()
+    if end is End.IS_STOPPED and delivery.told_s >= delivery.began_s + life.max_run_s:
+        allowed.add("nack")
+    # An error at the instant of the stop request may be the handler's reaction to that request.
+    if end in {End.IS_STOPPED, End.RAISES} and delivery.told_s >= life.overtime_s:
+        allowed.add("nack" if delivery.is_once else "release")
     what = f"its handler {end or ('still ran' if delivery.began_s < math.inf else 'never began')}"
     if last.op not in allowed:
         yield f"{what}, but the Worker sent '{last.op}'"
@@ -137,27 +132,28 @@ def _wrong_verdicts(lease: Lease, delivery: Delivery) -> Iterator[str]:
 def _wrong_times(lease: Lease, delivery: Delivery) -> Iterator[str]:
     """A handler runs only within its lease and its limits, and a healthy Worker keeps its lease."""
     life, last, began_s = delivery.life, lease.last, delivery.began_s
-    leased_s, ended_s = _seconds(lease.first.at_ms), _seconds(last.at_ms)
+    leased_s, ended_s = store_s(lease.first.at_ms), store_s(last.at_ms)
     is_healthy = life.was_healthy(leased_s, ended_s + life.lease_s)
     if last.reaps and is_healthy and delivery.received_s <= leased_s + PROMPT_S:
         yield f"its lease expired by {ended_s:.3f} s, although all calls got prompt replies"
     if began_s == math.inf:
         return
-    if last.op == "cancel":
-        # The next heartbeat notices a revocation, or else the lease runs out.
-        ended_s += life.lease_s / 3 if is_healthy else life.lease_s
-    deadline_s = _seconds(lease.first.deadline_ms) if lease.first.deadline_ms else math.inf
-    if began_s > min(ended_s, deadline_s) + SLACK_S:
+    grants, told_s = delivery.grants, min(delivery.told_s, life.process.loop.now_s)
+    expiry_s = max(expiry_s for at_s, expiry_s in grants if at_s <= began_s)
+    deadline_s = store_s(lease.first.deadline_ms) if lease.first.deadline_ms else math.inf
+    if began_s > min(expiry_s, deadline_s) + SLACK_S:
         yield f"its handler began at {began_s:.3f} s, after its lease or its deadline"
-    limits_s = {
-        f"the lease had ended by '{last.op}'": ended_s,
-        "max_run was over": began_s + life.max_run_s,
-        "the grace period was over": life.overtime_s,
-    }
-    told_s = min(delivery.told_s, life.process.loop.now_s)
-    for why, limit_s in limits_s.items():
-        if life.awake_s(limit_s + SLACK_S) + SLACK_S < told_s:
-            yield f"its handler was not asked to stop when {why}, by {limit_s:.3f} s"
+    limits_s = [
+        ("max_run was over", began_s + life.max_run_s, told_s),
+        ("the grace period was over", life.overtime_s, told_s),
+    ]
+    for (_, expiry_s), (renewed_s, _) in pairwise([*grants, (math.inf, math.inf)]):
+        limits_s.append(("its lease had expired", expiry_s, min(renewed_s, told_s)))
+    for why, limit_s, until_s in limits_s:
+        if life.awake_s(limit_s + SLACK_S) + SLACK_S < until_s:
+            yield f"its handler was not asked to stop when {why}, at {limit_s:.3f} s"
+    if life.awake_s(delivery.refused_s + TICK_S) + 2 * TICK_S < told_s:
+        yield f"its handler continued after a heartbeat was refused at {delivery.refused_s:.3f} s"
     is_early = delivery.told_s < min(began_s + life.max_run_s, life.overtime_s)
     if delivery.end is End.IS_STOPPED and is_early and not (last.reaps or last.op == "cancel"):
         yield f"its handler was stopped at {delivery.told_s:.3f} s without a cause"
