@@ -67,7 +67,7 @@ class Process:
 
     def hold(self, until_s: float) -> None:
         """Pause the process until this time at least."""
-        if until_s > max(self.held_until_s, self.loop.now_s):
+        if self.is_alive and until_s > max(self.held_until_s, self.loop.now_s):
             self.held_until_s = until_s
             self.loop.schedule(until_s, Step(self.loop.system, self._wake, ()))
 
@@ -93,8 +93,11 @@ class Process:
 
     def _cancel_tasks(self) -> None:
         # Cancel repeatedly: a task may swallow a cancellation, or wait for a timer in its cleanup.
+        # A task resumes in the process that has cancelled it, and must not resume in a live one.
+        before, self.loop.current = self.loop.current, self
         for task in list(self.tasks):
             task.cancel()
+        self.loop.current = before
         if self.tasks:
             self.loop.system.later(0.001, self._cancel_tasks)
 
