@@ -107,6 +107,9 @@ class Bursts:
         rng, subject = self._rng, self.subjects.get(lease.id)
         if subject is None or self._stopped.is_set() or not _has_room(subject):
             return True
+        if subject.leases and rng.random() < 0.6:
+            # The holder of a superseded lease reports while the new lease lasts.
+            self._start(self._send(subject, rng.choice(self.moves.on_leases)(subject)))
         subject.leases.append(lease)
         self._held.append(held := (subject, asyncio.Event()))
         # The lease lasts, ends at this instant, has ended, or has been superseded.
