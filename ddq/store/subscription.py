@@ -37,7 +37,7 @@ class Subscription:
     def interrupt(self) -> None:
         """Makes the reader stop with TimeoutError."""
         self._interrupted = True
-        if self._silence is not None:
+        if self._silence is not None and not self._silence.expired():
             self._silence.reschedule(asyncio.get_running_loop().time())
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
