@@ -163,9 +163,10 @@ class SentinelTopology:
     async def _find_leader(self) -> tuple[Node, int] | None:
         """Return the leader and the Sentinels' epoch; None if the store has no terms any more."""
         named, epoch = set[Node](), self._epoch
-        # The Sentinels only add an address, in case the store has moved.
+        # The Sentinels only add an address, in case the store has moved. So calls that wait for the
+        # leader do not wait for a majority of the Sentinels too.
         with contextlib.suppress(StoreUnreachable):
-            _, node, epoch = await self._ask_for_master()
+            _, node, epoch = await self._ask_for_master(needs_majority=False)
             named.add(node)
         survey = await self.terms.find_leader(named)
         if not self.terms.is_on:
@@ -184,7 +185,7 @@ class SentinelTopology:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + PROMOTION_TIMEOUT_S
         while loop.time() < end_s:
-            reports = (await self._ask_sentinels()).given.values()
+            reports = (await self._ask_sentinels(needs_majority=False)).given.values()
             if not any(report.is_promoting and leader in report.promoted for report in reports):
                 return
             await asyncio.sleep(GAP_S)
@@ -234,14 +235,16 @@ class SentinelTopology:
             await asyncio.gather(probe, return_exceptions=True)
         return None if self.terms.is_on else (master, epoch)
 
-    async def _ask_for_master(self) -> tuple[Answers[SentinelReport], Node, int]:
+    async def _ask_for_master(
+        self, *, needs_majority: bool = True
+    ) -> tuple[Answers[SentinelReport], Node, int]:
         """Query the Sentinels, and return their reports with the resulting master and epoch.
 
         Raises:
             StoreUnreachable: see ``_choose``.
         """
         asked_s = asyncio.get_running_loop().time(), suspended_s()
-        answers = await self._ask_sentinels()
+        answers = await self._ask_sentinels(needs_majority=needs_majority)
         master, epoch = self._choose(answers)
         views = _by_run_id(answers)
         if self._is_majority(sum(view.master == master for view in views), views):
@@ -347,12 +350,12 @@ class SentinelTopology:
 
     # Querying the Sentinels ----------------------------------------------------------------
 
-    async def _ask_sentinels(self) -> Answers[SentinelReport]:
+    async def _ask_sentinels(self, *, needs_majority: bool = True) -> Answers[SentinelReport]:
         # The lock is needed because each Sentinel's connection handles one query at a time.
         async with self._asking:
             answers = await ask_all(
                 {node: self._ask(node) for node in self._sentinels},
-                enough_count=len(self._sentinels) // 2 + 1,
+                enough_count=len(self._sentinels) // 2 + 1 if needs_majority else 1,
             )
             if answers.given:
                 views = answers.given.values()
