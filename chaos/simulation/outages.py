@@ -112,10 +112,11 @@ class Outages:
         """Yield each case of the table that holds, and the time that the store gets after it."""
         world, health, now_s = self._world, self._health, self._world.loop.now_s
         leader, named = world.leader, world.named
+        if health.leads(leader) and health.is_slowed(leader) and leader.disk.sync_s <= BLOCKING_S:
+            # Such a leader keeps its role, and each write waits for its disk.
+            yield Wait.SICK, TERM_S
         if health.leads(leader) and health.is_usable(leader):
             self._lost_s = None
-            if health.is_slowed(leader) and leader.disk.sync_s <= BLOCKING_S:
-                yield Wait.SICK, 0.0
         elif not health.is_usable(named):
             self._lost_s = now_s if self._lost_s is None else self._lost_s
             is_silent = named.node.process.is_alive or any(world.network.cuts.values())

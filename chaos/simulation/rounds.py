@@ -26,6 +26,8 @@ CALM_S = 1.0
 """How long a round continues after its last excuse."""
 REJOIN_S = 20.0
 """The time for all nodes to be in sync in one term, besides copies and the Sentinels' delays."""
+REPORT_S = 5.0
+"""For how long a Sentinel counts another Sentinel's report that a master is down."""
 SENTINELS_S = 55.0
 """The time for the Sentinels to leave TILT, and then to replace a master that runs as a replica."""
 
@@ -105,11 +107,16 @@ class Rounds:
 
     def _are_sentinels_idle(self) -> bool:
         world, sentinels = self._world, [host.sentinel for host in self._world.hosts]
+        now_s = self._loop.now_s
         watches = (w for each in sentinels for w in (each.master, *each.replicas, *each.peers))
         return all(
             each.named == world.named.address and not each.failover and not each.is_tilted
             for each in sentinels
-        ) and all(w.is_connected and not w.is_down for w in watches)
+        ) and all(
+            # A Sentinel counts a peer's report on a former master against the present master.
+            w.is_connected and not w.is_down and not (w.says_down and now_s < w.voted_s + REPORT_S)
+            for w in watches
+        )
 
     async def _single(self, fault: Fault) -> None:
         world, watcher, setup = self._world, self.watcher, self._world.setup

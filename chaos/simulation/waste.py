@@ -16,7 +16,8 @@ STEERING_S = 4.0
 LONG_COPY_S = 4.0
 """The guards may repeat a copy that is younger."""
 _EVENT = re.compile(
-    r"(?:node|sentinel) (?P<ip>\S+) (?P<verb>promotes|names|points|leads|begins a full|has loaded)"
+    r"(?:node|sentinel) (?P<ip>\S+) "
+    r"(?P<verb>promotes|names|points|promises|leads|begins a full|has loaded)"
 )
 _COUNTED = {"promotes": "promotions", "leads": "terms", "begins a full": "full copies"}
 _ORDERS = frozenset({"promotes", "names", "points"})
@@ -33,7 +34,7 @@ class Waste:
         self._world, self._findings, self._health = world, findings, Health(world)
         self._read_count = len(world.timeline)
         self._counts: Counter[str] = Counter()
-        self._copies: dict[Host, tuple[float, str]] = {}
+        self._copies: dict[Host, float] = {}
         self._harmed_s = self.changed_s = -math.inf
 
     def harm(self) -> None:
@@ -61,7 +62,7 @@ class Waste:
                 self._copies.clear()
             elif verb == "begins a full":
                 self._judge_copy(host)
-            elif verb == "has loaded":
+            elif verb == "has loaded" or (verb == "promises" and not self._is_long(host)):
                 self._copies.pop(host, None)
         return has_order
 
@@ -75,13 +76,14 @@ class Waste:
             summary = f"{self._counts[kind]} {kind} have followed the last fault"
             self._report("no recovery", summary)
 
+    def _is_long(self, host: Host) -> bool:
+        return host in self._copies and self._world.loop.now_s > self._copies[host] + LONG_COPY_S
+
     def _judge_copy(self, host: Host) -> None:
-        now_s, source = self._world.loop.now_s, self._world.leader.node.run_id
-        began_s, earlier_source = self._copies.get(host, (now_s, ""))
-        self._copies[host] = now_s, source
-        if earlier_source == source and now_s > began_s + LONG_COPY_S:
-            summary = f"{host.ip} begins its copy of {began_s:.2f} s again, from the same leader"
-            self._report("needless copy", summary)
+        if self._is_long(host):
+            summary = f"{host.ip} loses the copy that it began at {self._copies[host]:.2f} s"
+            self._report("needless copy", f"{summary}, although no fault has hit that copy")
+        self._copies[host] = self._world.loop.now_s
 
     def _judge_election(self, voter: Host, worked_s: float) -> None:
         """Report an election against a leader that the guards have long since chosen."""

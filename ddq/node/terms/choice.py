@@ -31,13 +31,14 @@ class Choice:
         named: the master's ip:port; None if no Sentinel responded.
         epoch: the number of the failover that promoted that node.
         is_promoting: whether another node is about to be named.
-        is_agreed: whether a majority of the Sentinels names that node.
+        is_agreed: whether a majority of the Sentinels names that node, and considers it up.
         sentinel: the address of a Sentinel that names that node; an idle Sentinel if possible.
         is_idle: whether that Sentinel could run a failover now: it runs none, and is not in TILT.
         idle_hosts: the host of each idle Sentinel that names that node, by the Sentinel's address.
         rivals: the other nodes that Sentinels name in the same epoch.
         run_id, peers: that Sentinel's id and the other Sentinels; empty if it does not show them.
         replicas: the replicas that it knows, including those that are down.
+        is_down: whether that Sentinel considers the named node down.
     """
 
     named: str | None = None
@@ -52,6 +53,7 @@ class Choice:
     peers: tuple[Peer, ...] = ()
     replicas: frozenset[str] = frozenset()
     idle_hosts: Mapping[str, str] = field(default_factory=dict)
+    is_down: bool = False
 
     def sentinel_apart_from(self, nodes: Collection[str]) -> str:
         """Return the Sentinel to ask for a failover; if possible, on no host of these nodes.
@@ -83,9 +85,11 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
             run_id = own.decode()
             others, replicas = list(map(as_pairs, sentinels)), list(map(as_pairs, nodes))
     # Only the first reply has the new master while a failover waits for the other replicas.
-    has_address = isinstance(address, list)
+    watched = f"{state['ip']}:{state['port']}"
+    named = b":".join(address).decode() if isinstance(address, list) else watched
     return Choice(
-        named=b":".join(address).decode() if has_address else f"{state['ip']}:{state['port']}",
+        named=named,
+        is_down=named == watched and "s_down" in state.get("flags", "").split(","),
         epoch=int(state["config-epoch"]),
         down_after_s=int(state["down-after-milliseconds"]) / MS_PER_SECOND,
         is_promoting=acts and state.get("failover-state") in _PROMOTING,
@@ -115,6 +119,7 @@ def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
     current = [report for report in reports if report.epoch == newest.epoch]
     # A guard may know a Sentinel by a name, but the other Sentinels list its host as the nodes do.
     listed = {peer.run_id: peer.address for report in reports for peer in report.peers}
+    agreeing_count = sum(each.named == newest.named and not each.is_down for each in reports)
     return replace(
         newest,
         idle_hosts={
@@ -123,6 +128,6 @@ def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
             if each.is_idle and each.named == newest.named
         },
         is_promoting=any(each.is_promoting for each in current),
-        is_agreed=votes[newest.named] > sentinels_count // 2,
+        is_agreed=agreeing_count > sentinels_count // 2,
         rivals=frozenset(each.named for each in current) - {newest.named},
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ddq.node.terms.membership import Group
 from ddq.node.terms.state import NodeState
+from ddq.store.sickness import Sickness
 from ddq.store.term import is_majority
 
 LONG_COPY_S = 2
@@ -25,8 +26,24 @@ def has_silent_link(node: NodeState, leader: NodeState) -> bool:
 
 
 def hears_master(node: NodeState) -> bool:
-    """Return whether a replica has just heard from its master. A silent link stays up for long."""
-    return node.is_connected and int(node.info.get("master_last_io_seconds_ago", 0)) < SILENT_S
+    """Return whether a replica has just got writes or a part of a copy.
+
+    A silent link stays open for long.
+    """
+    name = "master_sync_last_io_seconds_ago" if node.is_receiving else "master_last_io_seconds_ago"
+    return (node.is_connected or node.is_receiving) and int(node.info.get(name, 0)) < SILENT_S
+
+
+def has_lost_link(node: NodeState, group: Group) -> bool:
+    """Return whether the network has silenced a replica's link to the leader.
+
+    A copy also stands still while a receiver's disk does. So it counts only if the observer has
+    lost touch with the leader or a receiver too.
+    """
+    assert group.leader is not None
+    is_cut = not {group.leader.address, *group.copying}.isdisjoint(group.missed)
+    is_stalled = node.is_receiving and (not is_cut or node.sickness is Sickness.SLOW_DISK)
+    return has_silent_link(node, group.leader) and not is_stalled
 
 
 def has_long_copy(group: Group) -> bool:

@@ -12,11 +12,13 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from dataclasses import replace
+from math import inf
 from typing import NoReturn
 
 from ddq.node.terms.advice import problem
 from ddq.node.terms.change import ChangeError, TermChange
 from ddq.node.terms.choice import Choice
+from ddq.node.terms.copies import SILENT_COPY_S
 from ddq.node.terms.link import QUERY_TIMEOUT_S, LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
@@ -40,6 +42,8 @@ and writes would wait until a change happened to get through.
 BACKOFF_MAX_S = 2.0
 WORKING_BACKOFF_MAX_S = 10.0
 """The longest pause before an action is repeated on a store that confirms writes without it."""
+MISSED_S = 2 * SILENT_COPY_S
+"""For how long a node's failure to respond can explain a copy that stands still."""
 REPORT_AFTER_S = 3.0
 REMIND_INTERVAL_S = 30.0
 _RETRIED = "a new term is needed, because %(why)s, and will be retried: %(error)s"
@@ -63,7 +67,8 @@ class Guard:
         forced: bool = False,
         is_disk_slow: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._is_disk_slow, self._silent_s = is_disk_slow, float("-inf")
+        self._is_disk_slow = is_disk_slow
+        self._missed_s: dict[str | None, float] = {}
         self._observer, self._forced = observer, forced
         self._forced_term: int | None = None
         """The term that this guard has forced on a minority."""
@@ -89,8 +94,7 @@ class Guard:
         observer, clock = self._observer, asyncio.get_running_loop().time
         began_s = clock()
         group, choice = await observer.observe()
-        if self._is_blocked(group, clock()):
-            group = replace(group, blocked=observer.own)
+        group = self._with_memory(group, clock())
         turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
         await self._announce(group)
         self._report(problem(observer, group, choice))
@@ -112,11 +116,13 @@ class Guard:
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
         return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S
 
-    def _is_blocked(self, group: Group, now_s: float) -> bool:
-        """Return whether a slow disk keeps this guard's node from responding in time."""
-        if self._observer.own not in {*group.nodes, *group.loading}:
-            self._silent_s = now_s
-        return self._is_disk_slow() and now_s < self._silent_s + UNBLOCKED_AFTER_S
+    def _with_memory(self, group: Group, now_s: float) -> Group:
+        """Add to a group which of its nodes have lately failed to respond in time."""
+        own, missed_s = self._observer.own, self._missed_s
+        missed_s |= dict.fromkeys({own, *group.members} - {*group.nodes, *group.loading}, now_s)
+        is_blocked = self._is_disk_slow() and now_s < missed_s.get(own, -inf) + UNBLOCKED_AFTER_S
+        missed = [at for at in group.members if now_s < missed_s.get(at, -inf) + MISSED_S]
+        return replace(group, blocked=own if is_blocked else None, missed=missed)
 
     async def _announce(self, group: Group) -> None:
         """Show on the other nodes that this node is blocked, since it takes no report itself."""

@@ -29,7 +29,9 @@ class Group:
         held: the newcomers that must not replicate yet.
         foreign: the members that are left out, because their data is that of another store.
         loading: the members that are left out, because they are loading data.
-        blocked: the observer's own node, if a slow disk keeps that node from responding in time.
+        own: the observer's own node, which reaches every node that the observer reaches.
+        blocked: that node, if a slow disk keeps it from responding in time.
+        missed: the members that have lately failed to respond to the observer.
     """
 
     stamp: Stamp
@@ -39,6 +41,8 @@ class Group:
     foreign: Collection[str] = ()
     loading: Collection[str] = ()
     blocked: str | None = None
+    own: str | None = None
+    missed: Collection[str] = ()
 
     @property
     def sick(self) -> set[str]:

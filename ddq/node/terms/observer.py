@@ -90,7 +90,7 @@ class Observer:
             roster.hear_nodes({self.own, *states}, reports)
         roster.save()
         loading = [at for at, why in self.nodes.failures.items() if "is loading" in why]
-        return replace(group, loading=loading), choice
+        return replace(group, loading=loading, own=self.own), choice
 
     async def _poll(self, nodes: set[str]) -> dict[str, NodeState]:
         return await self.nodes.poll(nodes - self._roster.nodes.retired)

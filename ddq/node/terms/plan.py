@@ -3,8 +3,9 @@
 The *named* node is the node that the Sentinels report as master. If its data is stale, the furthest
 node leads meanwhile, and hands over once the named node has copied the data.
 
-No action may make the store worse. A node that cannot write counts as absent, and a term changes
-only if the next term can start (see also trial.py) and wastes no copy that writes are waiting for.
+No action may make the store worse: a guard leaves alone whatever is already bringing a majority in
+sync. A node that cannot write counts as absent, and a term changes only if the next term can start
+(see also trial.py). The numbered rules are those of ADR 069's table for recovery.
 """
 
 from __future__ import annotations
@@ -16,7 +17,13 @@ from typing import TypeAlias
 
 from ddq.node.terms.change import detach, seal
 from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import has_long_copy, has_silent_link, hears_master, waits_for_copy
+from ddq.node.terms.copies import (
+    SILENT_S,
+    has_long_copy,
+    has_lost_link,
+    hears_master,
+    waits_for_copy,
+)
 from ddq.node.terms.link import split_address
 from ddq.node.terms.membership import NODES_MIN_COUNT, Group
 from ddq.node.terms.state import PREFIX, NodeState, user_of
@@ -114,19 +121,20 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
         for user in node.users
         if not node.leads or user != user_of(node.stamp.term)
     ]
-    actions += [*_silencing(group), *_priorities(group, choice)]
-    may_change = (
-        group.can_start(group.nodes)
-        and not lacks_most_disks(group, choice)
-        and not (waits_for_copy(group) and has_long_copy(group))
-    )
+    return [*actions, *_recovery(group, choice)]
+
+
+def _recovery(group: Group, choice: Choice) -> list[Action]:
+    """Apply the rules. Repairs that end no term come first, because a new term ends the round."""
+    actions: list[Action] = [*_silencing(group), *_priorities(group, choice)]
+    may_change = _may_change(group, choice)
     for node in group.nodes.values():
         if node.is_failing_over and node.source:
             return [*actions, *_complete_failover(node, group, may_change=may_change)]
-        if node.is_failing_over and group.members.keys() - {node.address, *node.replicas}:
-            # The master pauses writes until its target has caught up, and the target may be lost.
-            actions.append(_abort_failover(node))
-    change = _change(group, choice) if may_change else None
+    actions += _stuck_failovers(group, choice)
+    change = (
+        _change(group, choice) if may_change and not _has_unseen_leader(group, choice) else None
+    )
     delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
     repair_s = PROMOTION_S if _may_undo_promotion(group, choice) else 0.0
     failovers = _failovers(group, choice) if may_change else ()
@@ -150,16 +158,23 @@ def _may_undo_promotion(group: Group, choice: Choice) -> bool:
     return choice.named is None or choice.named in group.writable.keys() - settled
 
 
-def _adoption(group: Group, choice: Choice) -> list[Action]:
-    named = group.nodes.get(choice.named or "")
-    if named and named.stamp.enabled and named.info.get("master_port") == "0":
-        why = f"{named.address} stepped down for a first term that did not start"
-        return [Repair(why, named.address, [("REPLICAOF", "NO", "ONE")])]
-    # A guard that reaches only nodes without the request would release their new promises.
-    is_enabled = all(node.stamp.enabled for node in group.nodes.values())
-    is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
-    can_write = group.writable.keys() == group.nodes.keys()
-    return [Change("terms were enabled", choice.named)] if is_due and can_write else []
+# Rule 1: wait if no term can start, or if a majority is already getting in sync.
+
+
+def _may_change(group: Group, choice: Choice) -> bool:
+    can_start = group.can_start(group.nodes) and not lacks_most_disks(group, choice)
+    return can_start and not (waits_for_copy(group) and has_long_copy(group))
+
+
+def _has_unseen_leader(group: Group, choice: Choice) -> bool:
+    """Return whether a leader that only this guard misses may have a majority, or soon have it."""
+    named = group.writable.get(choice.named or "")
+    if named and named.source is None and not named.leads:
+        # The Sentinels have replaced that leader.
+        return False
+    unseen = group.members.keys() - group.nodes.keys()
+    fed = {at for at, node in group.nodes.items() if node.source in unseen and hears_master(node)}
+    return bool(fed) and is_majority(unseen | fed, group.members)
 
 
 def lacks_most_disks(group: Group, choice: Choice) -> bool:
@@ -173,15 +188,39 @@ def lacks_most_disks(group: Group, choice: Choice) -> bool:
     return group.stamp.term > 0 and is_majority(empty, group.members) and choice.named in empty
 
 
+# Rule 2: finish or abort a coordinated failover.
+
+
+def _complete_failover(node: NodeState, group: Group, *, may_change: bool) -> Iterator[Action]:
+    """Finish a coordinated failover, in which the old master cannot log in to its target."""
+    if may_change and node.source in group.writable:
+        yield Change(f"{node.address} hands over to {node.source}", node.source, hands_over=True)
+    yield _abort_failover(node)
+
+
+def _stuck_failovers(group: Group, choice: Choice) -> Iterator[Repair]:
+    for at, node in group.nodes.items():
+        if node.is_failing_over and group.members.keys() - {at, *node.replicas}:
+            # The master pauses writes until its target has caught up, and the target may be lost.
+            yield _abort_failover(node)
+        elif not node.is_failing_over and node is group.leader and choice.is_promoting:
+            # The Sentinel's pause outlasts a FAILOVER that the master has rejected.
+            yield Repair(f"{at} does not hand over", at, [("CLIENT", "UNPAUSE")], CATCH_UP_S)
+
+
+def _abort_failover(node: NodeState) -> Repair:
+    commands = [("FAILOVER", "ABORT"), ("CLIENT", "UNPAUSE")]
+    return Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
+
+
+# Rules 3 to 6: start a term without a leader, for the named node, for a newcomer or for a majority.
+
+
 def _change(group: Group, choice: Choice) -> Change | None:
     leader, named = group.leader, group.writable.get(choice.named or "")
     if leader is None:
         if named:
             return Change("the store has no leader", named.address)
-        failing = group.nodes.keys() - group.writable.keys()
-        if any(hears_master(node) and node.source not in failing for node in group.nodes.values()):
-            # Only this guard may be cut off from the leader.
-            return None
         # The Sentinels never promote a replica that has been without a master for long.
         why = "the store has no leader, and the Sentinels name no working node"
         return Change(why, None, choice.down_after_s + ELECTION_S)
@@ -189,7 +228,7 @@ def _change(group: Group, choice: Choice) -> Change | None:
         return change
     if not leader.stamp.leader:
         return Change("the leader confirms nothing", leader.address, CATCH_UP_S)
-    return _join(group, leader)
+    return _join(group, leader) or _take_over(group, leader, choice)
 
 
 def _hand_over(group: Group, leader: NodeState, named: NodeState, choice: Choice) -> Change | None:
@@ -227,19 +266,24 @@ def _join(group: Group, leader: NodeState) -> Change | None:
         # The master sends one copy at a time, and the sick node could get its copy first.
         return None
     why = f"the term lacks {', '.join(joining)}"
-    return Change(why, leader.address, joining=joining) if joining else None
+    # A node with a later promise may be logging in to a leader that this guard cannot reach.
+    unseen = group.members.keys() - group.nodes.keys()
+    ahead = (node for node in group.nodes.values() if (node.promise or 0) > stamp.term)
+    patience_s = HANDSHAKE_S if any(node.source in unseen for node in ahead) else 0.0
+    return Change(why, leader.address, patience_s, joining=joining) if joining else None
 
 
-def _complete_failover(node: NodeState, group: Group, *, may_change: bool) -> Iterator[Action]:
-    """Finish a coordinated failover, in which the old master cannot log in to its target."""
-    if may_change and node.source in group.writable:
-        yield Change(f"{node.address} hands over to {node.source}", node.source, hands_over=True)
-    yield _abort_failover(node)
+def _take_over(group: Group, leader: NodeState, choice: Choice) -> Change | None:
+    """Let this guard's node lead, if it is in sync with a leader that gathers no majority."""
+    own = group.writable.get(group.own or "")
+    if group.is_working or group.copying or not own or own.source != leader.address:
+        return None
+    # The leader has counted its lost replicas for at least SILENT_S.
+    why, patience_s = f"{leader.address} reaches too few nodes", ELECTION_S - SILENT_S
+    return Change(why, own.address, choice.down_after_s + patience_s) if own.is_connected else None
 
 
-def _abort_failover(node: NodeState) -> Repair:
-    commands = [("FAILOVER", "ABORT"), ("CLIENT", "UNPAUSE")]
-    return Repair(f"{node.address} cannot hand over", node.address, commands, CATCH_UP_S)
+# Rule 7: repair the links of the current term.
 
 
 def _repairs(group: Group) -> Iterator[Repair]:
@@ -269,10 +313,15 @@ def _links(group: Group, leader: NodeState, replicas: Mapping[str, NodeState]) -
     Both ends would keep such a link for a minute, although a new connection passes.
     """
     at, follow = leader.address, ("REPLICAOF", *split_address(leader.address))
-    silent = [name for name, node in replicas.items() if has_silent_link(node, leader)]
+    silent = [name for name, node in replicas.items() if has_lost_link(node, group)]
     if silent and not has_long_copy(group):
         # The old link would hold up the next copy, and count as a second node in WAIT.
         yield Repair(f"{at} keeps a silent link", at, [_DROP_REPLICAS], SILENT_LINK_S)
+    unseen = group.copying - {*group.nodes, *group.loading}
+    if at == group.own and unseen and group.copying & replicas.keys() and waits_for_copy(group):
+        # The leader would keep its other copies waiting for that node for a minute.
+        why = f"the copy to {', '.join(sorted(unseen))} holds up the other copies"
+        yield Repair(why, at, [_DROP_REPLICAS], HANDSHAKE_S)
     for name, node in replicas.items():
         renew = [detach(name), follow]
         if node.source != at:
@@ -298,22 +347,27 @@ def _silencing(group: Group) -> Iterator[Repair]:
             yield Repair(f"{at} cannot write", at, [_DROP_REPLICAS])
 
 
-def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
-    """Make the Sentinels prefer the leader, while they name another node and writes await a copy.
+# Rule 8: steer the Sentinels towards the leader.
 
-    They give up on the named node after a while, and promoting a replica would abort all copies.
+
+def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
+    """Make the Sentinels prefer the leader, if they name another node and may elect again.
+
+    They do so if that node is lost, or stays a replica. A promoted replica would depose the leader
+    under traffic, and writes would wait for a full copy.
     """
     leader = group.leader
-    if leader is None:
+    if leader is None or choice.named is None:
         return
-    is_over = group.is_working or choice.named == leader.address
+    is_over = choice.named == leader.address or (group.is_working and choice.is_agreed)
+    is_due = waits_for_copy(group) or not choice.is_agreed
     for at, node in group.nodes.items():
         marks_count, priority = divmod(int(node.config["replica-priority"]), PRIORITY_MARK)
         needs_no_mark = is_over or node is leader
         if priority and marks_count == 1 and needs_no_mark:
             why = f"the Sentinels need not avoid {at} any more"
-        elif priority and not marks_count and not needs_no_mark and waits_for_copy(group):
-            why, priority = f"promoting {at} would abort a copy", priority + PRIORITY_MARK
+        elif priority and not marks_count and not needs_no_mark and is_due:
+            why, priority = f"promoting {at} would cost a copy", priority + PRIORITY_MARK
         else:
             continue
         yield Repair(why, at, [("CONFIG", "SET", "replica-priority", priority)])
@@ -342,6 +396,21 @@ def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:
         # A forced failover needs no votes, so both sides of a partition can use the same epoch.
         why = "the Sentinels name different masters in one epoch"
         yield Failover(why, sentinel, PROMOTION_S)
+
+
+# Enabling and disabling terms
+
+
+def _adoption(group: Group, choice: Choice) -> list[Action]:
+    named = group.nodes.get(choice.named or "")
+    if named and named.stamp.enabled and named.info.get("master_port") == "0":
+        why = f"{named.address} stepped down for a first term that did not start"
+        return [Repair(why, named.address, [("REPLICAOF", "NO", "ONE")])]
+    # A guard that reaches only nodes without the request would release their new promises.
+    is_enabled = all(node.stamp.enabled for node in group.nodes.values())
+    is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
+    can_write = group.writable.keys() == group.nodes.keys()
+    return [Change("terms were enabled", choice.named)] if is_due and can_write else []
 
 
 def _may_release(group: Group) -> bool:

@@ -11,13 +11,16 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Iterable
+from dataclasses import replace
 
 from ddq.node.terms.change import detach
 from ddq.node.terms.link import Link, LinkError, checked
 from ddq.node.terms.state import NodeState
+from ddq.store.topology.info import info_fields
 
 _PAUSE = ("CLIENT", "PAUSE", 1_000, "WRITE")
 _POLL_S = 0.02
+_RECONNECT_POLLS_COUNT = 10
 _WAITING = re.compile(rb" cmd=wait")
 _WRITING = re.compile(rb" cmd=(wait|role|evalsha)")
 _LIST = ("CLIENT", "LIST", "TYPE", "normal")
@@ -29,8 +32,9 @@ async def step_down(master: NodeState) -> None:
     with contextlib.suppress(LinkError):
         await link.send(_PAUSE)
         await _until_no_client(link, _WAITING, polls_count=10)
-        abort = [("FAILOVER", "ABORT")] if master.is_failing_over else []
-        await link.send(*abort, detach(master.address), ("CLIENT", "UNPAUSE"))
+        if master.is_failing_over:
+            await _abort_failover(master)
+        await link.send(detach(master.address), ("CLIENT", "UNPAUSE"))
         # A busy server closes its connection after a rejection. An idle server keeps it.
         await _until_no_client(link, _WRITING, polls_count=2)
 
@@ -65,6 +69,20 @@ async def detach_for_failover(nodes: Iterable[NodeState], sentinel: Link, master
 
     checked(await sentinel.send(("SENTINEL", "FAILOVER", master_name)))
     await asyncio.gather(*(stop(node) for node in nodes if node.is_connected))
+
+
+async def _abort_failover(master: NodeState) -> None:
+    """End a coordinated failover, and let the replicas reconnect while writes are still paused.
+
+    The master gets a new replication id. If its successor did not know that id, the master would
+    need a full copy.
+    """
+    await master.link.send(("FAILOVER", "ABORT"))
+    for _ in range(_RECONNECT_POLLS_COUNT):
+        (info,) = checked(await master.link.send(("INFO", "replication")))
+        if master.replicas <= replace(master, info=info_fields(info)).replicas:
+            return
+        await asyncio.sleep(_POLL_S)
 
 
 async def _until_no_client(link: Link, pattern: re.Pattern[bytes], *, polls_count: int) -> None:
