@@ -92,18 +92,23 @@ class Application:
                 life.process.later(delay_s, partial(self._stop, life, worker, now=now))
 
     async def _produce(self, client: ddq.Client) -> None:
-        rng, process = self._rng, self._loop.current
+        # The first pause is short, so that a lease can be revoked before any fault.
+        rng, process, pause_s = self._rng, self._loop.current, 0.1
         while self._is_producing:
             process.start(self._enqueue(client, [self._task() for _ in range(rng.randint(2, 4))]))
             if self._handlers.running and rng.random() < 0.6:
-                process.start(self._revoke(client, rng.choice([*self._handlers.running.values()])))
+                delivery, task_id = rng.choice([*self._handlers.running.items()])
+                # No Moment ends this handler, so that it lives to see its next heartbeat.
+                self._handlers.waiters.pop(delivery, None)
+                process.start(self._revoke(client, task_id))
             self._moment.clear()
             try:
-                await asyncio.wait_for(self._moment.wait(), rng.uniform(0.5, 1.5) * PAUSE_S)
+                await asyncio.wait_for(self._moment.wait(), pause_s)
                 await asyncio.sleep(rng.uniform(0, LEAD_S))
             except TimeoutError:
                 if self._is_producing:
                     self._stop_sometimes()
+            pause_s = rng.uniform(0.5, 1.5) * PAUSE_S
 
     def _task(self) -> ddq.NewTask:
         rng = self._rng
@@ -130,8 +135,9 @@ class Application:
         while process.is_alive:
             name = f"{process.name}_{next(self._numbers)}"
             life = self._draw_life(random.Random(f"{self._world.seed} {name}"))
-            async with WatchedClient(rpc.address(servers)) as client:
-                client.life, client.deliveries = life, self._handlers.deliveries
+            client = WatchedClient(rpc.address(servers))
+            client.life, client.deliveries = life, self._handlers.deliveries
+            async with client:
                 worker = Worker(
                     client,
                     TOPIC,
@@ -203,7 +209,7 @@ class Application:
             return None
 
     async def _drain(self, client: ddq.Client) -> bool:
-        end_s = self._loop.now_s + DRAIN_S
+        end_s, counts = self._loop.now_s + DRAIN_S, None
         while self._loop.now_s < end_s:
             counts = await self._counts(client)
             if counts and not (counts.scheduled or counts.ready or counts.leased):
