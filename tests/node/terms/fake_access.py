@@ -118,9 +118,11 @@ class SentinelLink:
         choice = self._store.choices[self._host]
         if choice.named is None:
             raise LinkError("is unreachable")
-        state = ["config-epoch", choice.epoch, "down-after-milliseconds", 2000]
+        ip, port = choice.named.split(":")
+        state = ["ip", ip, "port", port, "flags", "master"]
+        state += ["config-epoch", choice.epoch, "down-after-milliseconds", 2000]
         state += ["failover-state", "wait_promotion" if choice.is_promoting else "none"]
-        return [encoded(choice.named.split(":")), encoded(state), b""]
+        return [encoded([ip, port]), encoded(state), b""]
 
     def close(self):
         pass
