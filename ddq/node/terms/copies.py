@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from ddq.node.terms.membership import Group
 from ddq.node.terms.state import NodeState
 from ddq.store.sickness import Sickness
@@ -38,10 +40,13 @@ def has_lost_link(node: NodeState, group: Group) -> bool:
     """Return whether the network has silenced a replica's link to the leader.
 
     A copy also stands still while a receiver's disk does. So it counts only if the observer has
-    lost touch with the leader or a receiver too.
+    lost touch with the leader or a receiver since the copy's last input. An earlier loss explains
+    nothing, and is usual: most copies follow the receiver's restart.
     """
     assert group.leader is not None
-    is_cut = not {group.leader.address, *group.copying}.isdisjoint(group.missed)
+    still_s = int(node.info.get("master_sync_last_io_seconds_ago", 0))
+    ends = {group.leader.address, *group.copying}
+    is_cut = any(group.missed_s.get(at, inf) < still_s for at in ends)
     is_stalled = node.is_receiving and (not is_cut or node.sickness is Sickness.SLOW_DISK)
     return has_silent_link(node, group.leader) and not is_stalled
 

@@ -18,7 +18,6 @@ from typing import NoReturn
 from ddq.node.terms.advice import problem
 from ddq.node.terms.change import ChangeError, TermChange
 from ddq.node.terms.choice import Choice
-from ddq.node.terms.copies import SILENT_COPY_S
 from ddq.node.terms.link import QUERY_TIMEOUT_S, LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
@@ -42,8 +41,6 @@ and writes would wait until a change happened to get through.
 BACKOFF_MAX_S = 2.0
 WORKING_BACKOFF_MAX_S = 10.0
 """The longest pause before an action is repeated on a store that confirms writes without it."""
-MISSED_S = 2 * SILENT_COPY_S
-"""For how long a node's failure to respond can explain a copy that stands still."""
 REPORT_AFTER_S = 3.0
 REMIND_INTERVAL_S = 30.0
 _RETRIED = "a new term is needed, because %(why)s, and will be retried: %(error)s"
@@ -68,7 +65,9 @@ class Guard:
         is_disk_slow: Callable[[], bool] = lambda: False,
     ) -> None:
         self._is_disk_slow = is_disk_slow
-        self._missed_s: dict[str | None, float] = {}
+        self._silent: set[str | None] = set()
+        self._fell_silent_s: dict[str | None, float] = {}
+        self._own_silent_s = -inf
         self._observer, self._forced = observer, forced
         self._forced_term: int | None = None
         """The term that this guard has forced on a minority."""
@@ -118,11 +117,18 @@ class Guard:
 
     def _with_memory(self, group: Group, now_s: float) -> Group:
         """Add to a group which of its nodes have lately failed to respond in time."""
-        own, missed_s = self._observer.own, self._missed_s
-        missed_s |= dict.fromkeys({own, *group.members} - {*group.nodes, *group.loading}, now_s)
-        is_blocked = self._is_disk_slow() and now_s < missed_s.get(own, -inf) + UNBLOCKED_AFTER_S
-        missed = [at for at in group.members if now_s < missed_s.get(at, -inf) + MISSED_S]
-        return replace(group, blocked=own if is_blocked else None, missed=missed)
+        own = self._observer.own
+        silent = {own, *group.members} - {*group.nodes, *group.loading}
+        self._fell_silent_s |= dict.fromkeys(silent - self._silent, now_s)
+        self._silent = silent
+        if own in silent:
+            self._own_silent_s = now_s
+        is_blocked = self._is_disk_slow() and now_s < self._own_silent_s + UNBLOCKED_AFTER_S
+        missed_s = {
+            at: 0.0 if at in silent else now_s - self._fell_silent_s.get(at, -inf)
+            for at in group.members
+        }
+        return replace(group, blocked=own if is_blocked else None, missed_s=missed_s)
 
     async def _announce(self, group: Group) -> None:
         """Show on the other nodes that this node is blocked, since it takes no report itself."""

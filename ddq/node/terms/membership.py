@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 from ddq.node.terms.state import NodeState
@@ -31,7 +31,8 @@ class Group:
         loading: the members that are left out, because they are loading data.
         own: the observer's own node, which reaches every node that the observer reaches.
         blocked: that node, if a slow disk keeps it from responding in time.
-        missed: the members that have lately failed to respond to the observer.
+        missed_s: how long ago each member last stopped responding to the observer; 0 if it has not
+            responded since.
     """
 
     stamp: Stamp
@@ -42,7 +43,7 @@ class Group:
     loading: Collection[str] = ()
     blocked: str | None = None
     own: str | None = None
-    missed: Collection[str] = ()
+    missed_s: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def sick(self) -> set[str]:
