@@ -111,6 +111,9 @@ class Guard:
                 await self._repair(action, group)
             elif await self._replace_term(action, group):
                 break
+        if self._is_disk_slow():
+            # A calm pause would hide half a second of each sync, so no query might time out.
+            return BUSY_INTERVAL_S
         expects_change = choice.is_promoting or (group.stamp.enabled and not group.is_working)
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
         return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S

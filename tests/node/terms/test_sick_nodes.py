@@ -9,6 +9,7 @@ from tests.node.terms.running_store import SICK_DISKS, TICK_S, running_store
 
 pytestmark = pytest.mark.slow
 COPY_S = 40
+REPL_TIMEOUT_S = 60
 
 
 def nothing(store):
@@ -167,13 +168,39 @@ def drop_links(store, name):
 
 
 @pytest.mark.long
-def test_a_copy_whose_link_is_dropped_begins_again(engine):
+@pytest.mark.parametrize(("host", "delay_s"), [("A", 17), ("B", 14)])
+def test_a_copy_begins_again_if_a_firewall_drops_a_nodes_connections(engine, host, delay_s):
+    """If the Sentinels lose the leader too, their promotion delays the repair."""
+    with running_store(engine, "ABC", COPY_S) as store:
+        store.stop("C")
+        store.restart("B")
+        store.run_for(5)
+        for end in store.world.network.ends_of(store.hosts[host].node.process):
+            for each in filter(None, (end, end.peer)):
+                each.is_dropped = True
+        assert store.resumes(COPY_S + delay_s)
+
+
+@pytest.mark.long
+def test_a_copy_whose_link_alone_is_dropped_begins_again_after_repl_timeout(engine):
     with running_store(engine, "ABC", COPY_S) as store:
         store.stop("C")
         store.restart("B")
         store.run_for(5)
         drop_links(store, "B")
-        assert store.resumes(COPY_S + 14)
+        assert store.resumes(REPL_TIMEOUT_S + COPY_S + 4)
+
+
+def test_a_stalled_disk_does_not_restart_the_copy_of_a_restarted_node(engine):
+    with running_store(engine, "ABC", 10, checks_disks=False) as store:
+        store.stop("C")
+        store.stop("B")
+        store.run_for(2)
+        store.restart("B")
+        store.run_for(3)
+        store.hosts["B"].disk.stalled_until_s = store.world.loop.now_s + 14
+        assert store.resumes(14 + 12)
+        assert sum("begins a full copy" in str(line) for line in store.world.timeline) == 1
 
 
 def test_a_handshake_whose_link_is_dropped_begins_again(engine):
@@ -242,6 +269,14 @@ def test_a_promotion_is_not_undone_while_the_sentinels_have_yet_to_agree(engine)
         store.run_for(0.875)
         assert promoted is not hosts["A"]
         assert promoted.node.source is None
+
+
+def test_a_leader_whose_syncs_last_just_over_a_second_is_replaced(engine):
+    with running_store(engine, "ABC") as store:
+        store.set_disk("A", "blocking")
+        store.hosts["A"].disk.sync_s = 1.2
+        store.run_for(10)
+        assert store.world.leader is not store.hosts["A"]
 
 
 def test_a_leader_that_blocks_only_now_and_then_is_replaced(engine):
