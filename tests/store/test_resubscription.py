@@ -6,6 +6,7 @@ import math
 import pytest
 
 from ddq.store.hints import HintFeed
+from ddq.store.subscription import Subscription
 from tests.stateful.virtual import run_virtually
 
 
@@ -78,3 +79,20 @@ def test_a_new_master_ends_the_backoff(outage_s):
 @pytest.mark.parametrize("outage_s", [5.2, 6.2, 7.2, 8.2])
 def test_the_end_of_a_partition_is_noticed_within_a_retransmission(outage_s):
     assert delay_s(outage_s, is_silent=True) < 1.1
+
+
+def test_a_subscription_can_be_interrupted_while_its_timeout_expires():
+    class Silent:
+        async def read_response(self, **_):
+            try:
+                await asyncio.Event().wait()
+            finally:
+                # The timeout has cancelled this read, and the reader has yet to see that.
+                subscription.interrupt()
+
+    async def read():
+        return [message async for message in subscription]
+
+    subscription = Subscription(Silent())
+    with pytest.raises(TimeoutError, match="interrupted"):
+        run_virtually(read())

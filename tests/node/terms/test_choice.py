@@ -1,10 +1,12 @@
-"""The Sentinel that a guard asks for a failover."""
+"""Whether the Sentinels agree, and which of them a guard asks for a failover."""
 
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
-from ddq.node.terms.choice import Choice, Peer, combine
+from ddq.node.terms.choice import Choice, Peer, combine, read_choice
+from tests.node.terms.fake_nodes import encoded
 
 
 def reports(addresses, listed):
@@ -39,3 +41,24 @@ def test_an_idle_sentinel_beside_the_sick_node_is_better_than_a_busy_one():
     first, *others = reports(IPS, IPS)
     choice = combine([first, *(replace(each, is_idle=False) for each in others)], 3)
     assert choice.sentinel_apart_from(["10.0.0.1:6379"]) == IPS[0]
+
+
+@pytest.mark.parametrize(
+    ("views", "is_agreed"),
+    [
+        ([("a", "master"), ("a", "master"), ("a", "s_down,master")], True),
+        ([("a", "master"), ("a", "s_down,master"), ("a", "s_down,o_down,master")], False),
+        ([("a", "master")], False),
+        ([("a", "master"), ("old", "s_down,master,failover_in_progress")], True),
+    ],
+    ids=["up", "down", "a minority", "only the replaced master is down"],
+)
+async def test_the_sentinels_agree_only_on_a_node_that_most_consider_up(views, is_agreed):
+    async def report(watched, flags):
+        state = ["ip", watched, "port", 1, "flags", flags]
+        state += ["config-epoch", 1, "down-after-milliseconds", 5_000]
+        link = mock.Mock(send=mock.AsyncMock(return_value=[[b"a", b"1"], encoded(state), b""]))
+        return await read_choice("main", "sentinel:1", link)
+
+    choice = combine([await report(*view) for view in views], 3)
+    assert (choice.named, choice.is_agreed) == ("a:1", is_agreed)

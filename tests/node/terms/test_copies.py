@@ -1,10 +1,14 @@
 """Which replication links count as silent."""
 
+from dataclasses import replace
+
 import pytest
 
-from ddq.node.terms.copies import has_silent_link
+from ddq.node.terms.copies import has_lost_link, has_silent_link
 from ddq.node.terms.state import NodeState
+from ddq.store.sickness import REPORT_SETTING, Sickness
 from ddq.store.term import Stamp
+from tests.node.terms import observations
 
 UP = {"master_link_status": "up", "master_last_io_seconds_ago": "3"}
 COPY = {"master_sync_in_progress": "1", "master_sync_last_io_seconds_ago": "10"}
@@ -30,3 +34,22 @@ def test_a_link_is_silent_only_if_nothing_passes(info, lag_s, is_silent):
     leader = node("a:1", slave0=f"ip=b,port=1,state=online,offset=1,lag={lag_s}")
     replica = node("b:1", role="slave", master_host="a", master_port="1", **info)
     assert has_silent_link(replica, leader) == is_silent
+
+
+@pytest.mark.parametrize(
+    ("info", "missed_s", "report", "is_lost"),
+    [
+        pytest.param(UP, {}, "", True, id="dropped"),
+        pytest.param(COPY, {}, "", False, id="stalled"),
+        pytest.param(COPY, {"a:1": 9}, "", True, id="leader missed"),
+        pytest.param(COPY, {"b:1": 9}, "", True, id="receiver missed"),
+        pytest.param(COPY, {"b:1": 11}, "", False, id="receiver restarted before the copy"),
+        pytest.param(COPY, {"c:1": 0}, "", False, id="another node missed"),
+        pytest.param(COPY, {"b:1": 9}, Sickness.SLOW_DISK.report, False, id="slow disk"),
+    ],
+)
+def test_a_copy_that_stands_still_is_lost_only_beside_a_cut(info, missed_s, report, is_lost):
+    replica = observations.node("b", "a", info)
+    replica = replace(replica, config={**replica.config, REPORT_SETTING: report})
+    leader = observations.leader(copying="b" if replica.is_receiving else "")
+    assert has_lost_link(replica, observations.group(leader, replica, missed_s=missed_s)) == is_lost

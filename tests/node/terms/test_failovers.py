@@ -66,6 +66,20 @@ async def test_planned_and_manual_failovers_and_an_emptied_master_lose_nothing(t
             await site.assert_whole()
 
 
+async def test_a_coordinated_failover_needs_no_full_copy(tmp_path):
+    async with running(tmp_path, down_after_ms=60_000) as site:
+        old, *_ = await site.roles()
+
+        def copies_counts():
+            return [site.log(node).read_text().count("Full resync from") for node in site.data]
+
+        before = copies_counts()
+        with site.writing():
+            assert await site.failover(coordinated=True) != old
+            await site.assert_whole()
+        assert copies_counts() == before
+
+
 async def test_a_master_that_restarts_at_once_waits_to_be_replaced(tmp_path):
     async with running(tmp_path, down_after_ms=60_000) as site:
         master, *_ = await site.roles()

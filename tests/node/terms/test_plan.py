@@ -1,0 +1,107 @@
+"""The rules for recovery, on single observations of a store. A node is a letter."""
+
+import pytest
+
+from ddq.node.terms.choice import Choice
+from ddq.node.terms.plan import CATCH_UP_S, HANDSHAKE_S, Change, Repair, plan
+from ddq.store.term import PRIORITY_MARK
+from tests.node.terms.observations import TERM, group, leader, node
+
+IN_SYNC = {"master_link_status": "up", "master_last_io_seconds_ago": "0"}
+COPYING = {"master_sync_in_progress": "1", "master_sync_last_io_seconds_ago": "0"}
+DROP_REPLICAS = ("CLIENT", "KILL", "TYPE", "replica")
+
+
+def planned(kind, seen, named="a", *, is_agreed=True, **options):
+    choice = Choice(f"{named}:1", is_agreed=is_agreed, **options)
+    return [action for action in plan(seen, choice, "default") if isinstance(action, kind)]
+
+
+def patiences_s(command, repairs):
+    return [repair.patience_s for repair in repairs if command in repair.commands]
+
+
+def test_a_healthy_store_needs_no_action():
+    seen = group(leader("bc"), node("b", "a", IN_SYNC), node("c", "a", IN_SYNC))
+    assert planned(object, seen) == []
+
+
+@pytest.mark.parametrize(
+    ("link", "is_left_alone"),
+    [
+        (IN_SYNC, True),
+        (COPYING, True),
+        (IN_SYNC | {"master_last_io_seconds_ago": "2"}, False),
+        (COPYING | {"master_sync_last_io_seconds_ago": "2"}, False),
+    ],
+    ids=["in sync", "copying", "silent link", "silent copy"],
+)
+def test_no_guard_takes_a_node_that_an_unseen_leader_feeds(link, is_left_alone):
+    seen = group(node("b", "a", link), node("c", "a"))
+    assert (planned(Change, seen) == []) == is_left_alone
+
+
+def test_an_unseen_leader_does_not_keep_a_node_once_the_sentinels_have_replaced_it():
+    (change,) = planned(Change, group(node("b", "a", COPYING), node("c")), named="c")
+    assert change.wanted == "c:1"
+
+
+def test_an_unseen_leader_of_five_does_not_keep_its_only_node():
+    others = (node(name, "a") for name in "cde")
+    assert planned(Change, group(node("b", "a", IN_SYNC), *others, members="abcde"))
+
+
+@pytest.mark.parametrize(("source", "patience_s"), [("c", HANDSHAKE_S), ("a", 0)])
+def test_a_node_with_a_later_promise_gets_time_to_log_in_to_an_unseen_leader(source, patience_s):
+    (change,) = planned(Change, group(leader(), node("b", source, promise=TERM + 1), own="a"))
+    assert (change.joining, change.patience_s) == (["b:1"], patience_s)
+
+
+@pytest.mark.parametrize(
+    ("in_sync", "copying", "own", "wanted"),
+    [("b", "", "b", ["b:1"]), ("b", "", "c", []), ("bc", "", "b", []), ("b", "c", "b", [])],
+    ids=["too few", "not in sync", "a majority", "a majority after the copy"],
+)
+def test_a_node_in_sync_takes_over_from_a_leader_without_a_majority(in_sync, copying, own, wanted):
+    links = dict.fromkeys(in_sync, IN_SYNC) | dict.fromkeys(copying, COPYING)
+    replicas = (node(name, "a", links.get(name, ())) for name in "bcde")
+    changes = planned(Change, group(leader(in_sync, copying), *replicas, members="abcde", own=own))
+    assert [change.wanted for change in changes] == wanted
+    assert all(change.patience_s > Choice().down_after_s for change in changes)
+
+
+@pytest.mark.parametrize(
+    ("own", "loading", "expected_s"),
+    [("a", [], [HANDSHAKE_S]), ("b", [], []), ("a", ["c:1"], [])],
+    ids=["lost", "missed by another guard", "loading"],
+)
+def test_the_leaders_guard_ends_a_copy_to_a_lost_host(own, loading, expected_s):
+    seen = group(leader(copying="bc"), node("b", "a", COPYING), own=own, loading=loading)
+    assert patiences_s(DROP_REPLICAS, planned(Repair, seen)) == expected_s
+
+
+@pytest.mark.parametrize(("is_promoting", "expected_s"), [(True, [CATCH_UP_S]), (False, [])])
+def test_a_leader_that_does_not_hand_over_is_unpaused(is_promoting, expected_s):
+    seen = group(leader("bc"), node("b", "a", IN_SYNC), node("c", "a", IN_SYNC))
+    repairs = planned(Repair, seen, is_promoting=is_promoting)
+    assert patiences_s(("CLIENT", "UNPAUSE"), repairs) == expected_s
+
+
+@pytest.mark.parametrize(
+    ("named", "is_agreed", "before", "after"),
+    [
+        ("c", False, 100, [100 + PRIORITY_MARK]),
+        ("c", False, 100 + PRIORITY_MARK, []),
+        ("c", False, 0, []),
+        ("c", True, 100 + PRIORITY_MARK, [100]),
+        ("a", False, 100 + PRIORITY_MARK, [100]),
+        ("a", False, 100, []),
+    ],
+    ids=["marked", "stays marked", "never promoted", "agreed", "leader named", "stays unmarked"],
+)
+def test_a_late_election_is_steered_towards_a_working_leader(named, is_agreed, before, after):
+    seen = group(leader("b"), node("b", "a", IN_SYNC, priority=before), own="b")
+    repairs = planned(Repair, seen, named, is_agreed=is_agreed)
+    assert [(repair.node, *repair.commands) for repair in repairs] == [
+        ("b:1", ("CONFIG", "SET", "replica-priority", priority)) for priority in after
+    ]
