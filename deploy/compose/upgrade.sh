@@ -66,7 +66,8 @@ replace_data_node() {
 # The Sentinel can crash if the old master stops before the Sentinel has seen the promotion.
 is_promoting() { compose exec --no-TTY sentinel1 valkey-cli -p 26379 sentinel master mymaster | grep wait_promotion >/dev/null; }
 
-# The old master needs a full copy afterwards. Writes would wait for that copy if a replica were not in sync.
+# The old master is replaced next, so the two other nodes must be in sync to form a majority.
+# The guards of 0.9.0 and older also make the old master take a full copy, which writes would wait for.
 hand_over() {
     wait_until_in_sync "move the master from $1"
     is_master "$1" || return 0

@@ -3,7 +3,7 @@
 is_master() { valkey-cli -p 6379 info replication | grep -qE 'role:master|failover-in-progress'; }
 is_master || exit 0
 
-# This node needs a full copy after the failover, so writes continue only if both replicas are in sync.
+# This node stops after the failover, so writes continue only if both replicas are in sync.
 # Without any replica, as when the whole store stops, there is nothing to wait for.
 lacks_a_replica() {
     replicas=$(valkey-cli -p 6379 info replication | grep '^slave[0-9]') && [ "$(echo "$replicas" | grep -c state=online)" -lt 2 ]
@@ -15,7 +15,7 @@ for second in $(seq 0 30); do
     lacks_a_replica || break
     case $second in
         0) say "waiting up to 30 s until both replicas are in sync" ;;
-        30) say "a replica is still not in sync; handing over anyway, so writes may wait for a full copy" && break ;;
+        30) say "a replica is still not in sync; handing over anyway, so writes may wait until a majority is in sync" && break ;;
     esac
     sleep 1
 done
