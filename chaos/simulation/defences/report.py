@@ -16,8 +16,8 @@ LISTED_MAX_COUNT = 10
 LINE_MAX_LENGTH = 140
 _FILES = {
     "store/lua/{}.lua": (
-        "enqueue remove cancel_by_key reschedule acquire resign promote reap retrieve withdraw "
-        "ack nack extend release snooze run_again "
+        "enqueue remove cancel_by_key reschedule acquire resign promote reap expire_tasks "
+        "retrieve withdraw ack nack extend release snooze run_again "
         "prelude/control prelude/transitions prelude/offers prelude/successors"
     ),
     "store/{}.py": (
