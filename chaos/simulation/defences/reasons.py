@@ -1,7 +1,140 @@
-"""The defences that a search need not make decide, and the tests that challenge them instead."""
+"""The defences that a search need not make decide, and the tests that challenge them instead.
+
+A reason fits each defence of its file whose function and condition contain its text. A defence of
+fencing, cancels, the barrier, retries or terms needs a situation in the plans, and not a reason.
+"""
 
 from __future__ import annotations
 
 from chaos.simulation.defences.sites import Explanation
 
-REASONS: tuple[Explanation, ...] = ()
+_LUA = {
+    "no record is damaged: tests/store/test_malformed.py": {
+        "cancel_by_key": ["#record < HEAD_BYTES"],
+        "enqueue remove reschedule": ["t == false"],
+        "prelude/control": ["ms > MAX_MS", "value % 1", "format > FORMAT"],
+        "prelude/offers": ["> #record"],
+        "prelude/successors": ["not successor or"],
+        "prelude/transitions": ["incarnation and not state", "state.state == expected"],
+    },
+    "a leased task's record outlasts the simulation: tests/stateful/branches.py": {
+        "ack extend nack release run_again snooze": ["not t then"],
+    },
+    "it only passes on a rejection of begin(), which is rare: tests/store/test_statuses.py": {
+        "ack cancel_by_key expire_tasks extend nack reap release": ["if refusal"],
+        "reschedule resign run_again snooze withdraw": ["if refusal"],
+    },
+    "payloads are small: tests/store/test_bounds.py": {
+        "cancel_by_key expire_tasks promote reap retrieve": ["not read_ahead("],
+        "retrieve": ["> max_bytes"],
+    },
+    "the topics have no limits, a journal, and a backoff: tests/stateful/branches.py": {
+        "enqueue": ["max_tasks", "max_bytes"],
+        "prelude/transitions": ["bytes_from", "journal ~= 1", "initial_backoff_ms == 0"],
+    },
+    "requests fit the format and the shards: tests/store/test_key_limit.py": {
+        "enqueue": ["control.format <", "control.shards > 1"],
+    },
+    "no client expects a revision of an unused id: tests/stateful/branches.py": {
+        "enqueue": ["not t and replacing"],
+    },
+    "no task is snoozed so often: tests/store/test_snooze.py": {"snooze": ["max_snoozes"]},
+    "few leases have a successor: tests/store/test_successors.py": {"snooze": ["is_followed"]},
+    "no topic is deleted: tests/store/test_topics.py": {"prelude/control": ["control.deleting"]},
+    "no topic is purged: tests/store/test_purge.py": {"prelude/transitions": ["t.cut_from =="]},
+    "a correct store loses no confirmed write: tests/store/test_rollback.py": {
+        "prelude/control": ["tonumber(recovery)", "if rollback"],
+    },
+    "the store's clock rarely falls so far behind its own past: tests/store/test_time.py": {
+        "prelude/control": ["any_mark"],
+    },
+    "a scheduler renews its leadership by promoting: tests/store/test_leadership.py": {
+        "acquire": ["held_nonce ~= ''"],
+    },
+}
+_PYTHON = {
+    # The store
+    "the traffic fills no queue, and closes no store: tests/store/test_commit_pipeline.py": {
+        "store/pipeline/group_commit": ["run: if self._closed", "_queue_max_", "PIPELINE_MAX"],
+    },
+    "the table of topics is written once, before the faults: tests/store/test_rollback.py": {
+        "store/pipeline/runner": ["run_registry:"],
+    },
+    "a step on all shards at once rarely fails; no test is known": {
+        "store/pipeline/runner": ["take_all: if errors"],
+    },
+    "the nodes allow WAIT and ROLE: tests/topology/test_managed.py": {
+        "store/pipeline/sending": [
+            "unknown command",
+            "appendonly",
+            "wait_problem(",
+            "NoPermission",
+        ],
+    },
+    "a script takes no virtual time, so no node is busy; no test is known": {
+        "store/pipeline/sending store/topology/leader": ["'BUSY'"],
+    },
+    "it only words an error, for a stray replica or at ALL: tests/store/test_term_barrier.py": {
+        "store/pipeline/term_sender": ["strays :=", "Durability.ALL"],
+    },
+    # The guards
+    "no operator elects a node: tests/node/terms/test_failovers.py": {
+        "node/terms/change": ["self.forced", "self.imposed"],
+    },
+    "the members never change: tests/node/terms/test_guard_schedules.py": {
+        "node/terms/change node/terms/plan": ["members.keys() != "],
+        "node/terms/guard": ["group.foreign", "not group.stamp.members"],
+        "node/terms/plan": ["NODES_MIN_COUNT"],
+    },
+    "terms are enabled before the faults, for good: tests/node/terms/test_guard_schedules.py": {
+        "node/terms/joining": ["_settings:", "may_discard()"],
+        "node/terms/membership": ["master_without_terms: if is_master"],
+        "node/terms/plan": ["_may_release(", "_adoption: if named and"],
+    },
+    "a guard rarely loses all Sentinels: tests/node/terms/test_roster.py": {
+        "node/terms/choice": ["combine: if not reports"],
+    },
+    "a simulated node loads its files at once; no test is known": {
+        "node/terms/joining": ["await server.info()"],
+    },
+    "its callers have a leader, so no test can reach it": {
+        "node/terms/copies": ["has_long_copy: if leader is None"],
+    },
+    # The client
+    "the application uses its client correctly: tests/client/test_retry.py": {
+        "client/rpc/invoker": ["_span_s:", "_check_size:"],
+    },
+    "each reply is well formed: tests/client/test_foreign_replies.py": {
+        "client/rpc/invoker": ["len(reply.results) !=", "reply is None"],
+    },
+    "the servers are of this release, and a call raises only ddq's errors; no test is known": {
+        "client/rpc/hedge": ["OptionIgnored", "_end.expired()"],
+    },
+    # The worker
+    "the Worker never ends by a failure or when idle: tests/worker/test_worker.py": {
+        "worker/fetcher": ["_failure is not", "_becomes_idle"],
+    },
+    "the Worker never ends when idle: tests/worker/test_worker_topics.py": {
+        "worker/fetcher": ["_may_have_ready_tasks:"],
+    },
+    "no handler blocks the loop: tests/worker/test_blocked_loop.py": {
+        "worker/fetcher": ["self._is_blocked"],
+    },
+    "few tasks are suspected of a crash: tests/worker/test_suspects.py": {
+        "worker/fetcher": ["_fetch: if not topics", "intercepts("],
+    },
+    "each reply has the store's time: tests/worker/test_worker.py": {
+        "worker/heartbeater": ["store_time is None", "store_time) is None"],
+    },
+    "no handler asks for an invalid delay; no test is known": {
+        "worker/completer": ["InvalidArgument"],
+    },
+}
+REASONS = tuple(
+    Explanation(pattern.format(name), text, reason)
+    for pattern, table in (("ddq/store/lua/{}.lua", _LUA), ("ddq/{}.py", _PYTHON))
+    for reason, files in table.items()
+    for names, texts in files.items()
+    for name in names.split()
+    for text in texts
+)

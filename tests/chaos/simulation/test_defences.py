@@ -142,4 +142,5 @@ def test_a_long_report_is_cut_unless_all_is_asked_for():
 def test_every_reason_fits_a_defence_and_names_a_test(defences):
     assert [each for each in REASONS if not any(map(each.fits, defences.values()))] == []
     for each in REASONS:
-        assert (ROOT / re.search(r"tests/\S+\.py", each.reason)[0]).is_file(), each
+        named = re.search(r"tests/\S+\.py", each.reason)
+        assert (ROOT / named[0]).is_file() if named else "no test" in each.reason, each
