@@ -244,7 +244,8 @@ def _hand_over(group: Group, leader: NodeState, named: NodeState, choice: Choice
 
 def _join(group: Group, leader: NodeState) -> Change | None:
     stamp = leader.stamp
-    if not leader.replicas & group.members.keys() <= group.nodes.keys():
+    served = leader.replicas if group.own == leader.address else leader.replicas | group.copying
+    if not served & group.members.keys() <= group.nodes.keys():
         # This guard's term would leave a working replica out.
         return None
     if has_long_copy(group):
@@ -266,10 +267,11 @@ def _join(group: Group, leader: NodeState) -> Change | None:
         # The master sends one copy at a time, and the sick node could get its copy first.
         return None
     why = f"the term lacks {', '.join(joining)}"
-    # A node with a later promise may be logging in to a leader that this guard cannot reach.
-    unseen = group.members.keys() - group.nodes.keys()
-    ahead = (node for node in group.nodes.values() if (node.promise or 0) > stamp.term)
-    patience_s = HANDSHAKE_S if any(node.source in unseen for node in ahead) else 0.0
+    # A guard that misses a node may undo another guard's term. So the leader's guard goes first,
+    # and a node gets its time to log in to a leader that this guard cannot reach.
+    is_taken = any((node.promise or 0) > stamp.term for node in group.nodes.values())
+    goes_first = is_complete or (group.own in {None, leader.address} and not is_taken)
+    patience_s = 0.0 if goes_first else HANDSHAKE_S
     return Change(why, leader.address, patience_s, joining=joining) if joining else None
 
 
@@ -359,11 +361,10 @@ def _priorities(group: Group, choice: Choice) -> Iterator[Repair]:
     leader = group.leader
     if leader is None or choice.named is None:
         return
-    is_over = choice.named == leader.address or (group.is_working and choice.is_agreed)
-    is_due = waits_for_copy(group) or not choice.is_agreed
+    is_due = waits_for_copy(group) or not (choice.is_agreed and choice.named in group.nodes)
     for at, node in group.nodes.items():
         marks_count, priority = divmod(int(node.config["replica-priority"]), PRIORITY_MARK)
-        needs_no_mark = is_over or node is leader
+        needs_no_mark = leader.address in {choice.named, at}
         if priority and marks_count == 1 and needs_no_mark:
             why = f"the Sentinels need not avoid {at} any more"
         elif priority and not marks_count and not needs_no_mark and is_due:
