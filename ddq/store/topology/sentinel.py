@@ -93,6 +93,8 @@ class SentinelTopology:
         The second value is this machine's total suspension time at that moment.
         """
         self._master: Node | None = None
+        self._is_named = True
+        """Whether the Sentinels named the leader at the last lookup."""
         self._epoch = -1
         self._doubts = itertools.count(1)
         self._doubt = next(self._doubts)
@@ -172,6 +174,7 @@ class SentinelTopology:
         if not self.terms.is_on:
             return None
         if survey.leader:
+            self._is_named = named <= {survey.leader}
             if named and survey.leader not in {self._master, *named}:
                 await self._until_promotion_is_seen(survey.leader)
             return survey.leader, epoch
@@ -497,6 +500,9 @@ class SentinelTopology:
         master. Their +odown (master is down) event triggers such a check. If that event may not
         arrive, routine checks must run more often than once per down-after time.
         """
+        if self.has_terms and not self._is_named:
+            # If the leader is lost, the guards let the named node lead, and no event says so.
+            return RECHECK_INTERVAL_S
         if self._events.reports_down:
             return CHECK_INTERVAL_S
         return min(CHECK_INTERVAL_S, max(RECHECK_INTERVAL_S, WINDOW_SHARE * self._down_after_s))
