@@ -15,7 +15,7 @@ from chaos.faults import Mode
 from chaos.runner.simulation import run_simulation
 from chaos.simulation.request import Request
 
-SEEDS_COUNT = 120
+SEEDS_COUNT = 100
 """The seeds of a search without --seed, and of the short set."""
 
 

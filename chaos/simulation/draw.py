@@ -50,8 +50,10 @@ SINGLES = (
     *_cards("kill pause cut", active_scheduler=5),
 )
 BLOWS = (
-    *_cards("failover-plain cut", leader=6),
-    *_cards("failover kill partition-host pause truncated-log", leader=3),
+    *_cards("failover-plain", leader=14),
+    *_cards("failover", leader=8),
+    *_cards("cut", leader=6),
+    *_cards("kill partition-host pause truncated-log", leader=3),
     *_cards("kill-host silent-host one-way-cut empty-disk restart-then-isolate", leader=1),
     *_cards("failover-lagging", replica=4),
     *_cards("promote", replica=2),
@@ -74,7 +76,8 @@ OF_SCHEDULERS = (
 )
 OF_CLIENTS = (
     *_cards("lost-replies", server=8),
-    *_cards("kill pause cut reset", server=2, worker=2),
+    *_cards("kill", server=5, worker=2),
+    *_cards("pause cut reset", server=2, worker=2),
     *_cards("dropped-links slow stutter clock-jump", server=1),
 )
 LASTING = (
@@ -99,10 +102,10 @@ def draw_plan(seed: int) -> Plan:
     rng = random.Random(f"simulation {seed}")
     dealer = _Dealer(rng, _draw_setup(rng))
     themes = {
-        dealer.failovers: 46,
-        dealer.schedulers: 14,
+        dealer.failovers: 52,
+        dealer.schedulers: 12,
         dealer.core: 14,
-        dealer.single: 18,
+        dealer.single: 14,
         dealer.late_election: 3,
         dealer.long_copy: 5,
     }
@@ -145,20 +148,18 @@ class _Dealer:
 
     def failovers(self) -> Round:
         """Depose the leader a few times, often beside a lagging replica."""
-        rng, blows = self._rng, self._few(BLOWS, 2)
-        faults = [self._blow(blows, rng.uniform(0.5, 1.5))]
-        for _ in range(rng.choice((0, 1, 1, 2, 3))):
-            faults.append(self._blow(blows, self._after(faults[-1])))
-        beside = self._few(BESIDE, 2)
-        faults += [
-            self._beside(beside, rng.choice(faults)) for _ in range(rng.choice((0, 1, 1, 2)))
-        ]
-        for cards in (OF_SCHEDULERS, OF_CLIENTS):
-            faults += [self._beside(cards, rng.choice(faults))] * (rng.random() < 0.3)
-        if rng.random() < 0.6:
-            first = faults[0]
-            begin_s = first.begin_s - rng.choice((0.02, 0.4))
-            end_s = rng.choice((first.begin_s + 0.1, self._after(first)))
+        rng, cards = self._rng, self._few(BLOWS, 3)
+        blows, last_s = [self._blow(cards, rng.uniform(0.5, 1.0))], rng.choice((3.0, 9.0, 14.0))
+        while (begin_s := self._after(blows[-1])) < last_s:
+            blows.append(self._blow(cards, begin_s))
+        beside, count = self._few(BESIDE, 2), rng.randint(0, 1 + len(blows) // 2)
+        faults = [*blows, *(self._beside(beside, rng.choice(blows)) for _ in range(count))]
+        faults += [self._beside(OF_SCHEDULERS, rng.choice(faults))] * (rng.random() < 0.3)
+        faults += self._of_clients(rng.choice(faults)) * (rng.random() < 0.3)
+        lagging_share = rng.random()
+        for blow in (each for each in blows if rng.random() < lagging_share):
+            begin_s = blow.begin_s - rng.choice((0.02, 0.4))
+            end_s = rng.choice((blow.begin_s + 0.1, self._after(blow)))
             faults.append(self._fault(_cards("cable", leader=1), begin_s, end_s - begin_s))
         return Round(faults, is_storm=True)
 
@@ -170,7 +171,8 @@ class _Dealer:
         begin_s = first.begin_s + hold_s - rng.choice((0.1, 0.4))
         faults = [first, self._fault(cards, begin_s, rng.choice((0.7, 1.5)))]
         faults += [self._blow(BLOWS, self._after(first))] * (rng.random() < 0.4)
-        faults += [self._beside(OF_CLIENTS, rng.choice(faults)) for _ in range(rng.randrange(3))]
+        for _ in range(rng.randrange(3)):
+            faults += self._of_clients(rng.choice(faults))
         return Round(faults, is_storm=True)
 
     def core(self) -> Round:
@@ -204,8 +206,14 @@ class _Dealer:
         beside = [self._beside(BESIDE, hit)] * (rng.random() < 0.3)
         return Round([cause, hit, *beside], is_storm=True)
 
+    def _of_clients(self, other: Fault) -> list[Fault]:
+        """Return a fault of a server or a worker, and sometimes the same fault of its peer."""
+        fault = self._beside(OF_CLIENTS, other)
+        return [fault, replace(fault, pick=fault.pick + 1)][: self._rng.choice((1, 2))]
+
     def _few(self, cards: Sequence[Card], count: int) -> list[Card]:
-        return self._rng.choices(cards, [card.weight for card in cards], k=count)
+        drawn = self._rng.choices(cards, [card.weight for card in cards], k=count)
+        return [card._replace(weight=1) for card in drawn]
 
     def _fault(self, cards: Sequence[Card], begin_s: float, hold_s: float | None) -> Fault:
         rng, (card,) = self._rng, self._few(cards, 1)
@@ -218,19 +226,19 @@ class _Dealer:
     def _blow(self, cards: Sequence[Card], begin_s: float) -> Fault:
         fault = self._fault(cards, begin_s, self._hold_s())
         is_order = fault.kind in {"failover", "failover-plain", "promote"}
-        return replace(fault, hold_s=self._rng.uniform(1.0, 2.5)) if is_order else fault
+        return replace(fault, hold_s=self._rng.uniform(1.2, 2.2)) if is_order else fault
 
     def _hold_s(self) -> float:
         """Return a time just below or above a timeout."""
         down_after_s = self.setup.down_after_s
-        timeouts_s = {0.3: 2, down_after_s: 3, down_after_s + 1.5: 8, STORE_TIMEOUT_S: 1}
+        timeouts_s = {0.3: 1, down_after_s: 3, down_after_s + 1.5: 12, STORE_TIMEOUT_S: 1}
         (timeout_s,) = self._rng.choices([*timeouts_s], [*timeouts_s.values()])
         return timeout_s + self._rng.uniform(-0.25, 0.75)
 
     def _after(self, fault: Fault) -> float:
         """Return a time around the end of a fault."""
         end_s = fault.begin_s + (fault.hold_s or 0.0)
-        return max(fault.begin_s, end_s + self._rng.choice((-0.1, 0.0, 0.05, 0.5, 1.5)))
+        return max(fault.begin_s, end_s + self._rng.choice((-0.1, 0.0, 0.05, 0.5, 1.0)))
 
     def _beside(self, cards: Sequence[Card], other: Fault) -> Fault:
         """Return a fault that begins with another fault, at its end, or in its recovery."""

@@ -81,8 +81,8 @@ class Injection:
     @property
     def holds_up_requests(self) -> bool:
         """Return whether requests can be late even while the store works and their server runs."""
-        is_of_server = bool(self.processes & {*SERVERS}) and self.fault.kind != "kill"
-        return is_of_server or (self.is_of_store and self.slows_down)
+        is_on_the_way = bool(self.processes - {*SCHEDULERS}) and self.fault.kind != "kill"
+        return is_on_the_way or (self.is_of_store and self.slows_down)
 
     @property
     def lasts(self) -> bool:
@@ -187,10 +187,9 @@ class Injection:
             self._truncate()
 
     def _truncate(self) -> None:
-        folder = self._host.folder
-        until_s = folder.data.at_s - 2 * self.fault.strength
-        while folder.data.parent and folder.data.at_s >= until_s:
-            folder.data = folder.data.parent
+        folder, has_old_log = self._host.folder, self.fault.pick % 5 == 1
+        if not (has_old_log and folder.lose_copy(self._world.loop.now_s)):
+            folder.lose_last(2 * self.fault.strength)
 
     def _truncated_log(self) -> None:
         self._kill()
@@ -316,6 +315,9 @@ class Injection:
     def _cut(self) -> None:
         is_worker = self.fault.target == "worker"
         self._cut_between([self.name], list(SERVERS) if is_worker else self._world.ips)
+        if is_worker:
+            # gRPC keeps one attempt to connect open, and TCP doubles its pause during the cut.
+            self.healing_s += self.fault.hold_s or 0.0
 
     def _slow(self) -> None:
         slowed_s = self._network.slowed_s

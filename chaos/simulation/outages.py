@@ -15,7 +15,6 @@ from chaos.simulation.outcome import Finding
 from chaos.simulation.waits import (
     BLOCKING_S,
     CHOICE_S,
-    COORDINATED_S,
     ELECTION_S,
     MARGIN_S,
     OVERLAP_S,
@@ -122,12 +121,8 @@ class Outages:
             is_silent = named.node.process.is_alive or any(world.network.cuts.values())
             limit_s = world.setup.down_after_s + ELECTION_S + SILENCE_S * is_silent
             yield Wait.LOST, min(TERM_S, self._lost_s + limit_s - now_s)
-        for host in world.hosts:
-            failover = host.sentinel.failover if host.sentinel.process.runs else None
-            if failover and failover.chosen and not failover.has_promoted:
-                wait = Wait.COORDINATED if failover.is_coordinated else Wait.CHOICE
-                limit_s = COORDINATED_S if failover.is_coordinated else CHOICE_S
-                yield wait, min(TERM_S, failover.since_s + limit_s - now_s)
+        if health.being_promoted():
+            yield Wait.COORDINATED, TERM_S
         if self._copies_s > 0 and any(map(_is_copying, world.hosts)):
             self._copies_s -= passed_s
             if self.overlaps:

@@ -50,14 +50,12 @@ class Wait(Enum):
     )
     COORDINATED = Row(
         "An operator orders a `COORDINATED` failover",
-        f"when the Sentinel has seen the promotion, within {COORDINATED_S:g} s. The old leader "
-        "then needs a full copy, and writes wait for that copy unless the other nodes are a "
-        "majority in sync. If a replica is missing, the guards abort a failover whose target has "
-        "not caught up after 2 s.",
+        f"when the Sentinel has seen the promotion, within {COORDINATED_S:g} s. The guards end a "
+        "failover whose target is lost or stale after 2 s.",
     )
     DROPPED_LINKS = Row(
         "A firewall silently drops open connections to the leader, and lets new ones pass",
-        f"within {DROPPED_LINKS_S:g} s",
+        f"within {DROPPED_LINKS_S:g} s. A copy that was in flight begins again after 11 s.",
     )
     CHOICE = Row(
         "The guards make the Sentinels choose again, because their choice takes over 10 s to copy "

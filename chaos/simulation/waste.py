@@ -95,7 +95,8 @@ class Waste:
             world.host(failover.chosen.address[0]),
             world.host(sentinel.master.address[0]),
         )
-        is_steady = world.loop.now_s > max(worked_s, self._harmed_s) + STEERING_S
+        since_s = max(worked_s, self._harmed_s, sentinel.master.valid_s)
+        is_steady = world.loop.now_s > since_s + STEERING_S
         is_eligible = world.network.reaches(voter.ip, leader.ip) and any(
             each.address == leader.address and each.is_connected and not each.is_down
             for each in sentinel.replicas

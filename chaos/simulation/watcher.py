@@ -100,9 +100,14 @@ class Watcher:
 
     def _excuse(self, *, works: bool) -> None:
         excuses, processes = self.excuses, self._world.processes
-        excuses.set_dead({name for name in SERVERS if not processes[name].is_alive})
+        excuses.set_dead(dead := {name for name in SERVERS if not processes[name].is_alive})
         if not works:
             excuses.extend("the store confirms no writes")
+        elif dead == {*SERVERS}:
+            excuses.extend("no server runs")
+        elif self._leader in self.health.being_promoted():
+            # Servers wait for that, because the Sentinel then closes their connections.
+            excuses.extend("a Sentinel has not seen its promotion")
         for injection in self.active:
             if injection.holds_up_requests and injection.lasts:
                 excuses.extend(str(injection))
