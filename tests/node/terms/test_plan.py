@@ -51,10 +51,20 @@ def test_an_unseen_leader_of_five_does_not_keep_its_only_node():
     assert planned(Change, group(node("b", "a", IN_SYNC), *others, members="abcde"))
 
 
-@pytest.mark.parametrize(("source", "patience_s"), [("c", HANDSHAKE_S), ("a", 0)])
-def test_a_node_with_a_later_promise_gets_time_to_log_in_to_an_unseen_leader(source, patience_s):
-    (change,) = planned(Change, group(leader(), node("b", source, promise=TERM + 1), own="a"))
+@pytest.mark.parametrize(
+    ("own", "promise", "patience_s"),
+    [("a", TERM - 1, 0), ("b", TERM - 1, HANDSHAKE_S), ("a", TERM + 1, HANDSHAKE_S)],
+    ids=["the leader's guard", "another guard", "promised to an unseen leader"],
+)
+def test_beside_an_unseen_node_only_the_leaders_guard_admits_at_once(own, promise, patience_s):
+    (change,) = planned(Change, group(leader(), node("b", "c", promise=promise), own=own))
     assert (change.joining, change.patience_s) == (["b:1"], patience_s)
+
+
+@pytest.mark.parametrize(("own", "changes_count"), [("a", 1), ("b", 0)])
+def test_only_the_leaders_guard_leaves_out_an_unseen_node_that_copies(own, changes_count):
+    seen = group(leader(copying="c"), node("b", "a", promise=TERM - 1), own=own)
+    assert len(planned(Change, seen)) == changes_count
 
 
 @pytest.mark.parametrize(
@@ -93,11 +103,11 @@ def test_a_leader_that_does_not_hand_over_is_unpaused(is_promoting, expected_s):
         ("c", False, 100, [100 + PRIORITY_MARK]),
         ("c", False, 100 + PRIORITY_MARK, []),
         ("c", False, 0, []),
-        ("c", True, 100 + PRIORITY_MARK, [100]),
+        ("c", True, 100, [100 + PRIORITY_MARK]),
         ("a", False, 100 + PRIORITY_MARK, [100]),
         ("a", False, 100, []),
     ],
-    ids=["marked", "stays marked", "never promoted", "agreed", "leader named", "stays unmarked"],
+    ids=["marked", "stays marked", "never promoted", "missing", "leader named", "stays unmarked"],
 )
 def test_a_late_election_is_steered_towards_a_working_leader(named, is_agreed, before, after):
     seen = group(leader("b"), node("b", "a", IN_SYNC, priority=before), own="b")
