@@ -203,7 +203,7 @@ def _stuck_failovers(group: Group, choice: Choice) -> Iterator[Repair]:
         if node.is_failing_over and group.members.keys() - {at, *node.replicas}:
             # The master pauses writes until its target has caught up, and the target may be lost.
             yield _abort_failover(node)
-        elif not node.is_failing_over and node is group.leader and choice.is_promoting:
+        elif not node.is_failing_over and node.is_paused and choice.is_promoting:
             # The Sentinel's pause outlasts a FAILOVER that the master has rejected.
             yield Repair(f"{at} does not hand over", at, [("CLIENT", "UNPAUSE")], CATCH_UP_S)
 

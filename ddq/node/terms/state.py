@@ -117,6 +117,11 @@ class NodeState:
         """Return whether the command FAILOVER is at work on this node."""
         return self.info["master_failover_state"] != "no-failover"
 
+    @property
+    def is_paused(self) -> bool:
+        """Return whether writes wait. Each server that has a coordinated failover tells that."""
+        return self.info.get("paused_actions", "none") != "none"
+
     @cached_property
     def sickness(self) -> Sickness | None:
         """Return why the node cannot do its whole job; None if it is healthy."""
@@ -161,7 +166,7 @@ async def read_state(
     """
     *replies, may_sync = await link.send(
         *first,
-        ("INFO", "server", "replication", "persistence"),
+        ("INFO", "server", "clients", "replication", "persistence"),
         ("CONFIG", "GET", *_SETTINGS),
         ("ACL", "LIST"),
         ("HGETALL", TERM),

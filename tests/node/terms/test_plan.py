@@ -1,5 +1,7 @@
 """The rules for recovery, on single observations of a store. A node is a letter."""
 
+from dataclasses import replace
+
 import pytest
 
 from ddq.node.terms.choice import Choice
@@ -90,9 +92,15 @@ def test_the_leaders_guard_ends_a_copy_to_a_lost_host(own, loading, expected_s):
     assert patiences_s(DROP_REPLICAS, planned(Repair, seen)) == expected_s
 
 
-@pytest.mark.parametrize(("is_promoting", "expected_s"), [(True, [CATCH_UP_S]), (False, [])])
-def test_a_leader_that_does_not_hand_over_is_unpaused(is_promoting, expected_s):
-    seen = group(leader("bc"), node("b", "a", IN_SYNC), node("c", "a", IN_SYNC))
+@pytest.mark.parametrize(
+    ("paused", "is_promoting", "expected_s"),
+    [("write", True, [CATCH_UP_S]), ("write", False, []), ("none", True, [])],
+    ids=["by a Sentinel", "by an operator", "not paused"],
+)
+def test_a_leader_that_does_not_hand_over_is_unpaused(paused, is_promoting, expected_s):
+    master = leader("bc")
+    master = replace(master, info={**master.info, "paused_actions": paused})
+    seen = group(master, node("b", "a", IN_SYNC), node("c", "a", IN_SYNC))
     repairs = planned(Repair, seen, is_promoting=is_promoting)
     assert patiences_s(("CLIENT", "UNPAUSE"), repairs) == expected_s
 
