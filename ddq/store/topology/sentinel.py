@@ -192,6 +192,9 @@ class SentinelTopology:
             if not any(report.is_promoting and leader in report.promoted for report in reports):
                 return
             await asyncio.sleep(GAP_S)
+            if not (await self.terms.survey([leader], 1)).leader:
+                # The node has handed over meanwhile, so the Sentinel sees no promotion.
+                return
 
     async def _has_terms_elsewhere(self, answers: Answers[SentinelReport]) -> bool:
         """Look for terms on the replicas, in a process that starts while no master responds."""
