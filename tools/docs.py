@@ -25,6 +25,7 @@ from chaos.measure.matrix import table as matrix_table
 from chaos.measure.matrix.columns import COLUMNS
 from chaos.measure.matrix.table import Cell
 from chaos.mutants.registry import MUTATIONS
+from chaos.simulation.waits import MARGIN_S, Wait
 from ddq import errors
 from ddq.access import RULES
 from ddq.access.rules import Topics
@@ -106,6 +107,15 @@ def promises() -> str:
     return (
         table(("id", "name", "promise"), rows)
         + f"\nIn FAST, {always} hold across a failover, and the others {Scope.LINEAGE.value}.\n"
+    )
+
+
+def waits() -> str:
+    """chaos/simulation/waits.py."""
+    margin = f"[The simulation](VERIFICATION.md#the-simulation) allows {MARGIN_S:g} s more"
+    return (
+        table(("Case", "Writes resume"), (wait.value for wait in Wait))
+        + f"\n{margin} than each of these times, and as long again for the servers to follow.\n"
     )
 
 
@@ -374,6 +384,7 @@ def durability_matrix_in_short() -> str:
 
 PARTS: Mapping[str, Callable[[], str]] = {
     "promises": promises,
+    "waits": waits,
     "durability-matrix": durability_matrix,
     "durability-matrix-in-short": durability_matrix_in_short,
     "comparison": comparison.full_table,
