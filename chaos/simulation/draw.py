@@ -46,8 +46,10 @@ SINGLES = (
     *_cards("failover failover-plain", leader=5),
     *_cards("no-inodes stop-guard kill-guard sentinel-crash", leader=1, replica=1),
     *_cards("script-flush client-kill cable power-loss-everywhere", leader=1),
-    *_cards("kill dropped-links lost-replies", server=3, active_scheduler=3),
-    *_cards("kill pause cut", active_scheduler=5),
+)
+PROCESS_SINGLES = (
+    *_cards("kill dropped-links lost-replies", server=1, active_scheduler=1),
+    *_cards("kill stop pause cut", active_scheduler=2),
 )
 BLOWS = (
     *_cards("failover-plain", leader=14),
@@ -71,7 +73,7 @@ BESIDE = (
 )
 OF_SCHEDULERS = (
     *_cards("pause cut", active_scheduler=8),
-    *_cards("kill one-way-cut", active_scheduler=3),
+    *_cards("kill stop one-way-cut", active_scheduler=3),
     *_cards("dropped-links lost-replies slow reset stutter clock-jump", active_scheduler=1),
 )
 OF_CLIENTS = (
@@ -94,7 +96,10 @@ DURING_COPIES = (
     *_cards("disk-stall", copier=3),
     *_cards("cut pause kill", copier=1),
 )
-CARDS = (*SINGLES, *BLOWS, *BESIDE, *OF_SCHEDULERS, *OF_CLIENTS, *LASTING, *DURING_COPIES)
+CARDS = (
+    *(*SINGLES, *PROCESS_SINGLES, *BLOWS, *BESIDE),
+    *(*OF_SCHEDULERS, *OF_CLIENTS, *LASTING, *DURING_COPIES),
+)
 
 
 def draw_plan(seed: int) -> Plan:
@@ -102,10 +107,10 @@ def draw_plan(seed: int) -> Plan:
     rng = random.Random(f"simulation {seed}")
     dealer = _Dealer(rng, _draw_setup(rng))
     themes = {
-        dealer.failovers: 52,
-        dealer.schedulers: 12,
-        dealer.core: 14,
-        dealer.single: 14,
+        dealer.failovers: 50,
+        dealer.schedulers: 10,
+        dealer.core: 12,
+        dealer.single: 20,
         dealer.late_election: 3,
         dealer.long_copy: 5,
     }
@@ -114,6 +119,17 @@ def draw_plan(seed: int) -> Plan:
     faults = sorted(drawn.faults, key=lambda fault: fault.begin_s)
     numbered = [replace(fault, number=number) for number, fault in enumerate(faults, 1)]
     return Plan(seed, dealer.setup, [replace(drawn, faults=numbered)])
+
+
+def copy_causes(setup: Setup) -> list[Fault]:
+    """Return faults after whose end a replica begins a full copy, within about a second."""
+    return [
+        # The deposed leader has unconfirmed writes. It has not restarted, so it counts in a term.
+        Fault("cut", begin_s=0.5, hold_s=setup.down_after_s + 3.0),
+        # The Sentinels name the node that copies.
+        Fault("failover-plain", begin_s=1.2, hold_s=0.5),
+        Fault("kill", "replica", begin_s=0.5, hold_s=0.2),
+    ]
 
 
 def _draw_setup(rng: random.Random) -> Setup:
@@ -144,7 +160,8 @@ class _Dealer:
         self._shared_pick = rng.getrandbits(32)
 
     def single(self) -> Round:
-        return Round([self._fault(SINGLES, self._rng.random(), None)])
+        cards = self._rng.choice((SINGLES, SINGLES, PROCESS_SINGLES))
+        return Round([self._fault(cards, self._rng.random(), None)])
 
     def failovers(self) -> Round:
         """Depose the leader a few times, often beside a lagging replica."""
@@ -154,8 +171,11 @@ class _Dealer:
             blows.append(self._blow(cards, begin_s))
         beside, count = self._few(BESIDE, 2), rng.randint(0, 1 + len(blows) // 2)
         faults = [*blows, *(self._beside(beside, rng.choice(blows)) for _ in range(count))]
-        faults += [self._beside(OF_SCHEDULERS, rng.choice(faults))] * (rng.random() < 0.3)
-        faults += self._of_clients(rng.choice(faults)) * (rng.random() < 0.3)
+        # Faults of the other processes need no virtual time of their own.
+        faults += [self._beside(OF_SCHEDULERS, rng.choice(faults))] * (rng.random() < 0.2)
+        if self.setup.leader_lease_s < last_s and rng.random() < 0.4:
+            faults += self._deposal(rng.choice(blows).begin_s * rng.choice((0.2, 1.0)))
+        faults += self._of_clients(rng.choice(faults)) * (rng.random() < 0.4)
         lagging_share = rng.random()
         for blow in (each for each in blows if rng.random() < lagging_share):
             begin_s = blow.begin_s - rng.choice((0.02, 0.4))
@@ -164,12 +184,9 @@ class _Dealer:
         return Round(faults, is_storm=True)
 
     def schedulers(self) -> Round:
-        """Depose the active scheduler, and hit its successor just before it returns."""
-        rng, cards = self._rng, self._few(OF_SCHEDULERS, 2)
-        hold_s = self.setup.leader_lease_s + rng.choice((-0.3, 0.7, 1.0, 1.5, 3.5))
-        first = self._fault(cards, rng.uniform(0.5, 1.5), hold_s)
-        begin_s = first.begin_s + hold_s - rng.choice((0.1, 0.4))
-        faults = [first, self._fault(cards, begin_s, rng.choice((0.7, 1.5)))]
+        """Depose the active scheduler, sometimes beside a failover."""
+        rng, faults = self._rng, self._deposal(self._rng.uniform(0.5, 1.5))
+        first = faults[0]
         faults += [self._blow(BLOWS, self._after(first))] * (rng.random() < 0.4)
         for _ in range(rng.randrange(3)):
             faults += self._of_clients(rng.choice(faults))
@@ -199,12 +216,26 @@ class _Dealer:
         rng = self._rng
         copy_s = rng.choice((8.0, 8.0, LONG_COPY_S))
         self.setup = replace(self.setup, copy_s=copy_s, runs_worker=False)
-        cause = self._fault([*_cards("failover", leader=2), *_cards("kill", replica=1)], 0.5, 0.2)
-        hit = self._fault(DURING_COPIES, 0.5 + rng.random() ** 2 * (copy_s + 3), None)
+        cause = rng.choice(copy_causes(self.setup))
+        begin_s = cause.begin_s + (cause.hold_s or 0.0) + rng.random() ** 2 * (copy_s + 2)
+        hit = self._fault(DURING_COPIES, begin_s, None)
         if hit.kind == "disk-stall":
             hit = replace(hit, hold_s=rng.choice((3.0, 14.0)))
         beside = [self._beside(BESIDE, hit)] * (rng.random() < 0.3)
         return Round([cause, hit, *beside], is_storm=True)
+
+    def _deposal(self, begin_s: float) -> list[Fault]:
+        """Hold up the active scheduler, and hit its successor just before it returns."""
+        rng, cards = self._rng, self._few(OF_SCHEDULERS, 2)
+        hold_s = self.setup.leader_lease_s + rng.choice((-0.3, 0.7, 1.0, 1.5, 3.5))
+        first = self._fault(cards, begin_s, hold_s)
+        second_s = begin_s + hold_s - rng.choice((0.1, 0.4))
+        faults = [first, self._fault(cards, second_s, rng.choice((0.7, 1.5)))]
+        if rng.random() < 0.2:
+            # The standby loses replies while it takes over.
+            lossy = self._fault(_cards("lost-replies", scheduler=1), begin_s, hold_s)
+            faults += [lossy, replace(lossy, pick=lossy.pick + 1)]
+        return faults
 
     def _of_clients(self, other: Fault) -> list[Fault]:
         """Return a fault of a server or a worker, and sometimes the same fault of its peer."""

@@ -44,18 +44,19 @@ class Excuses:
         self._reasons[reason] += added_s
         self.until_s += added_s
 
-    def set_dead(self, servers: set[str]) -> None:
-        """Excuse the requests to these servers, and to no other server."""
+    def set_dead(self, servers: set[str], start_s: float) -> None:
+        """Excuse the requests to these servers. A server that starts gets ``start_s`` for that."""
         if servers != self._dead:
+            has_started = bool(self._dead - servers)
             if self._world.loop.now_s > self.until_s:
                 self._end_round()
-            elif self._dead - servers:
+            elif has_started:
                 # A round excuses its dead servers to its end.
                 left_s = self.until_s - MARGIN_S - self._world.loop.now_s
                 self._end_round()
                 self.extend("an earlier fault", max(0.0, left_s))
             self._dead = servers
-            self.extend("a server has died or started")
+            self.extend("a server has died or started", start_s * has_started)
 
     def allow_takeover(self) -> None:
         """Excuse late promotions until a standby scheduler must have taken over."""

@@ -24,6 +24,7 @@ _NAMES = {
     "active-scheduler": SCHEDULERS,
     "worker": WORKERS,
 }
+ORDERS_COUNT = 7
 _SLOWING = frozenset({"slow", "stutter", "lost-replies", "clock-jump", "writes-rejected"})
 _BRIEF = frozenset({"reset", "dropped-links"})
 _COMPOUND = frozenset(
@@ -117,7 +118,7 @@ class Injection:
 
     def _fitting_processes(self) -> Collection[str]:
         is_active = self.fault.target == "active-scheduler"
-        return (is_active and self._world.active_schedulers) or _NAMES[self.fault.target]
+        return (is_active and [*self._world.led_counts]) or _NAMES[self.fault.target]
 
     def _pick(self, choices: Any) -> Any:
         return choices[self.fault.pick % len(choices)]
@@ -160,6 +161,11 @@ class Injection:
             self._undo.callback(self._revive, self._host)
         else:
             self._undo.callback(self._restart)
+
+    def _stop(self) -> None:
+        self._process.soon(self._world.stops[self.name].set)
+        self._undo.callback(self._restart)
+        self._undo.callback(self._process.kill)
 
     def _restart(self) -> None:
         if not self._process.is_alive:
@@ -367,7 +373,15 @@ class Injection:
     def _order(self, *words: str) -> None:
         host = self._pick(self._world.hosts)
         self._detail = f"by the Sentinel {host.ip}"
-        host.order_failover(*words)
+        earlier, loop = host.sentinel.epoch, self._world.loop
+
+        def order() -> None:
+            # A Sentinel rejects the order while it reconnects to the nodes after a new term.
+            if host.sentinel.epoch == earlier:
+                host.order_failover(*words)
+
+        for number in range(ORDERS_COUNT):
+            self._undo.callback(loop.system.later(0.2 * number, order).cancel)
 
     def _command(self, *words: object, host: Host | None = None) -> None:
         host = host or self._host

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Sequence
 
 from chaos.simulation.host import Host
-from chaos.simulation.waits import BLOCKING_S, COORDINATED_S
+from chaos.simulation.waits import BLOCKING_S
 from chaos.simulation.world import World
 
 
@@ -54,14 +55,14 @@ class Health:
         """Return whether each write of a node waits for a slow disk."""
         return self._world.setup.syncs_always and host.disk.sync_s > 0
 
-    def being_promoted(self) -> list[Host]:
-        """Return the nodes whose promotion a Sentinel has just ordered, and has yet to see."""
+    def being_promoted(self, within_s: float = math.inf) -> list[Host]:
+        """Return the nodes whose promotion a Sentinel has ordered lately, and has yet to see."""
         failovers = (host.sentinel.failover for host in self._hosts if host.sentinel.process.runs)
         return [
             self._world.host(each.chosen.address[0])
             for each in failovers
             if each and each.chosen and not each.has_promoted
-            if self._world.loop.now_s < each.since_s + COORDINATED_S
+            if self._world.loop.now_s < each.since_s + within_s
         ]
 
     def has_core(self) -> bool:

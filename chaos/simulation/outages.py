@@ -15,6 +15,7 @@ from chaos.simulation.outcome import Finding
 from chaos.simulation.waits import (
     BLOCKING_S,
     CHOICE_S,
+    COORDINATED_S,
     ELECTION_S,
     MARGIN_S,
     OVERLAP_S,
@@ -121,7 +122,7 @@ class Outages:
             is_silent = named.node.process.is_alive or any(world.network.cuts.values())
             limit_s = world.setup.down_after_s + ELECTION_S + SILENCE_S * is_silent
             yield Wait.LOST, min(TERM_S, self._lost_s + limit_s - now_s)
-        if health.being_promoted():
+        if health.being_promoted(COORDINATED_S):
             yield Wait.COORDINATED, TERM_S
         if self._copies_s > 0 and any(map(_is_copying, world.hosts)):
             self._copies_s -= passed_s

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import multiprocessing
 from collections.abc import Callable, Iterator
@@ -37,6 +38,8 @@ def _serve(play: Play, engine: Engine, pipe: Connection, inherited: list[Connect
     # The pipe must close when the parent is killed.
     for each in inherited:
         each.close()
+    # Each collection after a plan would otherwise visit all imported modules.
+    gc.freeze()
     with suppress(EOFError, BrokenPipeError, KeyboardInterrupt):
         while True:
             seed = pipe.recv()

@@ -178,7 +178,7 @@ class Rounds:
     async def _comes(self, moment: Moment, until_s: float) -> bool:
         """Wait for a moment, and return whether it has come in time."""
         has_come = asyncio.Event()
-        self._world.listeners.append(lambda each: each is moment and has_come.set())
+        self._world.listeners.append(lambda each: has_come.set() if each is moment else None)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(until_s):
                 await has_come.wait()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import deque
 
 from chaos.history.notes import RoleNote
 from chaos.history.writer import HistoryWriter
@@ -13,7 +14,7 @@ from chaos.simulation.machine.loop import Step
 from chaos.simulation.outages import Outages
 from chaos.simulation.outcome import Finding
 from chaos.simulation.traffic import SCHEDULERS, SERVERS
-from chaos.simulation.waits import DROPPED_LINKS_S, TERM_S, Wait
+from chaos.simulation.waits import CHOICE_S, DROPPED_LINKS_S, RETURN_S, TERM_S, Wait
 from chaos.simulation.waste import Waste
 from chaos.simulation.world import World
 
@@ -36,6 +37,8 @@ class Watcher:
         self.failovers_count = 0
         self.active: list[Injection] = []
         self._leader, self._term = world.leader, 1
+        self._led_counts = deque([world.led_counts] * 2)
+        self._was_settled = True
         self._timer: Step | None = None
 
     def start(self) -> None:
@@ -54,6 +57,7 @@ class Watcher:
     def begins(self, injection: Injection) -> None:
         """Take in a new fault."""
         self.active.append(injection)
+        self.outages.overlaps |= injection.is_of_store and not self._was_settled
         self.changes(injection, injection.wait_s)
         if injection.processes & {*SCHEDULERS}:
             self.excuses.allow_takeover()
@@ -96,16 +100,21 @@ class Watcher:
         works = self.health.working_leader() is not None and stamp.term == self._term
         self._term = stamp.term
         outages.check(works=works)
+        has_failover = any(host.sentinel.failover for host in world.hosts)
+        self._was_settled = works and not has_failover and world.is_whole
         self._excuse(works=works)
 
     def _excuse(self, *, works: bool) -> None:
         excuses, processes = self.excuses, self._world.processes
-        excuses.set_dead(dead := {name for name in SERVERS if not processes[name].is_alive})
+        dead = {name for name in SERVERS if not processes[name].is_alive}
+        # A new process asks the named master first, and then each replica. Both can time out.
+        excuses.set_dead(dead, 0.0 if self._was_settled else RETURN_S)
+        is_new = self._world.loop.now_s < self.outages.worked_s + CHOICE_S
         if not works:
             excuses.extend("the store confirms no writes")
         elif dead == {*SERVERS}:
             excuses.extend("no server runs")
-        elif self._leader in self.health.being_promoted():
+        elif is_new and self._leader in self.health.being_promoted():
             # Servers wait for that, because the Sentinel then closes their connections.
             excuses.extend("a Sentinel has not seen its promotion")
         for injection in self.active:
@@ -117,5 +126,8 @@ class Watcher:
         )
         # A standby's time begins when the store works.
         is_pending = bool(hit) or self._world.loop.now_s < excuses.takeover_s
-        if is_hindered or (is_pending and not works):
+        # A leadership that a deposed master has granted is lost, and the old one must expire.
+        led_counts, before = self._world.led_counts, self._led_counts.popleft()
+        self._led_counts.append(led_counts)
+        if is_hindered or (not works and (is_pending or led_counts - before)):
             excuses.allow_takeover()

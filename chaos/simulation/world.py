@@ -9,7 +9,7 @@ import importlib.metadata
 import math
 import random
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -69,6 +69,7 @@ class World:
         url, settings, scripts: those of the servers and schedulers that start from now on.
         processes: the newest process of each server, scheduler and client. Its host is its name.
         clock_errors_s: how far the clock of each host is ahead.
+        stops: for each scheduler, the event that SIGTERM sets.
         listeners: each is called at every Moment.
     """
 
@@ -90,6 +91,7 @@ class World:
         self.processes: dict[str, Process] = {}
         self.clock_errors_s: defaultdict[str, float] = defaultdict(float)
         self._mains: dict[str, Callable[[], Coroutine[Any, Any, object]]] = {}
+        self.stops: dict[str, asyncio.Event] = {}
         self._schedulers: dict[str, Metrics] = {}
         self._entropies: dict[str, Entropy] = {}
 
@@ -167,14 +169,16 @@ class World:
         self.processes[name].start(self._mains[name]())
 
     @property
-    def active_schedulers(self) -> list[str]:
-        """Return the running schedulers that believe that they lead a shard."""
-        return [
-            name
-            for name, metrics in sorted(self._schedulers.items())
-            if self.processes[name].runs
-            if any(each.samples[0].value for each in metrics.shards_led.collect())
-        ]
+    def led_counts(self) -> Counter[str]:
+        """Return how many shards each running scheduler believes that it leads."""
+        return +Counter(
+            {
+                name: round(gauge.samples[0].value)
+                for name, metrics in sorted(self._schedulers.items())
+                for gauge in metrics.shards_led.collect()
+                if self.processes[name].runs
+            }
+        )
 
     def open_store(self, url: str = "", metrics: Metrics | None = None, **changes: Any) -> Store:
         """Return a store for the running process, of which no loop runs yet."""
@@ -197,8 +201,14 @@ class World:
         """Run the loops of ``ddq scheduler``."""
         store = self.open_store()
         scheduler, self._schedulers[self.loop.current.name] = Scheduler(store), store.metrics
-        loops = scheduler.run(asyncio.Event()), scheduler.worker_gauges.run()
-        await _run_loops(store, Health(), *loops)
+        process, stop = self.loop.current, asyncio.Event()
+        self.stops[process.name] = stop
+
+        async def run_and_exit() -> None:
+            await scheduler.run(stop)
+            self.loop.system.soon(process.kill)
+
+        await _run_loops(store, Health(), run_and_exit(), scheduler.worker_gauges.run())
 
     def close(self) -> None:
         """Kill every process, and let their tasks end."""

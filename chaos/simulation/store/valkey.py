@@ -387,6 +387,7 @@ class Valkey(Server):
             master_failover_state=failover if self.successor else "no-failover",
             loading=int(upstream.state == "loading"),
             aof_enabled=1,
+            paused_actions="write" if self.is_paused else "none",
             aof_last_write_status="err" if self.has_write_error else "ok",
             rdb_current_bgsave_time_sec=-1 if copy_began_s is None else int(now_s - copy_began_s),
         )

@@ -1,12 +1,16 @@
 """The guards neither fight each other nor the Sentinels, on a store whose copies take long."""
 
 import logging
+import random
 
 import pytest
 
+from chaos.simulation.draw import copy_causes
 from chaos.simulation.plan import Fault, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
+from tests.chaos.simulation import cuts
+from tests.profiles import seeds
 
 pytestmark = pytest.mark.long
 LARGE = Setup(down_after_s=5.0, leader_lease_s=10.0, copy_s=25.0)
@@ -37,9 +41,17 @@ def count(lines, text):
     return sum(text in line for line in lines)
 
 
-def test_no_guard_takes_a_copying_node_from_its_leader(storm):
-    lines = storm(Fault("truncated-log", begin_s=0.5, hold_s=7.0), cut("02 20", begin_s=14.0))
-    assert count(lines, "begins a full copy") == 1
+@pytest.mark.parametrize("cause", copy_causes(LARGE)[:2], ids=lambda fault: fault.kind)
+def test_no_guard_takes_a_copying_node_from_its_leader(storm, cause):
+    lines = storm(cause, cut("02 20", begin_s=cause.hold_s + 4.0))
+    loaded = next(number for number, line in enumerate(lines) if "has loaded its copy" in line)
+    assert count(lines[:loaded], "begins a full copy") == 1
+
+
+@pytest.mark.parametrize("number", seeds(3)[:3])
+def test_writes_resume_after_a_cut_during_a_copy(engine, tmp_path, number):
+    outcome = play(engine, random.Random(number).choice(cuts.plans()), tmp_path)
+    assert not outcome.findings, "\n".join(map(str, [*outcome.timeline, *outcome.findings]))
 
 
 @pytest.mark.parametrize("seed", range(3))

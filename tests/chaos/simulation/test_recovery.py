@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from chaos.simulation.plan import Fault, Plan, Round, draw_plan
+from chaos.simulation.plan import Fault, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
 
@@ -49,7 +49,14 @@ def test_tasks_are_on_time_right_after_a_long_failover(single, kind):
 
 
 def test_a_sentinel_that_demotes_the_promoted_leader_is_corrected_at_once(engine, tmp_path):
-    outcome = play(engine, draw_plan(8).only([1, 2, 3]), tmp_path)
+    """The Sentinel has missed two failovers, and still names the first master."""
+    faults = [
+        Fault("failover-plain", pick=16, begin_s=0.8),
+        Fault("pause", pick=24, strength=0.09, begin_s=0.9, number=1),
+        Fault("failover", pick=50, begin_s=0.4, number=2),
+    ]
+    setup = Setup(5, leader_lease_s=10.0, copy_s=0.1)
+    outcome = play(engine, Plan(8, setup, [Round([fault]) for fault in faults]), tmp_path)
     assert any("points 10.0.0.1 at" in line.text for line in outcome.timeline)
     assert not outcome.findings
 
