@@ -11,6 +11,7 @@ from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked, split_
 from ddq.store.topology.info import info_fields
 
 _DOWN = frozenset({"s_down", "disconnected"})
+_INFO_INTERVAL_MS = 10_000
 _PROMOTING = ("select_slave", "send_slaveof_noone", "wait_promotion")
 
 
@@ -38,7 +39,7 @@ class Choice:
         rivals: the other nodes that Sentinels name in the same epoch.
         run_id, peers: that Sentinel's id and the other Sentinels; empty if it does not show them.
         replicas: the replicas that it knows, including those that are down.
-        is_down: whether that Sentinel considers the named node down.
+        is_down: whether that Sentinel considers the named node down, or is about to.
     """
 
     named: str | None = None
@@ -89,7 +90,7 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
     named = b":".join(address).decode() if isinstance(address, list) else watched
     return Choice(
         named=named,
-        is_down=named == watched and "s_down" in state.get("flags", "").split(","),
+        is_down=named == watched and _gives_up(state),
         epoch=int(state["config-epoch"]),
         down_after_s=int(state["down-after-milliseconds"]) / MS_PER_SECOND,
         is_promoting=acts and state.get("failover-state") in _PROMOTING,
@@ -106,6 +107,17 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
         ),
         replicas=frozenset(f"{each['ip']}:{each['port']}" for each in replicas),
     )
+
+
+def _gives_up(state: Mapping[str, str]) -> bool:
+    """Return whether a Sentinel considers its master down, or may do so before its next INFO.
+
+    It gives up a master that has run as a replica for down-after plus two intervals of INFO.
+    """
+    limit_ms = int(state["down-after-milliseconds"]) + _INFO_INTERVAL_MS
+    is_replica = state.get("role-reported") == "slave"
+    is_overdue = is_replica and int(state.get("role-reported-time", 0)) > limit_ms
+    return is_overdue or "s_down" in state.get("flags", "").split(",")
 
 
 def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
