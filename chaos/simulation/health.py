@@ -40,8 +40,11 @@ class Health:
 
     def leads(self, host: Host) -> bool:
         """Return whether a node's process leads the newest term, and has not been fenced."""
-        stamp = self._world.stamp
-        return stamp.leader == host.node.run_id and self._has_promised(host, stamp.term)
+        return self._world.stamp.leader == host.node.run_id and self.is_in_term(host)
+
+    def is_in_term(self, host: Host) -> bool:
+        """Return whether a node has promised the newest term."""
+        return host.node.config["masteruser"] == f"ddq-term-{self._world.stamp.term}"
 
     def is_usable(self, host: Host) -> bool:
         """Return whether a node responds, can write, and reaches a majority of the hosts."""
@@ -89,11 +92,10 @@ class Health:
         """Return whether these hosts can start a term, or continue the newest term."""
         if not any(host.guard.runs for host in core):
             return False
-        term = self._world.stamp.term
         return (
             len(core) == len(self._hosts)
             or sum(host.is_intact for host in core) >= self.majority_count
-            or (any(map(self.leads, core)) and all(self._has_promised(h, term) for h in core))
+            or (any(map(self.leads, core)) and all(map(self.is_in_term, core)))
         )
 
     def _responds(self, host: Host) -> bool:
@@ -102,6 +104,3 @@ class Health:
     def _is_prompt(self, host: Host) -> bool:
         can_write = not host.disk.is_full and not host.node.has_write_error
         return self._responds(host) and can_write and not self.is_slowed(host)
-
-    def _has_promised(self, host: Host, term: int) -> bool:
-        return host.node.config["masteruser"] == f"ddq-term-{term}"

@@ -17,7 +17,7 @@ from chaos.simulation.plan import LEAD_S, Fault, Moment, Round
 from chaos.simulation.rpc import SimulatedClient
 from chaos.simulation.store.watch import LINK_AGE_MIN_S
 from chaos.simulation.traffic import SERVERS, TOPIC
-from chaos.simulation.waits import MARGIN_S, RETURN_S
+from chaos.simulation.waits import MARGIN_S, RETURN_S, TERM_S
 from chaos.simulation.watcher import Watcher
 from chaos.simulation.world import World
 from ddq.errors import DdqError
@@ -135,6 +135,8 @@ class Rounds:
         await self._until(lambda: self._is_calm() and self._has_taken_over(), limit_s)
         await self._lead_in(Moment.HEALING)
         self._heal(injection)
+        if injection.is_of_store and injection.healing_s and watcher.judges_time:
+            await self._until_admitted(injection.name)
         await self.until_whole()
         if injection.is_mild and watcher.judges_time:
             await self._calm()
@@ -144,6 +146,14 @@ class Rounds:
                 summary = f"ddq must ride out {injection}, but {result}"
                 finding = Finding(self._loop.now_s, "needless failover", summary, is_late=True)
                 self.findings.append(finding)
+
+    async def _until_admitted(self, ip: str) -> None:
+        """Check that the guards notice a host whose cut has ended, although no write needs it."""
+        health, host = self.watcher.health, self._world.host(ip)
+        await self._until(lambda: host.is_open, self._recovery_max_s)
+        if not await self._until(lambda: health.is_in_term(host), RETURN_S + TERM_S + MARGIN_S):
+            summary = f"no guard has admitted {ip} within {RETURN_S:g} s of its return"
+            self.findings.append(Finding(self._loop.now_s, "late return", summary, is_late=True))
 
     async def _storm(self, storm: Round) -> None:
         plain = [fault for fault in storm.faults if not fault.after]

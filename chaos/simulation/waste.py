@@ -33,6 +33,7 @@ class Waste:
     def __init__(self, world: World, findings: list[Finding]) -> None:
         self._world, self._findings, self._health = world, findings, Health(world)
         self._read_count = len(world.timeline)
+        self._leader = world.leader
         self._counts: Counter[str] = Counter()
         self._copies: dict[Host, float] = {}
         self._harmed_s = self.changed_s = -math.inf
@@ -57,6 +58,9 @@ class Waste:
                 self._count(_COUNTED[verb])
             if verb == "promotes":
                 self._judge_election(host, worked_s)
+            if verb == "leads" and host is not self._leader:
+                self._leader = host
+                self._copies.clear()
             if verb in _ORDERS:
                 has_order = True
                 self._copies.clear()

@@ -273,6 +273,8 @@ class Sentinel(Server):
         failover = self.failover
         flags = [*["o_down"] * self.is_agreed_down, *["failover_in_progress"] * bool(failover)]
         fields = self.master.fields("master", *flags) | {
+            "role-reported": self.master.info["role"],
+            "role-reported-time": round(1_000 * (self.loop.now_s - self.master.role_s)),
             "config-epoch": self.config_epoch,
             "down-after-milliseconds": round(1_000 * self.down_after_s),
             "failover-timeout": round(1_000 * self.failover_timeout_s),

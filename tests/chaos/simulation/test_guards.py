@@ -65,6 +65,13 @@ def test_a_late_election_chooses_the_guards_leader(storm, seed):
     assert count(lines, "promotes") == 1
 
 
+def test_no_guard_hands_over_to_a_node_that_the_sentinels_are_giving_up(engine, tmp_path):
+    """That node has copied for 25 s. An election after the hand-over would cost another copy."""
+    outcome = play(engine, cuts.plans()[12], tmp_path)
+    assert not outcome.findings
+    assert count([line.text for line in outcome.timeline], "a full copy") == 3
+
+
 def test_a_copy_outlasts_a_stall_of_its_receivers_disk(storm):
     lines = storm(RESTART, Fault("disk-stall", "copier", begin_s=4.0, hold_s=14.0))
     assert count(lines, "begins a full copy") == 1
