@@ -101,8 +101,9 @@ async def _watch_for_spins(world: World) -> None:
         counts.clear()
         await asyncio.sleep(1.0)
         seconds = Counter({pair: seconds[pair] + 1 for pair in counts if counts[pair] > SPIN_RATE})
-        if pair := min((pair for pair, count in seconds.items() if count > SPIN_S), default=None):
-            raise SpinError(f"{pair[0]} and {pair[1]} exchange {counts[pair]} messages a second")
+        if pairs := sorted(pair for pair, count in seconds.items() if count > SPIN_S):
+            rates = (f"{one} sends {other} {counts[one, other]}" for one, other in pairs)
+            raise SpinError(f"{'; '.join(rates)} messages a second")
 
 
 @contextmanager

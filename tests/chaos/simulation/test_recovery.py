@@ -48,19 +48,6 @@ def test_tasks_are_on_time_right_after_a_long_failover(single, kind):
     assert single(RUNBOOK, kind).failovers_count == 1
 
 
-def test_a_sentinel_that_demotes_the_promoted_leader_is_corrected_at_once(engine, tmp_path):
-    """The Sentinel has missed two failovers, and still names the first master."""
-    faults = [
-        Fault("failover-plain", pick=16, begin_s=0.8),
-        Fault("pause", pick=24, strength=0.09, begin_s=0.9, number=1),
-        Fault("failover", pick=50, begin_s=0.4, number=2),
-    ]
-    setup = Setup(5, leader_lease_s=10.0, copy_s=0.1)
-    outcome = play(engine, Plan(8, setup, [Round([fault]) for fault in faults]), tmp_path)
-    assert any("points 10.0.0.1 at" in line.text for line in outcome.timeline)
-    assert not outcome.findings
-
-
 @pytest.mark.parametrize("kind", ["silent-host", "partition-host"])
 def test_the_guards_replace_a_lost_leader_that_the_sentinels_cannot_replace(engine, tmp_path, kind):
     """The replicas keep their links to a silent leader for a minute."""

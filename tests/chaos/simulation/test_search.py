@@ -48,7 +48,7 @@ def test_a_failover_after_a_single_stall_is_found(engine, tmp_path, monkeypatch)
 
 def test_a_loop_that_polls_without_a_pause_is_found(engine, tmp_path, monkeypatch):
     monkeypatch.setattr(guard, "BUSY_INTERVAL_S", 0.0)
-    assert "spin" in rules(engine, tmp_path, "kill")
+    assert "spin" in rules(engine, tmp_path, "kill", setup=Setup(down_after_s=5.0))
 
 
 def test_a_loop_that_lets_no_time_pass_is_found(engine, tmp_path, monkeypatch):
@@ -122,7 +122,7 @@ def test_a_failure_is_shrunk_and_replays_in_another_process(capsys, monkeypatch)
     status, said = simulate(capsys, "--seed=100", "--seeds=40", "--stall=guard")
     assert status == 1
     replay = re.search(r"replay: make simulate SEED=(\d+) ARGS='(.*)'  # digest (\w+)", said)
-    assert re.fullmatch(r"(--faults=\d+|--no-shrink) --stall=guard", replay[2])
+    assert re.fullmatch(r"--faults=[\d,]+ --stall=guard", replay[2])
     monkeypatch.setenv("PYTHONHASHSEED", "4242")
     status, again = simulate(capsys, f"--seed={replay[1]}", *shlex.split(replay[2]))
     assert status == 1

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ddq.node.terms.choice import Choice
-from ddq.node.terms.plan import CATCH_UP_S, HANDSHAKE_S, Change, Repair, plan
+from ddq.node.terms.plan import CATCH_UP_S, HANDSHAKE_S, PROMOTION_S, SETTLE_S, Change, Repair, plan
 from ddq.store.term import PRIORITY_MARK
 from tests.node.terms.observations import TERM, group, leader, node
 
@@ -21,6 +21,16 @@ def planned(kind, seen, named="a", *, is_agreed=True, **options):
 
 def patiences_s(command, repairs):
     return [repair.patience_s for repair in repairs if command in repair.commands]
+
+
+@pytest.mark.parametrize(("source", "delay_s"), [("c", 0.0), (None, PROMOTION_S)])
+def test_a_demoted_leader_is_corrected_at_once_unless_a_node_may_be_promoted(source, delay_s):
+    """A Sentinel that has missed two failovers points the nodes at the first master."""
+    master = leader("")
+    master = replace(master, info={**master.info, **node("a", "c").info, "run_id": master.run_id})
+    seen = group(master, node("b", source), node("c", "a"))
+    repairs = planned(Repair, seen, is_promoting=True)
+    assert patiences_s(("REPLICAOF", "NO", "ONE"), repairs) == [SETTLE_S + delay_s]
 
 
 def test_a_healthy_store_needs_no_action():
