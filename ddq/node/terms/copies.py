@@ -77,3 +77,12 @@ def waits_for_copy(group: Group) -> bool:
     }
     has_majority = group.is_working or is_majority(current - group.copying, group.members)
     return bool(group.copying) and not has_majority
+
+
+def blocking_copies(group: Group) -> set[str]:
+    """Return the lost or stalled receivers that hold up a copy which writes wait for."""
+    still = {at for at, node in group.nodes.items() if not hears_master(node)} & group.copying
+    if not (still - group.sick and waits_for_copy(group)):
+        return set()
+    stalled = {at for at in still & group.sick if group.nodes[at].is_receiving}
+    return stalled | group.copying - {*group.nodes, *group.loading}

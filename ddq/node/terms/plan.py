@@ -19,6 +19,7 @@ from ddq.node.terms.change import detach, seal
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.copies import (
     SILENT_S,
+    blocking_copies,
     has_long_copy,
     has_lost_link,
     hears_master,
@@ -263,6 +264,10 @@ def _join(group: Group, leader: NodeState) -> Change | None:
     if group.is_working and not is_complete and not group.can_start(quick):
         # Writes would pause for a slow disk, so wait for the missing node.
         return None
+    sure = {at: node for at, node in group.nodes.items() if at in quick or not node.is_receiving}
+    if not replace(group, nodes=sure).can_start(sure):
+        # Ending a copy blocks its receiver for as long as the receiver's disk hangs.
+        return None
     if waits_for_copy(group) and group.copying - group.sick and group.sick & set(joining):
         # The master sends one copy at a time, and the sick node could get its copy first.
         return None
@@ -319,10 +324,9 @@ def _links(group: Group, leader: NodeState, replicas: Mapping[str, NodeState]) -
     if silent and not has_long_copy(group):
         # The old link would hold up the next copy, and count as a second node in WAIT.
         yield Repair(f"{at} keeps a silent link", at, [_DROP_REPLICAS], SILENT_LINK_S)
-    unseen = group.copying - {*group.nodes, *group.loading}
-    if at == group.own and unseen and group.copying & replicas.keys() and waits_for_copy(group):
-        # The leader would keep its other copies waiting for that node for a minute.
-        why = f"the copy to {', '.join(sorted(unseen))} holds up the other copies"
+    if at == group.own and (blockers := ", ".join(sorted(blocking_copies(group)))):
+        # The leader would keep its other copies waiting for a minute.
+        why = f"the copy to {blockers} holds up the other copies"
         yield Repair(why, at, [_DROP_REPLICAS], HANDSHAKE_S)
     for name, node in replicas.items():
         renew = [detach(name), follow]

@@ -77,6 +77,14 @@ def test_a_copy_outlasts_a_stall_of_its_receivers_disk(storm):
     assert count(lines, "begins a full copy") == 1
 
 
+@pytest.mark.parametrize("seed", range(2))
+def test_a_receiver_whose_disk_hangs_holds_up_no_other_replica(storm, seed):
+    hang = Fault("disk-stall", "copier", begin_s=3.0, hold_s=50.0)
+    second = Fault("kill", "replica", pick=1, begin_s=6.0 + 3 * seed, hold_s=0.2)
+    lines = storm(RESTART, hang, second, setup=SHORTER, seed=seed)
+    assert count(lines, "holds up the other copies") == 1
+
+
 def test_a_copy_whose_link_is_silently_dropped_begins_again(storm):
     lines = storm(RESTART, Fault("dropped-links", "copier", begin_s=4.0, hold_s=0.1), setup=SHORTER)
     assert count(lines, "nothing passes between") == 1

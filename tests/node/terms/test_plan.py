@@ -98,7 +98,7 @@ def test_a_node_in_sync_takes_over_from_a_leader_without_a_majority(in_sync, cop
     ids=["lost", "missed by another guard", "loading"],
 )
 def test_the_leaders_guard_ends_a_copy_to_a_lost_host(own, loading, expected_s):
-    seen = group(leader(copying="bc"), node("b", "a", COPYING), own=own, loading=loading)
+    seen = group(leader(copying="bc"), node("b", "a"), own=own, loading=loading)
     assert patiences_s(DROP_REPLICAS, planned(Repair, seen)) == expected_s
 
 
