@@ -55,7 +55,8 @@ class Wait(Enum):
     )
     DROPPED_LINKS = Row(
         "A firewall silently drops open connections to the leader, and lets new ones pass",
-        f"within {DROPPED_LINKS_S:g} s. A copy that was in flight begins again after 11 s.",
+        f"within {DROPPED_LINKS_S:g} s. A copy in flight begins again after about 15 s, or after "
+        "`repl-timeout` (60 s) if only its own connection was dropped.",
     )
     CHOICE = Row(
         "The guards make the Sentinels choose again, because their choice takes over 10 s to copy "
@@ -63,7 +64,8 @@ class Wait(Enum):
         f"within {CHOICE_S:g} s",
     )
     COPY = Row(
-        "No majority is up and in sync, as when a host is down and the remaining replica is stale",
+        "No majority is up and in sync. For example, a host is down and the remaining replica is "
+        "stale, or a plain `SENTINEL FAILOVER` has left both other nodes with a full copy.",
         "when enough replicas have copied the leader's data. The leader sends one copy at a time.",
     )
     MISSING = Row(
@@ -82,6 +84,10 @@ class Wait(Enum):
         "A fault begins or ends, or the Sentinels act, beside another fault or during a recovery",
         f"within {OVERLAP_S:g} s, unless another row applies. A step of the guards may first have "
         "to time out.",
+    )
+    SENTINELS = Row(
+        "A node that writes need restarts while most Sentinels are down",
+        "when a majority of the Sentinels is back, because `ddq node` needs them to start",
     )
     STRAY = Row(
         "An [unexpected replica](reference/stores.md#unexpected-replicas) is attached",
