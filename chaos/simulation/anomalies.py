@@ -48,5 +48,6 @@ def _line(op: Op, end_ns: int) -> Line:
     result = {"ok": "confirmed", "fail": op.error, "info": "unknown outcome"}[op.outcome]
     request = " ".join(filter(None, [op.op, getattr(op.request, "id", "")]))
     closed_s = min(op.closed_ns, end_ns) / 1e9
-    text = f"client {op.process}: {request} (op {op.index}); {result} at {closed_s:.3f} s"
+    end = f" (op {op.end})" if op.end >= 0 else ""
+    text = f"client {op.process}: {request} (op {op.index}); {result} at {closed_s:.3f} s{end}"
     return Line(op.begin_ns / 1e9, text)

@@ -42,6 +42,7 @@ SINGLES = (
     *_cards("kill kill-host silent-host partition-host", leader=6, replica=1),
     *_cards("pause one-way-cut slow-disk full-disk cut", leader=5, replica=1),
     *_cards("disk-stall dropped-links", leader=4, replica=1),
+    *_cards("slow-disk", leader=4),
     *_cards("empty-disk truncated-log", leader=2, replica=1),
     *_cards("failover failover-plain", leader=5),
     *_cards("no-inodes stop-guard kill-guard sentinel-crash", leader=1, replica=1),
@@ -161,7 +162,11 @@ class _Dealer:
 
     def single(self) -> Round:
         cards = self._rng.choice((SINGLES, SINGLES, PROCESS_SINGLES))
-        return Round([self._fault(cards, self._rng.random(), None)])
+        fault = self._fault(cards, self._rng.random(), None)
+        if fault.kind == "slow-disk" and self._rng.random() < 0.8:
+            # Only then does a slow disk block a node.
+            self.setup = replace(self.setup, syncs_always=True)
+        return Round([fault])
 
     def failovers(self) -> Round:
         """Depose the leader a few times, often beside a lagging replica."""
@@ -220,8 +225,10 @@ class _Dealer:
         begin_s = cause.begin_s + (cause.hold_s or 0.0) + rng.random() ** 2 * (copy_s + 2)
         hit = self._fault(DURING_COPIES, begin_s, None)
         if hit.kind == "disk-stall":
-            hit = replace(hit, hold_s=rng.choice((3.0, 14.0)))
-        beside = [self._beside(BESIDE, hit)] * (rng.random() < 0.3)
+            hit = replace(hit, hold_s=rng.choice((3.0, 14.0, 35.0)))
+        # A second node that needs a copy has to wait for the first copy.
+        second = self._fault(_cards("kill", replica=1), begin_s + rng.uniform(0, 6), 0.2)
+        beside = rng.choice(([], [], [self._beside(BESIDE, hit)], [second]))
         return Round([cause, hit, *beside], is_storm=True)
 
     def _deposal(self, begin_s: float) -> list[Fault]:

@@ -58,13 +58,14 @@ class Excuses:
             self._dead = servers
             self.extend("a server has died or started", start_s * has_started)
 
-    def allow_takeover(self) -> None:
+    def allow_takeover(self, after_s: float = 0.0) -> None:
         """Excuse late promotions until a standby scheduler must have taken over."""
         now_s = self._world.loop.now_s
         if now_s > self.takeover_s:
             self._end_takeover()
             self._takeover_began_s = now_s
-        self.takeover_s = now_s + self._world.setup.leader_lease_s + TAKEOVER_S
+        end_s = now_s + after_s + self._world.setup.leader_lease_s + TAKEOVER_S
+        self.takeover_s = max(self.takeover_s, end_s)
 
     def close(self) -> None:
         """Record the last excuses."""

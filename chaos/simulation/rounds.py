@@ -52,6 +52,8 @@ class Rounds:
     async def play(self, rounds: Sequence[Round]) -> None:
         """Play the rounds, and wait until ddq has recovered from the last round."""
         self.watcher.start()
+        if not rounds:
+            await asyncio.sleep(MARGIN_S + CALM_S)
         for each in rounds:
             self.watcher.outages.overlaps &= not self._are_sentinels_idle()
             await (self._storm(each) if each.is_storm else self._single(*each.faults))

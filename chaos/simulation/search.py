@@ -52,7 +52,7 @@ class Totals:
     def __str__(self) -> str:
         return (
             f"{self.failovers_count} failovers in {self.virtual_s:.0f} virtual s, "
-            f"{self.excused_s / (self.virtual_s or 1):.0%} of them excused"
+            f"{self.excused_s / (self.virtual_s or 1):.0%} of that time excused"
         )
 
 
@@ -125,8 +125,8 @@ def _play(request: Request, engine: Engine, plan: Plan, saved_in: str = "") -> O
     with tempfile.TemporaryDirectory() as folder, stalled(request.stall):
         DECIDED.clear()
         outcome = play(engine, plan, Path(folder))
-        if saved_in:
-            shutil.copytree(folder, saved_in, dirs_exist_ok=True)
+        for file in Path(folder).iterdir() if saved_in else ():
+            shutil.copy(file, saved_in)
         return replace(outcome, decided=frozenset(DECIDED | engine.decided))
 
 

@@ -68,6 +68,9 @@ class Waste:
                 self._judge_copy(host)
             elif verb == "has loaded" or (verb == "promises" and not self._is_long(host)):
                 self._copies.pop(host, None)
+        for host in [each for each in self._copies if each.node.upstream.state != "transfer"]:
+            if not self._is_long(host):
+                del self._copies[host]
         return has_order
 
     def _report(self, rule: str, summary: str) -> None:

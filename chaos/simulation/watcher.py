@@ -11,6 +11,7 @@ from chaos.simulation.excuses import Excuses
 from chaos.simulation.faults import Injection
 from chaos.simulation.health import Health
 from chaos.simulation.machine.loop import Step
+from chaos.simulation.machine.network import SYN_RETRY_S
 from chaos.simulation.outages import Outages
 from chaos.simulation.outcome import Finding
 from chaos.simulation.traffic import SCHEDULERS, SERVERS
@@ -36,7 +37,7 @@ class Watcher:
         self.excuses = Excuses(world, writer)
         self.failovers_count = 0
         self.active: list[Injection] = []
-        self._leader, self._term = world.leader, 1
+        self._leader, self._links = world.leader, (1, 0)
         self._led_counts = deque([world.led_counts] * 2)
         self._was_settled = True
         self._timer: Step | None = None
@@ -45,6 +46,7 @@ class Watcher:
         """Begin to watch."""
         self._writer.note(self._leader.ip, "role", RoleNote("master"))
         self.excuses.extend("the start")
+        self._links = self._world.stamp.term, self._leader.node.downstream.resyncs_count
         self._tick()
 
     def stop(self) -> None:
@@ -60,11 +62,14 @@ class Watcher:
         self.outages.overlaps |= injection.is_of_store and not self._was_settled
         self.changes(injection, injection.wait_s)
         if injection.processes & {*SCHEDULERS}:
-            self.excuses.allow_takeover()
+            # Beside other faults, the standby may be the scheduler whose links were dropped.
+            self.excuses.allow_takeover(injection.wait_s if injection.fault.hold_s else 0.0)
 
     def ends(self, injection: Injection) -> None:
         """Take in the end of a fault."""
         self.changes(injection, injection.healing_s)
+        if injection.healing_s and self._world.loop.now_s < self.excuses.until_s:
+            self.excuses.extend("TCP repeats an attempt to connect", SYN_RETRY_S)
         self.active.remove(injection)
 
     def changes(self, injection: Injection, for_s: float) -> None:
@@ -93,12 +98,14 @@ class Watcher:
             return
         if self.waste.read(outages.worked_s if outages.began_s is None else math.inf):
             outages.disturb()
+            self.excuses.extend("a Sentinel closes a node's connections")
         if any(each.is_of_store and each.slows_down for each in self.active):
             outages.overlaps = True
             outages.disturb()
-        # A term can begin and end between two ticks.
-        works = self.health.working_leader() is not None and stamp.term == self._term
-        self._term = stamp.term
+        # A term can begin, and a replica can reconnect, between two ticks.
+        links = stamp.term, leader.node.downstream.resyncs_count
+        works = self.health.working_leader() is not None and links == self._links
+        self._links = links
         outages.check(works=works)
         has_failover = any(host.sentinel.failover for host in world.hosts)
         self._was_settled = works and not has_failover and world.is_whole

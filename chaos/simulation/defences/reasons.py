@@ -77,7 +77,15 @@ _PYTHON = {
     "it only words an error, for a stray replica or at ALL: tests/store/test_term_barrier.py": {
         "store/pipeline/term_sender": ["strays :=", "Durability.ALL"],
     },
+    "a master that does not lead has no replicas, and rejects writes first: "
+    "tests/store/test_term_barrier.py": {"store/term": ["stamp[1] ~="]},
+    "a resignation rarely crosses a request to lead; no test is known": {
+        "scheduler/visit": ["shard.resignations !="],
+    },
     # The guards
+    "the plan rarely misses that the furthest disk is full: tests/node/terms/test_guard_model.py": {
+        "node/terms/change": ["nodes=usable"],
+    },
     "no operator elects a node: tests/node/terms/test_failovers.py": {
         "node/terms/change": ["self.forced", "self.imposed"],
     },
@@ -125,6 +133,10 @@ _PYTHON = {
     },
     "each reply has the store's time: tests/worker/test_worker.py": {
         "worker/heartbeater": ["store_time is None", "store_time) is None"],
+    },
+    "two heartbeats rarely fail at once, nor does a stop meet an ack: tests/worker/machine.py": {
+        "worker/completer": ["_send_acks: if self._is_aborted"],
+        "worker/heartbeater": ["failed is not"],
     },
     "no handler asks for an invalid delay; no test is known": {
         "worker/completer": ["InvalidArgument"],

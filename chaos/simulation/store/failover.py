@@ -145,6 +145,7 @@ class Failover:
                 and replica.is_connected
                 and (not is_busy or (is_late and is_over))
             ):
+                sentinel.tell(f"points {replica.address[0]} at {chosen.address[0]}")
                 point(replica, chosen.address)
                 replica.progress = "sent"
         if is_over:
