@@ -78,7 +78,7 @@ _PYTHON = {
         "store/pipeline/term_sender": ["strays :=", "Durability.ALL"],
     },
     "a master that does not lead has no replicas, and rejects writes first: "
-    "tests/store/test_term_barrier.py": {"store/term": ["stamp[1] ~="]},
+    "tests/node/terms/test_commands.py": {"store/term": ["stamp[1] ~="]},
     "a resignation rarely crosses a request to lead; no test is known": {
         "scheduler/visit": ["shard.resignations !="],
     },
