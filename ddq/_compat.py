@@ -223,6 +223,10 @@ NAMES: dict[str, dict[str, str]] = {
     "worker": {},
     "app.commit": _moved("deferred.series", "SPARE_MAX_S"),
     "app.function": _moved("app.transactions", "cancel_key_on_commit"),
+    "celery.helper.main": _moved("celery.helper.calls", "CONNECT_SHARE"),
+    "celery.link": _moved("celery.launcher", "helper_path remove_socket"),
+    "celery.transport": _moved("celery.consuming", "PREFETCH_MAX_COUNT QoS")
+    | _moved("celery.publishing", "UNCONFIRMED_MAX_COUNT"),
     "cli.common.durations": _moved("durations", "span_text"),
     "cli.common.options": {"with_settings": "cli.common.settings_flags.configured"},
     "cli.tasks": _moved("cli.task_rows", "show_tasks"),

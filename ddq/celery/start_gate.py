@@ -15,7 +15,7 @@ from celery import current_task, signals
 from celery.exceptions import Ignore
 from kombu.exceptions import KombuError
 
-from ddq.celery import link
+from ddq.celery import launcher, link
 from ddq.celery.settings import log, settings_of
 
 WAIT_MAX_S = 5.0
@@ -31,7 +31,7 @@ def _prepare_worker(sender: Any, **_: object) -> None:
         if connection.transport.driver_type != "ddq":
             return
         # Before the pool forks, or each child would start a helper.
-        link.helper_path(settings_of(connection))
+        launcher.helper_path(settings_of(connection))
     # A task that is registered later inherits the gate.
     for kind in (sender.app.Task, *map(type, sender.app.tasks.values())):
         hook = inspect.getattr_static(kind, "before_start")

@@ -3,7 +3,7 @@ import itertools
 
 import pytest
 
-from ddq.celery import link
+from ddq.celery import launcher, link
 from ddq.client import SyncClient
 from ddq.store.topology import Node
 from ddq.testing import ddq_address
@@ -27,11 +27,11 @@ def site(ddq_address, tmp_path):
         yield site
         print(site.log)
     # These would otherwise live as long as the tests' process.
-    while link._helpers:
-        _, (path, process) = link._helpers.popitem()
+    while launcher._helpers:
+        _, (path, process) = launcher._helpers.popitem()
         process.kill()
         process.communicate()
-        link.remove_socket(path)
+        launcher.remove_socket(path)
     for each in [*link._links]:
         each.close()
 

@@ -9,7 +9,7 @@ import pytest
 from kombu import Connection, Consumer, Exchange, Queue
 from kombu.exceptions import KombuError, OperationalError
 
-from ddq.celery import link, settings
+from ddq.celery import launcher, link, settings
 from ddq.client import TaskState
 from ddq.diagnosis.summaries import summarize
 from tests.celery_broker.site import until
@@ -33,7 +33,7 @@ def test_a_timer_waits_in_the_store_under_its_name_and_ignores_its_priority(site
     assert summarize(tasks[0].payload).call.startswith('shop.mail(id="')
     assert summarize(tasks[0].payload).call.endswith('args="(7,)")')
     assert caplog.text.count("ddq ignores priorities") == 1
-    ((path, _),) = link._helpers.values()
+    ((path, _),) = launcher._helpers.values()
     assert [stat.S_IMODE(Path(each).stat().st_mode) for each in (path, Path(path).parent)] == [
         0o600,
         0o700,
@@ -49,7 +49,7 @@ def test_a_topic_exchange_reaches_each_matching_queue_of_task_queues(site, monke
     keys = {"feeds": "feed.#", "audit": "*.audit", "celery": "task.#"}
     queues = [Queue(name, Exchange("tasks", "topic"), key) for name, key in keys.items()]
     app = site.publisher(task_queues=queues)
-    monkeypatch.setattr("ddq.celery.transport.current_app", app)
+    monkeypatch.setattr("ddq.celery.publishing.current_app", app)
     app.send_task("note", exchange="tasks", routing_key="feed.audit")
     topics = [f"{site.namespace}.{name}" for name in ("feeds", "audit")]
     assert [site.counts(topic).enqueued for topic in topics] == [1, 1]
@@ -106,7 +106,7 @@ def test_a_retry_after_an_unknown_outcome_adds_no_second_task(site, route):
 
 def test_a_publish_outlives_its_helper(site, monkeypatch):
     site.send("note", eta=TOMORROW)
-    ((_, helper),), receive = link._helpers.values(), link.Link.receive
+    ((_, helper),), receive = launcher._helpers.values(), link.Link.receive
 
     def kill_before_the_reply(self, timeout_s):
         monkeypatch.undo()
@@ -185,7 +185,7 @@ def test_a_publisher_without_retries_recovers_from_a_lost_helper(site):
     with Connection(site.url) as connection:
         producer = connection.Producer(routing_key="celery")
         producer.publish("before")
-        ((_, helper),) = link._helpers.values()
+        ((_, helper),) = launcher._helpers.values()
         helper.kill()
         helper.wait()
         with pytest.raises(ConnectionError):
