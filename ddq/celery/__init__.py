@@ -3,6 +3,8 @@
     broker_url = "ddq://127.0.0.1:50051/shop"
     broker_transport = "ddq.celery:Transport"
 
+The variable ``CELERY_LOADER=ddq.celery:Loader`` can replace the second setting.
+
 No Celery process loads gRPC, which does not survive a fork. A helper process owns the client.
 """
 
@@ -11,6 +13,7 @@ from ddq.extras import install_command
 try:
     from kombu.transport import TRANSPORT_ALIASES
 
+    from ddq.celery.loader import Loader
     from ddq.celery.transport import Transport
 except ModuleNotFoundError as error:
     if error.name not in {"celery", "kombu"}:
@@ -19,6 +22,6 @@ except ModuleNotFoundError as error:
         f"ddq.celery needs Celery; run: {install_command('celery')}", name=error.name
     ) from None
 
-__all__ = ["Transport"]
+__all__ = ["Loader", "Transport"]
 
 TRANSPORT_ALIASES.setdefault("ddq", "ddq.celery:Transport")
