@@ -12,6 +12,7 @@ import re
 from typing import Any
 
 SHOWN_MAX_CHARS = 100
+PAYLOAD_MAX_BYTES = 1 << 20
 _EXPIRED = "2000-01-01T00:00:00+00:00"
 
 

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from amqp.protocol import queue_declare_ok_t
 from celery import current_app
-from kombu import serialization
+from kombu import compression, serialization
 from kombu.exceptions import KombuError, OperationalError
 from kombu.transport import virtual
 from kombu.utils import json
 
-from ddq.celery import messages
+from ddq.celery import lengths, messages
 from ddq.celery.settings import warn_once
 from ddq.celery.start_gate import note_publish
 
@@ -60,9 +60,7 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         kind = self._kind(exchange) if exchange else None
         if kind == "command":
             self._apply_command(message)
-        self._inplace_augment_message(message, exchange, routing_key)
-        message["properties"]["delivery_tag"] = ""  # A retry must have the same content.
-        payload = json.dumps(messages.envelope(message)).encode()
+        payload = self._payload(message, exchange, routing_key)
         group = self._group(exchange, routing_key)
         if kind in {"reply", "event"}:
             # A worker sends these from its event loop, which must not wait through an outage.
@@ -90,6 +88,19 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
             note_publish(has_failed=True)
             raise
         note_publish(has_failed=False)
+
+    def _payload(self, message: Any, exchange: str, routing_key: str) -> bytes:
+        """Return the stored form of a message, which is compressed only if it would not fit."""
+        # Kombu's retry and the application reuse the message's headers with the plain body.
+        stored = dict(message)
+        self._inplace_augment_message(stored, exchange, routing_key)
+        stored["properties"]["delivery_tag"] = ""  # A retry must have the same content.
+        payload = json.dumps(messages.envelope(stored)).encode()
+        if len(payload) <= messages.PAYLOAD_MAX_BYTES or message["headers"].get("compression"):
+            return bytes(payload)
+        body, method = compression.compress(message["body"], "zlib")
+        headers = {**message["headers"], "compression": method}
+        return self._payload({**message, "body": body, "headers": headers}, exchange, routing_key)
 
     def _declare_task_queues(self, exchange: str) -> None:
         """Bind all of the application's queues to an exchange. Celery declares only one of them."""
@@ -142,11 +153,18 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
     # Queues
 
     def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
-        """Count a queue's ready messages only if ``passive``: a publisher may lack that scope."""
+        """Return a queue's name and the number of its ready messages."""
         queue = queue or f"amq.gen-{uuid.uuid4()}"
-        if not passive and options.get("auto_delete"):
+        if passive:
+            return queue_declare_ok_t(queue, self._size(queue), 0)
+        if options.get("auto_delete"):
             self._transport.temporary.add(queue)
-        return queue_declare_ok_t(queue, self._size(queue) if passive else 0, 0)
+        return lengths.Declared(queue, self._size)
+
+    @property
+    def client(self) -> lengths.RedisClient:
+        """Reads the lengths of queues for applications that expect Redis."""
+        return lengths.RedisClient(self._size)
 
     def _size(self, queue: str) -> int:
         return 0 if self._group_of(queue) else int(self._call("size", self._topic(queue))[0][0])

@@ -1,5 +1,6 @@
 """A publisher without workers: what it stores, and what it reports."""
 
+import random
 import signal
 import stat
 from datetime import UTC, datetime, timedelta
@@ -57,9 +58,9 @@ def test_a_topic_exchange_reaches_each_matching_queue_of_task_queues(site, monke
 
 
 def test_the_advice_for_a_message_that_does_not_fit_helps(site):
-    with pytest.raises(KombuError, match=r"at most 1 MiB; .*task_compression"):
-        site.send("note", "x" * 800_000)
-    site.send("note", "x" * 800_000, compression="gzip")
+    with pytest.raises(KombuError, match=r"after compression .* at most 1 MiB; .*pass its id"):
+        site.send("note", random.Random(1).randbytes(800_000), serializer="pickle")
+    site.send("note", "upload-7")
     with pytest.raises(KombuError, match="ten years ahead"):
         site.send("note", eta=TOMORROW + timedelta(days=4_000))
     site.send("note", eta=TOMORROW + timedelta(days=3_600))

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from datetime import UTC, datetime, timedelta
 
 from ddq import errors
@@ -12,6 +13,9 @@ from ddq.client import OnConflict, Task, TaskState
 REGISTERED = timedelta(days=3_650)
 """An entry in the list of queues is a task that is never due: each helper enqueues it anew."""
 REVOKES_IN_FLIGHT = 32
+PROMOTION_MAX_S = 2.0
+"""How long a count waits for due messages to become ready."""
+PROMOTION_PAUSE_S = 0.02
 
 
 class Queues:
@@ -54,9 +58,8 @@ class Queues:
                 await self.enqueue(topic, message_id, key, payload, due)
         except errors.PayloadTooLarge:
             raise errors.PayloadTooLarge(
-                f"the message for {topic} takes {len(payload):,} bytes after encoding, but ddq "
-                "stores at most 1 MiB; store the data elsewhere and pass its id, or set "
-                "task_compression"
+                f"the message for {topic} takes {len(payload):,} bytes after compression and "
+                "encoding, but ddq stores at most 1 MiB; store the data elsewhere and pass its id"
             ) from None
         except errors.InvalidArgument as error:
             if due is None or "due_time" not in error.message:
@@ -81,11 +84,21 @@ class Queues:
         )
 
     async def size(self, topic: str) -> int:
-        """Return the number of ready messages."""
+        """Return the number of ready messages, also of those that were published just now."""
+        end_s = time.monotonic() + PROMOTION_MAX_S
         try:
-            return (await self._client.stats(topic)).counts.ready
+            stats = await self._client.stats(topic)
+            asked = [shard.receipt.store_time for shard in stats.shards]
+            # A message without an eta is scheduled too, until a scheduler makes it ready.
+            while time.monotonic() < end_s and any(
+                shard.next_due_time and at and shard.next_due_time <= at
+                for shard, at in zip(stats.shards, asked, strict=False)
+            ):
+                await asyncio.sleep(PROMOTION_PAUSE_S)
+                stats = await self._client.stats(topic)
         except errors.TopicNotFound:
             return 0
+        return stats.counts.ready
 
     async def purge(self, topic: str) -> int:
         """Cancel the scheduled and the ready messages. Leased ones may be running."""
