@@ -12,11 +12,14 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
-from importlib.abc import InspectLoader, Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec
 from types import CodeType, ModuleType
-from typing import cast
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:
+    # As base classes, these would load importlib.resources into every process.
+    from importlib.abc import InspectLoader, Loader
 
 MODULES = {
     "admin": "server.services.admin",
@@ -224,7 +227,8 @@ NAMES: dict[str, dict[str, str]] = {
     "app.commit": _moved("deferred.series", "SPARE_MAX_S"),
     "app.function": _moved("app.transactions", "cancel_key_on_commit"),
     "celery.helper.main": _moved("celery.helper.calls", "CONNECT_SHARE"),
-    "celery.link": _moved("celery.launcher", "helper_path remove_socket"),
+    "celery.link": _moved("celery.launcher", "helper_path")
+    | _moved("celery.socket_file", "remove_socket"),
     "celery.transport": _moved("celery.consuming", "PREFETCH_MAX_COUNT QoS")
     | _moved("celery.publishing", "UNCONFIRMED_MAX_COUNT"),
     "cli.common.durations": _moved("durations", "span_text"),
@@ -338,7 +342,7 @@ def install() -> None:
     vars(sys.modules["ddq"])["__getattr__"] = partial(_resolve, "ddq")
 
 
-class _Finder(MetaPathFinder):
+class _Finder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
@@ -346,14 +350,17 @@ class _Finder(MetaPathFinder):
         if package != "ddq":
             return None
         if name in MODULES:
-            return ModuleSpec(fullname, _MovedModuleLoader())
+            return ModuleSpec(fullname, cast("Loader", _MovedModuleLoader()))
         spec = PathFinder.find_spec(fullname, path, target) if name in NAMES else None
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _OldNamesLoader(fullname, spec.loader.path)
         return spec
 
 
-class _MovedModuleLoader(Loader):
+class _MovedModuleLoader:
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """Leave the empty module to the import system."""
+
     def exec_module(self, module: ModuleType) -> None:
         # An import returns what sys.modules holds after the module has run.
         current = MODULES[module.__name__.removeprefix("ddq.")]

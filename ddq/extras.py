@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from importlib import metadata
 
 
 def install_command(extra: str) -> str:
@@ -11,6 +10,9 @@ def install_command(extra: str) -> str:
 
     It names them directly: ddq is not on PyPI, so its name could fetch somebody else's package.
     """
+    # Late: every client imports this module, and only an error needs the metadata.
+    from importlib import metadata  # noqa: PLC0415
+
     try:
         requirements = metadata.requires("ddq") or []
     except metadata.PackageNotFoundError:

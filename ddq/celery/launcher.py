@@ -14,21 +14,64 @@ from kombu.exceptions import KombuError
 
 from ddq.celery import link
 from ddq.celery.settings import Settings
+from ddq.celery.socket_file import remove_socket
 
 _PATH_MAX_BYTES = 64
 """A socket's whole path may have about 100 bytes."""
 
-# A warm shutdown still needs the helper, and a service manager signals all processes at once.
+_ROOT = str(Path(__file__).absolute().parents[2])
+"""The helper loads this copy of ddq, whatever other copies the path has."""
+EXIT_WAIT_S = 3.0
+"""How long an exiting process waits for its helper."""
+
 _PROGRAM = """
-import json, signal, sys
+import gc, signal, sys
+# A warm shutdown still needs the helper, and a service manager signals all processes at once.
 for number in signal.SIGTERM, signal.SIGINT, signal.SIGHUP:
     signal.signal(number, signal.SIG_IGN)
+gc.disable()  # Imports make little garbage.
+import importlib.util, json
 orders = json.loads(sys.stdin.readline())
-sys.path[:] = orders.pop("path")
-from ddq.celery.helper.main import main
+standard, path = sys.path[:], orders.pop("path")
+sys.path[:] = [*standard, orders.pop("root")]
+import ddq
+sys.path[:] = [*standard, *orders.pop("libraries")]
+# The package's own code would load Celery, which the helper does not use.
+ddq.celery = importlib.util.module_from_spec(importlib.util.find_spec("ddq.celery"))
+sys.modules["ddq.celery"] = ddq.celery
+try:
+    from ddq.celery.helper.main import main
+except ImportError:  # A bundle may have stripped the metadata from its packages.
+    sys.path += path
+    from ddq.celery.helper.main import main
+gc.freeze()
+gc.enable()
 main(**orders)
 """
 
+
+class _Reaper:
+    """Ends a helper with its parent. A Celery worker that is process 1 reaps no orphan.
+
+    A finalizer runs after all of the application's ``atexit`` functions, which may still publish.
+    The module's globals may be gone by then, so the reaper keeps what it needs.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self._process, self._parent, self._wait_s = process, os.getpid(), EXIT_WAIT_S
+        self._os, self._sys, self._close_links = os, sys, link.close_all
+
+    def __del__(self) -> None:
+        if not self._sys.is_finalizing() or self._os.getpid() != self._parent:
+            return
+        try:
+            self._close_links()
+            self._process.communicate(timeout=self._wait_s)
+        except Exception:  # noqa: BLE001 - the helper still has work, or serves a forked process
+            return
+
+
+_reapers: dict[Settings, _Reaper] = {}
 _helpers: dict[Settings, tuple[str, subprocess.Popen[bytes]]] = {}
 
 
@@ -45,14 +88,8 @@ def helper_path(settings: Settings, *, check: bool = False) -> str:
                 remove_socket(path)
         if settings not in _helpers:
             _helpers[settings] = _start(settings)
+            _reapers[settings] = _Reaper(_helpers[settings][1])
         return _helpers[settings][0]
-
-
-def remove_socket(path: str) -> None:
-    """Remove a helper's socket with its folder."""
-    with contextlib.suppress(OSError):
-        Path(path).unlink()
-        Path(path).parent.rmdir()
 
 
 def _start(settings: Settings) -> tuple[str, subprocess.Popen[bytes]]:
@@ -70,7 +107,9 @@ def _start(settings: Settings) -> tuple[str, subprocess.Popen[bytes]]:
             Path(path).chmod(0o600)
             # The helper exits after all processes that hold its stdin, and all its connections.
             process = subprocess.Popen(
-                [_python(), "-P", "-c", _PROGRAM, "ddq-celery-helper"],
+                # No module of the application may load, nor its sitecustomize.
+                [_python(), "-P", "-S", "-c", _PROGRAM, "ddq-celery-helper"],
+                env={name: each for name, each in os.environ.items() if name != "PYTHONPATH"},
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[listener.fileno()],
@@ -78,13 +117,23 @@ def _start(settings: Settings) -> tuple[str, subprocess.Popen[bytes]]:
             )
             # Not as arguments, since other users can read those, and the settings may have a token.
             orders = {"listener": listener.fileno(), "settings": dataclasses.asdict(settings)}
+        folders = [*map(str, sys.path)]
+        orders |= {"root": _ROOT, "libraries": [*filter(_has_packages, folders)], "path": folders}
         assert process.stdin is not None
-        process.stdin.write(json.dumps(orders | {"path": [*map(str, sys.path)]}).encode() + b"\n")
+        process.stdin.write(json.dumps(orders).encode() + b"\n")
         process.stdin.flush()
     except OSError:
         remove_socket(path)
         raise
     return path, process
+
+
+def _has_packages(folder: str) -> bool:
+    """Return whether a folder has installed packages, unlike the folders of an application."""
+    try:
+        return any(each.suffix == ".dist-info" for each in Path(folder).iterdir())
+    except OSError:
+        return False
 
 
 def _python() -> str:

@@ -12,8 +12,8 @@ from ddq import errors
 from ddq.celery import frames
 from ddq.celery.helper.calls import Helper
 from ddq.celery.helper.context import REJECTIONS
-from ddq.celery.launcher import remove_socket
 from ddq.celery.settings import Settings
+from ddq.celery.socket_file import remove_socket
 from ddq.client import Access, Client
 
 
