@@ -8,7 +8,11 @@ import socket
 import subprocess
 import sys
 import tempfile
+from importlib import import_module
+from importlib.machinery import BuiltinImporter
+from importlib.util import module_from_spec
 from pathlib import Path
+from types import ModuleType
 
 from kombu.exceptions import KombuError
 
@@ -59,16 +63,35 @@ class _Reaper:
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process, self._parent, self._wait_s = process, os.getpid(), EXIT_WAIT_S
-        self._os, self._sys, self._close_links = os, sys, link.close_all
+        self._sys, self._close_links = sys, link.close_all
+        # gevent's replacements for these modules' functions fail in a finalizer.
+        self._posix, self._time = import_module("posix"), _unpatched("time")
 
     def __del__(self) -> None:
-        if not self._sys.is_finalizing() or self._os.getpid() != self._parent:
+        posix, time, process = self._posix, self._time, self._process
+        if not self._sys.is_finalizing() or posix.getpid() != self._parent:
             return
+        if process.returncode is not None or process.stdin is None:
+            return
+        # The helper stays if it still has work, or serves a forked process.
+        end_s = time.monotonic() + self._wait_s
         try:
             self._close_links()
-            self._process.communicate(timeout=self._wait_s)
-        except Exception:  # noqa: BLE001 - the helper still has work, or serves a forked process
+            process.stdin.close()
+            while time.monotonic() < end_s and not posix.waitpid(process.pid, posix.WNOHANG)[0]:
+                time.sleep(0.005)
+            process.poll()
+        except (OSError, RuntimeError):  # The helper was reaped before, or gevent has ended.
             return
+
+
+def _unpatched(name: str) -> ModuleType:
+    """Return a new copy of a built-in module."""
+    spec = BuiltinImporter.find_spec(name)
+    assert spec is not None
+    module = module_from_spec(spec)
+    BuiltinImporter.exec_module(module)
+    return module
 
 
 _reapers: dict[Settings, _Reaper] = {}

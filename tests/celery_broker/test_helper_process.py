@@ -25,7 +25,8 @@ publish()
 
 def run(site, program, *folders):
     env = os.environ | {"SHOP_FOLDER": str(site.folder)}
-    env["PYTHONPATH"] = os.pathsep.join(map(str, [*folders, ROOT]))
+    inherited = filter(None, [env.get("PYTHONPATH")])
+    env["PYTHONPATH"] = os.pathsep.join(map(str, [*folders, ROOT, *inherited]))
     # With a pipe, run() would itself wait for the helper, which inherits stderr.
     with (site.folder / "log").open("w") as log:
         command = [sys.executable, "-c", f"import sys\n{program}", site.url]
@@ -35,12 +36,16 @@ def run(site, program, *folders):
     assert done.returncode == 0, site.log
 
 
-def test_a_process_reaps_its_helper_after_its_last_publish(site):
+def assert_the_helper_is_reaped(site, first=""):
     late = "import atexit; atexit.register(lambda: publish())"
     pid = "print(*(process.pid for _, process in launcher._helpers.values()))"
-    run(site, "\n".join([late, PUBLISH, pid]))
+    run(site, f"{first}\n{late}{PUBLISH}{pid}")
     assert not Path("/proc", str(int(site.log))).exists()
     assert site.counts().enqueued == 2
+
+
+def test_a_process_reaps_its_helper_after_its_last_publish(site):
+    assert_the_helper_is_reaped(site)
 
 
 def test_the_exit_of_a_forked_process_leaves_the_helper_to_its_parent(site):
