@@ -36,6 +36,11 @@ from ddq.cli.common.exits import (
 if TYPE_CHECKING:
     from ddq.cli.work.child import ParentLink
 
+    _ParserError = typer.TyperException
+else:
+    # The base of the parser's errors has no public name before Typer 0.28.
+    _ParserError = next(each for each in typer.BadParameter.__mro__ if Exception in each.__bases__)
+
 
 def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = None) -> int:
     """Runs ``ddq`` and returns its exit status; see ``ddq --help`` for what that means.
@@ -65,7 +70,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
             obj=CommandLine(given, behind_dashes, parent),
         )
         sys.stdout.flush()
-    except typer.TyperException as error:
+    except _ParserError as error:
         complain(f"{error.format_message()} (try {_help_of(error)})")
         return ExitCode.USAGE
     except CommandError as error:
@@ -93,7 +98,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
     return int(status or 0)
 
 
-def _help_of(error: typer.TyperException) -> str:
+def _help_of(error: _ParserError) -> str:
     context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else "ddq"
     return f"{path} --help"

@@ -98,7 +98,8 @@ def test_bad_input_is_one_line(
     assert (ran.status, ran.out) == (status, "")
     assert ran.err.count("\n") == 1
     assert ran.err.startswith("ddq: ")
-    assert says in ran.err
+    # Typer 0.26 names a missing argument in capitals.
+    assert says in ran.err or f"argument '{says.upper()}'" in ran.err
 
 
 def test_bad_environment_is_one_line(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
