@@ -58,8 +58,20 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         """Send a message, and return when the store has confirmed it."""
         self._declare_task_queues(exchange)
         kind = self._kind(exchange) if exchange else None
-        if kind == "command":
-            self._apply_command(message)
+        if not (keys := self._revoked_keys(message) if kind == "command" else []):
+            self._send(message, exchange, routing_key, kind)
+            return
+        # The workers hear of a revoke first. The store cancels even if it is too full for that.
+        name = uuid.uuid4().hex
+        self._call("revoke_soon", name, keys)
+        try:
+            self._send(message, exchange, routing_key, kind)
+        except KombuError:
+            self._call("revoke", keys, name, is_long=True)
+            raise
+        self._call("revoke", keys, name, is_long=True)
+
+    def _send(self, message: Any, exchange: str, routing_key: str, kind: str | None) -> None:
         payload = self._payload(message, exchange, routing_key)
         group = self._group(exchange, routing_key)
         if kind in {"reply", "event"}:
@@ -138,17 +150,18 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         due = eta.isoformat() if isinstance(eta, datetime) else eta
         self._call("publish", topic, message_id, key, due, body=payload)
 
-    def _apply_command(self, message: Any) -> None:
-        """Store a revoke. This process has just serialized the message, so it is safe to decode."""
+    def _revoked_keys(self, message: Any) -> list[str]:
+        """Return the keys that a command revokes. It is this process's own, and safe to decode."""
         content = message["body"], message["content-type"], message["content-encoding"]
         command = serialization.loads(*content, force=True)
         method = command.get("method") if isinstance(command, dict) else None
         if method in {"revoke", "terminate"}:
             ids = command["arguments"].get("task_id") or []
             ids = ids if isinstance(ids, list | tuple | set) else [ids]
-            self._call("revoke", [*map(messages.key_of, ids)], is_long=True)
-        elif method == "revoke_by_stamped_headers":
+            return [*map(messages.key_of, ids)]
+        if method == "revoke_by_stamped_headers":
             warn_once("only running workers remember a revoke by stamps; revoke by id to store it")
+        return []
 
     # Queues
 

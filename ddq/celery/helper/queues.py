@@ -6,13 +6,14 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from ddq import errors
-from ddq.celery.helper.context import FOREVER, Context
-from ddq.celery.messages import digest, expired_copy
+from ddq.celery.helper.context import FOREVER, OWED_MAX_S, Context
+from ddq.celery.helper.revokes import Revokes
 from ddq.client import OnConflict, Task, TaskState
 
 REGISTERED = timedelta(days=3_650)
 """An entry in the list of queues is a task that is never due: each helper enqueues it anew."""
-REVOKES_IN_FLIGHT = 32
+HEAD_START_S = 1.0
+"""How long the cancels of a revoke wait for its command to reach the workers."""
 PROMOTION_MAX_S = 2.0
 """How long a count waits for due messages to become ready."""
 PROMOTION_PAUSE_S = 0.02
@@ -24,6 +25,8 @@ class Queues:
     def __init__(self, context: Context) -> None:
         self._context, self._client = context, context.client
         self._registered: set[str] = set()
+        self._revokes = Revokes(context)
+        self._begun: dict[str, tuple[asyncio.Event, asyncio.Task[errors.DdqError | None]]] = {}
 
     async def register(self, topic: str) -> None:
         """Add a queue to the list."""
@@ -116,46 +119,44 @@ class Queues:
                                 count += not result.unwrap().already_cancelled
         return count
 
-    async def revoke(self, keys: list[str]) -> None:
-        """Cancel the messages of some Celery tasks, in all queues."""
+    async def revoke_soon(self, name: str, keys: list[str]) -> None:
+        """Prepare a revoke, which begins at the call of ``revoke`` or after a head start.
+
+        The caller tells the workers meanwhile. In an outage, both then time out together.
+        """
+        told = asyncio.Event()
+
+        async def revoke() -> errors.DdqError | None:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(told.wait(), HEAD_START_S)
+            try:
+                await self._revoke(keys)
+            except errors.DdqError as error:
+                return error
+            finally:
+                # The caller may have been killed.
+                asyncio.get_running_loop().call_later(OWED_MAX_S, self._begun.pop, name, None)
+            return None
+
+        self._begun[name] = told, self._context.start(revoke())
+
+    async def revoke(self, keys: list[str], name: str = "") -> None:
+        """Cancel the messages of some Celery tasks in all queues, or finish ``revoke_soon``."""
+        if name not in self._begun:
+            await self._revoke(keys)
+            return
+        told, revoking = self._begun.pop(name)
+        told.set()
+        if error := await revoking:
+            raise error
+
+    async def _revoke(self, keys: list[str]) -> None:
         topics = set(self._registered)
         with contextlib.suppress(errors.TopicNotFound):
             listed = self._client.list_tasks(self._context.topic("queues"), TaskState.SCHEDULED)
             topics |= {each.id async for each in listed}
-        pairs = iter([(topic, key) for key in keys for topic in topics])
-
-        async def work() -> None:
-            for topic, key in pairs:
-                with contextlib.suppress(errors.TopicNotFound):
-                    found = self._client.list_tasks(topic, key=key, with_payload=True)
-                    for task in [each async for each in found]:
-                        await self._revoke(task)
-
-        ends = await asyncio.gather(
-            *(work() for _ in range(REVOKES_IN_FLIGHT)), return_exceptions=True
-        )
-        if error := next(filter(None, ends), None):
-            raise error
-
-    async def _revoke(self, task: Task) -> None:
-        with contextlib.suppress(errors.TaskFinished, errors.TaskNotFound):
-            try:
-                await self._client.cancel(task.topic, task.id)
-            except errors.TaskLeased:
-                # The task may be running, so only its worker can report it. It is not redelivered.
-                await self._client.cancel(task.topic, task.id, revoke_lease=True)
-                return
-            reporting = self.report_revoked(task, task.payload or b"")
-            await asyncio.wait([reporting], timeout=self._context.settings.timeout_s)
+        await self._revokes.revoke(topics, dict.fromkeys(keys))
 
     def report_revoked(self, task: Task, payload: bytes) -> asyncio.Task[None]:
         """Publish a copy for which a worker records REVOKED, and fails the task's chord."""
-        copy = task.topic, f"revoked-{digest(task.id)}", None, expired_copy(payload)
-
-        async def report() -> None:
-            with contextlib.suppress(errors.TopicNotFound):
-                await self._context.persist("report a revoke", lambda: self.enqueue(*copy))
-
-        reporting = self._context.start(report())
-        self._context.owe(reporting, f"the state REVOKED of {task.key}")
-        return reporting
+        return self._revokes.report(task.topic, [(task, payload)])
