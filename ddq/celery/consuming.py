@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from kombu.transport import virtual
 
+from ddq.celery import worker
 from ddq.celery.publishing import PublishingChannel
 from ddq.celery.settings import warn_once
 
@@ -25,7 +26,8 @@ class QoS(virtual.QoS):  # type: ignore[misc]
 
     def ack(self, delivery_tag: str) -> None:
         """Finish a message."""
-        self.reject(delivery_tag)
+        if not worker.leaves_ack_to_gate(delivery_tag):
+            self.reject(delivery_tag)
 
     def reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """Discard a message, or deliver it again."""
@@ -103,6 +105,8 @@ class Channel(PublishingChannel):
         self._transport.open_feed()
         self._call("register_later", self._topic(queue))
         self._topics[self._topic(queue)] = label
+        if worker.is_gated(self):
+            self.tell("gated", self._name)
         self._subscribe()
 
     def basic_cancel(self, consumer_tag: str) -> None:

@@ -14,6 +14,13 @@ def pack(*fields: object, body: bytes = b"") -> bytes:
     return HEAD.pack(len(text), len(body)) + text + body
 
 
+def missing_bytes(buffer: bytearray) -> int:
+    """Return how much completes the first frame in a buffer and the head of the next."""
+    if len(buffer) < HEAD.size:
+        return HEAD.size - len(buffer)
+    return HEAD.size + max(0, HEAD.size + int(sum(HEAD.unpack_from(buffer))) - len(buffer))
+
+
 def unpack(buffer: bytearray) -> Frame | None:
     """Remove the first frame from a buffer and return it, or return None if it is incomplete."""
     if len(buffer) < HEAD.size:

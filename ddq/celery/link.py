@@ -47,16 +47,21 @@ class Link:
         """Return a frame that has been read already, if there is one."""
         return frames.unpack(self._buffer)
 
-    def read(self, timeout_s: float | None) -> None:
-        """Read some bytes, or raise TimeoutError or ConnectionError."""
+    def read(self, timeout_s: float | None, *, one_frame: bool = False) -> None:
+        """Read some bytes, or raise TimeoutError or ConnectionError.
+
+        With ``one_frame``, the socket stays readable while further frames wait.
+        """
         self.socket.settimeout(timeout_s)
         try:
-            data = self.socket.recv(1 << 16)
+            data = self.socket.recv(frames.missing_bytes(self._buffer) if one_frame else 1 << 16)
         except BlockingIOError:
             raise TimeoutError from None
         if not data:
             raise ConnectionError("ddq's helper process has exited; see its output on stderr")
         self._buffer += data
+        if one_frame and len(self._buffer) == frames.HEAD.size:
+            self.read(timeout_s, one_frame=True)
 
     def receive(self, timeout_s: float | None) -> frames.Frame:
         """Return the next frame."""
@@ -114,6 +119,20 @@ def starting() -> Any:
     return _own().starting
 
 
+def _idle_link(path: str) -> Link:
+    try:
+        return _own().idle.setdefault(path, []).pop()
+    except IndexError:
+        return Link(path)
+
+
+def tell(path: str, *fields: object) -> None:
+    """Make a call that has no reply, or raise OSError."""
+    link = _idle_link(path)
+    link.send(*fields)
+    _own().idle[path].append(link)
+
+
 def call(path: str, timeout_s: float | None, *fields: object, body: bytes = b"") -> frames.Frame:
     """Make one call to a helper, and return the fields and the body of its reply.
 
@@ -122,21 +141,21 @@ def call(path: str, timeout_s: float | None, *fields: object, body: bytes = b"")
         OperationalError: the server has not confirmed the call in time, or is full.
         KombuError: the server has rejected the call, and a retry would not help.
     """
-    idle = _own().idle.setdefault(path, [])
-    try:
-        link = idle.pop()
-    except IndexError:
-        link = Link(path)
+    link = _idle_link(path)
     try:
         link.send(*fields, body=body)
-        (kind, *values), reply = link.receive(timeout_s and timeout_s + SLACK_S)
+        try:
+            (kind, *values), reply = link.receive(timeout_s and timeout_s + SLACK_S)
+        except TimeoutError:
+            # After a task has blocked it, eventlet fires its timeouts before it reads any socket.
+            (kind, *values), reply = link.receive(0)
     except BaseException as error:
         # Also after a soft time limit: the next call must not read this call's reply.
         link.close()
         if isinstance(error, TimeoutError):
             raise OperationalError("ddq's helper process does not respond") from None
         raise
-    idle.append(link)
+    _own().idle[path].append(link)
     if kind != "ok":
         raise (OperationalError if kind == "outage" else KombuError)(*values)
     return values, reply

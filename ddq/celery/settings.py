@@ -12,7 +12,9 @@ from urllib.parse import urlsplit
 log = logging.getLogger("ddq.celery")
 
 DEFAULT_PORT = 50051
-_RANGES = {"timeout_s": (0.1, 600), "lease_s": (1, 43_200)}
+HUNG_LEASES_COUNT = 4
+"""The default of ``hung_s``, in leases."""
+_RANGES = {"timeout_s": (0.1, 600), "lease_s": (1, 43_200), "hung_s": (1, 2_592_000)}
 _KOMBU_OPTIONS = {
     *("max_retries", "interval_start", "interval_step", "interval_max", "retry_errors"),
     *("errback", "on_revive", "callback", "connect_retries_timeout"),
@@ -28,6 +30,7 @@ class Settings:
 
     Attributes:
         access: arguments of ``ddq.client.Access``, which replace those of the environment.
+        hung_s: the time after which a worker that reads no message loses its waiting tasks.
     """
 
     address: str
@@ -35,6 +38,7 @@ class Settings:
     timeout_s: float = 15.0
     lease_s: float = 60.0
     access: tuple[tuple[str, Any], ...] = field(default=(), repr=False)
+    hung_s: float = HUNG_LEASES_COUNT * lease_s
 
 
 def warn_once(text: str) -> None:
@@ -59,6 +63,7 @@ def settings_of(connection: Any) -> Settings:
             f"broker_transport_options: ddq ignores {name}; it has {', '.join(_RANGES)} and access"
         )
     numbers = {name: _number(name, options[name]) for name in _RANGES.keys() & options.keys()}
+    numbers.setdefault("hung_s", HUNG_LEASES_COUNT * numbers.get("lease_s", Settings.lease_s))
     access = _access(connection)
     return Settings(_address(connection), namespace, access=tuple(access.items()), **numbers)
 

@@ -2,7 +2,10 @@
 
 Celery sends that ack when the task has already started, and does not wait for it. After an outage
 beyond the lease, another worker would run the same task. A task with ``acks_late`` only checks
-whether it was revoked while it waited in the worker.
+whether it was revoked or handed on while it waited in the worker.
+
+If the worker begins to stop while an ack is unconfirmed, the task starts all the same: the ack may
+have been applied, and the helper may not live to publish the task again.
 """
 
 import contextlib
@@ -13,12 +16,17 @@ from typing import Any
 
 from celery import current_task, signals
 from celery.exceptions import Ignore
-from kombu.exceptions import KombuError
+from kombu.exceptions import KombuError, OperationalError
 
-from ddq.celery import launcher, link
+from ddq.celery import launcher, link, worker
 from ddq.celery.settings import log, settings_of
 
 WAIT_MAX_S = 5.0
+"""The wait at the gate may use this much of a task's time limit, or a tenth if that is more."""
+STOP_WAIT_S = 1.0
+"""The time in which a healthy server confirms an ack. A stopping worker waits no longer."""
+FIRST_WAIT_S, PAUSE_MAX_S = 0.1, 0.5
+"""After its first call a task polls, so that it notices a stop and occupies no connection."""
 FRESH_S = 0.5
 """A task with ``acks_late`` needs no check this soon after its lease. Also a check's timeout."""
 TAG_PREFIX = "ddq:"
@@ -32,6 +40,7 @@ def _prepare_worker(sender: Any, **_: object) -> None:
             return
         # Before the pool forks, or each child would start a helper.
         launcher.helper_path(settings_of(connection))
+    worker.watch(sender)
     # A task that is registered later inherits the gate.
     for kind in (sender.app.Task, *map(type, sender.app.tasks.values())):
         hook = inspect.getattr_static(kind, "before_start")
@@ -70,27 +79,68 @@ def note_publish(*, has_failed: bool) -> None:
             link.call(delivery[0], WAIT_MAX_S, "keep", delivery[2], has_failed)
 
 
-def _confirm_start(task: Any) -> None:
-    """Return if the task may start, and otherwise raise Ignore."""
-    request, began_s = task.request, time.monotonic()
-    if (delivery := _delivery(task)) is None:
-        return
-    path, leased_s, number = delivery
-    if task.acks_late and began_s - leased_s < FRESH_S:
-        return
-    verb, most_s = ("check", FRESH_S) if task.acks_late else ("start", WAIT_MAX_S)
-    # The wait counts towards the task's time limits, and reaching one would fail the task.
-    limits_s = (*(request.timelimit or ()), task.time_limit, task.soft_time_limit)
-    end_s = began_s + min([most_s, *(each / 2 for each in limits_s if each)])
-    try:
+def _check(task: Any, path: str, leased_s: float, number: int) -> str:
+    """Return the helper's verdict on a task with ``acks_late``, or "start" if there is none."""
+    with contextlib.suppress(OSError, KombuError):
+        if time.monotonic() - leased_s < FRESH_S:
+            link.tell(path, "begin", number)
+            return "start"
+        end_s = time.monotonic() + min(FRESH_S, worker.time_limit_s(task) / 2)
         with link.gates():
             wait_s = max(0.0, end_s - time.monotonic())
-            (verdict,), _ = link.call(path, most_s, verb, number, wait_s)
-    except (ConnectionError, KombuError) as error:
-        verdict = "start" if task.acks_late else str(error)
-    except OSError:
-        return  # This process has no file descriptor left. Celery's own ack reaches the helper.
-    if verdict == "start":
+            return str(link.call(path, FRESH_S, "check", number, wait_s)[0][0])
+    return "start"
+
+
+def _wish(waited_s: float, limit_s: float) -> str:
+    """Return what the helper is to do about an unconfirmed ack; see ``Leases.start``."""
+    if worker.is_stopping():
+        return "run" if waited_s >= STOP_WAIT_S else "stop"
+    # The wait counts towards the task's time limit, and reaching that would fail the task.
+    if waited_s >= limit_s / 2:
+        return "leave"
+    return "late" if waited_s > max(WAIT_MAX_S, limit_s / 10) else "wait"
+
+
+def _await_ack(path: str, number: int, limit_s: float) -> str:
+    """Return "start", "unconfirmed", "revoked", or why the task must not start."""
+    began_s, has_waited = time.monotonic(), False
+    while True:
+        try:
+            with link.gates():
+                wish = _wish(time.monotonic() - began_s, limit_s)
+                wait_s = 0 if has_waited else min(FIRST_WAIT_S, limit_s / 2)
+                (verdict,), _ = link.call(path, WAIT_MAX_S, "start", number, wait_s, wish)
+        except OperationalError:  # The helper is frozen, and may yet send the ack.
+            verdict = "unconfirmed" if worker.is_stopping() else "wait"
+        except (ConnectionError, KombuError) as error:
+            # A helper that has died while it waited for the confirmation publishes nothing again.
+            return "unconfirmed" if has_waited else str(error)
+        except OSError:
+            # This process has no file descriptor left. Celery's own ack reaches the helper.
+            verdict = "wait" if has_waited else "start"
+        if verdict != "wait":
+            return str(verdict)
+        has_waited, waited_s = True, time.monotonic() - began_s
+        time.sleep(max(0.01, min(PAUSE_MAX_S, waited_s / 4, limit_s / 2 - waited_s)))
+
+
+def _confirm_start(task: Any) -> None:
+    """Return if the task may start, and otherwise raise Ignore."""
+    if (delivery := _delivery(task)) is None:
+        return
+    request, (path, _, number) = task.request, delivery
+    if task.acks_late:
+        verdict = _check(task, *delivery)
+    else:
+        verdict = _await_ack(path, number, worker.time_limit_s(task))
+    if verdict == "unconfirmed":
+        log.warning(
+            "%(task)s[%(id)s] starts although ddq has not confirmed its ack, because the worker "
+            "or its helper is stopping; the task may run twice",
+            {"task": task.name, "id": request.id},
+        )
+    if verdict in {"start", "unconfirmed"}:
         return
     if verdict == "revoked":
         stores = not task.ignore_result or task.store_errors_even_if_ignored

@@ -10,7 +10,7 @@ from kombu.transport import virtual
 from kombu.utils import json
 
 from ddq import __version__
-from ddq.celery import frames, launcher, link, urls
+from ddq.celery import frames, launcher, link, urls, worker
 from ddq.celery.consuming import Channel
 from ddq.celery.settings import DEFAULT_PORT, log, settings_of
 from ddq.celery.start_gate import TAG_PREFIX, note_publish
@@ -94,11 +94,12 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.open_feed()
         assert self.feed is not None
         self._hub = loop
-        loop.add_reader(self.feed.socket, self._on_readable, self.feed)
+        loop.add_reader(self.feed.socket, self._on_readable, self.feed, worker.is_solo())
 
-    def _on_readable(self, feed: link.Link) -> None:
+    def _on_readable(self, feed: link.Link, is_solo: bool) -> None:
+        # A solo worker sends its acks and notices a stop only between two calls of this method.
         with contextlib.suppress(TimeoutError):
-            feed.read(0)
+            feed.read(0, one_frame=is_solo)
         while self.feed is feed and (frame := feed.buffered()):
             self._dispatch(feed, frame)
 
@@ -116,12 +117,19 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if kind == "log":
             log.warning(fields[0])
             return False
-        label, number, *rest = fields
+        if kind == "ping":
+            feed.send("pong", None)
+            return False
+        label, number, is_redelivered, leased_s = fields
         if (callback := self._callbacks.get(self.queues.get(label))) is None:
-            feed.send("settle", number, True)
+            feed.send("release", number)
+            return False
+        is_old = time.monotonic() - leased_s > self.settings.hung_s
+        if is_old and (reason := self.call("refusal", number)[0][0]):
+            log.warning("a task is left to a later delivery: %(reason)s", {"reason": reason})
             return False
         try:
-            message = self.message_of(body, number, *rest)
+            message = self.message_of(body, number, is_redelivered, leased_s)
         except (KeyError, TypeError, ValueError):
             feed.send("unreadable", number)
             return False

@@ -38,7 +38,10 @@ def site(ddq_address, tmp_path):
 
 @pytest.fixture
 def route(site, ddq_address):
-    """A way to the server. ``url`` leads through it, and ``closed()`` is an outage."""
+    """A way to the server. ``url`` leads through it, and ``closed()`` is an outage.
+
+    While it is ``muted()``, requests take effect, but their replies are lost.
+    """
     host, _, port = ddq_address.rpartition(":")
     forwarder, run = Forwarder(Node(host, int(port))), site.client.run
     run(forwarder.start())
@@ -51,6 +54,13 @@ def route(site, ddq_address):
         yield
         forwarder.target = target
 
-    forwarder.closed = closed
+    @contextlib.contextmanager
+    def muted():
+        forwarder.swallows = True
+        yield
+        forwarder.swallows = False
+        run(forwarder.cut())
+
+    forwarder.closed, forwarder.muted = closed, muted
     yield forwarder
     run(forwarder.stop())

@@ -1,5 +1,6 @@
 """The application of these tests. Its tasks write a line to the file `runs` when they start."""
 
+import ctypes
 import json
 import os
 import sys
@@ -39,6 +40,12 @@ def note(name, until=None):
 @app.task(name="late", acks_late=True, bind=True)
 def late(self, name, until=None):
     return note(f"{name}{'+' * self.request.delivery_info['redelivered']}", until)
+
+
+@app.task(name="block")
+def block(seconds):
+    """Hold up the event loop of gevent or eventlet, as a library in C does."""
+    ctypes.CDLL(None).sleep(seconds)
 
 
 @app.task(name="add")

@@ -87,6 +87,13 @@ class Site(contextlib.ExitStack):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
+    def end_container(self, worker):
+        """Kill a worker and the helpers, as the end of a container does."""
+        for pid in self.helpers:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        self.kill(worker)
+
     def _text(self, name):
         return (self.folder / name).read_text() if (self.folder / name).exists() else ""
 

@@ -12,6 +12,7 @@ from tests.celery_broker.site import until
 
 pytestmark = pytest.mark.long
 IMPATIENT = {"broker_transport_options": {"timeout_s": 1}}
+SHORT = {"broker_transport_options": {"lease_s": 5}}
 
 
 def test_a_task_with_acks_late_comes_again_if_its_retry_was_not_published(site, route):
@@ -68,7 +69,7 @@ def test_a_worker_starts_although_the_store_takes_no_new_task(site):
 
 
 def test_tasks_that_start_at_once_share_few_connections(site, route):
-    worker = site.worker("--concurrency", "150", pool="threads", url=route.url)
+    worker = site.worker("--concurrency", "150", pool="threads", url=route.url, **SHORT)
     os.kill(worker.pid, signal.SIGSTOP)
     for _ in range(150):
         site.send("note", "many")

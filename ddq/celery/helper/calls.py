@@ -35,10 +35,13 @@ class Helper:
         match verb, fields:
             case "publish", [topic, message_id, key, eta]:
                 await self._queues.publish(topic, message_id, key, eta, body)
-            case "start" | "check", [number, wait_s]:
-                return frames.pack("ok", await getattr(self.leases, verb)(number, wait_s))
-            case "keep", [number, is_kept]:
-                self.leases.keep(number, is_kept)
+            case "begin", [number]:
+                self.leases.begin(number)
+                return b""  # The caller does not wait.
+            case "start" | "check", _:
+                value = await getattr(self.leases, verb)(*fields)
+            case "refusal" | "keep", _:
+                value = getattr(self.leases, verb)(*fields)
             case "send_later", [group, is_event]:
                 self._listeners.send_later(group, body, is_event=is_event)
             case "broadcast", [group, message_id]:

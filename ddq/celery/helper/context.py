@@ -58,11 +58,16 @@ class Context:
         self.owed[task] = what
         task.add_done_callback(lambda _: self.owed.pop(task, None))
 
-    async def finish_owed(self) -> None:
-        """Wait for the owed tasks, and name them first: a container may end meanwhile."""
+    def name_owed(self) -> None:
+        """Log the owed tasks, since a container may end before they do."""
         if self.owed:
             what = "; ".join(self.owed.values())
             self.warn(f"the helper stays for up to {OWED_MAX_S:.0f} s, or these are lost", what)
+
+    async def finish_owed(self) -> None:
+        """Wait for the owed tasks."""
+        self.name_owed()
+        if self.owed:
             await asyncio.wait([*self.owed], timeout=OWED_MAX_S)
 
     async def finish(self, tasks: set[asyncio.Task[Any]]) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Coroutine
 from datetime import timedelta
 from typing import Any
@@ -18,6 +19,10 @@ POLL = timedelta(seconds=1)
 TOPICS_MAX_COUNT, TASKS_MAX_COUNT = 16, 1_000
 """The limits of one Retrieve."""
 INBOX_PREFETCH_COUNT = 100
+HUNG_TICKS_COUNT = 10
+"""The number of checks within ``hung_s``."""
+UNASKED_S = 1.0
+"""Until then, a delivery's task may start without asking, and the helper may not know that yet."""
 
 
 class Consumer:
@@ -27,11 +32,13 @@ class Consumer:
         self._feed, self._context, self._leases = feed, feed.context, feed.leases
         self._queues: dict[str, str] = {}
         self._limit = 0
-        self._numbers: set[int] = set()
+        self._held: dict[int, Held] = {}
         self._room = asyncio.Event()
         self._fetching: asyncio.Task[None] | None = None
         self.claim: Claim | None = None
         """Set if the topic is an inbox."""
+        self.is_gated = False
+        """Whether the messages are a worker's tasks, so that the helper learns of their start."""
 
     @property
     def is_idle(self) -> bool:
@@ -51,25 +58,42 @@ class Consumer:
 
     def requeue(self) -> None:
         """Return all messages that Celery holds. Those of an inbox are for no other listener."""
-        for number in [*self._numbers]:
-            self._leases.settle(number, "ack" if self.claim else "requeue")
+        for held in [*self._held.values()]:
+            how = "release" if self.is_gated and not held.has_begun else "requeue"
+            self._leases.settle(held.number, "ack" if self.claim else how)
+
+    def hand_on(self) -> None:
+        """Return the tasks that a hung worker has not started."""
+        why = f"its worker has read no message for {self._context.settings.hung_s:g} s (hung_s)"
+        for held in [*self._held.values()]:
+            if not held.has_begun and time.monotonic() - held.leased_s > UNASKED_S:
+                self._context.warn("a waiting task goes to another worker", why)
+                self._leases.settle(held.number, "release", why)
+
+    @property
+    def _is_paused(self) -> bool:
+        return self.is_gated and self._feed.is_hung
+
+    def wake(self) -> None:
+        """Check again whether messages may be fetched."""
+        self._room.set()
 
     def hold(self, lease: Lease) -> Held | None:
         """Count a lease against the limit; see ``Leases.add``."""
         if held := self._leases.add(lease, self._on_settle):
-            self._numbers.add(held.number)
+            self._held[held.number] = held
         return held
 
     def _on_settle(self, held: Held) -> None:
         assert held.settling is not None
         self._feed.await_at_close(held.settling)
-        self._numbers.discard(held.number)
+        self._held.pop(held.number, None)
         self._room.set()
 
     async def _fetch(self) -> None:
         turn = empty_count = 0
         while self._queues:
-            if (room := self._limit - len(self._numbers)) <= 0:
+            if (room := self._limit - len(self._held)) <= 0 or self._is_paused:
                 self._room.clear()
                 await self._room.wait()
                 continue
@@ -95,8 +119,8 @@ class Consumer:
         """Hold a lease, and return its frame if Celery is to get the message."""
         if (held := self.hold(lease)) is None:
             return b""
-        if (label := self._queues.get(lease.topic)) is None:
-            self._leases.settle(held.number, "requeue")
+        if (label := self._queues.get(lease.topic)) is None or self._is_paused:
+            self._leases.settle(held.number, "release")
         elif self.claim and lease.task.key != self.claim.owner:
             self._leases.settle(held.number, "ack")
         else:
@@ -167,6 +191,24 @@ class Feed:
         self._inboxes: dict[str, Listener] = {}
         self._unfinished: set[asyncio.Task[object]] = set()
         self._is_closed = False
+        self._watching: asyncio.Task[None] | None = None
+        self._silent_ticks_count = 0
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether the worker has left a ping unanswered for ``hung_s``."""
+        return self._silent_ticks_count > HUNG_TICKS_COUNT
+
+    async def _watch(self) -> None:
+        # Ticks instead of a clock: a helper that was frozen with its worker must not blame it.
+        while True:
+            await asyncio.sleep(self.context.settings.hung_s / HUNG_TICKS_COUNT)
+            if not self._silent_ticks_count:
+                self.writer.write(frames.pack("ping"))
+            self._silent_ticks_count += 1
+            for consumer in self._channels.values():
+                if self.is_hung and consumer.is_gated:
+                    consumer.hand_on()
 
     def await_at_close(self, task: asyncio.Task[object]) -> None:
         """Make ``close`` wait for a task."""
@@ -197,9 +239,18 @@ class Feed:
 
     def handle(self, verb: str, name: object, *fields: object) -> None:
         """Apply a frame from Celery. These have no reply."""
+        if self.is_hung:
+            for consumer in self._channels.values():
+                consumer.wake()
+        self._silent_ticks_count = 0
         match verb, name, fields:
             case "settle", int(number), (requeue,):
                 self.leases.settle(number, "requeue" if requeue else "ack")
+            case "release", int(number), ():
+                self.leases.settle(number, "release")
+            case "gated", str(channel), ():
+                self.channel(channel).is_gated = True
+                self._watching = self._watching or self.context.start(self._watch())
             case "unreadable", int(number), ():
                 self.context.warn("a task is dead", "its payload is no message of Celery")
                 self.leases.settle(number, "bury")
@@ -215,6 +266,9 @@ class Feed:
     async def close(self) -> None:
         """Return all messages, and wait for the acks for at most the timeout."""
         self._is_closed = True
+        if self._watching:
+            self._watching.cancel()
+            asyncio.get_running_loop().call_later(POLL.total_seconds(), self.context.name_owed)
         for name, consumer in [*self._channels.items()]:
             consumer.subscribe({}, 0)
             self.handle("requeue", name)

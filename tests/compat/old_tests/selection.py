@@ -55,6 +55,7 @@ class Change:
 
 
 _FLASK = "tests/app/test_flask_lost_work.py"
+_OUTAGES = "tests/celery_broker/test_outages.py"
 
 CHANGES: tuple[Change, ...] = (
     *(
@@ -84,5 +85,17 @@ CHANGES: tuple[Change, ...] = (
         "ddq edits no row, so a merge leaves the import's row modified, and the import's query "
         "flushes it. The edit omits that query; --flask-context shared runs the program as it is.",
         ((_FLASK, "query.one().count += 1", "counter.count += 1"),),
+    ),
+    Change(
+        f"{_OUTAGES}::test_tasks_that_start_at_once_share_few_connections",
+        "In an outage, a task waits for its ack until its lease ends, which is as long as the test "
+        "waits. The edit shortens the lease.",
+        (
+            (
+                _OUTAGES,
+                '"150", pool="threads", url=route.url',
+                '"150", pool="threads", url=route.url, broker_transport_options={"lease_s": 5}',
+            ),
+        ),
     ),
 )
