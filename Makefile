@@ -168,13 +168,18 @@ CELERY_PROGRAMS := $(CURDIR)/.tools/celery-programs
 
 .PHONY: celery-packages
 celery-packages: $(READY)
-	@$(CELERY_ADD) "$(CELERY_PROGRAMS)" --constraints requirements.lock gevent gunicorn uwsgi flower
+	@$(CELERY_ADD) "$(CELERY_PROGRAMS)" --constraints requirements.lock gevent eventlet gunicorn uwsgi flower
 
 .PHONY: test-celery
 test-celery: celery-packages #+ test Celery's transport, also with gevent, web servers and Flower; CELERY=5.5 selects a version (needs the network)
 	@$(CELERY_ADD) .tools/celery-$(CELERY) --upgrade 'celery==$(CELERY).*'
 	@PATH="$(CELERY_PROGRAMS)/bin:$$PATH" PYTHONPATH="$(CURDIR)/.tools/celery-$(CELERY):$(CELERY_PROGRAMS)" \
 		$(BIN)/python -m pytest -n $(JOBS) tests/celery_broker tests/celery_ecosystem $(ARGS)
+
+.PHONY: test-celery-differential
+test-celery-differential: celery-packages #+ compare Celery's losses on Redis and on ddq under new random faults; SEED= and POOL= repeat a run (needs the network)
+	@DIFFERENTIAL_SEED="$(SEED)" DIFFERENTIAL_POOL="$(POOL)" PYTHONPATH="$(CELERY_PROGRAMS)" \
+		$(BIN)/python -m pytest -n $(JOBS) tests/celery_ecosystem/test_differential.py $(ARGS)
 
 .PHONY: test-celery-upstream
 test-celery-upstream: $(READY) #+ compare Celery's own integration tests on Redis and on ddq (needs the network)

@@ -251,6 +251,14 @@ def _compare(budget: Budget) -> Iterator[Step]:
         )
 
 
+def _celery(budget: Budget) -> Iterator[Step]:
+    """Run Celery's own tests, then the differential test with seeds that no other night plays."""
+    yield Step((*_MAKE, "test-celery-upstream"), "^DIFFERENT ")
+    for seed in itertools.count(_SEEDS_OF_A_NIGHT_COUNT * budget.seed):
+        # The runs mostly wait, so all five pools can play at once.
+        yield Step((*_MAKE, "test-celery-differential", f"SEED={seed}", "JOBS=5"), "^FAULT ")
+
+
 JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "audit": (0.5, lambda _: [Step((*_PYTHON, "tools.audit"), r"Found \d+ known vulnerabilit")]),
     "secrets": (0.5, lambda _: [Step((*_MAKE, "lint-secrets-history"), "leaks found")]),
@@ -261,7 +269,7 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "outbox": (1.5, _outbox),
     "outbox-control": (1, _outbox_control),
     "wagtail": (2, lambda _: [Step((*_MAKE, "test-wagtail"), "^FAILED tests/")]),
-    "celery": (8, lambda _: [Step((*_MAKE, "test-celery-upstream"), "^DIFFERENT ")]),
+    "celery": (8, _celery),
     "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
     "full": (
         60,
