@@ -106,7 +106,7 @@ class Channel(PublishingChannel):
         self._call("register_later", self._topic(queue))
         self._topics[self._topic(queue)] = label
         if worker.is_gated(self):
-            self.tell("gated", self._name)
+            self.tell("gated", self._name, worker.is_solo())
         self._subscribe()
 
     def basic_cancel(self, consumer_tag: str) -> None:

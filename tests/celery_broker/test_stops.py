@@ -18,15 +18,15 @@ def options(**values):
     return {"broker_transport_options": values}
 
 
-def busy_worker(site, pool, *tasks, words=(), **settings):
+def busy_worker(site, pool, *tasks, kind="late", **settings):
     """Return a worker that runs "first" until the file "go" exists, and has fetched ``tasks``."""
-    site.send("late", "first", "go")
-    for kind, name, *more in tasks:
+    site.send(kind, "first", "go")
+    for task in tasks:
         time.sleep(0.002)  # The store keeps no order within a millisecond.
-        site.send(kind, name, **dict(more))
+        site.send(*task)
     until(lambda: site.counts().ready == 1 + len(tasks))
-    worker = site.worker("--concurrency", "1", *words, pool=pool, **settings)
-    until(lambda: site.runs and site.counts().leased == min(4, 1 + len(tasks)))
+    worker = site.worker("--concurrency", "1", pool=pool, **settings)
+    until(lambda: site.runs and site.counts().leased == min(4, len(tasks) + (kind == "late")))
     return worker
 
 
@@ -69,7 +69,8 @@ def test_a_solo_worker_acks_a_task_before_it_starts_the_next(site):
 
 def assert_a_stop_runs_the_task_whose_ack_is_in_doubt(site, route, pool):
     tasks = ("note", "doubt"), ("note", "a"), ("note", "b")
-    worker = busy_worker(site, pool, *tasks, url=route.url, **options(lease_s=2, hung_s=600))
+    settings = {"url": route.url, **options(lease_s=2, hung_s=600)}
+    worker = busy_worker(site, pool, *tasks, kind="note", **settings)
     with route.muted():
         go(site)
         until(lambda: site.counts().succeeded == 2)
@@ -93,7 +94,7 @@ def test_a_stop_runs_the_task_whose_ack_is_in_doubt(site, route, pool):
 @pytest.mark.parametrize("end", ["soft shutdown", "death of the helper"])
 def test_other_ends_run_the_task_whose_ack_is_in_doubt(site, route, end):
     settings = {"url": route.url, "worker_soft_shutdown_timeout": 600}
-    worker = busy_worker(site, "prefork", ("note", "doubt"), **settings)
+    worker = busy_worker(site, "prefork", ("note", "doubt"), kind="note", **settings)
     with route.muted():
         go(site)
         until(lambda: site.counts().succeeded == 2 and "cannot ack" in site.log)
@@ -105,7 +106,7 @@ def test_other_ends_run_the_task_whose_ack_is_in_doubt(site, route, end):
 
 
 def test_a_helper_publishes_the_task_again_whose_worker_died_at_the_gate(site, route):
-    worker = busy_worker(site, "prefork", ("note", "doubt"), url=route.url)
+    worker = busy_worker(site, "prefork", ("note", "doubt"), kind="note", url=route.url)
     with route.muted():
         go(site)
         until(lambda: site.counts().succeeded == 2 and "cannot ack" in site.log)
@@ -127,7 +128,7 @@ def test_the_gate_waits_through_an_outage(site, route, outage):
 
 @pytest.mark.parametrize(("limit_s", "outage_s"), [(4, 5), (40, WAIT_MAX_S + 2)])
 def test_an_outage_does_not_use_up_the_workers_time_limit(site, route, limit_s, outage_s):
-    site.send("late", "first", "go", time_limit=600)
+    site.send("note", "first", "go", time_limit=600)
     result = site.send("note", "a")
     site.worker("-c", "1", "--time-limit", str(limit_s), pool="prefork", url=route.url)
     until(lambda: site.runs and result.id in site.log)

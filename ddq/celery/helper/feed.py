@@ -19,6 +19,7 @@ POLL = timedelta(seconds=1)
 TOPICS_MAX_COUNT, TASKS_MAX_COUNT = 16, 1_000
 """The limits of one Retrieve."""
 INBOX_PREFETCH_COUNT = 100
+GATHER_S = 0.02
 HUNG_TICKS_COUNT = 10
 """The number of checks within ``hung_s``."""
 UNASKED_S = 1.0
@@ -39,6 +40,7 @@ class Consumer:
         """Set if the topic is an inbox."""
         self.is_gated = False
         """Whether the messages are a worker's tasks, so that the helper learns of their start."""
+        self.is_solo = False
 
     @property
     def is_idle(self) -> bool:
@@ -90,13 +92,26 @@ class Consumer:
         self._held.pop(held.number, None)
         self._room.set()
 
+    async def _gather_room(self) -> None:
+        """Let a solo worker finish some of its waiting tasks, instead of fetching one for each."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(GATHER_S):
+                while len(self._held) > self._limit / 2:
+                    self._room.clear()
+                    await self._room.wait()
+
     async def _fetch(self) -> None:
-        turn = empty_count = 0
+        turn, empty_count, has_gathered = 0, 0, False
         while self._queues:
             if (room := self._limit - len(self._held)) <= 0 or self._is_paused:
                 self._room.clear()
                 await self._room.wait()
                 continue
+            if self.is_solo and room < self._limit / 2 and not has_gathered:
+                has_gathered = True
+                await self._gather_room()
+                continue
+            has_gathered = False
             turn, groups_count = turn + 1, -(-len(self._queues) // TOPICS_MAX_COUNT)
             # While another group has a backlog, an empty group must not cause a pause.
             wait = POLL if groups_count == 1 else POLL / 10 * (empty_count >= groups_count)
@@ -248,8 +263,8 @@ class Feed:
                 self.leases.settle(number, "requeue" if requeue else "ack")
             case "release", int(number), ():
                 self.leases.settle(number, "release")
-            case "gated", str(channel), ():
-                self.channel(channel).is_gated = True
+            case "gated", str(channel), (bool(is_solo),):
+                self.channel(channel).is_gated, self.channel(channel).is_solo = True, is_solo
                 self._watching = self._watching or self.context.start(self._watch())
             case "unreadable", int(number), ():
                 self.context.warn("a task is dead", "its payload is no message of Celery")

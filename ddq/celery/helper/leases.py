@@ -21,6 +21,8 @@ REFUSALS_MAX_COUNT = 100_000
 ACK_TIMEOUTS_S = 2.0, 4.0, 8.0
 """The store rejects an ack after its timeout. So these are shorter than a container's usual grace
 of 10 s: an ack that waits in a stalled store must not be applied after the helper's end."""
+LATE_ACKS_S = 0.01
+"""No task waits for a late ack, so those of this interval share a request."""
 ABSENT_S = 5.0
 """A task that has not polled for this long was killed at the gate, or its event loop is blocked."""
 UNCONFIRMED = "ddq has not confirmed its ack in time"
@@ -191,6 +193,8 @@ class Leases:
     async def _ack(self, held: Held) -> None:
         """Retry an ack until its outcome is known, and take it back if its task is refused."""
         lease, settings, unknown_count = held.lease, self._context.settings, 0
+        if held.has_begun:
+            await asyncio.sleep(-time.monotonic() % LATE_ACKS_S)
         while not (held.is_acked or self.refusal(held.number)):
             timeout_s = ACK_TIMEOUTS_S[min(unknown_count, len(ACK_TIMEOUTS_S) - 1)]
             try:
