@@ -12,7 +12,7 @@ from tests.celery_broker.site import until
 
 pytestmark = pytest.mark.long
 IMPATIENT = {"broker_transport_options": {"timeout_s": 1}}
-SHORT = {"broker_transport_options": {"lease_s": 5}}
+SHORT = {"broker_transport_options": {"lease_s": 5, "hung_s": 600}}
 
 
 def test_a_task_with_acks_late_comes_again_if_its_retry_was_not_published(site, route):
