@@ -77,7 +77,8 @@ def test_a_reminder_outlasts_the_mail_server_and_the_worker(site):
 
     command = "indico", "celery", "worker", "--concurrency=2", "--loglevel=info"
     worker = site.start(*command)
-    # Each mail fails, and its retry waits for 30 s or more.
+    # Each mail fails, and its retry waits for 30 s or more. A new task is briefly scheduled too.
+    site.until(lambda: site.counts("celery").succeeded > 20)
     site.until(lambda: site.counts("celery").scheduled == 20)
     site.kill(worker)
 
