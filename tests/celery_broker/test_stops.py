@@ -103,6 +103,7 @@ def test_other_ends_run_the_task_whose_ack_is_in_doubt(site, route, end):
         else:
             os.kill(*site.helpers, signal.SIGKILL)
         until(lambda: site.runs == ["first", "doubt"])
+        site.end_container(worker)  # or its helper would reconnect while the route is removed
 
 
 def test_a_helper_publishes_the_task_again_whose_worker_died_at_the_gate(site, route):

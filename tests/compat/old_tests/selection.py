@@ -94,8 +94,10 @@ CHANGES: tuple[Change, ...] = (
             (
                 _OUTAGES,
                 '"150", pool="threads", url=route.url',
-                '"150", pool="threads", url=route.url, '
-                'broker_transport_options={"lease_s": 5, "hung_s": 600}',
+                (
+                    '"150", pool="threads", url=route.url, '
+                    'broker_transport_options={"lease_s": 5, "hung_s": 600}'
+                ),
             ),
         ),
     ),
