@@ -181,6 +181,10 @@ test-celery-differential: celery-packages #+ compare Celery's losses on Redis an
 	@DIFFERENTIAL_SEED="$(SEED)" DIFFERENTIAL_POOL="$(POOL)" PYTHONPATH="$(CELERY_PROGRAMS)" \
 		$(BIN)/python -m pytest -n $(JOBS) tests/celery_ecosystem/test_differential.py $(ARGS)
 
+.PHONY: test-celery-apps
+test-celery-apps: $(READY) #+ run Weblate, pretalx and Indico on Celery's transport (needs PostgreSQL and the network)
+	@$(BIN)/python -m pytest tests/celery_apps $(ARGS)
+
 .PHONY: test-celery-upstream
 test-celery-upstream: $(READY) #+ compare Celery's own integration tests on Redis and on ddq (needs the network)
 	@$(BIN)/python -m tests.celery_ecosystem.upstream $(ARGS)

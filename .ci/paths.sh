@@ -64,6 +64,7 @@ suites_of() {
         tests/release/*) echo long_harness ;;&
         tests/compat/* | chaos/systems/ddq/previous_release.py) echo long_version_tests upgrade_tests ;;&
         tests/celery_broker/* | tests/celery_ecosystem/*) echo long_library celery_tests ;;&
+        tests/celery_apps/*) echo celery_apps_tests ;;&
         tests/conformance/*) echo "$conformance" ;;&
         tests/django_tasks/*) echo django_tests ;;&
         tests/docker/*) echo container_tests chart ;;&

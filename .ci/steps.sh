@@ -210,6 +210,8 @@ celery_tests() {
     old_suites celery
 }
 
+celery_apps_tests() { check make test-celery-apps; }
+
 install_tests() { check make test-install; }
 
 # Steps that no level uses ---------------------------------------------------------------------------

@@ -252,8 +252,9 @@ def _compare(budget: Budget) -> Iterator[Step]:
 
 
 def _celery(budget: Budget) -> Iterator[Step]:
-    """Run Celery's own tests, then the differential test with seeds that no other night plays."""
+    """Run Celery's own tests, real applications, and then the differential test with new seeds."""
     yield Step((*_MAKE, "test-celery-upstream"), "^DIFFERENT ")
+    yield Step((*_MAKE, "test-celery-apps"), "^FAILED tests/")
     for seed in itertools.count(_SEEDS_OF_A_NIGHT_COUNT * budget.seed):
         # The runs mostly wait, so all five pools can play at once.
         yield Step((*_MAKE, "test-celery-differential", f"SEED={seed}", "JOBS=5"), "^FAULT ")
