@@ -93,8 +93,8 @@ class SentinelTopology:
         The second value is this machine's total suspension time at that moment.
         """
         self._master: Node | None = None
-        self._is_named = True
-        """Whether the Sentinels named the leader at the last lookup."""
+        self._is_backed = True
+        """Whether most Sentinels named the leader at the last lookup, and considered it up."""
         self._epoch = -1
         self._doubts = itertools.count(1)
         self._doubt = next(self._doubts)
@@ -164,17 +164,18 @@ class SentinelTopology:
 
     async def _find_leader(self) -> tuple[Node, int] | None:
         """Return the leader and the Sentinels' epoch; None if the store has no terms any more."""
-        named, epoch = set[Node](), self._epoch
+        named, epoch, views = set[Node](), self._epoch, list[SentinelReport]()
         # The Sentinels only add an address, in case the store has moved. So calls that wait for the
         # leader do not wait for a majority of the Sentinels too.
         with contextlib.suppress(StoreUnreachable):
-            _, node, epoch = await self._ask_for_master(needs_majority=False)
-            named.add(node)
+            answers, node, epoch = await self._ask_for_master(needs_majority=False)
+            named, views = {node}, _by_run_id(answers)
         survey = await self.terms.find_leader(named)
         if not self.terms.is_on:
             return None
         if survey.leader:
-            self._is_named = named <= {survey.leader}
+            count = sum(view.master == survey.leader and not view.is_down for view in views)
+            self._is_backed = named == {survey.leader} and self._is_majority(count, views)
             if named and survey.leader not in {self._master, *named}:
                 await self._until_promotion_is_seen(survey.leader)
             return survey.leader, epoch
@@ -503,8 +504,8 @@ class SentinelTopology:
         master. Their +odown (master is down) event triggers such a check. If that event may not
         arrive, routine checks must run more often than once per down-after time.
         """
-        if self.has_terms and not self._is_named:
-            # If the leader is lost, the guards let the named node lead, and no event says so.
+        if self.has_terms and not self._is_backed:
+            # The guards may replace this leader without an election, and no event would say so.
             return RECHECK_INTERVAL_S
         if self._events.reports_down:
             return CHECK_INTERVAL_S

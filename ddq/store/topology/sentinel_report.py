@@ -62,6 +62,7 @@ class SentinelReport:
         replicas: the master's replicas that it knows.
         is_promoting: whether it waits to see the promotion of a replica.
         promoted: that replica.
+        is_down: whether it considers the master down.
     """
 
     run_id: bytes
@@ -72,6 +73,7 @@ class SentinelReport:
     replicas: tuple[Replica, ...]
     is_promoting: bool = False
     promoted: tuple[Node, ...] = ()
+    is_down: bool = False
 
     def __str__(self) -> str:
         return f"{self.master} since epoch {self.epoch}"
@@ -133,6 +135,7 @@ async def ask_sentinel(connection: Connection, sentinel: Node, name: str) -> Sen
             replicas=tuple(map(_replica, followers)),
             is_promoting=fields.get("failover-state") == "wait_promotion",
             promoted=tuple(_node(r) for r in followers if "promoted" in r["flags"].split(",")),
+            is_down=_is_down(fields),
         )
     except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error
