@@ -40,6 +40,7 @@ class Choice:
         run_id, peers: that Sentinel's id and the other Sentinels; empty if it does not show them.
         replicas: the replicas that it knows, including those that are down.
         is_down: whether that Sentinel considers the named node down, or is about to.
+        promoting_s: for how long the guard has seen ``is_promoting``.
     """
 
     named: str | None = None
@@ -55,6 +56,7 @@ class Choice:
     replicas: frozenset[str] = frozenset()
     idle_hosts: Mapping[str, str] = field(default_factory=dict)
     is_down: bool = False
+    promoting_s: float = 0.0
 
     def sentinel_apart_from(self, nodes: Collection[str]) -> str:
         """Return the Sentinel to ask for a failover; if possible, on no host of these nodes.

@@ -68,6 +68,7 @@ class Guard:
         self._silent: set[str | None] = set()
         self._fell_silent_s: dict[str | None, float] = {}
         self._own_silent_s = -inf
+        self._promoting_since_s = inf
         self._observer, self._forced = observer, forced
         self._forced_term: int | None = None
         """The term that this guard has forced on a minority."""
@@ -93,7 +94,7 @@ class Guard:
         observer, clock = self._observer, asyncio.get_running_loop().time
         began_s = clock()
         group, choice = await observer.observe()
-        group = self._with_memory(group, clock())
+        group, choice = self._with_memory(group, clock()), self._with_age(choice, clock())
         turn_s = max(TURN_S, CHANGE_ROUNDS_COUNT * (clock() - began_s))
         await self._announce(group)
         self._report(problem(observer, group, choice))
@@ -132,6 +133,12 @@ class Guard:
             for at in group.members
         }
         return replace(group, blocked=own if is_blocked else None, missed_s=missed_s)
+
+    def _with_age(self, choice: Choice, now_s: float) -> Choice:
+        """Add to a choice for how long a Sentinel has been promoting a node."""
+        since_s = min(self._promoting_since_s, now_s) if choice.is_promoting else inf
+        self._promoting_since_s = since_s
+        return replace(choice, promoting_s=max(0.0, now_s - since_s))
 
     async def _announce(self, group: Group) -> None:
         """Show on the other nodes that this node is blocked, since it takes no report itself."""

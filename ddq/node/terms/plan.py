@@ -136,7 +136,9 @@ def _recovery(group: Group, choice: Choice) -> list[Action]:
     change = (
         _change(group, choice) if may_change and not _has_unseen_leader(group, choice) else None
     )
-    delay_s = PROMOTION_S if choice.is_promoting or choice.named is None else 0.0
+    # A Sentinel awaits a promotion that has failed until its failover-timeout.
+    may_promote = choice.is_promoting and choice.promoting_s < PROMOTION_S
+    delay_s = PROMOTION_S if may_promote or choice.named is None else 0.0
     repair_s = PROMOTION_S if _may_undo_promotion(group, choice) else 0.0
     failovers = _failovers(group, choice) if may_change else ()
     return [
