@@ -55,8 +55,8 @@ class Wait(Enum):
     )
     DROPPED_LINKS = Row(
         "A firewall silently drops open connections to the leader, and lets new ones pass",
-        f"within {DROPPED_LINKS_S:g} s. A copy in flight begins again after about 15 s, or after "
-        "`repl-timeout` (60 s) if only its own connection was dropped.",
+        f"within {DROPPED_LINKS_S:g} s of a connection's next use. A copy in flight begins again "
+        "after about 15 s, or after `repl-timeout` (60 s) if only its own connection was dropped.",
     )
     CHOICE = Row(
         "The guards make the Sentinels choose again, because their choice takes over 10 s to copy "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from collections.abc import Collection
 
 from chaos.history.notes import RoleNote
 from chaos.history.writer import HistoryWriter
@@ -15,7 +16,7 @@ from chaos.simulation.machine.network import SYN_RETRY_S
 from chaos.simulation.outages import Outages
 from chaos.simulation.outcome import Finding
 from chaos.simulation.traffic import SCHEDULERS, SERVERS
-from chaos.simulation.waits import CHOICE_S, DROPPED_LINKS_S, RETURN_S, TERM_S, Wait
+from chaos.simulation.waits import CHOICE_S, DROPPED_LINKS_S, MARGIN_S, RETURN_S, TERM_S, Wait
 from chaos.simulation.waste import Waste
 from chaos.simulation.world import World
 
@@ -111,6 +112,15 @@ class Watcher:
         self._was_settled = works and not has_failover and world.is_whole
         self._excuse(works=works)
 
+    def _waits_on_dropped_link(self, names: Collection[str]) -> bool:
+        """Return whether such a wait is young. A paused process begins it only when it resumes."""
+        since_s = self._world.loop.now_s - DROPPED_LINKS_S + MARGIN_S
+        return any(
+            end.process.host in names and end.address == self._leader.address
+            for end in self._world.network.ends
+            if since_s < end.first_lost_s < math.inf
+        )
+
     def _excuse(self, *, works: bool) -> None:
         excuses, processes = self.excuses, self._world.processes
         dead = {name for name in SERVERS if not processes[name].is_alive}
@@ -124,6 +134,8 @@ class Watcher:
         elif is_new and self._leader in self.health.being_promoted():
             # Servers wait for that, because the Sentinel then closes their connections.
             excuses.extend("a Sentinel has not seen its promotion")
+        if self._waits_on_dropped_link(SERVERS):
+            excuses.extend("a server waits for a reply on a dropped connection")
         for injection in self.active:
             if injection.holds_up_requests and injection.lasts:
                 excuses.extend(str(injection))

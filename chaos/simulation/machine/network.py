@@ -33,6 +33,7 @@ class End:
         address: the listener's address.
         peer: the other end; None until the connection is established.
         is_dropped: whether a firewall discards all that this end sends, for good.
+        first_lost_s: when the firewall discarded the first message.
     """
 
     def __init__(self, network: Network, process: Process, address: Address) -> None:
@@ -42,6 +43,7 @@ class End:
         self.on_message: Callable[[Any], object] = _ignore
         self.on_close: Callable[[], object] = _ignore
         self.is_closed = self.is_dropped = False
+        self.first_lost_s = math.inf
         self._network = network
         self._unsent: list[object] = []
         self._arrival_s, self._unheard_s = 0.0, math.inf
@@ -73,7 +75,10 @@ class End:
     def transmit(self) -> None:
         """Put the unsent messages on their way, unless the path is cut."""
         network, peer = self._network, self.peer
-        if peer is None or self.is_dropped or not self._unsent:
+        if peer is None or not self._unsent:
+            return
+        if self.is_dropped:
+            self.first_lost_s = min(self.first_lost_s, network.loop.now_s)
             return
         loop, path = network.loop, (self.process.host, peer.process.host)
         # A sender that gets no acknowledgement soon only repeats its first packet.

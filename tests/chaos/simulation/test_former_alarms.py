@@ -64,6 +64,30 @@ PLANS = {
         Fault("slow-disk", strength=0.94, begin_s=0.11),
         Fault("cable", pick=1, number=1),
     ),
+    # The leader dies before it gets a Sentinel's FAILOVER, and that Sentinel awaits the promotion.
+    "100517": storm(
+        100517,
+        Setup(down_after_s=1.0, copy_s=3.0, runs_worker=True),
+        Fault("failover-plain", pick=1402409996, begin_s=0.666, hold_s=1.594),
+        Fault("failover-lagging", "replica", 1057213221, 0.27, 2.76, 2.262, number=1),
+        Fault("cable", pick=1784407877, begin_s=6.002, hold_s=1.622, number=2),
+        Fault("failover", pick=2706430103, begin_s=6.022, hold_s=1.552, number=3),
+        Fault("kill", begin_s=7.023, hold_s=1.551, number=4),
+    ),
+    # A new leader is cut off with the only Sentinel that names it, so no election replaces it.
+    "100989": storm(
+        100989,
+        Setup(down_after_s=5.0, leader_lease_s=10.0, copy_s=0.1),
+        Fault("failover", pick=1903410677, begin_s=0.554, hold_s=1.351),
+        Fault("cut", begin_s=2.905, hold_s=6.535, number=1),
+    ),
+    # A paused server notices a dropped connection only after its next request.
+    "101202": storm(
+        101202,
+        Setup(down_after_s=1.0, copy_s=0.1, shares_disk=False),
+        Fault("dropped-links", "server", pick=1, begin_s=2.779, hold_s=1.33),
+        Fault("pause", "server", pick=1, begin_s=2.779, hold_s=5.244, number=1),
+    ),
 }
 
 
