@@ -30,6 +30,8 @@ def stand_ins(network: Network) -> dict[str, object]:
         "ddq.client.rpc.status.address_mistake": lambda _: None,
         "ddq.client.rpc.status.proxy_of": lambda _: None,
         "ddq.worker.worker.run_in_thread": _run_in_task,
+        # A nack's text would differ with the path of the checkout, and with each line number.
+        "ddq.worker.execution.traceback": SimpleNamespace(format_exception=lambda *_: [""]),
         # The workers of one event loop share their rounds, and all processes share this loop.
         "ddq.worker.poison._rounds": SimpleNamespace(setdefault=lambda _, rounds: rounds),
         # A test may have loaded Django or Sentry.

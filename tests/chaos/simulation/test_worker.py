@@ -4,6 +4,7 @@ from unittest import mock
 
 import pytest
 
+from chaos.simulation.machine.network import Network
 from chaos.simulation.plan import Fault, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
@@ -57,3 +58,16 @@ def test_clients_multiplex_and_leave_a_server_that_has_lost_the_store(engine, tm
         assert not play(engine, plan, tmp_path).findings
     assert call.called
     assert leave.called
+
+
+def test_a_digest_does_not_depend_on_the_path_of_the_checkout(engine, tmp_path, monkeypatch):
+    sent, trace = [], Network.trace
+
+    def noted(network, receiver, message):
+        sent.append(message if type(message) is bytes else b"")
+        trace(network, receiver, message)
+
+    monkeypatch.setattr(Network, "trace", noted)
+    play(engine, PLAN, tmp_path)
+    assert any(b"Error" in message for message in sent), "no handler has failed"
+    assert not any(b"worker_handlers.py" in message for message in sent)
