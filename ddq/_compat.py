@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from importlib.abc import InspectLoader, Loader
 
 MODULES = {
+    "access.guard": "access.control",
     "admin": "server.services.admin",
     "bell": "server.delivery.notifier",
     "binary": "store.runtime.binary",
@@ -172,6 +173,7 @@ MODULES = {
     "store.open": "store.runtime.open",
     "store.operations": "store.operator_api",
     "store.pending": "store.pipeline.pending",
+    "store.pipeline.replica_guard": "store.pipeline.single_node",
     "store.records": "store.schema.records",
     "store.refusals": "store.schema.errors",
     "store.repair": "store.recovery_api",
@@ -224,6 +226,7 @@ NAMES: dict[str, dict[str, str]] = {
     "server": {},
     "store": {},
     "worker": {},
+    **{name: {"Guard": "AccessControl"} for name in ("access", "access.control")},
     "app.commit": _moved("deferred.series", "SPARE_MAX_S"),
     "app.function": _moved("app.transactions", "cancel_key_on_commit"),
     "celery.helper.main": _moved("celery.helper.calls", "CONNECT_SHARE"),
@@ -238,6 +241,7 @@ NAMES: dict[str, dict[str, str]] = {
     "cli.topics": _moved("cli.topic_settings", "DurabilityChoice") | _moved("cli.stats", "stats"),
     "cli.work": _moved("cli.work.flags", "DEFAULT_GRACE work")
     | _moved("cli.command_line", "CommandLine"),
+    "cli.work.freeze_guard": {"FreezeGuard": "FreezeReporter"},
     "client.codec.batch": _moved("client.rpc.items", "EnqueueRpc")
     | {"any_item": "full_item", "usual_item": "plain_item", "usual_items": "plain_items"},
     "client.rpc.invoker": {"Caller": "Invoker"},
@@ -296,6 +300,7 @@ NAMES: dict[str, dict[str, str]] = {
         "RefusingHandler": "AdmissionHandler",
         "refusing": "rejecting_handler",
     },
+    "server.transport.auth": {"MethodGuard": "MethodAccess"},
     "server.transport.dispatch": {"GuardedMethod": "Method"},
     "server.transport.handler": dict.fromkeys(["Judge", "StreamRpc", "UnaryRpc"], "RpcHandler")
     | {"OpenCalls": "RunningCalls"},
@@ -304,7 +309,12 @@ NAMES: dict[str, dict[str, str]] = {
     "store.pipeline.group_commit": {"LaneClosedError": "ConnectionRetiredError"},
     "store.barrier": _moved("store.timing_rule", "Chain ElectionAnswer NO_ELECTIONS Policy Timing")
     | _moved("store.timing_rule", "SENTINEL_ELECTION_S SENTINEL_INFO_PERIOD_S SENTINEL_TICK_S")
-    | _moved("store.timing_rule", "SETTLE_MARGIN WINDOW_SHARE"),
+    | _moved("store.timing_rule", "SETTLE_MARGIN WINDOW_SHARE")
+    | {"Barrier": "DurabilityLevel"},
+    "store.pipeline.single_node": {
+        "GuardedConnection": "SingleNodeConnection",
+        "ReplicaGuard": "SingleNodeCheck",
+    },
     "store.pipeline.barrier_sender": _moved(
         "store.pipeline.sending",
         "FSYNC_FIRST_STEP_MS FSYNC_STEP_FACTOR fsync_steps_ms wait_problem",

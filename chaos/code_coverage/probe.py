@@ -81,7 +81,7 @@ def _recording(folder: Path) -> Iterator[None]:
 def _noting_scripts(path: Path) -> contextlib.AbstractContextManager[object]:
     from ddq.store.pipeline.router import Router  # noqa: PLC0415 - its import is measured too
 
-    run, seen = Router.run, set[str]()
+    run, seen = Router.route, set[str]()
 
     async def noted(router: Router, script: Any, *args: Any, **options: Any) -> Any:
         committed = await run(router, script, *args, **options)
@@ -91,4 +91,4 @@ def _noting_scripts(path: Path) -> contextlib.AbstractContextManager[object]:
                 file.write(f"{script.name}\n")
         return committed
 
-    return mock.patch.object(Router, "run", noted)
+    return mock.patch.object(Router, "route", noted)

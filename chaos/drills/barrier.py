@@ -7,7 +7,7 @@ import asyncio
 from chaos.drills.stage import Stage, until
 from chaos.drills.wire import command, script
 from ddq.errors import DdqError
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.lifecycle import store_call
@@ -85,8 +85,8 @@ async def _request(router: Router, durability: Durability) -> bool:
     """Write once, and return whether the write was confirmed."""
     deadline_s = asyncio.get_running_loop().time() + _REQUEST_TIMEOUT_S
     try:
-        await router.run(
-            default_scripts()["heartbeat"], [_KEY], [], deadline_s, Barrier(durability)
+        await router.route(
+            default_scripts()["heartbeat"], [_KEY], [], deadline_s, DurabilityLevel(durability)
         )
     except DdqError:
         return False

@@ -17,7 +17,7 @@ from chaos.drills.stage import Stage, play
 from chaos.simulation.store.engine import Engine, script_of
 from chaos.simulation.store.failover import Failover
 from ddq.errors import DdqError
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.hints import Hint, TopicHint
 from ddq.store.pipeline.router import Router
 from ddq.store.schema.keys import HINTS
@@ -50,7 +50,7 @@ class _Scene:
         self.stage, self.nodes, self.sentinels = stage, stage.nodes, stage.sentinels
         self.master = self.nodes[0]
         self._begun_s, self._confirmed = math.inf, list[tuple[float, str]]()
-        self._router, self._barrier = router, Barrier(mode)
+        self._router, self._barrier = router, DurabilityLevel(mode)
 
     @property
     def confirmed_s(self) -> float:
@@ -62,7 +62,9 @@ class _Scene:
         """Write once, and note the confirmation."""
         sent_s = _now_s()
         with contextlib.suppress(DdqError):
-            done = await self._router.run(_WRITE, ["drill"], [], sent_s + _TIMEOUT_S, self._barrier)
+            done = await self._router.route(
+                _WRITE, ["drill"], [], sent_s + _TIMEOUT_S, self._barrier
+            )
             if sent_s >= self._begun_s:
                 self._confirmed.append((_now_s(), done.reply.decode()))
 

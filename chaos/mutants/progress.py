@@ -13,7 +13,7 @@ from ddq.errors import DdqError
 from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.queue import Kind
 from ddq.scheduler.shard import Shard
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.router import Router
 from ddq.store.topology import sentinel_events
@@ -23,16 +23,18 @@ SHARD_REST_S = 14.0
 
 @contextmanager
 def _server_durability() -> Iterator[None]:
-    create, defaults = runner.ScriptRunner.__init__, list[Barrier]()
-    barrier = mock.Mock(wraps=Barrier, of=lambda _settings: defaults[-1])
+    create, defaults = runner.ScriptRunner.__init__, list[DurabilityLevel]()
+    level = mock.Mock(wraps=DurabilityLevel, of=lambda _settings: defaults[-1])
 
-    def noted(self: Any, router: Router, default: Barrier, *args: Any, **options: Any) -> None:
+    def noted(
+        self: Any, router: Router, default: DurabilityLevel, *args: Any, **options: Any
+    ) -> None:
         defaults.append(default)
         create(self, router, default, *args, **options)
 
     with (
         mock.patch.object(runner.ScriptRunner, "__init__", noted),
-        mock.patch.object(runner, "Barrier", barrier),
+        mock.patch.object(runner, "DurabilityLevel", level),
     ):
         yield
 

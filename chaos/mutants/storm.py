@@ -25,14 +25,14 @@ FAILED_SHARE = 0.5
 
 
 def _cancels_fail() -> AbstractContextManager[object]:
-    run = GroupCommit.run
+    run = GroupCommit.commit
 
     async def failing(commit: GroupCommit, script: Any, *rest: Any) -> Any:
         if script.name == "remove" and random.random() < FAILED_SHARE:
             raise Overloaded("too many cancels; retry later")
         return await run(commit, script, *rest)
 
-    return mock.patch.object(GroupCommit, "run", failing)
+    return mock.patch.object(GroupCommit, "commit", failing)
 
 
 def _exits_at_failover() -> AbstractContextManager[object]:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from ddq.access.certificates import CertificateFiles
-from ddq.access.guard import Guard
+from ddq.access.control import AccessControl
 from ddq.access.rules import METRICS
 from ddq.config import Settings
 from ddq.errors import Unauthenticated
@@ -32,20 +32,20 @@ async def metrics_protection(settings: Settings, listen: str | None) -> AsyncIte
         yield PLAIN
         return
     certificates = CertificateFiles.of(settings)
-    guard = Guard.of(settings) if settings.access_file else None
+    access = AccessControl.of(settings) if settings.access_file else None
     context = certificates.anonymous_context if certificates is not None else None
-    if guard is None:
+    if access is None:
         yield Protection(context)
         return
-    follows = asyncio.create_task(guard.follow(), name="ddq access file of the metrics")
+    follows = asyncio.create_task(access.follow(), name="ddq access file of the metrics")
     try:
-        yield Protection(context, lambda header: _refusal(guard, header))
+        yield Protection(context, lambda header: _refusal(access, header))
     finally:
         follows.cancel()
 
 
-def _refusal(guard: Guard, header: str | None) -> Refusal | None:
-    error = guard.refusal_of_header(METRICS, header)
+def _refusal(access: AccessControl, header: str | None) -> Refusal | None:
+    error = access.refusal_of_header(METRICS, header)
     if error is None:
         return None
     status = UNAUTHORIZED if isinstance(error, Unauthenticated) else FORBIDDEN

@@ -32,7 +32,7 @@ def check(configuration: Configuration, store: Store = None) -> None:
     Reads the same flags, environment variables and file as `ddq serve`. Prints each problem, and
     exits with status 2 if there is any.
     """
-    from ddq.access import CertificateFiles, Guard, check_exposure  # noqa: PLC0415 - loads gRPC
+    from ddq.access import AccessControl, CertificateFiles, check_exposure  # noqa: PLC0415 - loads gRPC
     from ddq.config_loader import misspelled_variables  # noqa: PLC0415 - loads pydantic
     from ddq.store.runtime.lifecycle import check_options  # noqa: PLC0415 - loads the store
 
@@ -46,7 +46,7 @@ def check(configuration: Configuration, store: Store = None) -> None:
         lambda: check_options(settings, url),
         lambda: check_exposure(settings, listen=listen, metrics_listen=metrics_listen),
         lambda: CertificateFiles.of(settings),
-        lambda: Guard.of(settings),
+        lambda: AccessControl.of(settings),
     )
     for check_part in checks:
         try:

@@ -12,7 +12,7 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
-from ddq.access import CertificateFiles, Guard, check_exposure, metrics_protection
+from ddq.access import AccessControl, CertificateFiles, check_exposure, metrics_protection
 from ddq.config import MS_PER_SECOND, Settings, StartupError, split_address
 from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
@@ -105,16 +105,16 @@ async def run_server(
     url = check_options(options.settings, options.store_url)
     check_exposure(options.settings, listen=options.listen, metrics_listen=options.metrics_listen)
     certificates = CertificateFiles.of(options.settings)
-    guard = Guard.of(options.settings)
+    access = AccessControl.of(options.settings)
     async with tracing.exported("ddq-server", wanted=options.settings.traces):
-        await _run(options, url, certificates, guard, stop, on_ready)
+        await _run(options, url, certificates, access, stop, on_ready)
 
 
 async def _run(
     options: ServerOptions,
     url: StoreUrl,
     certificates: CertificateFiles | None,
-    guard: Guard | None,
+    access: AccessControl | None,
     stop: asyncio.Event,
     on_ready: Callable[[ServerInfo], None],
 ) -> None:
@@ -137,7 +137,7 @@ async def _run(
         async with working_store(url, options.settings, metrics, stop) as store:
             scheduler = Scheduler(store) if schedules else None
             with quiet_grpc():
-                await _serve(options, store, scheduler, certificates, guard, stop, ready)
+                await _serve(options, store, scheduler, certificates, access, stop, ready)
 
 
 async def _serve(
@@ -145,14 +145,14 @@ async def _serve(
     store: Store,
     scheduler: Scheduler | None,
     certificates: CertificateFiles | None,
-    guard: Guard | None,
+    access: AccessControl | None,
     stop: asyncio.Event,
     on_ready: Callable[[str], None],
 ) -> None:
     connections = Connections(store.settings, store.metrics)
     service = QueueService(store, ReadyNotifier(store.hints), connections)
     health_servicer = health.aio.HealthServicer()
-    registrar = _make_server(store, service, health_servicer, guard, options, connections)
+    registrar = _make_server(store, service, health_servicer, access, options, connections)
     server, admission = registrar.server, registrar.admission
     host, _ = split_address(options.listen)
     try:
@@ -180,8 +180,8 @@ async def _serve(
                     connections.watch(ConnectionCounter(port).count), name="ddq connections"
                 ),
             ]
-            if guard is not None:
-                background.append(group.create_task(guard.follow(), name="ddq access file"))
+            if access is not None:
+                background.append(group.create_task(access.follow(), name="ddq access file"))
             if scheduler is not None:
                 group.create_task(scheduler.run(scheduler_stop), name="ddq scheduler")
                 counting = scheduler.worker_gauges.run()
@@ -219,7 +219,7 @@ def _make_server(
     store: Store,
     service: QueueService,
     health_servicer: Any,
-    guard: Guard | None,
+    access: AccessControl | None,
     options: ServerOptions,
     connections: Connections,
 ) -> Registrar:
@@ -230,7 +230,7 @@ def _make_server(
     connections.calls_count = admission.calls_count
     running = RunningCalls()
     made = Registrar(
-        server, admission, store.metrics, running, guard=guard, connections=connections
+        server, admission, store.metrics, running, access=access, connections=connections
     )
     registrar: Any = made
     factory = CallFactory(store.settings, store.clock)

@@ -16,25 +16,25 @@ from ddq.task import Durability, TopicSettings
 
 
 @dataclass(frozen=True, slots=True)
-class Barrier:
+class DurabilityLevel:
     """The durability that a write must reach before its reply; by default, only the master."""
 
     mode: Durability = Durability.FAST
     fsync: bool = False
 
     @staticmethod
-    def of(settings: TopicSettings) -> Barrier:
-        """Return the barrier for a topic's durability and fsync settings."""
+    def of(settings: TopicSettings) -> DurabilityLevel:
+        """Return the level for a topic's durability and fsync settings."""
         mode = settings.durability
-        return Barrier(mode, settings.fsync and mode is not Durability.FAST)
+        return DurabilityLevel(mode, settings.fsync and mode is not Durability.FAST)
 
 
-FAST = Barrier()
+FAST = DurabilityLevel()
 
 
-def strength(barrier: Barrier) -> tuple[int, bool]:
-    """Return a sort key by which a barrier with stronger durability is greater."""
-    return barrier.mode, barrier.fsync
+def strength(level: DurabilityLevel) -> tuple[int, bool]:
+    """Return a sort key by which a stronger level is greater."""
+    return level.mode, level.fsync
 
 
 def _canonical(address: tuple[str, int]) -> tuple[str, int]:

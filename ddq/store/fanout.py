@@ -88,7 +88,7 @@ async def run_batch(
         try:
             while len(outcomes) < len(items):
                 left = items[len(outcomes) :]
-                reply = await scripts.run(topic, index, script, partial(args, left), call)
+                reply = await scripts.run_on_shard(topic, index, script, partial(args, left), call)
                 results = results_of(reply.body[0]) if results_of else reply.body[0]
                 outcomes += read(left, rows(results), reply.receipt)
         except DdqError as error:

@@ -50,7 +50,7 @@ class OperatorApi:
         Raises:
             UpgradeRequired: the format of the store has no keys.
             WriteOutcomeUnknown: a shard failed after some steps were taken.
-            DdqError: as ShardScripts.run.
+            DdqError: as ShardScripts.run_on_shard.
         """
         await self._topics.require_keys(call)
         steps = Steps(f"the cancel of key {key!r} in topic {topic.name!r}")
@@ -58,7 +58,9 @@ class OperatorApi:
 
         async def step(index: int, limit: int) -> tuple[int, int]:
             args = (call.request_id, key, int(revoke), limit)
-            replies[index] = await self._scripts.run(topic, index, "cancel_by_key", args, call)
+            replies[index] = await self._scripts.run_on_shard(
+                topic, index, "cancel_by_key", args, call
+            )
             # No count: the totals need every shard, so a shard that fails has to fail the call.
             return 0, replies[index].body[0][2]
 
@@ -74,7 +76,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: some steps were taken, and none of them moved a task.
-            DdqError: as ShardScripts.run.
+            DdqError: as ShardScripts.run_on_shard.
         """
         steps = Steps(f"the redrive of topic {topic.name!r}")
         return await self._walk(topic, "redrive", steps, call)
@@ -92,7 +94,7 @@ class OperatorApi:
         A shard whose script failed gives that error to its tasks, and to no others.
 
         Raises:
-            DdqError: as ShardScripts.run, if no shard answered.
+            DdqError: as ShardScripts.run_on_shard, if no shard answered.
         """
         return await self._named_dead(topic, "redrive", task_ids, call)
 
@@ -135,7 +137,7 @@ class OperatorApi:
             TaskNotFound, TaskNotDead, RevisionMismatch: nothing changed.
         """
         expected = "" if expected_revision is None else expected_revision
-        reply = await self._scripts.run(
+        reply = await self._scripts.run_on_shard(
             topic,
             shard_of(task_id, topic.shards),
             "delete_dead",
@@ -152,7 +154,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: the cut was drawn on some shards only, or nothing was collected.
-            DdqError: as ShardScripts.run.
+            DdqError: as ShardScripts.run_on_shard.
         """
         steps = Steps(f"the purge of topic {topic.name!r}")
         return await self._walk(topic, "purge", steps, call, while_deleting=while_deleting)
@@ -162,7 +164,7 @@ class OperatorApi:
 
         Raises:
             WriteOutcomeUnknown: the deletion has begun; it continues when it is called again.
-            DdqError: as ShardScripts.run.
+            DdqError: as ShardScripts.run_on_shard.
         """
         steps = Steps(f"the deletion of topic {topic.name!r}")
         topic = await steps.take(self._topics.mark_deleting(topic, call))
@@ -185,7 +187,7 @@ class OperatorApi:
         async def step(index: int, limit: int) -> Sequence[int]:
             args = (limit,) if script == "erase" else (call.request_id, limit)
             try:
-                reply = await self._scripts.run(
+                reply = await self._scripts.run_on_shard(
                     topic, index, script, args, call, while_deleting=while_deleting, by_name=False
                 )
             except TopicGoneError:

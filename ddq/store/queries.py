@@ -190,7 +190,7 @@ class _Merge:
             int(self.state or 0), view, count, max_bytes, ENVELOPE_BYTES, score, last_id, self.key,
             int(cursor.order is Order.DESCENDING),
         ]  # fmt: skip
-        return await self.scripts.run(self.topic, shard, "list", args, call)
+        return await self.scripts.run_on_shard(self.topic, shard, "list", args, call)
 
     async def _read(
         self, shard: _Shard, count: int, max_bytes: int, call: Call, *, full: bool
@@ -285,7 +285,7 @@ async def task_history(
         before: where the previous page ended, a POSITION; empty: begin with the latest entry.
 
     Raises:
-        DdqError: as ShardScripts.run.
+        DdqError: as ShardScripts.run_on_shard.
     """
     found: list[Transition] = []
     shard = shard_of(task_id, topic.shards)
@@ -294,7 +294,7 @@ async def task_history(
     for _ in range(SCRIPTS_MAX_COUNT):
         args: Args = [task_id.encode(), before, limit - len(found), ENTRIES_PER_SCRIPT_COUNT]
         try:
-            reply = await scripts.run(topic, shard, "history", args, call)
+            reply = await scripts.run_on_shard(topic, shard, "history", args, call)
         except DdqError:
             if not searched:
                 raise

@@ -64,7 +64,7 @@ class RecoveryApi:
 
     async def accept_rollback_of_shard(self, topic: Topic, index: int, call: Call) -> None:
         """The same for one shard."""
-        await self._scripts.run(
+        await self._scripts.run_on_shard(
             topic, index, "accept_rollback", [self._clock.now_ms()], call, while_deleting=True
         )
 
@@ -86,6 +86,8 @@ class RecoveryApi:
 
     async def reset_clock_of_shard(self, topic: Topic, index: int, call: Call) -> MarkReset:
         """The same for one shard."""
-        reply = await self._scripts.run(topic, index, "reset_clock", [], call, while_deleting=True)
+        reply = await self._scripts.run_on_shard(
+            topic, index, "reset_clock", [], call, while_deleting=True
+        )
         _, before_ms, after_ms = reply.body[0]
         return MarkReset(ShardId(topic.name, index), before_ms, after_ms)

@@ -165,7 +165,7 @@ class SchedulerApi:
             challenge: whether to replace a live leader that has a lower rank.
         """
         nonce = nonce or self._entropy.token(NONCE_BYTES)
-        reply = await self._scripts.run(
+        reply = await self._scripts.run_on_shard(
             topic,
             shard.index,
             "acquire",
@@ -189,7 +189,7 @@ class SchedulerApi:
 
     async def resign(self, topic: Topic, shard: ShardId, held: Leadership, call: Call) -> bool:
         """Give up the leadership. Return False if the caller had already lost it."""
-        reply = await self._scripts.run(
+        reply = await self._scripts.run_on_shard(
             topic, shard.index, "resign", [held.nonce, held.epoch], call
         )
         return text(reply.body[0][0]) == "RESIGNED"
@@ -210,7 +210,7 @@ class SchedulerApi:
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
         args = (held.nonce, held.epoch, settings.leader_lease_ms, limit)
-        reply = await self._scripts.run(topic, shard.index, "promote", args, call)
+        reply = await self._scripts.run_on_shard(topic, shard.index, "promote", args, call)
         status, count, late_ms, *times = reply.body[0]
         return _moved(status, count, late_ms, reply.store_ms, times)
 
@@ -231,7 +231,7 @@ class SchedulerApi:
         limit = settings.promote_batch_count if limit is None else limit
         randoms: list[str | bytes | int] = [repr(self._entropy.random()) for _ in range(limit)]
         args = [held.nonce, held.epoch, settings.leader_lease_ms, *randoms]
-        reply = await self._scripts.run(topic, shard.index, "reap", args, call)
+        reply = await self._scripts.run_on_shard(topic, shard.index, "reap", args, call)
         status, count, *times = reply.body[0]
         return _moved(status, count, -1, reply.store_ms, times)
 
@@ -251,7 +251,7 @@ class SchedulerApi:
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
         args = (held.nonce, held.epoch, settings.leader_lease_ms, limit)
-        reply = await self._scripts.run(topic, shard.index, "expire_tasks", args, call)
+        reply = await self._scripts.run_on_shard(topic, shard.index, "expire_tasks", args, call)
         status, count, *times = reply.body[0]
         return _moved(status, count, -1, reply.store_ms, times)
 
@@ -261,7 +261,7 @@ class SchedulerApi:
         Returns:
             The total number removed, and the shard's next wake-up.
         """
-        reply = await self._scripts.run(
+        reply = await self._scripts.run_on_shard(
             topic, shard.index, "collect", [self._settings.collect_batch_count], call
         )
         tombstones, requests, dead, *times = reply.body[0]
@@ -271,13 +271,13 @@ class SchedulerApi:
         """Run one step of a shard's upgrade to a format. Return whether the upgrade is complete."""
         policy = pack_topic_policy(topic.settings.retry_policy)
         args: list[str | bytes | int] = [store_format, policy, self._settings.promote_batch_count]
-        reply = await self._scripts.run(topic, shard.index, "upgrade", args, call)
+        reply = await self._scripts.run_on_shard(topic, shard.index, "upgrade", args, call)
         (done,) = reply.body[0]
         return bool(done)
 
     async def survey(self, topic: Topic, shard: ShardId, call: Call) -> Survey:
         """Return a shard's counters, leader and next wake-up."""
-        reply = await self._scripts.run(topic, shard.index, "survey", [], call)
+        reply = await self._scripts.run_on_shard(topic, shard.index, "survey", [], call)
         counts, tombstones, oldest_ms, epoch, leader_id, until_ms, form, limited, events, *rest = (
             reply.body[0]
         )

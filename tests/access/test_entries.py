@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ddq.access import Guard
+from ddq.access import AccessControl
 from ddq.access.entries import AccessFileError, read_entries
 from ddq.access.tokens import split_token
 from ddq.config import Settings, StartupError
@@ -53,7 +53,7 @@ def test_a_malformed_file_is_named_with_what_is_wrong(
     with pytest.raises(AccessFileError, match=words):
         read_entries(path)
     with pytest.raises(StartupError, match=words):
-        Guard.of(Settings(access_file=str(path)))
+        AccessControl.of(Settings(access_file=str(path)))
 
 
 def test_a_file_that_everyone_can_write_is_refused(access: AccessFile) -> None:

@@ -12,7 +12,7 @@ import trustme
 from cryptography import x509
 
 from chaos.eventually import eventually
-from ddq.access import Guard, guard
+from ddq.access import AccessControl, control
 from ddq.access.expiry import expire_time_s
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1.delay_queue_service_pb2_grpc import DelayQueueServiceStub
@@ -49,8 +49,8 @@ async def test_an_expired_certificate_loses_its_open_connection(
     }
     if known_by != "authority":
         settings = access.settings(settings)
-    made = Guard.of(settings)
-    monkeypatch.setattr(Guard, "of", lambda _: made)
+    made = AccessControl.of(settings)
+    monkeypatch.setattr(AccessControl, "of", lambda _: made)
     cert, key = authority().issue("app.test").write(tmp_path, "app")
     credentials = grpc.ssl_channel_credentials(
         authority().write(tmp_path).read_bytes(), key.read_bytes(), cert.read_bytes()
@@ -71,7 +71,7 @@ async def test_an_expired_certificate_loses_its_open_connection(
         await eventually(lambda: sum(bool(call.topics) for call in made._waiting) == 2, None)
 
         later_s = expire_time_s(cert.read_text()) + 1
-        monkeypatch.setattr(guard, "time", SimpleNamespace(time=lambda: later_s))
+        monkeypatch.setattr(control, "time", SimpleNamespace(time=lambda: later_s))
 
         reading = asyncio.gather(read_all(stream), return_exceptions=True)
         for call in (queue.Enqueue(enqueue, **options), poll, stream):

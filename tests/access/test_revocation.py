@@ -15,7 +15,7 @@ import pytest
 from google.rpc import code_pb2
 
 from chaos.eventually import eventually
-from ddq.access import Guard, guard
+from ddq.access import AccessControl, control
 from ddq.access.files import signature
 from ddq.client import Access, Client
 from ddq.errors import PermissionDenied, Unauthenticated
@@ -35,18 +35,18 @@ class Guarded:
     """A server with an access file."""
 
     address: str
-    guard: Guard
+    control: AccessControl
     access: AccessFile
     queue: Any
 
     async def read_again(self) -> None:
         """Returns when the server has read the file as it is now."""
-        await eventually(lambda: self.guard._signature == signature(self.access.path), None)
+        await eventually(lambda: self.control._signature == signature(self.access.path), None)
 
     async def has_waiting(self, count: int) -> None:
         """Returns when so many calls wait at the server."""
         await eventually(
-            lambda: sum(bool(call.topics) for call in self.guard._waiting) >= count, None
+            lambda: sum(bool(call.topics) for call in self.control._waiting) >= count, None
         )
 
 
@@ -59,9 +59,9 @@ def access(tmp_path: Path) -> AccessFile:
 async def server(
     store_server: StoreServer, access: AccessFile, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Guarded]:
-    made = Guard.of(access.settings())
+    made = AccessControl.of(access.settings())
     assert made is not None
-    monkeypatch.setattr(Guard, "of", lambda _settings: made)
+    monkeypatch.setattr(AccessControl, "of", lambda _settings: made)
     async with serving(store_server, access.settings()) as running:
         yield Guarded(running.address, made, access, running.queue)
 
@@ -69,7 +69,7 @@ async def server(
 async def test_a_new_token_is_known_and_a_revoked_one_is_not(
     server: Guarded, access: AccessFile
 ) -> None:
-    assert guard.CHECK_INTERVAL_S < 1
+    assert control.CHECK_INTERVAL_S < 1
     token = access.token("mail:all")
     await server.read_again()
     async with Client(server.address, access=Access(token=token)) as client:
@@ -157,10 +157,10 @@ async def test_a_request_that_arrives_after_the_revocation_is_refused(
     known: list[Any] = []
 
     def noted(context: Any) -> Any:
-        known.append(Guard.caller(server.guard, context))
+        known.append(AccessControl.caller(server.control, context))
         return known[-1]
 
-    monkeypatch.setattr(server.guard, "caller", noted)
+    monkeypatch.setattr(server.control, "caller", noted)
     async with grpc.aio.insecure_channel(server.address) as channel:
         # The same on the wire as a unary call.
         begin: Any = channel.stream_unary(  # type: ignore[call-arg]
@@ -184,7 +184,7 @@ async def test_a_stream_that_subscribes_after_its_scope_was_narrowed_is_refused(
     async with grpc.aio.insecure_channel(server.address) as channel:
         stub: Any = queue_grpc.DelayQueueServiceStub(channel)
         call = stub.StreamRetrieve(metadata=bearer(token), timeout=DEADLINE_S)
-        await eventually(lambda: server.guard._waiting, None)
+        await eventually(lambda: server.control._waiting, None)
         access.narrow("other:consume")
         await server.read_again()
         request = pb.StreamRetrieveRequest(add_credit_tasks=1, add_credit_bytes=1)
@@ -205,7 +205,7 @@ async def test_a_stream_ends_when_its_token_expires(
             stream.add_credit(1)
             reading = asyncio.create_task(stream.read())
             await server.has_waiting(1)
-            monkeypatch.setattr("ddq.access.guard.time.time", lambda: float(end_s))
+            monkeypatch.setattr("ddq.access.control.time.time", lambda: float(end_s))
             with pytest.raises(Unauthenticated, match="expired"):
                 await reading
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ddq.access import Guard
+from ddq.access import AccessControl
 from ddq.client import Access
 from ddq.store.topology import StoreUrlError, parse_store_url
 from tests.cli.conftest import PROGRAM, TIMEOUT_S, spawn
@@ -137,11 +137,11 @@ def test_titles_logs_and_crashes_of_running_processes_do_not_show_secrets(tmp_pa
 def test_values_do_not_show_their_secrets(tmp_path: Path) -> None:
     access = AccessFile(tmp_path)
     token = access.token("*:all")
-    guard = Guard(access.path)
+    control = AccessControl(access.path)
     url = parse_store_url(f"sentinel://u:{PASSWORD}@h:1/m?sentinel_password={SENTINEL_PASSWORD}")
     assert_no_secret(repr(url) + str(url))
     assert_no_secret(repr(Access(token=TOKEN)))
-    assert token.split("_", 2)[2] not in repr(guard) + repr(guard._entries)
+    assert token.split("_", 2)[2] not in repr(control) + repr(control._entries)
     with pytest.raises(StoreUrlError) as refused:
         parse_store_url(f"redis://u:{PASSWORD}@h:port/0")
     assert_no_secret(str(refused.value))

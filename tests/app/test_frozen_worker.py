@@ -54,7 +54,7 @@ async def test_an_abandoned_handler_sets_no_limit_for_a_later_task(monkeypatch):
     monkeypatch.setattr(freeze_guard, "_start_monitor", Mock())
     hung, later = (Mock(lease_s=30, job=Mock(max_run=each)) for each in (timedelta(1), None))
     with contextlib.ExitStack() as stack:
-        guard = freeze_guard.FreezeGuard(stack, detaches=False)
+        guard = freeze_guard.FreezeReporter(stack, detaches=False)
 
         def is_limited():
             return LIMITS.unpack_from(guard._shared, BEAT.size)[0] < math.inf

@@ -210,7 +210,7 @@ def _without_barrier(*scripts: str) -> Callable[[], AbstractContextManager[None]
 
     @contextmanager
     def patched() -> Iterator[None]:
-        true_run = ScriptRunner.run
+        true_run = ScriptRunner.run_checked
 
         async def run(
             self: ScriptRunner, topic: Any, shard: Any, name: str, args: Any, call: Call
@@ -219,7 +219,7 @@ def _without_barrier(*scripts: str) -> Callable[[], AbstractContextManager[None]
                 call = replace(call, durable=False)
             return await true_run(self, topic, shard, name, args, call)
 
-        with mock.patch.object(ScriptRunner, "run", run):
+        with mock.patch.object(ScriptRunner, "run_checked", run):
             yield
 
     return patched
@@ -235,18 +235,20 @@ def _no_ledger() -> Iterator[None]:
 @contextmanager
 def _refusals_do_not_wait() -> Iterator[None]:
     """What changed nothing, so it seems, need not wait: "not found", "too late"."""
-    true_run = ScriptRunner.run
+    true_run = ScriptRunner.run_checked
 
     async def run(
         self: ScriptRunner, topic: Any, shard: Any, name: str, args: Any, call: Call
     ) -> Any:
         if name == "remove" and call.durable:
-            looked = await self.run(topic, shard, "get", [0, args[1]], replace(call, durable=False))
+            looked = await self.run_checked(
+                topic, shard, "get", [0, args[1]], replace(call, durable=False)
+            )
             if looked.body[0][1] == b"NOT_FOUND":
                 call = replace(call, durable=False)
         return await true_run(self, topic, shard, name, args, call)
 
-    with mock.patch.object(ScriptRunner, "run", run):
+    with mock.patch.object(ScriptRunner, "run_checked", run):
         yield
 
 

@@ -18,7 +18,7 @@ import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 
 import ddq
-from ddq.access import Caller, Guard, rule_of
+from ddq.access import AccessControl, Caller, rule_of
 from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.batch import leases_of_reply
@@ -54,7 +54,7 @@ class Topics:
 class Scripts:
     """Answers each item of a script as done."""
 
-    async def run(
+    async def run_on_shard(
         self, topic: Topic, _index: int, script: str, args: Any, _call: Call
     ) -> ScriptReply:
         args(topic)
@@ -189,7 +189,7 @@ async def test_a_client_reads_results_and_leases_with_few_calls() -> None:
 
 
 class Context:
-    """What the guard asks of gRPC."""
+    """What access control asks of gRPC."""
 
     def __init__(self, *metadata: tuple[str, str]) -> None:
         self._metadata = metadata
@@ -204,13 +204,13 @@ class Context:
 def test_a_token_that_is_known_costs_a_call_little(tmp_path: Path) -> None:
     access = AccessFile(tmp_path)
     context = Context(("user-agent", "test"), *bearer(access.token("mail.*:read", "mail:produce")))
-    guard = Guard(access.path)
+    control = AccessControl(access.path)
     rule = rule_of("ddq.v1.DelayQueueService/Enqueue")
     request = pb.EnqueueRequest(topic="mail")
 
     def is_allowed() -> bool:
-        caller = guard.caller(context)
-        return isinstance(caller, Caller) and guard.refusal(rule, caller, request) is None
+        caller = control.caller(context)
+        return isinstance(caller, Caller) and control.refusal(rule, caller, request) is None
 
     assert is_allowed()
     with Calls() as calls:

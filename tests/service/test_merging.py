@@ -68,7 +68,7 @@ def start(
 ) -> list[asyncio.Task[Outcome[str]]]:
     call = Call(asyncio.get_running_loop().time() + in_s, not_after_ms)
     return [
-        asyncio.ensure_future(merged.run("t", Settlement(each, b"token"), call, size_bytes))
+        asyncio.ensure_future(merged.submit("t", Settlement(each, b"token"), call, size_bytes))
         for each in ids
     ]
 

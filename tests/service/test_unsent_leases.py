@@ -32,7 +32,7 @@ class Store:
         self.withdrawn = asyncio.Event()
         self.is_cut_off = False
         self.after_lease = asyncio.Event().wait
-        run = ScriptRunner.run
+        run = ScriptRunner.run_checked
 
         async def disturbed(runner, topic, shard, name, args, call):
             if name == "withdraw" and self.is_cut_off:
@@ -45,7 +45,7 @@ class Store:
                 await self.after_lease()
             return reply
 
-        monkeypatch.setattr(ScriptRunner, "run", disturbed)
+        monkeypatch.setattr(ScriptRunner, "run_checked", disturbed)
 
 
 @pytest.fixture

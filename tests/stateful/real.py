@@ -188,7 +188,7 @@ class RealShard:
         async def run() -> bool:
             call = Call(asyncio.get_running_loop().time() + _FAR_S)
             args: list[str | bytes | int] = [FORMAT, policy, limit]
-            reply = await self.store.scripts.run(self.topic, 0, "upgrade", args, call)
+            reply = await self.store.scripts.run_on_shard(self.topic, 0, "upgrade", args, call)
             return bool(reply.body[0][0])
 
         try:
@@ -398,7 +398,7 @@ async def _cancel_by_key(real: RealShard, items: Sequence[ops.CancelByKey], call
     """One step of the script: OperatorApi's own loop would run several."""
     (op,) = items
     args = [call.request_id, op.key, int(op.revoke), op.limit]
-    reply = await real.store.scripts.run(real.topic, 0, "cancel_by_key", args, call)
+    reply = await real.store.scripts.run_on_shard(real.topic, 0, "cancel_by_key", args, call)
     return (tuple(reply.body[0]),), reply.store_ms
 
 
@@ -444,7 +444,7 @@ async def _redrive(
     """One step of the script: JobStore's own loop would run several."""
     (op,) = items
     script = "redrive" if isinstance(op, ops.Redrive) else "purge_dead"
-    reply = await real.store.scripts.run(
+    reply = await real.store.scripts.run_on_shard(
         real.topic, 0, script, [call.request_id, op.limit, *map(pack_id, op.ids)], call
     )
     redriven, done, results = reply.body[0]
@@ -468,14 +468,16 @@ async def _delete_dead(real: RealShard, items: Sequence[ops.DeleteDead], call: C
 async def _purge(real: RealShard, items: Sequence[ops.Purge], call: Call) -> Handled:
     """One step of the script, as above."""
     (op,) = items
-    reply = await real.store.scripts.run(real.topic, 0, "purge", [call.request_id, op.limit], call)
+    reply = await real.store.scripts.run_on_shard(
+        real.topic, 0, "purge", [call.request_id, op.limit], call
+    )
     purged, done = reply.body[0]
     return ((purged, done),), reply.store_ms
 
 
 async def _configure(real: RealShard, items: Sequence[ops.Configure], call: Call) -> Handled:
     (op,) = items
-    reply = await real.store.topics._runner.run(
+    reply = await real.store.topics._runner.run_checked(
         real.topic,
         real.id,
         "configure",

@@ -378,7 +378,7 @@ class ShardedMachine(RuleBasedStateMachine):
         wide, index = self.wide, script.index
         before = self.tasks[index]
         reply = wide.run(
-            wide.store.scripts.run, wide.topic, index, script.name, script.args,
+            wide.store.scripts.run_on_shard, wide.topic, index, script.name, script.args,
             request_id=request.id, **script.options,
         )  # fmt: skip
         request.uncut.discard(index)

@@ -13,7 +13,7 @@ from redis.exceptions import ResponseError
 
 from ddq.config import Settings
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
-from ddq.store.barrier import Barrier, DataNodes
+from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.connection import Command, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.router import Router
@@ -113,7 +113,7 @@ async def answered_after_s(connection: GroupCommit, timeout_s: float = 60.0) -> 
     """How long one request waits for its reply."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
-    await connection.run(SCRIPTS["survey"], ["key"], ["a"], began_s + timeout_s)
+    await connection.commit(SCRIPTS["survey"], ["key"], ["a"], began_s + timeout_s)
     return loop.time() - began_s
 
 
@@ -246,7 +246,7 @@ def test_an_election_is_the_reason_that_callers_are_given() -> None:
         connection = commit(FakeMaster(replicas_count=1), 1.0, Sentinels([pending] * 1_000))
         loop = asyncio.get_running_loop()
         with pytest.raises(Exception, match="did not confirm") as caught:
-            await connection.run(SCRIPTS["survey"], ["key"], ["a"], loop.time() + 10.0)
+            await connection.commit(SCRIPTS["survey"], ["key"], ["a"], loop.time() + 10.0)
         await connection.close()
         return str(caught.value)
 
@@ -288,8 +288,8 @@ def test_the_window_narrows_at_once_and_widens_only_without_findings() -> None:
         topology: Any = FakeTopology()
         router = Router(topology, SCRIPTS, Settings(), DataNodes(3), Timing.of(5.0), null_metrics())
         deadline_s = asyncio.get_running_loop().time() + 60
-        quorum = Barrier(Durability.QUORUM)
-        await router.run(SCRIPTS["survey"], ["key"], ["a"], deadline_s, quorum)
+        quorum = DurabilityLevel(Durability.QUORUM)
+        await router.route(SCRIPTS["survey"], ["key"], ["a"], deadline_s, quorum)
         (connection,) = router.connections().values()
 
         topology.hear(60_000)
@@ -364,16 +364,16 @@ class LostHost(FakeTopology):
 @pytest.mark.parametrize("idle_s", [0.0, 1.0, 3.0, 30.0, 3_600.0])
 def test_after_a_lost_host_a_request_waits_at_most_the_settling_time(idle_s):
     """However late the first request comes, it does not wait out an election."""
-    timing, quorum = Timing.of(2.0), Barrier(Durability.QUORUM)
+    timing, quorum = Timing.of(2.0), DurabilityLevel(Durability.QUORUM)
 
     async def play():
         loop, topology = asyncio.get_running_loop(), LostHost()
         router = Router(topology, SCRIPTS, Settings(), DataNodes(3), timing, null_metrics())
-        await router.run(SCRIPTS["survey"], ["key"], ["a"], loop.time() + 60, quorum)
+        await router.route(SCRIPTS["survey"], ["key"], ["a"], loop.time() + 60, quorum)
         await topology.lose_host()
         await asyncio.sleep(idle_s)
         began_s = loop.time()
-        await router.run(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
+        await router.route(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
         took_s = loop.time() - began_s
         await router.close()
         return took_s
@@ -388,7 +388,7 @@ def test_a_server_that_never_served_a_quorum_topic_does_not_wait_out_an_election
 ):
     timing, quorum, settings = (
         Timing.of(2.0),
-        Barrier(Durability.QUORUM),
+        DurabilityLevel(Durability.QUORUM),
         Settings(durability=default),
     )
 
@@ -410,7 +410,7 @@ def test_a_server_that_never_served_a_quorum_topic_does_not_wait_out_an_election
             await topology.lose_host()
         await asyncio.sleep(5.0)
         began_s = loop.time()
-        await router.run(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
+        await router.route(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
         took_s = loop.time() - began_s
         keeping.cancel()
         await router.close()
@@ -454,18 +454,18 @@ def test_an_idle_server_rules_out_an_election_one_settling_time_after_an_outage(
     outage_s, whole_s, waited_s
 ):
     """All hosts run for ``whole_s`` after the outage, and then a replica's host is lost."""
-    quorum = Barrier(Durability.QUORUM)
+    quorum = DurabilityLevel(Durability.QUORUM)
 
     async def play():
         loop, store = asyncio.get_running_loop(), RestartedStore()
         router = Router(store, SCRIPTS, Settings(), DataNodes(3), Timing.of(2.0), null_metrics())
-        await router.run(SCRIPTS["survey"], ["key"], ["a"], loop.time() + 60, quorum)
+        await router.route(SCRIPTS["survey"], ["key"], ["a"], loop.time() + 60, quorum)
         store.is_down = True
         await asyncio.sleep(outage_s)
         store.is_down = False
         await asyncio.sleep(whole_s)
         store.replicas_count, began_s = 1, loop.time()
-        await router.run(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
+        await router.route(SCRIPTS["survey"], ["key"], ["a"], began_s + 60, quorum)
         await router.close()
         return loop.time() - began_s
 

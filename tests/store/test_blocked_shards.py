@@ -27,7 +27,7 @@ async def wide(queue: Queue) -> Queue:
 def block(wide: Queue, monkeypatch: pytest.MonkeyPatch, blocked: int) -> list[Any]:
     """A shard whose scripts are refused from now on; returns the calls that asked it."""
     runner = wide.store.topics._runner
-    run = runner.run
+    run = runner.run_checked
     asked: list[Any] = []
 
     async def refuse(topic: Any, shard: ShardId, name: str, args: Any, call: Any) -> Any:
@@ -36,7 +36,7 @@ def block(wide: Queue, monkeypatch: pytest.MonkeyPatch, blocked: int) -> list[An
             raise StoreUnreachable("its master is away")
         return await run(topic, shard, name, args, call)
 
-    monkeypatch.setattr(runner, "run", refuse)
+    monkeypatch.setattr(runner, "run_checked", refuse)
     return asked
 
 

@@ -45,7 +45,7 @@ def deadline(seconds: float = 60.0) -> float:
 
 def run(commit: GroupCommit, name: str, deadline_s: float | None = None) -> asyncio.Task[Reply]:
     when = deadline() if deadline_s is None else deadline_s
-    return asyncio.create_task(commit.run(SCRIPT, [name], [], when))
+    return asyncio.create_task(commit.commit(SCRIPT, [name], [], when))
 
 
 def names(pipeline: list[Command]) -> list[object]:

@@ -81,7 +81,7 @@ class FakeConnection:
 
 def run(commit: GroupCommit, value: str, timeout_s: float = 30) -> asyncio.Task[Committed]:
     deadline_s = asyncio.get_running_loop().time() + timeout_s
-    return asyncio.create_task(commit.run(SCRIPT, ["key"], [value], deadline_s))
+    return asyncio.create_task(commit.commit(SCRIPT, ["key"], [value], deadline_s))
 
 
 async def turns() -> None:
@@ -307,11 +307,11 @@ async def test_a_heartbeat_goes_where_the_last_answer_came_from() -> None:
     commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.01))
     deadline_s = asyncio.get_running_loop().time() + 30
     for tag in ("here", "still"):
-        await commit.run(SCRIPT, [f"ddq:control:{{{tag}}}"], [], deadline_s)
+        await commit.commit(SCRIPT, [f"ddq:control:{{{tag}}}"], [], deadline_s)
         (beat, *_) = connection.sent[-1]
         assert beat == ("EVAL", HEARTBEAT.source, 1, f"ddq:heartbeat:{{{tag}}}")
         with pytest.raises(NotHereError):
-            await commit.run(SCRIPT, ["ddq:control:{gone}"], [], deadline_s)
+            await commit.commit(SCRIPT, ["ddq:control:{gone}"], [], deadline_s)
     await commit.close()
 
 

@@ -115,7 +115,7 @@ async def test_a_purged_task_is_no_beginning(queue: Queue) -> None:
     await debounce(queue, "r1")
     queue.clock.advance(2_000)
     # The purge has drawn its line, and swept nothing yet.
-    await queue.store.scripts.run(await queue.topic(), 0, "purge", ["p", 0], call("p"))
+    await queue.store.scripts.run_on_shard(await queue.topic(), 0, "purge", ["p", 0], call("p"))
     assert (await debounce(queue, "r2")).due_ms == queue.clock.store_ms + 1_000
     assert_all_conserved(queue.server.sync)
 

@@ -99,7 +99,7 @@ class Refusals:
 def refuse(queue: Queue, monkeypatch: pytest.MonkeyPatch, at: int) -> Refusals:
     """From now on the script number ``at`` of this process is refused."""
     runner = queue.store.topics._runner
-    run, run_registry = runner.run, runner.run_registry
+    run, run_registry = runner.run_checked, runner.run_registry
     refusals = Refusals(at)
 
     async def refusing(topic: Topic, shard: ShardId, name: str, args: Any, call: Call) -> Any:
@@ -110,7 +110,7 @@ def refuse(queue: Queue, monkeypatch: pytest.MonkeyPatch, at: int) -> Refusals:
             return await run_registry(args, *rest, **options)
         return await refusals.meet(lambda: run_registry(args, *rest, **options))
 
-    monkeypatch.setattr(runner, "run", refusing)
+    monkeypatch.setattr(runner, "run_checked", refusing)
     monkeypatch.setattr(runner, "run_registry", refusing_registry)
     return refusals
 
@@ -202,7 +202,7 @@ async def test_a_batch_whose_topic_was_deleted_on_one_shard_repeats_only_those_t
     """The others would get the reply that another client had made them."""
     queue = await prepared(open_store_here)
     runner = queue.store.topics._runner
-    run = runner.run
+    run = runner.run_checked
     refused: list[int] = []
 
     async def refuse_once(topic: Topic, shard: ShardId, name: str, args: Any, call: Call) -> Any:
@@ -211,7 +211,7 @@ async def test_a_batch_whose_topic_was_deleted_on_one_shard_repeats_only_those_t
             raise TopicNotFound("it is being deleted")
         return await run(topic, shard, name, args, call)
 
-    monkeypatch.setattr(runner, "run", refuse_once)
+    monkeypatch.setattr(runner, "run_checked", refuse_once)
     tasks = [new_task(f"new{number}") for number in range(12)]
     outcomes = await queue.store.jobs.enqueue(queue.name, tasks, call())
     assert refused
@@ -224,7 +224,7 @@ async def test_a_batch_whose_topic_goes_answers_for_the_tasks_that_were_made_bef
     """An error of the whole would say of them too that they had no effect."""
     queue = await prepared(open_store_here)
     runner = queue.store.topics._runner
-    run = runner.run
+    run = runner.run_checked
 
     others = asyncio.Semaphore(0)
 
@@ -240,7 +240,7 @@ async def test_a_batch_whose_topic_goes_answers_for_the_tasks_that_were_made_bef
         others.release()
         return reply
 
-    monkeypatch.setattr(runner, "run", refuse)
+    monkeypatch.setattr(runner, "run_checked", refuse)
     tasks = [new_task(f"new{number}") for number in range(12)]
     outcomes = await queue.store.jobs.enqueue(queue.name, tasks, call())
     reasons = Counter(error.reason if (error := each.error) else "OK" for each in outcomes)

@@ -53,7 +53,7 @@ async def test_a_repeat_touches_nothing_that_came_after_the_start(queue: Queue) 
 
 async def draw_cut(queue: Queue, request_id: str = "p") -> None:
     """The start of a purge whose sweep has not come to anything yet."""
-    await queue.store.scripts.run(
+    await queue.store.scripts.run_on_shard(
         await queue.topic(), 0, "purge", [request_id, 0], call(request_id)
     )
 

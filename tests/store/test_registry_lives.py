@@ -90,7 +90,7 @@ def before_step(
 ) -> None:
     """Something happens before a script that an operator's request runs on a shard."""
     scripts, begun = queue.store.operator_api._scripts, 0
-    run = scripts.run
+    run = scripts.run_on_shard
 
     async def counted(*args: Any, **options: Any) -> Any:
         nonlocal begun
@@ -99,7 +99,7 @@ def before_step(
             await do()
         return await run(*args, **options)
 
-    monkeypatch.setattr(scripts, "run", counted)
+    monkeypatch.setattr(scripts, "run_on_shard", counted)
 
 
 @pytest.mark.parametrize("step", range(1, 8))
@@ -138,7 +138,8 @@ async def test_a_shard_that_the_topic_no_longer_has_stays_erased(
     new = await ahead.create(shards=2)
     if how.startswith("a script"):
         assert isinstance(
-            await error_of(behind.store.scripts.run(old, 3, "survey", [], call())), TopicChanged
+            await error_of(behind.store.scripts.run_on_shard(old, 3, "survey", [], call())),
+            TopicChanged,
         )
     else:
         survey = ahead.store.scheduler_api.survey(new, ShardId(ahead.name, 3), call())

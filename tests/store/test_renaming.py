@@ -25,7 +25,9 @@ async def old(store_server, open_store_here):
 async def begin_upgrade(queue, steps):
     """Let the upgrade look at so many tasks."""
     await queue.store.recovery_api.upgrade(call())
-    await queue.store.scripts.run(await queue.topic(), 0, "upgrade", [2, b"", steps], call())
+    await queue.store.scripts.run_on_shard(
+        await queue.topic(), 0, "upgrade", [2, b"", steps], call()
+    )
 
 
 async def finish_upgrade(queue):

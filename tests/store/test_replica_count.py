@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import redis.exceptions
 
-from ddq.store.barrier import Barrier, DataNodes
+from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.timing_rule import Policy, Timing
@@ -83,7 +83,7 @@ def sender(master, rule, mode, *, fsync=False):
     connection = MasterConnection(master, Node("a", 1))
     nodes = DataNodes(len(master.members))
     if rule == "terms":
-        return TermSender(connection, 5, Barrier(mode, fsync), nodes, Node("a", 1))
+        return TermSender(connection, 5, DurabilityLevel(mode, fsync), nodes, Node("a", 1))
     if rule == "addresses":
         nodes = DataNodes.parse(",".join(master.members))
     return BarrierSender(

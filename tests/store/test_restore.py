@@ -252,7 +252,7 @@ async def test_an_interrupted_restore_serves_no_partial_topic(
         await queue.add(name)
     await ddq("backup")
     flush(queue)
-    run = Router.run
+    run = Router.route
 
     async def failing(router, script, keys, *arguments, **options):
         if script.name == "restore" and keys[0].endswith("{jobs:1}"):
@@ -260,7 +260,7 @@ async def test_an_interrupted_restore_serves_no_partial_topic(
         return await run(router, script, keys, *arguments, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Router, "run", failing)
+        patch.setattr(Router, "route", failing)
         assert "again to resume" in (await ddq("restore")).said
     assert not queue.server.sync.keys("ddq:restoring:*")
     first, queue = Queue(open_store_here(), "first"), Queue(open_store_here())

@@ -105,7 +105,7 @@ async def test_a_shorter_retention_neither_renews_nor_blocks_the_budget(tight):
 async def test_a_clock_that_is_set_back_neither_renews_nor_blocks_the_budget(tight):
     await kept_count(tight)
     tight.clock.advance(-100 * HOUR_MS)
-    await tight.store.scripts.run(await tight.topic(), 0, "reset_clock", [], call())
+    await tight.store.scripts.run_on_shard(await tight.topic(), 0, "reset_clock", [], call())
     assert await kept_count(tight) == 0
     tight.clock.advance(HOUR_MS // 10)
     assert await kept_count(tight) == 1

@@ -76,7 +76,7 @@ async def run(topology: Any, **options: Any) -> float:
         topology, scripts, Settings(), DataNodes.parse(""), Timing.of(5.0), null_metrics()
     )  # fmt: skip
     try:
-        await router.run(scripts["get"], ShardId("a", 0).keys, [], DEADLINE_S, **options)
+        await router.route(scripts["get"], ShardId("a", 0).keys, [], DEADLINE_S, **options)
         return asyncio.get_running_loop().time()
     finally:
         await router.close()

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from ddq.config import Settings
 from ddq.errors import DdqError, StoreUnreachable
-from ddq.store.barrier import FAST, Barrier, DataNodes
+from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import Command, Reply
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT
 from ddq.store.pipeline.pending import Committed, UnconfirmedReplies
@@ -26,7 +26,7 @@ from ddq.telemetry.metrics import Metrics
 
 SCRIPTS = default_scripts()
 NODES = (Node("a", 1), Node("b", 1))
-BARRIERS = (FAST, Barrier(Durability.QUORUM))
+BARRIERS = (FAST, DurabilityLevel(Durability.QUORUM))
 TIMINGS = (Timing.of(5.0), Timing.of(6.0))
 ANSWERS: dict[object, Reply] = {"WAIT": 1, "ROLE": [b"master", 1, []]}
 
@@ -100,10 +100,10 @@ class Scene:
         )
         self.asked: list[asyncio.Task[Committed]] = []
 
-    def ask(self, count: int, barrier: Barrier = FAST) -> None:
+    def ask(self, count: int, barrier: DurabilityLevel = FAST) -> None:
         deadline_s = asyncio.get_running_loop().time() + 60
         for _ in range(count):
-            run = self.router.run(SCRIPTS["survey"], ["key"], ["a"], deadline_s, barrier)
+            run = self.router.route(SCRIPTS["survey"], ["key"], ["a"], deadline_s, barrier)
             self.asked.append(asyncio.create_task(run))
 
     async def settle(self) -> None:
@@ -232,7 +232,7 @@ def test_metrics_may_be_read_while_the_table_changes() -> None:
 
 
 @pytest.mark.parametrize("barrier", BARRIERS)
-def test_a_late_request_removes_no_connection_but_the_one_it_had(barrier: Barrier) -> None:
+def test_a_late_request_removes_no_connection_but_the_one_it_had(barrier: DurabilityLevel) -> None:
     async def scenario() -> None:
         scene = Scene()
         for _ in ("sent", "waits"):

@@ -8,7 +8,7 @@ from typing import Any, cast
 from unittest import mock
 
 from ddq.errors import StoreUnreachable
-from ddq.store.barrier import FAST, Barrier, DataNodes
+from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import NotSentError
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.status import store_status
@@ -16,7 +16,7 @@ from ddq.store.topology import Node, Replica
 from ddq.task import Durability
 
 A, B, C = Node("a", 1), Node("b", 1), Node("c", 1)
-QUORUM = Barrier(Durability.QUORUM)
+QUORUM = DurabilityLevel(Durability.QUORUM)
 
 
 class FakeTopology:
@@ -68,7 +68,7 @@ async def test_masters_replicas_and_connections() -> None:
     assert [len(each.replicas) for each in found.masters] == [1, 0]
     memory = [(each.used_memory_bytes, each.max_memory_bytes) for each in found.masters]
     assert memory == [(800, 1_000), (0, 0)]
-    assert [(each.node, each.barrier) for each in found.connections] == [
+    assert [(each.node, each.level) for each in found.connections] == [
         (A, FAST), (A, QUORUM), (B, QUORUM),
     ]  # fmt: skip
     assert found.connections[2].broken_because == "a replica has left"

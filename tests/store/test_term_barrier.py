@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ddq.store.barrier import Barrier, DataNodes
+from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.connection import NotSentError
 from ddq.store.pipeline.sending import DemotedError
 from ddq.store.pipeline.term_sender import TermSender
@@ -14,7 +14,7 @@ from ddq.store.topology import Node, leader
 from ddq.task import Durability
 
 THREE, FIVE = b"a:1=A b:1=B c:1=C", b"a:1=A b:1=B c:1=C d:1=D e:1="
-QUORUM, ALL = Barrier(Durability.QUORUM), Barrier(Durability.ALL)
+QUORUM, ALL = DurabilityLevel(Durability.QUORUM), DurabilityLevel(Durability.ALL)
 
 
 class Fixed:
@@ -50,7 +50,7 @@ def sender(tick, acked, attached, barrier=QUORUM, nodes="3"):
         ((THREE, 1, "b", QUORUM, "5"), "waits for c:1"),
         ((THREE, 2, "bx"), "not a configured data node: x:1"),
         ((THREE, 2, "bc", QUORUM, "a:1,b:1,d:1"), "not a configured data node: c:1"),
-        ((THREE, [0, 2], "bc", Barrier(Durability.QUORUM, fsync=True)), ""),
+        ((THREE, [0, 2], "bc", DurabilityLevel(Durability.QUORUM, fsync=True)), ""),
         ((parse_error("NOREPLICAS Not enough good replicas"), 2, "bc"), ""),
     ],
 )

@@ -6,7 +6,7 @@ import pytest
 
 from ddq.entropy import SystemClock, SystemEntropy
 from ddq.errors import WriteOutcomeUnknown
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.runner import Call
 from ddq.store.registry.shard_settings import ShardSettings
 from ddq.store.registry.topics import TopicRegistry
@@ -21,7 +21,7 @@ G14_S = 0.25
 class Runner:
     """Reads one topic's record, and needs ``all_s`` to confirm a read at ALL."""
 
-    default = Barrier(Durability.ALL)
+    default = DurabilityLevel(Durability.ALL)
 
     def __init__(self, durability, all_s):
         topic = Topic("mail", b"", 0, 1, TopicSettings(durability=durability), 0)

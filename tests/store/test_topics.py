@@ -72,7 +72,9 @@ async def test_a_deletion_that_broke_off_before_its_last_step_can_be_finished(
     await topic_queue.add("a")
     topic = await queue.store.topics.mark_deleting(await topic_queue.topic(), call())
     await queue.store.operator_api.purge(topic, call("p"), while_deleting=True)
-    reply = await queue.store.scripts.run(topic, 0, "erase", [500], call("p"), while_deleting=True)
+    reply = await queue.store.scripts.run_on_shard(
+        topic, 0, "erase", [500], call("p"), while_deleting=True
+    )
     assert reply.body[0] == [1]
     assert await delete_wholly(topic_queue, most=5) == [True]
     assert await queue.store.topics.load("half", call()) is None
@@ -135,7 +137,9 @@ async def test_a_topic_made_again_with_other_shards_is_not_confused(
     old = await behind.topic()
     await queue.delete_topic()
     await queue.create(shards=4)
-    reason = (await error_of(behind.store.scripts.run(old, 0, "survey", [], call()))).reason
+    reason = (
+        await error_of(behind.store.scripts.run_on_shard(old, 0, "survey", [], call()))
+    ).reason
     assert reason == "TOPIC_CHANGED"
     # From then on it knows.
     assert (await behind.add("a")).created
@@ -199,7 +203,7 @@ async def test_settings_that_keep_changing_are_said_to(queue: Queue) -> None:
     await queue.add("a")
     topic = await queue.topic()
     runner = queue.store.topics._runner
-    inner = runner.run
+    inner = runner.run_checked
     bumps = 0
 
     async def run(*args: object, **kwargs: object) -> object:
@@ -210,8 +214,8 @@ async def test_settings_that_keep_changing_are_said_to(queue: Queue) -> None:
             queue.server.sync.hset(queue.key("control"), "settings_revision", 1_000 + bumps)
         return await inner(*args, **kwargs)  # type: ignore[arg-type]
 
-    runner.run = run  # type: ignore[method-assign, assignment]
-    error = await error_of(queue.store.scripts.run(topic, 0, "survey", [], call()))
+    runner.run_checked = run  # type: ignore[method-assign, assignment]
+    error = await error_of(queue.store.scripts.run_on_shard(topic, 0, "survey", [], call()))
     assert error.reason == "TOPIC_CHANGED"
 
 

@@ -479,7 +479,7 @@ async def test_a_script_finds_the_heir_of_a_master_that_is_cut_off(
     keys = ShardId("blue", 0).keys
 
     async def run() -> None:
-        await router.run(scripts["get"], keys, [], deadline_s, waits_for_slot=waits)
+        await router.route(scripts["get"], keys, [], deadline_s, waits_for_slot=waits)
 
     if not waits:
         with pytest.raises(StoreUnreachable, match="The cluster is down") as caught:

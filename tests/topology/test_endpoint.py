@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from ddq.config import Settings
-from ddq.store.barrier import FAST, Barrier
+from ddq.store.barrier import FAST, DurabilityLevel
 from ddq.store.hints import Reset
 from ddq.store.runtime.open import open_store
 from ddq.store.schema.scripts import default_scripts
@@ -17,7 +17,7 @@ from ddq.task import Durability
 from tests.support.fake_redis import FakeNode, ReplyError, running, until
 from tests.support.forwarder import forwarding
 
-ALL = Barrier(Durability.ALL)
+ALL = DurabilityLevel(Durability.ALL)
 
 
 def master(run_id):
@@ -42,7 +42,7 @@ async def behind_endpoint(old, new):
         async def write(barrier):
             deadline_s = asyncio.get_running_loop().time() + 30
             script = default_scripts()["heartbeat"]
-            return (await store.router.run(script, ["ddq:a"], [], deadline_s, barrier)).reply
+            return (await store.router.route(script, ["ddq:a"], [], deadline_s, barrier)).reply
 
         async def move():
             """Return once the address has been checked again."""

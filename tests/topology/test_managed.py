@@ -12,7 +12,7 @@ import redis
 
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable, Unavailable, WriteOutcomeUnknown
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import replica_guard
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.binary import wheel_server
@@ -89,8 +89,8 @@ async def rejection(url, **changed):
 
 async def write(store, mode=Durability.QUORUM, *, fsync=False, timeout_s=30):
     deadline_s = asyncio.get_running_loop().time() + timeout_s
-    script, barrier = default_scripts()["heartbeat"], Barrier(mode, fsync)
-    return (await store.router.run(script, ["ddq:a"], [], deadline_s, barrier)).replicas_acked
+    script, barrier = default_scripts()["heartbeat"], DurabilityLevel(mode, fsync)
+    return (await store.router.route(script, ["ddq:a"], [], deadline_s, barrier)).replicas_acked
 
 
 @pytest.mark.parametrize("without", ["", "ROLE"])

@@ -55,7 +55,7 @@ _LUA = {
 _PYTHON = {
     # The store
     "the traffic fills no queue, and closes no store: tests/store/test_commit_pipeline.py": {
-        "store/pipeline/group_commit": ["run: if self._closed", "_queue_max_", "PIPELINE_MAX"],
+        "store/pipeline/group_commit": ["commit: if self._closed", "_queue_max_", "PIPELINE_MAX"],
     },
     "the table of topics is written once, before the faults: tests/store/test_rollback.py": {
         "store/pipeline/runner": ["run_registry:"],

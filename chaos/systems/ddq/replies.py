@@ -55,7 +55,7 @@ _ALL_REPLICAS_COUNT = 2
 
 Write = Callable[[Any], Awaitable[None]]
 _answer = PendingRequest.answer
-_run = RpcHandler.run
+_run = RpcHandler.handle
 _send = RedisConnection.send
 
 
@@ -233,7 +233,7 @@ def losing(losses: Losses) -> Iterator[None]:
 
     with (
         mock.patch.object(PendingRequest, "answer", answer),
-        mock.patch.object(RpcHandler, "run", run),
+        mock.patch.object(RpcHandler, "handle", run),
         breaking_connections(losses),
     ):
         yield

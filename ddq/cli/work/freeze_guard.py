@@ -33,7 +33,7 @@ BEAT_S = 0.5
 MONITOR_EXIT_S = 1.0
 
 
-class FreezeGuard(Observer):
+class FreezeReporter(Observer):
     """The worker's side of ddq/cli/work/freeze_monitor.py. It is created in the main thread's loop.
 
     Args:

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 from ddq.cli.common.exits import ExitCode
-from ddq.cli.work.freeze_guard import BEAT_S, FreezeGuard
+from ddq.cli.work.freeze_guard import BEAT_S, FreezeReporter
 from ddq.worker import Worker
 from ddq.worker.execution import Execution
 from ddq.worker.observer import Observer
@@ -68,29 +68,29 @@ class Watchdog:
             self._signalled.put(worker)
 
         worker.observers.append(_BlockedLoopExit(worker))
-        with also_on_signals(stop or worker.stop, interrupt), self._guard(worker):
+        with also_on_signals(stop or worker.stop, interrupt), self._monitored(worker):
             yield
         if is_interrupted:
             # The worker may stop before the freeze monitor has passed the signal to the loop.
             raise KeyboardInterrupt
 
-    def _guard(self, worker: Worker) -> contextlib.AbstractContextManager[None]:
+    def _monitored(self, worker: Worker) -> contextlib.AbstractContextManager[None]:
         if os.name != "posix":
             return contextlib.nullcontext()
         try:
             # In a container without an init, each replacement would leave a detached zombie.
-            guard = FreezeGuard(self._stack, detaches=not self._is_supervised)
+            reporter = FreezeReporter(self._stack, detaches=not self._is_supervised)
         except (OSError, ValueError) as error:
             log.warning("the worker runs without its freeze monitor: %(error)s", {"error": error})
             return contextlib.nullcontext()
-        worker.observers.append(guard)
-        threading.Thread(target=self._beat, args=(guard,), name="ddq beats", daemon=True).start()
-        return guard.showing_signals()
+        worker.observers.append(reporter)
+        threading.Thread(target=self._beat, args=(reporter,), name="ddq beats", daemon=True).start()
+        return reporter.showing_signals()
 
-    def _beat(self, guard: FreezeGuard) -> None:
-        guard.beat()
+    def _beat(self, reporter: FreezeReporter) -> None:
+        reporter.beat()
         while not self._finished.wait(BEAT_S):
-            guard.beat()
+            reporter.beat()
 
     def _run(self) -> None:
         if (worker := self._signalled.get()) is None or self._finished.wait(LOOP_MAX_S):

@@ -32,7 +32,7 @@ def witnesses(
     """Choose the witnesses. All servers, also of different releases, must choose the same."""
     by_master: dict[Node | None, TopicShard] = {}
     # The weakest durability comes first, so that a lost replica blocks no topic that tolerates it.
-    for shard in sorted(shards, key=lambda s: (strength(s.barrier), s.topic.name, s.index)):
+    for shard in sorted(shards, key=lambda s: (strength(s.level), s.topic.name, s.index)):
         by_master.setdefault(node_of(shard), shard)
     return [*by_master.values()][: WITNESSES_COUNT if len(by_master) >= WITNESSES_COUNT else 1]
 

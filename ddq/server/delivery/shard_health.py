@@ -21,7 +21,7 @@ from ddq.server.delivery.shard_query import (
     TopicShard,
     probe_call,
 )
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.hints import ReadyHint
 from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call
@@ -34,7 +34,7 @@ TOPICS_MAX_COUNT = 10_000
 COUNTS_VALID_S = 5.0
 """An older number of ready tasks is read again, so that a lost hint starves no shard."""
 
-Route = tuple[Node | None, Barrier]
+Route = tuple[Node | None, DurabilityLevel]
 """Shards with the same master and durability share a connection, and fall silent together."""
 
 
@@ -150,7 +150,7 @@ class ShardHealth:
 
     def route(self, shard: TopicShard) -> Route:
         """Return the shard's route."""
-        return self._known_node(shard.key), shard.barrier
+        return self._known_node(shard.key), shard.level
 
     def patience_s(self, shards: Iterable[TopicShard]) -> float:
         """Return how long to wait for the shards. A slow route gets longer, or it would starve."""

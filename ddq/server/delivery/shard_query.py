@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.router import SlotMovingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.schema.keys import shard_id
@@ -44,7 +44,7 @@ class TopicShard:
         self.id = shard_id(topic.name, index)
         self.key = self.id.key("control")
         self.name = f"shard {index} of topic {topic.name!r}"
-        self.barrier = Barrier.of(topic.settings)
+        self.level = DurabilityLevel.of(topic.settings)
         self.ready = self.hinted = 0
         self.counted = NEVER
 

@@ -298,8 +298,8 @@ def store_status(value: StoreStatus) -> admin_pb2.GetStoreStatusResponse:
         connections=[
             admin_pb2.StoreConnection(
                 address=str(each.node),
-                durability=task_pb2.Durability.ValueType(int(each.barrier.mode)),
-                fsync=each.barrier.fsync,
+                durability=task_pb2.Durability.ValueType(int(each.level.mode)),
+                fsync=each.level.fsync,
                 unconfirmed_replies=each.unconfirmed_count,
                 broken_because=each.broken_because,
             )

@@ -1,6 +1,6 @@
 """Runs concurrent single-task requests for the same shard in one script.
 
-A script run costs the store 15 times as much as one more task in it.
+A script call costs the store 15 times as much as one more task in it.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from typing import Generic, Protocol, TypeVar
 from ddq.batching import Batcher, BatchPolicy, Entry
 from ddq.config import LIMITS
 from ddq.errors import DdqError, RequestExpired
+from ddq.store.legacy import alias
 from ddq.store.pipeline.runner import Call
 from ddq.task import Outcome
 
 POLICY = BatchPolicy(
     LIMITS.batch_max_items,
     LIMITS.batch_max_bytes,
-    # A run that gets no response must not block the next one.
+    # A script that gets no response must not block the next script.
     wait_max_s=0.02,
     # gRPC hands concurrent requests over one by one.
     linger_s=0.001,
@@ -58,12 +59,14 @@ class Merging(Generic[I, V]):
         shard_of: the shard that a task of a topic is on, as far as that is known.
     """
 
+    run = alias("submit")
+
     def __init__(self, operation: Operation[I, V], shard_of: Callable[[str, str], int]) -> None:
         self._operation = operation
         self._shard_of = shard_of
-        self._batcher = Batcher(self._run, POLICY)
+        self._batcher = Batcher(self._send, POLICY)
 
-    async def run(self, topic: str, item: I, call: Call, size_bytes: int) -> Outcome[V]:
+    async def submit(self, topic: str, item: I, call: Call, size_bytes: int) -> Outcome[V]:
         """Return the outcome of one item, which adds ``size_bytes`` to a script."""
         result = asyncio.get_running_loop().create_future()
         outcome: Outcome[V] = await self._batcher.submit(
@@ -72,7 +75,7 @@ class Merging(Generic[I, V]):
         )
         return outcome
 
-    async def _run(self, key: tuple[str, int], batch: list[Entry[tuple[I, Call]]]) -> None:
+    async def _send(self, key: tuple[str, int], batch: list[Entry[tuple[I, Call]]]) -> None:
         items, calls = zip(*[entry.item for entry in batch], strict=True)
         call = calls[0]
         if len(calls) > 1:
@@ -104,5 +107,5 @@ class Merging(Generic[I, V]):
             again.sort(key=lambda entry: entry.item[1].not_after_ms)
             middle = len(again) // 2
             await asyncio.gather(
-                *[self._run(key, half) for half in (again[:middle], again[middle:]) if half]
+                *[self._send(key, half) for half in (again[:middle], again[middle:]) if half]
             )

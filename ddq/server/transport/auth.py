@@ -8,7 +8,7 @@ import logging
 from collections.abc import Iterator
 from typing import Any
 
-from ddq.access import Caller, Guard, Waiting, rule_of
+from ddq.access import AccessControl, Caller, Waiting, rule_of
 from ddq.errors import DdqError
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics
@@ -16,24 +16,24 @@ from ddq.telemetry.metrics import Metrics
 log = logging.getLogger("ddq.server.guarding")
 
 
-class MethodGuard:
-    """Applies the Guard to the method SERVICE/NAME.
+class MethodAccess:
+    """Applies the AccessControl to the method SERVICE/NAME.
 
     Attributes:
         waits: its calls can last long, and have to be watched.
     """
 
-    def __init__(self, path: str, guard: Guard, metrics: Metrics) -> None:
+    def __init__(self, path: str, access: AccessControl, metrics: Metrics) -> None:
         self._path = path
         self._rule = rule_of(path)
-        self._guard = guard
+        self._access = access
         self._metrics = metrics
         self._log = ThrottledLog(log)
         self.waits = self._rule.waits
 
     def authenticate(self, context: Any) -> Caller:
         """Return the caller, or raise Unauthenticated."""
-        caller = self._guard.caller(context)
+        caller = self._access.caller(context)
         if isinstance(caller, DdqError):
             raise self._recorded(context, caller)
         return caller
@@ -42,17 +42,17 @@ class MethodGuard:
         """Raise PermissionDenied or Unauthenticated unless the request is allowed."""
         if self._rule.action is None:
             return
-        if not self._guard.still_knows(caller):
+        if not self._access.still_knows(caller):
             # A request can arrive long after its call was authenticated.
             caller = self.authenticate(context)
-        if error := self._guard.refusal(self._rule, caller, request):
+        if error := self._access.refusal(self._rule, caller, request):
             raise self._recorded(context, error)
 
     @contextlib.contextmanager
     def watch(self, context: Any, request: Any) -> Iterator[Waiting]:
         """Interrupt the block with a DdqError if the caller loses its access."""
         topics = self._rule.named(request) if request is not None else None
-        with self._guard.waiting(self._rule, context, topics) as call:
+        with self._access.waiting(self._rule, context, topics) as call:
             try:
                 yield call
             except asyncio.CancelledError:

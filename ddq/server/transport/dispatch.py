@@ -17,7 +17,7 @@ from google.protobuf.descriptor_pool import Default
 from google.protobuf.message import DecodeError
 from grpc.aio import EOF
 
-from ddq.access import Caller, Guard, Waiting, rule_of
+from ddq.access import AccessControl, Caller, Waiting, rule_of
 from ddq.errors import DdqError, InvalidArgument
 from ddq.server.overload.admission import PUBLIC, Admission
 from ddq.server.overload.connections import Connections
@@ -25,7 +25,7 @@ from ddq.server.overload.shedding import SERVICE, AdmissionHandler, enable_shedd
 from ddq.server.overload.slow_clients import Transfers, this_task
 from ddq.server.status import HandlerFailedError, abort, abort_with, leave_if_late
 from ddq.server.throttled_log import ThrottledLog
-from ddq.server.transport.auth import MethodGuard
+from ddq.server.transport.auth import MethodAccess
 from ddq.server.transport.handler import STREAM_CALLS, RpcHandler, RunningCalls
 from ddq.server.transport.map_limits import LARGE_BYTES, MapSizes
 from ddq.server.transport.multiplex import Multiplexer
@@ -50,7 +50,7 @@ class Registrar:
     """Stands in for the server in the generated ``add_*Servicer_to_server`` functions.
 
     Args:
-        guard: None allows every client everything.
+        access: None allows every client everything.
         connections: decides whether a StreamCalls stream may open.
     """
 
@@ -61,14 +61,14 @@ class Registrar:
         metrics: Metrics | None = None,
         calls: RunningCalls | None = None,
         *,
-        guard: Guard | None = None,
+        access: AccessControl | None = None,
         connections: Connections | None = None,
     ) -> None:
         self.server = server
         self.admission = admission
         self.metrics = metrics or null_metrics()
         self.calls = calls or RunningCalls()
-        self.guard = guard
+        self.access = access
         self.multiplexer = Multiplexer({}, admission, connections)
 
     def add_generic_rpc_handlers(self, handlers: Sequence[object]) -> None:
@@ -113,8 +113,8 @@ class Method:
         self._transfers = registrar.admission.transfers
         self._calls = registrar.calls
         self._metrics = registrar.metrics
-        guard = None if rule_of(path).public else registrar.guard
-        self._guard = MethodGuard(path, guard, self._metrics) if guard else None
+        access = None if rule_of(path).public else registrar.access
+        self._access = MethodAccess(path, access, self._metrics) if access else None
         self._log = ThrottledLog(log)
         self._maps = MapSizes(Default().FindServiceByName(service).methods_by_name[name].input_type)
 
@@ -160,14 +160,14 @@ class Method:
         Raises:
             DdqError, HandlerFailedError: the status of the call.
         """
-        admission, guard, peer = self._admission, self._guard, context.peer()
+        admission, access, peer = self._admission, self._access, context.peer()
         if error := admission.enter(self._name, peer):
             raise error
         current_peer.set(peer)
         request, metadata, reserved_bytes = None, None, 0
         try:
             # Before the read, so that the request of an unknown caller costs nothing.
-            caller = guard.authenticate(context) if guard else None
+            caller = access.authenticate(context) if access else None
             if not self._form.request_streaming:
                 if data is None:
                     reading = context.read()
@@ -179,12 +179,14 @@ class Method:
                 if error := admission.reserve_bytes(self._name, len(data)):
                     raise error
                 reserved_bytes, data = len(data), None
-            with guard.watch(context, request) if guard and guard.waits else _UNWATCHED as waiting:
+            with (
+                access.watch(context, request) if access and access.waits else _UNWATCHED as waiting
+            ):
                 if self._form.response_streaming:
                     await self._stream(context, request, caller, waiting)
                     return None
                 if isinstance(self._handler, RpcHandler):
-                    response = await self._handler.run(request, remaining_s, metadata)
+                    response = await self._handler.handle(request, remaining_s, metadata)
                 else:
                     response = await self._handler(request, context)
             reply: bytes = response.SerializeToString()
@@ -203,8 +205,8 @@ class Method:
         except DecodeError:
             # gRPC would answer UNKNOWN and log a traceback for each.
             raise self._malformed(context) from None
-        if self._guard and caller:
-            self._guard.authorize(context, caller, request)
+        if self._access and caller:
+            self._access.authorize(context, caller, request)
         return request
 
     async def _stream(
@@ -225,7 +227,7 @@ class Method:
             request = requests()
         timed = _TimedWrites(context, self._transfers)
         if isinstance(self._handler, RpcHandler):
-            await self._handler.run(request, context.time_remaining(), write=timed.write)
+            await self._handler.handle(request, context.time_remaining(), write=timed.write)
             return
         replies = self._handler(request, timed)
         if hasattr(replies, "__aiter__"):

@@ -23,6 +23,7 @@ from ddq.server import validation as check
 from ddq.server.status import HandlerFailedError, abort
 from ddq.server.throttled_log import ThrottledLog
 from ddq.server.validation import Problems
+from ddq.store.legacy import alias
 from ddq.store.pipeline.runner import Call
 from ddq.telemetry import logs, tracing
 from ddq.telemetry.metrics import Metrics, null_metrics
@@ -161,30 +162,32 @@ def servicer(
     Raises:
         AttributeError: the service has no handler for one of the RPCs.
     """
-    running = running or RunningCalls()
+    metrics, running = metrics or null_metrics(), running or RunningCalls()
     made = base()
     for name in vars(base):
         if not name.startswith("_") and name != STREAM_CALLS:
             path = f"ddq.v1.{base.__name__.removesuffix('Servicer')}/{name}"
-            handle = getattr(service, re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower())
-            setattr(made, name, RpcHandler(path, handle, calls, metrics or null_metrics(), running))
+            function = getattr(service, re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower())
+            setattr(made, name, RpcHandler(path, function, calls, metrics, running))
     return made
 
 
 class RpcHandler:
     """Runs and measures the handler of the method SERVICE/NAME."""
 
+    run = alias("handle")
+
     def __init__(
         self,
         path: str,
-        handle: Callable[..., Awaitable[Any]],
+        function: Callable[..., Awaitable[Any]],
         factory: CallFactory,
         metrics: Metrics,
         calls: RunningCalls,
     ) -> None:
         self._path = path
         self._name = path.rpartition("/")[2]
-        self._handle = handle
+        self._function = function
         self._factory = factory
         self._metrics = metrics
         self._calls = calls
@@ -199,11 +202,11 @@ class RpcHandler:
         """Serve a call of a gRPC server that has no Registrar."""
         write = context.write if hasattr(request, "__aiter__") else None
         try:
-            return await self.run(request, context.time_remaining(), write=write)
+            return await self.handle(request, context.time_remaining(), write=write)
         except (DdqError, HandlerFailedError) as error:
             await abort(context, error)
 
-    async def run(
+    async def handle(
         self,
         request: Any,
         remaining_s: float | None,
@@ -223,7 +226,7 @@ class RpcHandler:
         """
         if tracing.current is not None and metadata is not None:
             with tracing.current.serve(self._path, metadata()):
-                return await self.run(request, remaining_s)
+                return await self.handle(request, remaining_s)
         logs.request.set(logs.Request(self._name, None if write else request))
         if self._seconds is None:
             self._seconds = self._metrics.rpc_seconds.labels(self._name)
@@ -235,9 +238,9 @@ class RpcHandler:
         calls.idle.clear()
         try:
             if write is None:
-                reply = await self._handle(request, self._factory.make(request, remaining_s))
+                reply = await self._function(request, self._factory.make(request, remaining_s))
             else:
-                reply = await self._handle(request, write, self._factory, remaining_s)
+                reply = await self._function(request, write, self._factory, remaining_s)
         except asyncio.CancelledError:
             self._count("CANCELLED")
             raise

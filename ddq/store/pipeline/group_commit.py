@@ -82,7 +82,7 @@ class GroupCommit:
         by_terms: sends the batches in a store with terms. The arguments for chains are then unused.
     """
 
-    held_count = alias("unconfirmed_count")
+    held_count, run = alias("unconfirmed_count"), alias("commit")
 
     def __init__(
         self,
@@ -142,7 +142,7 @@ class GroupCommit:
         """Return the key that this connection's heartbeats write; empty until a script has run."""
         return self._sender.heartbeat_key
 
-    async def run(
+    async def commit(
         self,
         script: Script,
         keys: Sequence[str],

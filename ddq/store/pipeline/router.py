@@ -21,12 +21,12 @@ from redis.exceptions import ClusterDownError
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import DdqError, StoreUnreachable
 from ddq.spawning import start_soon
-from ddq.store.barrier import FAST, Barrier, DataNodes
+from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import MeteredConnection
 from ddq.store.legacy import alias
 from ddq.store.pipeline.group_commit import ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Argument, Committed
-from ddq.store.pipeline.replica_guard import GuardedConnection, ReplicaGuard
+from ddq.store.pipeline.single_node import SingleNodeCheck, SingleNodeConnection
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import Script
@@ -47,7 +47,7 @@ CHAIN_START_LATE_PAUSE_S = 0.25
 """The pause between those heartbeats once an outage has lasted for CHAIN_START_TIMEOUT_S."""
 
 
-ConnectionKey = tuple[Node, Barrier]
+ConnectionKey = tuple[Node, DurabilityLevel]
 
 
 class SlotMovingError(StoreUnreachable):
@@ -66,7 +66,7 @@ class Router:
             QUORUM request.
     """
 
-    lanes = alias("connections")
+    lanes, run, guard = alias("connections"), alias("route"), alias("single_node")
 
     def __init__(
         self,
@@ -86,11 +86,11 @@ class Router:
         )
         self._heartbeat = scripts["heartbeat"]
         self._settings = settings
-        self.guard = ReplicaGuard(declared=bool(settings.data_nodes.strip()))
+        self.single_node = SingleNodeCheck(declared=bool(settings.data_nodes.strip()))
         # Always replaced, never mutated, because Prometheus reads it from another thread.
         self._connections: Mapping[ConnectionKey, GroupCommit] = {}
         self._closing: set[asyncio.Task[None]] = set()
-        self._chain_starts: dict[tuple[str, Barrier], asyncio.Task[None]] = {}
+        self._chain_starts: dict[tuple[str, DurabilityLevel], asyncio.Task[None]] = {}
         self._closed = False
         topology.on_change(self._retire)
         topology.on_down_after(self._narrow)
@@ -100,17 +100,17 @@ class Router:
         """Return whether the store had terms when its master was last looked up."""
         return isinstance(self.topology, SentinelTopology) and self.topology.has_terms
 
-    async def run(
+    async def route(
         self,
         script: Script,
         keys: Sequence[str],
         args: Sequence[Argument],
         deadline_s: float,
-        barrier: Barrier = FAST,
+        barrier: DurabilityLevel = FAST,
         *,
         waits_for_slot: bool = True,
     ) -> Committed:
-        """Run one script; see GroupCommit.run.
+        """Run one script; see GroupCommit.commit.
 
         Args:
             waits_for_slot: whether to retry until the deadline while the keys' slot is being moved.
@@ -119,14 +119,14 @@ class Router:
             StoreUnreachable: no master serves the keys now. The script had no effect.
             SlotMovingError: the slot is being moved, and ``waits_for_slot`` is false. The script
                 had no effect.
-            DdqError: see GroupCommit.run.
+            DdqError: see GroupCommit.commit.
         """
         moves = 0
         while True:
             node = await self.topology.node_of(keys[0], deadline_s)
             connection = self._connection(node, barrier)
             try:
-                return await connection.run(script, keys, args, deadline_s)
+                return await connection.commit(script, keys, args, deadline_s)
             except ConnectionRetiredError:
                 # Drop only this connection: another request may already have replaced it.
                 self._drop(node, barrier, connection)
@@ -198,18 +198,18 @@ class Router:
         await asyncio.gather(*starts, return_exceptions=True)
         await self.topology.close()
 
-    def _drop(self, node: Node, barrier: Barrier, connection: GroupCommit) -> None:
+    def _drop(self, node: Node, barrier: DurabilityLevel, connection: GroupCommit) -> None:
         """Remove a connection from the table, unless it has already been replaced."""
         if self._connections.get((node, barrier)) is connection:
             self._connections = {
                 key: other for key, other in self._connections.items() if other is not connection
             }
 
-    def _policy(self, barrier: Barrier) -> Policy:
+    def _policy(self, barrier: DurabilityLevel) -> Policy:
         replaceable = self.topology.kind != "single"
         return Policy(barrier.mode, barrier.fsync, self.nodes, self.timing, replaceable)
 
-    def _connection(self, node: Node, barrier: Barrier) -> GroupCommit:
+    def _connection(self, node: Node, barrier: DurabilityLevel) -> GroupCommit:
         if self._closed:
             raise StoreUnreachable(
                 "the connections to the store are closed: the process is shutting down"
@@ -219,7 +219,7 @@ class Router:
             settings = self._settings
             wire = self.topology.connect(node)
             if barrier.mode is not Durability.FAST and not self.nodes.replicas_count:
-                wire = GuardedConnection(wire, self.guard)
+                wire = SingleNodeConnection(wire, self.single_node)
             wire = MeteredConnection(wire, self._metrics)
             timeout_s = settings.store_timeout_ms / MS_PER_SECOND
             ticks = self.has_terms and barrier.mode is not Durability.FAST
@@ -241,7 +241,7 @@ class Router:
             self._connections = {**self._connections, (node, barrier): connection}
         return connection
 
-    def _on_trouble(self, node: Node, barrier: Barrier, reason: str) -> None:
+    def _on_trouble(self, node: Node, barrier: DurabilityLevel, reason: str) -> None:
         self.topology.suspect(node, reason)
         # Only Sentinels hold elections that a late chain would have to wait out.
         if self.topology.kind == "sentinel":
@@ -258,7 +258,7 @@ class Router:
                 self._restart_chain(node, barrier)
         self._close_connections(node)
 
-    def _restart_chain(self, node: Node, barrier: Barrier) -> None:
+    def _restart_chain(self, node: Node, barrier: DurabilityLevel) -> None:
         """Replace a connection's chain of barriers in the background, if it had a chain."""
         connection = self._connections.get((node, barrier))
         key = connection.heartbeat_key if connection else ""
@@ -267,7 +267,7 @@ class Router:
                 self._start_chain(key, barrier), name="ddq chain start", context=Context()
             )
 
-    async def _start_chain(self, key: str, barrier: Barrier) -> None:
+    async def _start_chain(self, key: str, barrier: DurabilityLevel) -> None:
         """Start a chain of barriers as soon as a master answers, without waiting for a request.
 
         If the chain started more than down-after later, it could not rule out that the master was
@@ -280,7 +280,7 @@ class Router:
             while not self._closed:
                 deadline_s = loop.time() + CHAIN_START_TIMEOUT_S
                 try:
-                    await self.run(self._heartbeat, [key], [], deadline_s, barrier)
+                    await self.route(self._heartbeat, [key], [], deadline_s, barrier)
                     return
                 except DdqError as error:
                     # A new master rejects writes until its first replica has attached.

@@ -13,7 +13,8 @@ from ddq.config import Settings
 from ddq.durations import moment_text
 from ddq.entropy import Clock, Entropy
 from ddq.errors import DdqError, WriteOutcomeUnknown
-from ddq.store.barrier import FAST, Barrier, strength
+from ddq.store.barrier import FAST, DurabilityLevel, strength
+from ddq.store.legacy import alias
 from ddq.store.pipeline.pending import Argument, NotAfter, SendTime
 from ddq.store.pipeline.rollback import NO_PROCESS, NOTHING, REGISTRY, Ledger, Ledgers, shard_scope
 from ddq.store.pipeline.router import Router
@@ -117,10 +118,12 @@ class ScriptRunner:
         metrics: counts scripts and their errors.
     """
 
+    run = alias("run_checked")
+
     def __init__(
         self,
         router: Router,
-        default: Barrier,
+        default: DurabilityLevel,
         scripts: Mapping[str, Script],
         settings: Settings,
         clock: Clock,
@@ -146,7 +149,7 @@ class ScriptRunner:
         self._not_after_ahead_max_ms = settings.max_request_age_ms + settings.max_clock_skew_ms
 
     @property
-    def default(self) -> Barrier:
+    def default(self) -> DurabilityLevel:
         """Return the default durability of new topics."""
         return self._default
 
@@ -160,7 +163,7 @@ class ScriptRunner:
         return max(0, min(age_ms, self._settings.max_request_age_ms))
 
     @counted_store_request
-    async def run(
+    async def run_checked(
         self,
         topic: Topic,
         shard: ShardId,
@@ -172,14 +175,14 @@ class ScriptRunner:
 
         Raises:
             TopicStaleError: the caller must reload the topic, configure the shard, and retry.
-            DdqError: see GroupCommit.run; or a check that all scripts share rejected the call.
+            DdqError: see GroupCommit.commit; or a check that all scripts share rejected the call.
         """
-        barrier = Barrier.of(topic.settings) if call.durable else FAST
+        level = DurabilityLevel.of(topic.settings) if call.durable else FAST
         scope = shard_scope(topic.uid, shard.index)
         skew_ms = self._settings.max_clock_skew_ms
         not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)
         while True:
-            ledger = self._ledger(barrier)
+            ledger = self._ledger(level)
             sent = SendTime(self._clock)
             common: list[Argument] = [
                 topic.uid,
@@ -191,18 +194,18 @@ class ScriptRunner:
                 not_after,
                 *(ledger.arguments(scope) if ledger else NO_PROCESS),
             ]
-            running = self._router.run(
+            running = self._router.route(
                 self._scripts[name],
                 shard.keys,
                 [*common, *args],
                 call.deadline_s,
-                barrier,
+                level,
                 waits_for_slot=call.waits_for_slot,
             )
             if tracing.current is None:
                 committed = await running
             else:
-                with tracing.current.script(name, topic.name, barrier.mode.name):
+                with tracing.current.script(name, topic.name, level.mode.name):
                     committed = await running
             status, store_ms, sequence, lineage, *body = committed.reply
             # If the store was paused, it reads its clock long after the send, which looks like
@@ -218,7 +221,7 @@ class ScriptRunner:
         if ledger:
             ledger.confirm(scope, count, recovery, store_ms, sequence, self.registry_recovery)
         receipt = Receipt(
-            barrier.mode, committed.replicas_acked, lineage, store_ms, sequence, barrier.fsync
+            level.mode, committed.replicas_acked, lineage, store_ms, sequence, level.fsync
         )
         return ScriptReply(body, receipt)
 
@@ -227,36 +230,36 @@ class ScriptRunner:
         self,
         args: Sequence[str | bytes | int],
         call: Call,
-        barrier: Barrier | None = None,
+        level: DurabilityLevel | None = None,
         names: Sequence[str | bytes] = (),
         *,
-        least: Barrier | None = None,
+        least: DurabilityLevel | None = None,
     ) -> tuple[str, Any]:
         """Run the topic registry's script, and return its status and its record or records.
 
         Args:
-            barrier: the durability of the topic whose record is changed. It applies if it is
+            level: the durability of the topic whose record is changed. It applies if it is
                 stronger than the default. QUORUM also overrides a default of ALL, so that a QUORUM
                 topic can be changed while a replica is down.
             names: extra arguments, such as the topic names for the action "many".
             least: a durability to use instead of the default.
 
         Raises:
-            DdqError: see Router.run; also StoreMalformed, RequestExpired and RollbackDetected.
+            DdqError: see Router.route; also StoreMalformed, RequestExpired and RollbackDetected.
         """
-        if barrier is not None and barrier.mode is Durability.QUORUM:
-            least = Barrier(Durability.QUORUM, self._default.fsync)
-        wanted = max(least or self._default, barrier or FAST, key=strength)
-        barrier = wanted if call.durable else FAST
-        ledger = self._ledger(barrier)
+        if level is not None and level.mode is Durability.QUORUM:
+            least = DurabilityLevel(Durability.QUORUM, self._default.fsync)
+        wanted = max(least or self._default, level or FAST, key=strength)
+        level = wanted if call.durable else FAST
+        ledger = self._ledger(level)
         not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)
         confirmed = ledger.arguments(REGISTRY) if ledger else NO_PROCESS
-        committed = await self._router.run(
+        committed = await self._router.route(
             self._scripts["registry"],
             [TOPICS, TOPICS_CONFIRMED],
             [*args, not_after, *confirmed, SendTime(self._clock), *names],
             call.deadline_s,
-            barrier,
+            level,
             waits_for_slot=call.waits_for_slot,
         )
         status, value, *figures = committed.reply
@@ -278,19 +281,19 @@ class ScriptRunner:
         This query also makes the registry detect and record its own loss, which keeps a new process
         from creating the topic again.
         """
-        barrier = Barrier.of(topic.settings)
-        ledger = self._ledger(barrier)
+        level = DurabilityLevel.of(topic.settings)
+        ledger = self._ledger(level)
         scope = shard_scope(topic.uid, shard.index)
         known = ledger.confirmed.get(scope, NOTHING) if ledger else NOTHING
         try:
-            _, record = await self.run_registry(["get", topic.name, "", 0, ""], call, barrier)
+            _, record = await self.run_registry(["get", topic.name, "", 0, ""], call, level)
         except DdqError:
             # Ignore this error: the caller raises the shard's RollbackDetected instead.
             return False
         return not record.startswith(topic.uid) and self.registry_recovery > known.registry_recovery
 
-    def _ledger(self, barrier: Barrier) -> Ledger | None:
-        if barrier.mode is Durability.FAST:
+    def _ledger(self, level: DurabilityLevel) -> Ledger | None:
+        if level.mode is Durability.FAST:
             # FAST writes may be lost in a normal failover, so they get no rollback check.
             return None
         return self._ledgers.current(asyncio.get_running_loop().time())

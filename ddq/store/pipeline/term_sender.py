@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import redis.exceptions
 
-from ddq.store.barrier import Answer, Barrier, DataNodes
+from ddq.store.barrier import Answer, DataNodes, DurabilityLevel
 from ddq.store.connection import Connection
 from ddq.store.pipeline.pending import PendingRequest
 from ddq.store.pipeline.sending import (
@@ -41,7 +41,7 @@ class TermSender:
     Args:
         connection: the connection, which this object closes.
         timeout_s: the timeout of one send.
-        barrier: the durability, QUORUM or ALL.
+        level: the durability, QUORUM or ALL.
         nodes: the configured data nodes. If the term has more members, their number counts.
     """
 
@@ -52,12 +52,12 @@ class TermSender:
         self,
         connection: Connection,
         timeout_s: float,
-        barrier: Barrier,
+        level: DurabilityLevel,
         nodes: DataNodes,
         leader: Node,
     ) -> None:
         self._connection, self._timeout_s = connection, timeout_s
-        self._barrier, self._nodes = barrier, nodes
+        self._level, self._nodes = level, nodes
         self._leader = (leader.host, leader.port)
         self._tick_reply = b""
         self._members = nodes
@@ -77,7 +77,7 @@ class TermSender:
         known = {*self._nodes.addresses, *self._members.addresses}
         if missing := known - {self._leader, *self._last.attached}:
             return f"the store waits for {_listed(missing)}; see `ddq terms status`"
-        if self._barrier.mode is Durability.ALL:
+        if self._level.mode is Durability.ALL:
             return "durability ALL needs every replica, so check that none is down or lagging"
         return ""
 
@@ -110,7 +110,7 @@ class TermSender:
             StoreUnreachable, WriteOutcomeUnknown: see ``exchange``.
             DemotedError: the node is not the leader. The writes may still take effect.
         """
-        loop, fsync = asyncio.get_running_loop(), self._barrier.fsync
+        loop, fsync = asyncio.get_running_loop(), self._level.fsync
         sent_s, wait_s = loop.time(), min(ALL_WAIT_S, TIMEOUT_SHARE * self._timeout_s)
         self._retry_s = sent_s + RETRY_S
         barrier = [_TICK, *wait_commands(self._needed_count(), wait_s, fsync=fsync)]
@@ -130,7 +130,7 @@ class TermSender:
 
     def _needed_count(self) -> int:
         nodes_count = max(self._nodes.count, self._members.count)
-        return nodes_count - 1 if self._barrier.mode is Durability.ALL else nodes_count // 2
+        return nodes_count - 1 if self._level.mode is Durability.ALL else nodes_count // 2
 
     def _strays(self, answer: Answer) -> set[tuple[str, int]]:
         attached = answer.attached

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Protocol
 
 from ddq.errors import RollbackDetected, TopicChanged, TopicNotFound
+from ddq.store.legacy import alias
 from ddq.store.pipeline.runner import Call, ScriptReply, ScriptRunner, TopicStaleError
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
 from ddq.store.schema.keys import shard_id
@@ -47,6 +48,8 @@ class ShardScripts:
         shard_settings: updates a shard whose settings are older than the registry's.
     """
 
+    run = alias("run_on_shard")
+
     def __init__(
         self, runner: ScriptRunner, topics: TopicCache, shard_settings: ShardSettings
     ) -> None:
@@ -54,7 +57,7 @@ class ShardScripts:
         self._topics = topics
         self._shard_settings = shard_settings
 
-    async def run(
+    async def run_on_shard(
         self,
         topic: Topic,
         index: int,
@@ -82,7 +85,7 @@ class ShardScripts:
             TopicGoneError: the topic was deleted, and ``by_name`` is False.
             TopicNotFound: the topic was deleted, or has no such shard.
             TopicChanged: the topic has a different shard count now, or its settings keep changing.
-            DdqError: see ScriptRunner.run.
+            DdqError: see ScriptRunner.run_checked.
         """
         shard = shard_id(topic.name, index)
         current = self._topics.known(topic.name) or topic
@@ -92,7 +95,7 @@ class ShardScripts:
         for _ in range(ATTEMPTS_MAX_COUNT):
             try:
                 own = args(current) if callable(args) else args
-                return await self._runner.run(current, shard, script, own, call)
+                return await self._runner.run_checked(current, shard, script, own, call)
             except (TopicStaleError, RollbackDetected) as error:
                 if isinstance(error, RollbackDetected) and not await self._runner.is_given_up(
                     current, shard, call

@@ -65,7 +65,7 @@ class ShardSettings:
         share_leased = (settings.max_leased + topic.shards - 1 - shard.index) // topic.shards
         per_second = settings.max_leases_per_second
         interval_us = -(-MICROSECONDS * topic.shards // per_second) if per_second else 0
-        reply = await self._runner.run(
+        reply = await self._runner.run_checked(
             topic,
             shard,
             "configure",

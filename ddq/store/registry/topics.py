@@ -21,7 +21,7 @@ from ddq.errors import (
     UpgradeRequired,
     WriteOutcomeUnknown,
 )
-from ddq.store.barrier import FAST, Barrier, strength
+from ddq.store.barrier import FAST, DurabilityLevel, strength
 from ddq.store.hints import GoneHint, Hint
 from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, ScriptRunner
@@ -71,7 +71,7 @@ class TopicRegistry:
         auto_create: whether find_or_create may create topics.
     """
 
-    run = alias("scripts.run")
+    run = alias("scripts.run_on_shard")
     load_all = alias("directory.load_all")
     configure = alias("shard_settings.configure")
     configure_all = alias("shard_settings.configure_all")
@@ -116,7 +116,7 @@ class TopicRegistry:
         topic's own durability, so that FAST and QUORUM topics stay usable.
         """
 
-        async def read(call: Call, least: Barrier | None = None) -> bytes:
+        async def read(call: Call, least: DurabilityLevel | None = None) -> bytes:
             _, record = await self._runner.run_registry(["get", name, "", 0, ""], call, least=least)
             return record or b""
 
@@ -130,7 +130,11 @@ class TopicRegistry:
                 return await read(replace(call, deadline_s=soon_s))
             except (StoreUnreachable, WriteOutcomeUnknown):
                 seen = await read(call, FAST)
-            own = Barrier.of(unpack_topic(name, seen).settings) if seen else self._runner.default
+            own = (
+                DurabilityLevel.of(unpack_topic(name, seen).settings)
+                if seen
+                else self._runner.default
+            )
             if own.mode is not Durability.ALL and await read(call, own) == seen:
                 return seen
         return await read(call)
@@ -271,7 +275,7 @@ class TopicRegistry:
         status, record = await self._runner.run_registry(
             ["create", name, self._tag(), FORMAT, pack_document(wanted)],
             call,
-            Barrier.of(settings),
+            DurabilityLevel.of(settings),
         )
         topic = unpack_topic(name, record)
         self._known[name] = topic
@@ -290,7 +294,9 @@ class TopicRegistry:
                 The next script call on such a shard configures it.
         """
         before = self._known.get(topic.name)
-        stronger = max(Barrier.of(topic.settings), Barrier.of(changed.settings), key=strength)
+        stronger = max(
+            DurabilityLevel.of(topic.settings), DurabilityLevel.of(changed.settings), key=strength
+        )
         status, record = await self._runner.run_registry(
             ["update", topic.name, self._tag(), topic.revision, pack_document(changed)],
             call,
@@ -324,7 +330,7 @@ class TopicRegistry:
         status, _ = await self._runner.run_registry(
             ["catch_up", topic.name, self._tag(), topic.revision, ahead.uid],
             call,
-            Barrier.of(topic.settings),
+            DurabilityLevel.of(topic.settings),
             names=[str(ahead.revision)],
         )
         if status == "OK":
@@ -347,7 +353,7 @@ class TopicRegistry:
         await self._runner.run_registry(
             ["delete", topic.name, self._tag(), topic.revision, ""],
             call,
-            Barrier.of(topic.settings),
+            DurabilityLevel.of(topic.settings),
         )
         self._drop_known(topic.name, before)
 
@@ -447,7 +453,7 @@ class TopicRegistry:
         _, record = await self._runner.run_registry(
             ["reserve", topic.name, self._tag(), store_format, document],
             call,
-            Barrier.of(topic.settings),
+            DurabilityLevel.of(topic.settings),
         )
         return bytes(record)
 
@@ -465,7 +471,7 @@ class TopicRegistry:
         status, _ = await self._runner.run_registry(
             ["activate", reserved.name, self._tag(), reserved.revision, document],
             call,
-            Barrier.of(reserved.settings),
+            DurabilityLevel.of(reserved.settings),
             names=[restoration] if restoration else [],
         )
         if status != "OK":

@@ -11,7 +11,7 @@ import contextlib
 
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.errors import DdqError
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.checks.topics import read_topics
 from ddq.store.schema.keys import TOPICS, heartbeat_key
@@ -27,7 +27,7 @@ async def keep_chains(router: Router, settings: Settings) -> None:
     """Send a request with each QUORUM barrier that a topic needs, at intervals, until cancelled."""
     loop, timeout_s = asyncio.get_running_loop(), settings.store_timeout_ms / MS_PER_SECOND
     heartbeat, keys = default_scripts()["heartbeat"], [heartbeat_key(TOPICS)]
-    of_topics: set[Barrier] = set()
+    of_topics: set[DurabilityLevel] = set()
     scan_s = loop.time()
     while True:
         if router.has_terms:
@@ -38,7 +38,7 @@ async def keep_chains(router: Router, settings: Settings) -> None:
             with contextlib.suppress(DdqError):
                 topics = read_topics(router.topology, timeout_s)
                 of_topics = {
-                    Barrier(topic.settings.durability, bool(topic.settings.fsync))
+                    DurabilityLevel(topic.settings.durability, bool(topic.settings.fsync))
                     async for topic in topics
                 }
                 scan_s = loop.time() + SCAN_INTERVAL_S
@@ -46,5 +46,5 @@ async def keep_chains(router: Router, settings: Settings) -> None:
             if barrier.mode is Durability.QUORUM:
                 # The health check reports a store that fails.
                 with contextlib.suppress(DdqError):
-                    await router.run(heartbeat, keys, [], loop.time() + timeout_s, barrier)
+                    await router.route(heartbeat, keys, [], loop.time() + timeout_s, barrier)
         await asyncio.sleep(REQUEST_INTERVAL_S)

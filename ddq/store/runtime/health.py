@@ -125,7 +125,8 @@ class _Watcher:
     def _settings_interval_s(self) -> float:
         if not self._serving:
             return SETTINGS_RETRY_S
-        return GUARD_RETRY_S if self._store.router.guard.rejection else SETTINGS_INTERVAL_S
+        is_rejecting = self._store.router.single_node.rejection
+        return GUARD_RETRY_S if is_rejecting else SETTINGS_INTERVAL_S
 
     async def _try(self, check: Callable[[], Awaitable[None]]) -> None:
         """Keep the previous findings if a check fails: requests work while Sentinels are down."""

@@ -211,9 +211,9 @@ async def examine_store(store: Store) -> Examination:
     unlisted = next((each for each in examination.findings if each.where == "data_nodes"), None)
     if unlisted is not None and not router.nodes.replicas_count:
         # After a failover the new master shows no sign of the replicas seen here.
-        router.guard.reject(str(unlisted))
+        router.single_node.reject(str(unlisted))
     elif not examination.masters_away:
-        router.guard.note_no_replica(asyncio.get_running_loop().time())
+        router.single_node.note_no_replica(asyncio.get_running_loop().time())
     return examination
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ddq.config import MS_PER_SECOND, SECOND_MS, Settings
 from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
-from ddq.store.barrier import Barrier, DataNodes
+from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore
 from ddq.store.legacy import alias, old_constructor, store_from_old_parts
@@ -86,7 +86,7 @@ def open_store(
         topology, scripts, settings, DataNodes.parse(settings.data_nodes), timing, metrics
     )
     durability = Durability[settings.durability.upper()]
-    default = Barrier(durability, settings.fsync and durability is not Durability.FAST)
+    default = DurabilityLevel(durability, settings.fsync and durability is not Durability.FAST)
     runner = ScriptRunner(router, default, scripts, settings, clock, entropy, metrics)
     shard_settings = ShardSettings(runner)
     topics = TopicRegistry(

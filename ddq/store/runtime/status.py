@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ddq.errors import DdqError
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.checks.queries import query
 from ddq.store.runtime.checks.sick_nodes import SURVEY_TIMEOUT_S, survey_nodes, survey_store
@@ -40,12 +40,12 @@ class ConnectionStatus:
     """A connection for one durability.
 
     Attributes:
-        unconfirmed_count: replies that wait for a barrier which is good.
+        unconfirmed_count: replies that wait for a successful barrier.
         broken_because: why they wait for every replica; empty: they do not.
     """
 
     node: Node
-    barrier: Barrier
+    level: DurabilityLevel
     unconfirmed_count: int
     broken_because: str
 
@@ -78,10 +78,10 @@ async def store_status(
         after: the last master of the previous page; empty: the first page.
     """
     connections = [
-        ConnectionStatus(node, barrier, connection.unconfirmed_count, connection.broken_because)
-        for (node, barrier), connection in router.connections().items()
+        ConnectionStatus(node, level, connection.unconfirmed_count, connection.broken_because)
+        for (node, level), connection in router.connections().items()
     ]
-    connections.sort(key=lambda each: (each.node, each.barrier.mode, each.barrier.fsync))
+    connections.sort(key=lambda each: (each.node, each.level.mode, each.level.fsync))
     topology, call_deadline_s = router.topology, deadline_s
     deadline_s = min(deadline_s, asyncio.get_running_loop().time() + ANSWER_TIMEOUT_S)
     error, nodes = "", list[Node]()

@@ -8,7 +8,7 @@ from ddq.client import OnConflict
 from ddq.server.transport.handler import STREAM_CALLS, RpcHandler
 from ddq.server.transport.multiplex import Multiplexer
 
-RUN, SERVE = RpcHandler.run, Multiplexer.serve
+RUN, SERVE = RpcHandler.handle, Multiplexer.serve
 
 
 def note(kind, *names):
@@ -32,5 +32,5 @@ async def serve(multiplexer, *arguments):
 
 
 if __name__ == "__main__":
-    RpcHandler.run, Multiplexer.serve = run, serve
+    RpcHandler.handle, Multiplexer.serve = run, serve
     sys.exit(main(sys.argv[1:]))

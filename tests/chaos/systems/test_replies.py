@@ -122,7 +122,7 @@ async def test_an_expired_request_for_another_task_arrives_beside_a_real_one(tmp
         for each in dict.fromkeys(("Enqueue", name)):
             seen.clear()
             with pytest.raises(HandlerFailedError):  # The fault also loses the real reply.
-                await RpcHandler.run(SimpleNamespace(_name=each), request(each, each), None)
+                await RpcHandler.handle(SimpleNamespace(_name=each), request(each, each), None)
     assert seen == [(name, 2**31), ("late-Enqueue" if name == "Enqueue" else "Enqueue", 1)]
 
 
@@ -137,7 +137,7 @@ async def test_a_cancel_with_a_request_id_arrives_again(tmp_path, request_id, co
     request = pb.CancelRequest(topic="t", id="a", request_id=request_id)
     losses = Losses(control, tmp_path / "replies.jsonl")
     with patch("chaos.systems.ddq.replies._run", serve), losing(losses):
-        await RpcHandler.run(SimpleNamespace(_name="Cancel"), request, None)
+        await RpcHandler.handle(SimpleNamespace(_name="Cancel"), request, None)
         await asyncio.gather(*(t for t in asyncio.all_tasks() if "duplicate" in t.get_name()))
     assert seen == [request] * count
 

@@ -10,7 +10,7 @@ from chaos.simulation.store.engine import Entry
 from chaos.simulation.store.valkey import Folder
 from chaos.simulation.world import World, simulated
 from ddq.errors import DdqError
-from ddq.store.barrier import Barrier
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.schema.scripts import default_scripts
 from ddq.task import Durability
 
@@ -72,11 +72,11 @@ class RunningStore:
     async def _write(self):
         store, loop = self.world.open_store(), self.world.loop
         loop.current.start(store.router.topology.run())
-        script, barrier = default_scripts()["heartbeat"], Barrier(Durability.QUORUM)
+        script, barrier = default_scripts()["heartbeat"], DurabilityLevel(Durability.QUORUM)
         while True:
             with suppress(DdqError):
                 key = f"write {loop.now_s}"
-                await store.router.run(script, [key], [], loop.now_s + 5, barrier)
+                await store.router.route(script, [key], [], loop.now_s + 5, barrier)
                 self._confirmed.append(key)
                 self._confirmed_s = loop.now_s
             await asyncio.sleep(TICK_S)

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from ddq.errors import DdqError, FailedPrecondition, StoreUnreachable, TopicExists
-from ddq.store.barrier import FAST, Barrier
+from ddq.store.barrier import FAST, DurabilityLevel
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.all_shards import operator_call
 from ddq.store.runtime.backup.archive import Backup, SavedTopic
@@ -198,13 +198,13 @@ class _Restore:
         if not reserved.deleting:
             # Another run of the same restore was quicker.
             return
-        barrier = Barrier.of(reserved.settings) if self.durable else FAST
+        level = DurabilityLevel.of(reserved.settings) if self.durable else FAST
         for each in shards:
             keys, arguments = each.installation(
                 reserved.uid, reserved.revision, discard_leftovers=self.options.discard_leftovers
             )
-            committed = await self.store.router.run(
-                default_scripts()["restore"], keys, arguments, self._call().deadline_s, barrier
+            committed = await self.store.router.route(
+                default_scripts()["restore"], keys, arguments, self._call().deadline_s, level
             )
             if error := installation_error(each.shard, committed.reply[0]):
                 current = await registry.record(name, self._call())

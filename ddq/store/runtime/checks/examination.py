@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from ddq.config import Settings
 from ddq.errors import StoreUnreachable
 from ddq.store.barrier import DataNodes
-from ddq.store.pipeline.replica_guard import replica_evidence
+from ddq.store.pipeline.single_node import replica_evidence
 from ddq.store.runtime.checks.cluster import of_arriving, of_cluster_node, of_masters_count
 from ddq.store.runtime.checks.commands import of_failover_commands
 from ddq.store.runtime.checks.findings import Examination, Finding

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes
 from ddq.store.hosts import canonical_host
-from ddq.store.pipeline.replica_guard import REMEDY
+from ddq.store.pipeline.single_node import REMEDY
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.node_settings import MAX_LAG_S
 from ddq.store.topology import Node

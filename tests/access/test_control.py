@@ -1,4 +1,4 @@
-"""The guard by itself: which credentials it takes, and for how long it remembers them."""
+"""Access control by itself: which credentials it takes, and for how long it remembers them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ddq.access import Caller, Guard, guard, rule_of
+from ddq.access import AccessControl, Caller, control, rule_of
 from ddq.access.scopes import Scope, Scopes
 from ddq.access.tokens import Sealed
 from ddq.errors import DdqError, PermissionDenied, Unauthenticated
@@ -23,8 +23,8 @@ def access(tmp_path: Path) -> AccessFile:
     return AccessFile(tmp_path)
 
 
-def refusal(made: Guard, context: Any, request: Any = None) -> DdqError | None:
-    """Why the guard refuses an Enqueue."""
+def refusal(made: AccessControl, context: Any, request: Any = None) -> DdqError | None:
+    """Why access control refuses an Enqueue."""
     caller = made.caller(context)
     if isinstance(caller, DdqError) or request is None:
         return caller if isinstance(caller, DdqError) else None
@@ -32,7 +32,7 @@ def refusal(made: Guard, context: Any, request: Any = None) -> DdqError | None:
 
 
 class Context:
-    """What the guard asks of gRPC."""
+    """What access control asks of gRPC."""
 
     def __init__(self, *metadata: tuple[str, str], **properties: bytes) -> None:
         self._metadata = metadata
@@ -49,7 +49,7 @@ def test_a_token_is_verified_once_and_the_cache_is_cleared_with_the_file(
     access: AccessFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = access.token("mail:produce")
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     verified: list[str] = []
     fits = Sealed.fits
 
@@ -71,7 +71,7 @@ def test_a_secret_is_compared_also_where_no_entry_has_the_id(
     access: AccessFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The time of a refusal does not say which ids there are."""
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     compared: list[str] = []
 
     def noted(_self: Sealed, secret: str) -> bool:
@@ -87,9 +87,9 @@ def test_a_secret_is_compared_also_where_no_entry_has_the_id(
 def test_only_so_many_callers_are_remembered(
     access: AccessFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(guard, "KNOWN_MAX_COUNT", 2)
+    monkeypatch.setattr(control, "KNOWN_MAX_COUNT", 2)
     tokens = [access.token("*:all") for _ in range(5)]
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     for token in tokens:
         assert refusal(made, Context(*bearer(token))) is None
         assert len(made._known) <= 2
@@ -100,7 +100,7 @@ def test_only_so_many_callers_are_remembered(
 def test_a_padded_header_is_not_remembered(access: AccessFile) -> None:
     """A client could fill the memory with one token."""
     token = access.token("*:all")
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     padded = Context(("authorization", "Bearer " + " " * 8_000 + token))
     assert refusal(made, padded) is None
     assert made._known == {}
@@ -111,9 +111,9 @@ def test_an_expired_token_is_refused_also_when_it_was_verified_before(
 ) -> None:
     end_s = int(time.time()) + 1_000
     context = Context(*bearer(access.token("*:all", expires_s=end_s)))
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     assert refusal(made, context) is None
-    monkeypatch.setattr("ddq.access.guard.time.time", lambda: float(end_s))
+    monkeypatch.setattr("ddq.access.control.time.time", lambda: float(end_s))
     refused = refusal(made, context)
     assert isinstance(refused, Unauthenticated)
     assert "expired" in str(refused)
@@ -138,7 +138,7 @@ def test_a_certificate_has_the_scopes_of_the_entries_that_name_it(
 ) -> None:
     access.certificate(kind, "mail:produce")
     value = kind.partition(":")[2].encode()
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     context: Any = Context(x509_pem_cert=PEM, **{name: value})
     request: Any = type("Request", (), {"topic": "mail"})()
     assert refusal(made, context, request) is None
@@ -156,7 +156,7 @@ def test_a_certificate_has_the_scopes_of_the_entries_that_name_it(
 
 def test_names_without_a_verified_certificate_count_for_nothing(access: AccessFile) -> None:
     access.certificate("dns:worker-1", "*:all")
-    refused = refusal(Guard(access.path), Context(peer_dns=b"worker-1"))
+    refused = refusal(AccessControl(access.path), Context(peer_dns=b"worker-1"))
     assert isinstance(refused, Unauthenticated)
 
 
@@ -166,11 +166,11 @@ def test_of_several_entries_for_a_certificate_each_counts_until_its_end(
     end_s = int(time.time()) + 1_000
     access.certificate("dns:worker-1", "mail:produce")
     access.certificate("cn:worker-1", "other:produce", expires_s=end_s)
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     context = Context(x509_pem_cert=PEM, peer_dns=b"worker-1", x509_common_name=b"worker-1")
     request: Any = type("Request", (), {"topic": "other"})()
     assert refusal(made, context, request) is None
-    monkeypatch.setattr("ddq.access.guard.time.time", lambda: float(end_s))
+    monkeypatch.setattr("ddq.access.control.time.time", lambda: float(end_s))
     assert isinstance(refusal(made, context, request), PermissionDenied)
     request.topic = "mail"
     assert refusal(made, context, request) is None
@@ -178,7 +178,7 @@ def test_of_several_entries_for_a_certificate_each_counts_until_its_end(
 
 def test_a_request_with_too_many_topics_is_about_every_topic(access: AccessFile) -> None:
     """To compare two million names would keep all others waiting."""
-    made, rule = Guard(access.path), rule_of("ddq.v1.DelayQueueService/Retrieve")
+    made, rule = AccessControl(access.path), rule_of("ddq.v1.DelayQueueService/Retrieve")
     request = pb.RetrieveRequest(topics=["mail"] * 2_000_000)
     one = Caller("one", Scopes([Scope.parse("mail:consume")]))
     assert "*:consume" in str(made.refusal(rule, one, request))
@@ -188,6 +188,6 @@ def test_a_request_with_too_many_topics_is_about_every_topic(access: AccessFile)
 
 def test_a_token_counts_and_not_the_certificate_beside_it(access: AccessFile) -> None:
     access.certificate("dns:worker-1", "*:all")
-    made = Guard(access.path)
+    made = AccessControl(access.path)
     context = Context(*bearer("ddq_no_no"), x509_pem_cert=PEM, peer_dns=b"worker-1")
     assert isinstance(refusal(made, context), Unauthenticated)

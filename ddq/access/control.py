@@ -1,4 +1,4 @@
-"""The guard of a server: who a caller is, and whether it may do what it asks for.
+"""Access control: who a caller is, and whether the caller may make a request.
 
 A caller is known by the token of its call, or else by the certificate of its connection. What was
 found is remembered, and forgotten when the access file changes; calls that wait for long are then
@@ -98,7 +98,7 @@ class Waiting:
     refused: DdqError | None = None
 
 
-class Guard:
+class AccessControl:
     """Decides for each call of a server.
 
     Args:
@@ -129,8 +129,8 @@ class Guard:
             raise StartupError(str(error)) from None
 
     @classmethod
-    def of(cls, settings: Settings) -> Guard | None:
-        """The guard that the settings ask for; None: everyone may do everything.
+    def of(cls, settings: Settings) -> AccessControl | None:
+        """Return None if the settings let every caller do everything.
 
         Raises:
             StartupError: the access file cannot be used.

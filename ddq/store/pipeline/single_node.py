@@ -64,8 +64,8 @@ async def replica_evidence(
 
 
 @dataclass(slots=True)
-class ReplicaGuard:
-    """State that all guarded connections of a process share, across reconnects and failovers.
+class SingleNodeCheck:
+    """State that the connections of a process share, across reconnects and failovers.
 
     Attributes:
         declared: see replica_evidence.
@@ -95,12 +95,12 @@ class ReplicaGuard:
             self.rejection, self._clear_since_s = "", None
 
 
-class GuardedConnection:
+class SingleNodeConnection:
     """A Connection that checks for replicas at the end of each pipeline."""
 
-    def __init__(self, inner: Connection, guard: ReplicaGuard) -> None:
+    def __init__(self, inner: Connection, check: SingleNodeCheck) -> None:
         self._inner = inner
-        self._guard = guard
+        self._check = check
 
     async def send(self, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
         """Send the commands; see Connection.send.
@@ -109,9 +109,9 @@ class GuardedConnection:
             WriteOutcomeUnknown: the commands ran, but the check found a replica.
             StoreUnreachable: an earlier check found a replica, so nothing was sent.
         """
-        guard = self._guard
-        if guard.rejection:
-            raise StoreUnreachable(guard.rejection)
+        check = self._check
+        if check.rejection:
+            raise StoreUnreachable(check.rejection)
         replies = await self._inner.send([*commands, INFO_REPLICATION], timeout_s)
         info = replies.pop()
         if isinstance(info, bytes) and b"repl_backlog_active:0" in info and b"slave0:" not in info:
@@ -119,12 +119,12 @@ class GuardedConnection:
         if all(isinstance(reply, Exception) for reply in replies):
             return replies
         try:
-            found = await replica_evidence(self._inner, info, timeout_s, declared=guard.declared)
+            found = await replica_evidence(self._inner, info, timeout_s, declared=check.declared)
         except NotSentError as error:
             raise ReplyLostError(str(error)) from error
         if found:
-            guard.reject(f"{found}; {REMEDY}")
-            raise WriteOutcomeUnknown(guard.rejection)
+            check.reject(f"{found}; {REMEDY}")
+            raise WriteOutcomeUnknown(check.rejection)
         return replies
 
     async def close(self) -> None:
