@@ -153,7 +153,7 @@ MODULES = {
     "server.wire": "server.services.encode",
     "service": "server.services.queue",
     "status": "server.status",
-    "store.barrier_sender": "store.pipeline.barrier_sender",
+    "store.barrier_sender": "store.without_terms.chain_sender",
     "store.batch": "store.fanout",
     "store.binary": "store.runtime.binary",
     "store.checks": "store.runtime.checks",
@@ -173,6 +173,7 @@ MODULES = {
     "store.open": "store.runtime.open",
     "store.operations": "store.operator_api",
     "store.pending": "store.pipeline.pending",
+    "store.pipeline.barrier_sender": "store.without_terms.chain_sender",
     "store.pipeline.replica_guard": "store.pipeline.single_node",
     "store.records": "store.schema.records",
     "store.refusals": "store.schema.errors",
@@ -180,6 +181,7 @@ MODULES = {
     "store.rollback": "store.pipeline.rollback",
     "store.router": "store.pipeline.router",
     "store.runner": "store.pipeline.runner",
+    "store.runtime.chains": "store.without_terms.keeper",
     "store.script_errors": "store.schema.errors",
     "store.scripts": "store.schema.scripts",
     "store.shard_scripts": "store.registry.shard_scripts",
@@ -188,6 +190,7 @@ MODULES = {
     "store.startup": "store.runtime.lifecycle",
     "store.status": "store.runtime.status",
     "store.steps": "store.pipeline.runner",
+    "store.timing_rule": "store.without_terms.timing_rule",
     "store.topic_records": "store.schema.records",
     "store.topics": "store.registry.topics",
     "store.topology.look": "store.topology.refresh",
@@ -222,9 +225,7 @@ NAMES: dict[str, dict[str, str]] = {
     # Listed so that their old submodules resolve as attributes too.
     "cli": _moved("cli.work.child", "ParentLink"),
     "client": {},
-    "console": {},
-    "server": {},
-    "store": {},
+    **{name: {} for name in ("console", "server", "store", "store.pipeline", "store.runtime")},
     "worker": {},
     **{name: {"Guard": "AccessControl"} for name in ("access", "access.control")},
     "app.commit": _moved("deferred.series", "SPARE_MAX_S"),
@@ -315,17 +316,19 @@ NAMES: dict[str, dict[str, str]] = {
         "GuardedConnection": "SingleNodeConnection",
         "ReplicaGuard": "SingleNodeCheck",
     },
-    "store.pipeline.barrier_sender": _moved(
-        "store.pipeline.sending",
-        "FSYNC_FIRST_STEP_MS FSYNC_STEP_FACTOR fsync_steps_ms wait_problem",
-    ),
+    "store.without_terms.chain_sender": {"BarrierSender": "ChainSender"}
+    | _moved("store.pipeline.sending", "FSYNC_FIRST_STEP_MS FSYNC_STEP_FACTOR")
+    | _moved("store.pipeline.sending", "fsync_steps_ms wait_problem"),
+    "store.without_terms.timing_rule": _moved("store.topology.election", "NO_ELECTIONS"),
     "store.jobstore": _moved("store.schema.types", "envelope_bytes") | _ITEMS,
     "store.schema.types": _ITEMS,
     "store.runtime.lifecycle": _moved("config", "split_address")
     | {"shown_metrics": "telemetry.http.served_metrics"},
     "store.operator_api": {"Operations": "OperatorApi"},
     "store.recovery_api": {"Repair": "RecoveryApi"},
-    "store.pipeline.router": _moved("store.barrier", "strength"),
+    "store.pipeline.router": _moved("store.barrier", "strength")
+    | _moved("store.without_terms.chains", "CHAIN_START_TIMEOUT_S CHAIN_START_PAUSE_S")
+    | _moved("store.without_terms.chains", "CHAIN_START_LATE_PAUSE_S"),
     "store.scheduler_api": {"Outlook": "NextWakeUp", "Upkeep": "SchedulerApi"},
     "store.registry.topics": _moved("store.pipeline.runner", "text")
     | _moved("store.registry.pages", "FIRST_PAGE"),

@@ -9,10 +9,10 @@ from chaos.drills.wire import command, script
 from ddq.errors import DdqError
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.router import Router
-from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.lifecycle import store_call
 from ddq.store.schema.keys import TOPICS, heartbeat_key
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.without_terms.keeper import keep_chains
 from ddq.task import Durability, TopicSettings
 
 _BEATS_COUNT = 3

@@ -17,6 +17,7 @@ from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.router import Router
 from ddq.store.topology import sentinel_events
+from ddq.store.without_terms.chains import Chains
 
 SHARD_REST_S = 14.0
 
@@ -62,7 +63,7 @@ def _shard_left_alone() -> Iterator[None]:
 def _failover_unobserved() -> Iterator[None]:
     with (
         mock.patch.object(sentinel_events, "DOWN", "+never"),
-        mock.patch.object(Router, "_start_chain", mock.AsyncMock()),
+        mock.patch.object(Chains, "_start", mock.AsyncMock()),
     ):
         yield
 

@@ -31,9 +31,9 @@ from ddq.node.terms.state import NodeState
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.pipeline.term_sender import TermSender
-from ddq.store.timing_rule import Chain, Policy, Timing
 from ddq.store.topology import Node, SentinelTopology
 from ddq.store.topology.election import Ballot, Elections
+from ddq.store.without_terms.timing_rule import Chain, Policy, Timing
 from ddq.task import Durability
 
 WAIT_S = 2.0
@@ -97,7 +97,7 @@ def _no_settling() -> Iterator[None]:
 
 def _settling_skipped() -> AbstractContextManager[Any]:
     """Ask the Sentinels about elections at once, instead of after the settling time."""
-    return mock.patch("ddq.store.timing_rule.SETTLE_MARGIN", 0.0)
+    return mock.patch("ddq.store.without_terms.timing_rule.SETTLE_MARGIN", 0.0)
 
 
 def _wanted_leads() -> AbstractContextManager[Any]:

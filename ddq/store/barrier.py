@@ -2,8 +2,7 @@
 
 A *barrier* is the commands that follow a batch of scripts on the same connection. WAIT counts the
 replicas that have the connection's writes, and ROLE lists the attached replicas. That count alone
-does not show that the next master will have the writes. Terms ensure that (term.py), and a store
-without terms infers it from timing (timing_rule.py).
+does not show that the next master will have the writes. Terms ensure that; see term.py.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Keeps the attribute names and constructors of ddq 0.2 working (ADR 002)."""
+"""Keeps the attribute names and constructors of earlier releases working (ADR 002)."""
 
 from __future__ import annotations
 
 import functools
 import inspect
 from collections.abc import Callable
+from importlib import import_module
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -58,6 +59,25 @@ def job_store_from_registry(init: Any, topics: Any, entropy: Any) -> None:
         return (await current(*args, **options))[:3]
 
     jobs.retrieve = retrieve
+
+
+def group_commit_from_connection(
+    init: Any, connection: Any, timeout_s: float, queue_max_count: int, policy: Any = None,
+    **options: Any,
+) -> None:  # fmt: skip
+    """Support the old constructor of GroupCommit, which made its own sender."""
+    senders, sender = (
+        import_module("ddq.store.without_terms.chain_sender"),
+        options.pop("by_terms", None),
+    )
+    own = {
+        name: options.pop(name)
+        for name in {"queue_max_bytes", "on_trouble", "on_held"} & {*options}
+    }
+    if not sender and policy and policy.waits:
+        given = {name: each for name, each in options.items() if each is not None}
+        sender = senders.ChainSender(connection, timeout_s, policy, **{"heartbeat": None} | given)
+    init(sender or senders.Sender(connection, timeout_s), queue_max_count, **own)
 
 
 def store_from_old_parts(

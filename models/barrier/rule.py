@@ -1,7 +1,8 @@
 """The client: one connection, its barriers, and the rule that releases replies.
 
-The rule is that of ddq/store/timing_rule.py, in ticks; tests/models/test_barrier.py compares them.
-Each part can be left out, to find the losses that it prevents.
+The rule is that of ddq/store/without_terms/timing_rule.py, in ticks;
+tests/models/test_barrier.py compares them. Each part can be left out, to find the losses that it
+prevents.
 """
 
 from __future__ import annotations

@@ -23,7 +23,8 @@ from ddq.store.jobstore import JobStore
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Removed
-from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
+from ddq.store.without_terms.timing_rule import Chain
 from ddq.task import Outcome, TaskState
 from models.promises import BY_ID
 from tests.bugs import walks

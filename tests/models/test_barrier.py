@@ -9,7 +9,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from ddq.store.barrier import Answer, DataNodes
-from ddq.store.timing_rule import Chain, ElectionAnswer, Policy, Timing
+from ddq.store.topology.election import ElectionAnswer
+from ddq.store.without_terms.timing_rule import Chain, Policy, Timing
 from ddq.task import Durability
 from models.barrier import rule as client
 from models.barrier import state as places

@@ -36,7 +36,7 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.services.queue import QueueService
 from ddq.store.schema.keys import HINTS, ShardId
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import Timing
+from ddq.store.without_terms.timing_rule import Timing
 
 TOPIC = "t"
 SHARD = ShardId(TOPIC, 0)
@@ -148,7 +148,7 @@ class Deployment:
 
     def _open_store(self, name, **changes):
         store = self.stores[name] = self.world.open_store(**changes)
-        store.router.timing = TIMING
+        store.router.without_terms.timing = TIMING
         self.spawn(name, store.hints.run())
         return store
 

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from ddq.store.barrier import Answer, DataNodes
-from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer, Policy, Timing
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
+from ddq.store.without_terms.timing_rule import Chain, Policy, Timing
 from ddq.task import Durability
 
 WINDOW_S, SETTLE_S, DOWN_AFTER_S, ELECTION_S = 0.5, 2.0, 1.0, 13.0

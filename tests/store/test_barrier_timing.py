@@ -17,10 +17,12 @@ from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.connection import Command, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.router import Router
-from ddq.store.runtime import chains
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer, Policy, Timing
 from ddq.store.topology import Node
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
+from ddq.store.without_terms import keeper
+from ddq.store.without_terms.chain_sender import ChainSender
+from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability, TopicSettings
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import VirtualLoop
@@ -102,11 +104,12 @@ def commit(
     suspended_s: Callable[[], float] = lambda: 0.0,
 ) -> GroupCommit:
     policy = Policy(Durability.QUORUM, False, DataNodes(3), Timing.of(down_after_s))
-    return GroupCommit(
-        master, TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"],
+    sender = ChainSender(
+        master, TIMEOUT_S, policy, heartbeat=SCRIPTS["heartbeat"],
         keep_s=60.0, ask_elections=(sentinels or Sentinels()).ask,
         suspended_s=suspended_s,
     )  # fmt: skip
+    return GroupCommit(sender, 100)
 
 
 async def answered_after_s(connection: GroupCommit, timeout_s: float = 60.0) -> float:
@@ -293,16 +296,18 @@ def test_the_window_narrows_at_once_and_widens_only_without_findings() -> None:
         (connection,) = router.connections().values()
 
         topology.hear(60_000)
-        router.keep_time(Timing.of(60.0), may_widen=False)
-        assert router.timing == Timing.of(5.0), "two Sentinels may replace the master after 5 s"
+        router.without_terms.keep_time(Timing.of(60.0), may_widen=False)
+        assert router.without_terms.timing == Timing.of(5.0), (
+            "two Sentinels may replace the master after 5 s"
+        )
         assert list(router.connections().values()) == [connection]
 
         topology.hear(1_000)
-        assert router.timing == Timing.of(1.0)
+        assert router.without_terms.timing == Timing.of(1.0)
         assert not router.connections(), "open chains would keep the wider window"
 
-        router.keep_time(Timing.of(5.0))
-        assert router.timing == Timing.of(5.0)
+        router.without_terms.keep_time(Timing.of(5.0))
+        assert router.without_terms.timing == Timing.of(5.0)
         await router.close()
 
     in_virtual_time(play())
@@ -395,14 +400,14 @@ def test_a_server_that_never_served_a_quorum_topic_does_not_wait_out_an_election
     async def read_topics(topology, timeout_s):
         yield SimpleNamespace(settings=TopicSettings(durability=Durability.QUORUM, fsync=False))
 
-    monkeypatch.setattr(chains, "read_topics", read_topics)
+    monkeypatch.setattr(keeper, "read_topics", read_topics)
 
     async def play():
         loop, topology = asyncio.get_running_loop(), LostHost()
         if lost == "replica":
             topology.master, topology.successor.replicas_count = Node("b", 1), 2
         router = Router(topology, SCRIPTS, settings, DataNodes(3), timing, null_metrics())
-        keeping = asyncio.create_task(chains.keep_chains(router, settings))
+        keeping = asyncio.create_task(keeper.keep_chains(router, settings))
         await asyncio.sleep(100.0)
         if lost == "replica":
             topology.successor.replicas_count = 1
@@ -514,7 +519,10 @@ def test_all_confirms_a_write_as_soon_as_a_slow_replica_has_it(down_after_s, lag
     async def play():
         policy = Policy(Durability.ALL, False, DataNodes(3), Timing.of(down_after_s))
         connection = GroupCommit(
-            LaggingMaster(lag_s=lag_s), TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"]
+            ChainSender(
+                LaggingMaster(lag_s=lag_s), TIMEOUT_S, policy, heartbeat=SCRIPTS["heartbeat"]
+            ),
+            100,
         )
         try:
             return [await answered_after_s(connection) for _ in range(3)]
@@ -529,13 +537,15 @@ def test_an_unconfirmed_write_at_all_names_its_durability_as_the_cause(timeout_s
     async def play():
         master = LaggingMaster()
         policy = Policy(Durability.ALL, False, DataNodes(3), Timing.of(1.0))
-        connection = GroupCommit(master, TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"])
+        connection = GroupCommit(
+            ChainSender(master, TIMEOUT_S, policy, heartbeat=SCRIPTS["heartbeat"]), 100
+        )
         try:
             await answered_after_s(connection)
             master.lag_s = 2.0
             with pytest.raises(WriteOutcomeUnknown, match="durability ALL needs every replica"):
                 await answered_after_s(connection, timeout_s)
-            assert connection.broken_because == ""
+            assert connection.sender.broken_because == ""
             master.lag_s = 0.0
             await answered_after_s(connection)
         finally:
@@ -549,7 +559,7 @@ def test_an_unconfirmed_write_at_all_names_a_replica_that_is_not_configured():
         nodes = DataNodes(3, frozenset({("a", 1), ("b", 1), ("d", 1)}))
         policy = Policy(Durability.ALL, False, nodes, Timing.of(1.0))
         connection = GroupCommit(
-            FakeMaster(), TIMEOUT_S, 100, policy, heartbeat=SCRIPTS["heartbeat"]
+            ChainSender(FakeMaster(), TIMEOUT_S, policy, heartbeat=SCRIPTS["heartbeat"]), 100
         )
         try:
             with pytest.raises(WriteOutcomeUnknown, match="not a configured data node: c:1"):

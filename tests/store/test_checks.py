@@ -15,8 +15,8 @@ from ddq.config import Settings
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks import Examination, _of_sentinels, examine
 from ddq.store.runtime.checks.queries import query_each
-from ddq.store.timing_rule import Timing
 from ddq.store.topology import Node, SentinelSettings, open_topology, parse_store_url
+from ddq.store.without_terms.timing_rule import Timing
 from tests.cli.conftest import PROGRAM
 
 

@@ -12,6 +12,7 @@ import redis.exceptions
 from ddq.errors import DdqError
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import ConnectionRetiredError, GroupCommit
+from ddq.store.pipeline.sending import Sender
 from ddq.store.schema.scripts import Script, default_scripts
 from tests.support.queue import error_of
 
@@ -60,7 +61,7 @@ async def settled() -> None:
 
 async def test_requests_that_arrive_during_a_pipeline_are_sent_together() -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     tasks = [run(commit, "a")]
     await connection.arrived.wait()
     tasks += [run(commit, name) for name in "bcd"]
@@ -75,7 +76,7 @@ async def test_requests_that_arrive_during_a_pipeline_are_sent_together() -> Non
 
 async def test_a_caller_that_has_gone_is_not_sent() -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     first, gone, late, last = (
         run(commit, "first"),
         run(commit, "gone"),
@@ -96,7 +97,7 @@ async def test_a_caller_that_has_gone_is_not_sent() -> None:
 async def test_a_reply_counts_that_arrived_while_this_process_was_stopped() -> None:
     """Otherwise each stop would leave a request whose outcome is unknown."""
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     request = run(commit, "a", deadline(0.2))
     await connection.arrived.wait()
     asyncio.get_running_loop().call_soon(connection.answers.put_nowait, [])
@@ -107,7 +108,7 @@ async def test_a_reply_counts_that_arrived_while_this_process_was_stopped() -> N
 
 async def test_one_more_than_the_queue_holds_is_overloaded() -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 2)
+    commit = GroupCommit(Sender(connection, 5.0), 2)
     under_way = run(commit, "under way")
     await connection.arrived.wait()
     waiting = [run(commit, name) for name in "ab"]
@@ -131,7 +132,7 @@ async def test_a_lost_answer_is_unknown_and_an_unsent_request_is_not(
     failure: Exception, reason: str, definite: bool
 ) -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     task = run(commit, "a")
     connection.answers.put_nowait(failure)
     error = await error_of(task)
@@ -144,7 +145,7 @@ async def test_a_lost_answer_is_unknown_and_an_unsent_request_is_not(
 
 async def test_a_deadline_that_passes_while_it_is_under_way_is_unknown() -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     task = run(commit, "a", deadline(0.05))
     await connection.arrived.wait()
     error = await error_of(task)
@@ -169,7 +170,7 @@ async def test_the_stores_own_errors_have_a_meaning_and_harm_only_their_request(
     error: Exception, reason: str
 ) -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     first = run(commit, "first")
     await connection.arrived.wait()
     bad, good = run(commit, "bad"), run(commit, "good")
@@ -186,7 +187,7 @@ async def test_the_stores_own_errors_have_a_meaning_and_harm_only_their_request(
 
 async def test_an_unknown_script_is_sent_with_its_text_and_only_that() -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     first = run(commit, "first")
     await connection.arrived.wait()
     known, unknown = run(commit, "known"), run(commit, "unknown")
@@ -202,7 +203,7 @@ async def test_an_unknown_script_is_sent_with_its_text_and_only_that() -> None:
 
 async def test_requests_that_wait_when_the_server_stops_are_refused_as_not_sent() -> None:
     connection = HeldConnection()
-    commit = GroupCommit(connection, 5.0, 100)
+    commit = GroupCommit(Sender(connection, 5.0), 100)
     under_way = run(commit, "a")
     await connection.arrived.wait()
     waiting = run(commit, "b")

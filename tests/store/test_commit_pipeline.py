@@ -22,9 +22,10 @@ from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT, ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Committed
+from ddq.store.pipeline.sending import Sender
 from ddq.store.schema.errors import NotHereError, store_error
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import Policy, Timing
+from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability
 from ddq.telemetry import logs
 
@@ -55,6 +56,7 @@ HEARTBEAT = default_scripts()["heartbeat"]
 
 
 def guarded(connection: FakeConnection, of: Policy) -> GroupCommit:
+    # The constructor of 0.9.0, which must keep working.
     return GroupCommit(connection, 5, 100, of, heartbeat=HEARTBEAT)
 
 
@@ -104,7 +106,7 @@ async def test_log_lines_about_all_requests_name_none_of_them() -> None:
         named.append(logs.request.get())
         return echo(commands)
 
-    commit = GroupCommit(FakeConnection(answer), 5, 100)
+    commit = GroupCommit(Sender(FakeConnection(answer), 5), 100)
     logs.request.set(logs.Request("Ack"))
     assert (await run(commit, "a")).reply == "a"
     assert named == [None]
@@ -114,7 +116,7 @@ async def test_log_lines_about_all_requests_name_none_of_them() -> None:
 async def test_waiting_requests_are_sent_together() -> None:
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     first = run(commit, "a")
     await turns()
     later = [run(commit, value) for value in ("b", "c", "d")]
@@ -130,7 +132,7 @@ async def test_waiting_requests_are_sent_together() -> None:
 async def test_a_pipeline_is_bounded() -> None:
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 10_000)
+    commit = GroupCommit(Sender(connection, 5), 10_000)
     first = run(commit, "first")
     await turns()
     many = [run(commit, str(n)) for n in range(PIPELINE_MAX_COUNT + 1)]
@@ -148,7 +150,7 @@ async def test_one_send_takes_so_many_bytes_and_one_larger_request_alone(
     monkeypatch.setattr("ddq.store.pipeline.group_commit.PIPELINE_MAX_BYTES", 100)
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 10_000)
+    commit = GroupCommit(Sender(connection, 5), 10_000)
     sizes = (1, 60, 40, 1, 300, 99)
     asked = []
     for size in sizes:
@@ -172,7 +174,7 @@ async def test_a_short_deadline_takes_no_time_from_the_others() -> None:
 
     given_s: list[float] = []
     connection = Timed()
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     for deadlines_s in ((1, 3), (3, 1), (1, 30)):
         await asyncio.gather(*(run(commit, "a", timeout_s) for timeout_s in deadlines_s))
     assert given_s == [5, 5, 5]
@@ -190,7 +192,7 @@ async def test_the_barrier_is_in_the_same_send_and_last() -> None:
 
 async def test_without_replicas_no_request_waits() -> None:
     connection = FakeConnection()
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     assert await run(commit, "a") == Committed("a", 0)
     assert [command[0] for command in connection.sent[0]] == ["EVALSHA"]
     await commit.close()
@@ -379,7 +381,7 @@ async def test_an_internal_error_leaves_no_request_waiting(
         raise KeyError("a mistake")
 
     connection = FakeConnection(broken)
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     async with asyncio.timeout(5):
         with pytest.raises(WriteOutcomeUnknown, match="internal error"):
             await run(commit, "a")
@@ -397,7 +399,7 @@ async def test_fsync_waits_for_disks_and_the_masters_own_counts() -> None:
         *[command[-1] for command in commands[:-2]], next(answers), role()
     ]  # fmt: skip
     connection.free.set()
-    commit._sender._policy = policy(Durability.QUORUM, 1, fsync=True, window_s=0.01)
+    commit.sender._policy = policy(Durability.QUORUM, 1, fsync=True, window_s=0.01)
     assert await run(commit, "a") == Committed("a", 0)
     # The master asks the replicas only when a WAITAOF arrives, and once a second.
     steps_ms = (2, 8, 32, 128, 512, 818)
@@ -409,7 +411,7 @@ async def test_fsync_waits_for_disks_and_the_masters_own_counts() -> None:
 async def test_a_request_that_was_not_sent_is_moved_to_another_connection() -> None:
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     sent = run(commit, "sent")
     await turns()
     waiting = run(commit, "waiting")
@@ -434,7 +436,7 @@ async def test_a_request_that_was_not_sent_is_moved_to_another_connection() -> N
 async def test_keys_that_are_elsewhere_are_looked_for_there(
     reply: redis.exceptions.RedisError,
 ) -> None:
-    commit = GroupCommit(FakeConnection(lambda commands: [reply] * len(commands)), 5, 100)
+    commit = GroupCommit(Sender(FakeConnection(lambda commands: [reply] * len(commands)), 5), 100)
     with pytest.raises(NotHereError) as caught:
         await run(commit, "a")
     assert caught.value.reply is reply
@@ -451,7 +453,7 @@ async def test_a_lost_reply_is_unknown_and_a_send_that_failed_is_not(
     def fail(_: Sequence[Command]) -> list[Reply]:
         raise problem
 
-    error = await failure(GroupCommit(FakeConnection(fail), 5, 100))
+    error = await failure(GroupCommit(Sender(FakeConnection(fail), 5), 100))
     assert type(error) is kind
     assert error.definite is (kind is StoreUnreachable)
 
@@ -459,7 +461,7 @@ async def test_a_lost_reply_is_unknown_and_a_send_that_failed_is_not(
 async def test_a_deadline_that_passes_before_the_send_is_definite_and_after_it_is_not() -> None:
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     sent = run(commit, "sent", timeout_s=0.05)
     await turns()
     waiting = run(commit, "waiting", timeout_s=0.05)
@@ -477,7 +479,7 @@ async def test_a_deadline_that_passes_before_the_send_is_definite_and_after_it_i
 async def test_too_many_are_refused_before_anything_is_sent() -> None:
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 1)
+    commit = GroupCommit(Sender(connection, 5), 1)
     first = run(commit, "a")
     await turns()
     second = run(commit, "b")
@@ -492,7 +494,7 @@ async def test_too_many_are_refused_before_anything_is_sent() -> None:
 async def test_waiting_requests_are_bounded_in_bytes() -> None:
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 100, queue_max_bytes=100)
+    commit = GroupCommit(Sender(connection, 5), 100, queue_max_bytes=100)
     first = run(commit, "x" * 200)
     await turns()
     with pytest.raises(Overloaded, match="200 bytes"):
@@ -514,7 +516,7 @@ async def test_a_request_whose_caller_has_gone_keeps_no_bytes() -> None:
     """It stays in the queue until its turn, which may be seconds away."""
     connection = FakeConnection()
     connection.free.clear()
-    commit = GroupCommit(connection, 5, 100, queue_max_bytes=100)
+    commit = GroupCommit(Sender(connection, 5), 100, queue_max_bytes=100)
     first = run(commit, "a")
     await turns()
     gone = run(commit, "x" * 99)
@@ -560,7 +562,7 @@ async def test_a_script_that_the_store_does_not_know_is_sent_as_text_once() -> N
         ]
 
     connection = FakeConnection(forgetful)
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     assert (await run(commit, "a")).reply == "done"
     assert [commands[0][:2] for commands in connection.sent] == [
         ("EVALSHA", SCRIPT.sha1), ("EVAL", SCRIPT.source),
@@ -586,7 +588,7 @@ async def test_requests_that_share_an_unknown_script_send_its_text_once(runs_fir
         return replies
 
     connection = FakeConnection(restarted)
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     first, *others = [run(commit, str(number)) for number in range(100)]
     assert {(await other).reply for other in others} == {"done"}
     await asyncio.gather(first, return_exceptions=True)
@@ -608,7 +610,7 @@ async def test_a_connection_that_was_closed_while_it_was_idle_costs_no_request()
         return echo(commands)
 
     troubles: list[str] = []
-    commit = GroupCommit(FakeConnection(answer), 5, 100, on_trouble=troubles.append)
+    commit = GroupCommit(Sender(FakeConnection(answer), 5), 100, on_trouble=troubles.append)
     assert (await run(commit, "a")).reply == "a"
     closed = True
     asked = [run(commit, value) for value in ("b", "c")]
@@ -619,7 +621,7 @@ async def test_a_connection_that_was_closed_while_it_was_idle_costs_no_request()
 
 async def test_a_store_that_is_away_is_tried_once_more_and_no_more() -> None:
     connection = FakeConnection()
-    commit = GroupCommit(connection, 5, 100)
+    commit = GroupCommit(Sender(connection, 5), 100)
     await run(commit, "a")
 
     def refuse(_: Sequence[Command]) -> list[Reply]:
@@ -641,7 +643,7 @@ async def test_one_script_that_fails_harms_no_other() -> None:
             for command in commands
         ]
 
-    commit = GroupCommit(FakeConnection(second_fails), 5, 100)
+    commit = GroupCommit(Sender(FakeConnection(second_fails), 5), 100)
     good, bad = run(commit, "a"), run(commit, "b")
     assert (await good).reply == "done"
     with pytest.raises(StoreMalformed, match="boom"):

@@ -31,8 +31,8 @@ from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.lifecycle import check_options, examine_store, store_call, working_store
 from ddq.store.schema.keys import TOPICS_CONFIRMED
 from ddq.store.schema.records import FORMAT
-from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology import Node, open_topology, parse_store_url
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.sentinel_report import Peer, SentinelState, _peer
 from ddq.telemetry.health import Health
 from ddq.telemetry.metrics import Metrics

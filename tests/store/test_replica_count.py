@@ -7,11 +7,11 @@ import pytest
 import redis.exceptions
 
 from ddq.store.barrier import DataNodes, DurabilityLevel
-from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections
 from ddq.store.pipeline.term_sender import TermSender
-from ddq.store.timing_rule import Policy, Timing
 from ddq.store.topology import Node
 from ddq.store.topology.master import MasterConnection
+from ddq.store.without_terms.chain_sender import ChainSender, no_elections
+from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability
 
 QUORUM, ALL = Durability.QUORUM, Durability.ALL
@@ -86,14 +86,13 @@ def sender(master, rule, mode, *, fsync=False):
         return TermSender(connection, 5, DurabilityLevel(mode, fsync), nodes, Node("a", 1))
     if rule == "addresses":
         nodes = DataNodes.parse(",".join(master.members))
-    return BarrierSender(
+    return ChainSender(
         connection,
         5,
         Policy(mode, fsync, nodes, Timing.of(600)),
         heartbeat=SimpleNamespace(source=""),
         keep_s=0,
         on_break=lambda: None,
-        on_no_election=lambda: None,
         ask_elections=no_elections,
         trusted_s=0,
         suspended_s=lambda: 0,

@@ -15,8 +15,8 @@ from ddq.store.connection import Command, Reply
 from ddq.store.pipeline.router import Router, SlotMovingError
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import Timing
 from ddq.store.topology import Node
+from ddq.store.without_terms.timing_rule import Timing
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import run_virtually
 from tests.support.queue import error_of

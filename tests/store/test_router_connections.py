@@ -19,8 +19,8 @@ from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT
 from ddq.store.pipeline.pending import Committed, UnconfirmedReplies
 from ddq.store.pipeline.router import Router
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import Timing
 from ddq.store.topology import Node
+from ddq.store.without_terms.timing_rule import Timing
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics
 
@@ -115,7 +115,7 @@ class Scene:
         """Each connection that is open is in the table, under its own node."""
         connections = self.router.connections()
         held = {
-            commit._sender._connection._inner: node  # type: ignore[attr-defined]
+            commit.sender._connection._inner: node  # type: ignore[attr-defined]
             for (node, _), commit in connections.items()
         }
         assert {each: each.node for each in self.topology.open} == held
@@ -131,7 +131,7 @@ def test_requests_that_waited_for_a_closed_connection_share_the_next_one() -> No
         scene = Scene()
         scene.ask(3 * PIPELINE_MAX_COUNT)
         await scene.settle()
-        scene.router.keep_time(TIMINGS[1])
+        scene.router.without_terms.keep_time(TIMINGS[1])
         await scene.settle()
         scene.check()
         assert len(scene.topology.made) == 2
@@ -167,7 +167,7 @@ def test_connections_stay_bounded_and_are_closed_with_their_node(steps: list[Ste
             if kind == "ask":
                 scene.ask(count, BARRIERS[which])
             elif kind == "close":
-                router.keep_time(TIMINGS[which])
+                router.without_terms.keep_time(TIMINGS[which])
             elif kind == "depose":
                 topology.depose(NODES[which])
             elif kind == "answer":
@@ -220,7 +220,7 @@ def test_metrics_may_be_read_while_the_table_changes() -> None:
 
         class Disturbed:
             def __len__(self) -> int:
-                scene.router._connection(NODES[1], FAST)
+                scene.router._connect(NODES[1], FAST)
                 return 0
 
         first._unconfirmed = Disturbed()  # type: ignore[assignment]
@@ -239,8 +239,8 @@ def test_a_late_request_removes_no_connection_but_the_one_it_had(barrier: Durabi
             scene.ask(1, barrier)
             await scene.settle()
         (old,) = scene.router.connections().values()
-        scene.router.keep_time(TIMINGS[1])
-        new = scene.router._connection(NODES[0], barrier)
+        scene.router.without_terms.keep_time(TIMINGS[1])
+        new = scene.router._connect(NODES[0], barrier)
         assert new is not old
         await scene.settle()
         assert list(scene.router.connections().values()) == [new]

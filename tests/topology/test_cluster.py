@@ -22,7 +22,6 @@ from ddq.store.pipeline.router import Router, SlotMovingError
 from ddq.store.runtime.checks import examine
 from ddq.store.schema.keys import TOPICS, ShardId
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import Timing
 from ddq.store.topology import (
     ClusterTopology,
     Node,
@@ -33,6 +32,7 @@ from ddq.store.topology import (
     parse_store_url,
     refresh,
 )
+from ddq.store.without_terms.timing_rule import Timing
 from ddq.telemetry.metrics import null_metrics
 from tests.support.fake_redis import FakeClusterNode, FakeMap, ReplyError, hosts, running, until
 from tests.support.forwarder import forwarding

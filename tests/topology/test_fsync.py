@@ -9,9 +9,9 @@ import redis.asyncio
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from ddq.store.barrier import DataNodes
 from ddq.store.connection import RedisConnection
-from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.timing_rule import Policy, Timing
+from ddq.store.without_terms.chain_sender import ChainSender, no_elections
+from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability
 from tests.support.store import needs_waitaof
 
@@ -28,19 +28,18 @@ async def test_a_barrier_for_all_disks_is_confirmed_by_its_first_send(tmp_path: 
     try:
         await cluster.start()
         master = await cluster.master()
-        sender = BarrierSender(
+        sender = ChainSender(
             RedisConnection(lambda: redis.asyncio.Connection(host=master.ip, port=master.port)),
             5.0,
             Policy(Durability.ALL, True, DataNodes(3), Timing.of(DOWN_AFTER_S)),
             heartbeat=default_scripts()["heartbeat"],
             keep_s=60.0,
             on_break=lambda: None,
-            on_no_election=lambda: None,
             ask_elections=no_elections,
             trusted_s=float("-inf"),
             suspended_s=lambda: 0.0,
         )
-        sender._heartbeat_key = "ddq:beat:{test}"
+        sender.heartbeat_key = "ddq:beat:{test}"
         sent = [await sender.send([]) for _ in range(SENDS_COUNT)]
         assert [(each.replicas_acked, each.confirmed) for each in sent] == [(2, True)] * SENDS_COUNT
         await sender.close()

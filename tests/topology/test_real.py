@@ -18,7 +18,6 @@ from chaos.clusters.resp import Reply, as_pairs
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Connection, NotSentError, ReplyLostError
 from ddq.store.schema.keys import ShardId
-from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import (
     Node,
     Topology,
@@ -26,6 +25,7 @@ from ddq.store.topology import (
     open_topology,
     parse_store_url,
 )
+from ddq.store.topology.election import ElectionAnswer
 from tests.support.forwarder import forwarding
 from tests.support.store import needs_coordinated_failover
 

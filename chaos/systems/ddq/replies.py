@@ -193,7 +193,7 @@ def losing(losses: Losses) -> Iterator[None]:
 
     def answer(request: PendingRequest, committed: Committed) -> None:
         shape = size_bytes(committed.reply).bit_length() if losses.is_on else 0
-        if not request.is_answered and losses.loses(request.script.name, shape=shape):
+        if not request.future.done() and losses.loses(request.script.name, shape=shape):
             request.fail(WriteOutcomeUnknown("the harness dropped the store's reply"))
         else:
             _answer(request, committed)

@@ -2,8 +2,8 @@
 
 A connection has one pipeline in flight. Requests that arrive meanwhile are queued, and are sent
 together once its replies are in. If the append-only file is synced on every write, a whole pipeline
-costs one sync. It also needs only one *barrier*: the WAIT and ROLE commands that check replication
-(term_sender.py, or barrier_sender.py in a store without terms).
+costs one sync. It also needs only one *barrier*: the commands that check replication, which the
+sender adds (term_sender.py).
 
 If a barrier gets too few confirmations, the pipeline's replies are held as *unconfirmed*. WAIT
 covers all earlier writes of its connection, so the next successful barrier releases them too. If
@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from itertools import repeat
 from operator import length_hint
@@ -30,9 +30,7 @@ from ddq.errors import (
     WriteOutcomeUnknown,
 )
 from ddq.spawning import start_soon
-from ddq.store.connection import Connection
-from ddq.store.legacy import alias
-from ddq.store.pipeline.barrier_sender import BarrierSender, no_elections, suspended_s
+from ddq.store.legacy import alias, group_commit_from_connection, old_constructor
 from ddq.store.pipeline.pending import (
     NUMBER_BYTES,
     Argument,
@@ -44,7 +42,6 @@ from ddq.store.pipeline.pending import (
 from ddq.store.pipeline.sending import DemotedError, Sender, Sent, Sources
 from ddq.store.schema.errors import NOT_HERE, NotHereError, store_error
 from ddq.store.schema.scripts import Script
-from ddq.store.timing_rule import ElectionAnswer, Policy
 from ddq.store.topology import is_lost_role
 
 log = logging.getLogger("ddq.store.commit")
@@ -58,62 +55,34 @@ class ConnectionRetiredError(Exception):
     """The request was not sent because this connection is closed. Retry it on a new connection."""
 
 
+@old_constructor(group_commit_from_connection)
 class GroupCommit:
-    """Runs scripts on one store node at one durability, batching concurrent calls.
+    """Runs scripts on one store node at one durability level, batching concurrent calls.
 
     Args:
-        connection: the connection to the node, which this object closes.
-        timeout_s: the timeout of one pipeline.
+        sender: sends each batch with its barrier. This object closes the sender.
         queue_max_count: limit on queued requests plus unconfirmed replies. Further requests fail
             with Overloaded.
         queue_max_bytes: limit on the total size of pending requests and unconfirmed replies.
             Further requests fail with Overloaded, but a lone request is accepted at any size.
-        policy: the rules for confirming writes; None waits for no replica.
-        heartbeat: the script that a heartbeat runs; required if the policy sends barriers.
-        keep_s: how long after the last request heartbeats keep the chain of barriers unbroken.
         on_trouble: called with the reason when the node is unreachable or no longer acts as master.
-        on_break: called when a settled chain breaks, so that a majority is no longer enough.
         on_held: called for each reply that its own barrier did not confirm, with the seconds that
             it was held.
-        ask_elections: queries the Sentinels whether an election to replace the node may be in
-            progress. Its argument is a deadline in event loop time. None if there are no elections.
-        trusted_s: the last time at which the node was known to be the master; see Chain.
-        suspended_s: returns the total time that this machine has been suspended since boot.
-        by_terms: sends the batches in a store with terms. The arguments for chains are then unused.
     """
 
     held_count, run = alias("unconfirmed_count"), alias("commit")
+    broken_because, heartbeat_key = alias("sender.broken_because"), alias("sender.heartbeat_key")
 
     def __init__(
         self,
-        connection: Connection,
-        timeout_s: float,
+        sender: Sender,
         queue_max_count: int,
-        policy: Policy | None = None,
         *,
         queue_max_bytes: int = QUEUE_MAX_BYTES,
-        heartbeat: Script | None = None,
-        keep_s: float = 0.0,
         on_trouble: Callable[[str], None] = lambda _: None,
-        on_break: Callable[[], None] = lambda: None,
         on_held: Callable[[float], None] = lambda _: None,
-        ask_elections: Callable[[float], Awaitable[ElectionAnswer]] | None = None,
-        trusted_s: float = float("-inf"),
-        suspended_s: Callable[[], float] = suspended_s,
-        by_terms: Sender | None = None,
     ) -> None:
-        self._sender: Sender = by_terms or BarrierSender(
-            connection,
-            timeout_s,
-            policy if policy is not None and policy.waits else None,
-            heartbeat=heartbeat,
-            keep_s=keep_s,
-            on_break=on_break,
-            on_no_election=self._confirm_soon,
-            ask_elections=ask_elections or no_elections,
-            trusted_s=trusted_s,
-            suspended_s=suspended_s,
-        )
+        self.sender, sender.retry_now = sender, self._retry_barrier_now
         self._on_trouble = on_trouble
         self._queue_max_count = queue_max_count
         self._queue_max_bytes = queue_max_bytes
@@ -131,16 +100,6 @@ class GroupCommit:
     def unconfirmed_count(self) -> int:
         """Return the number of replies that wait for a successful barrier."""
         return len(self._unconfirmed)
-
-    @property
-    def broken_because(self) -> str:
-        """Return why every replica must confirm writes for now, or an empty string."""
-        return self._sender.broken_because
-
-    @property
-    def heartbeat_key(self) -> str:
-        """Return the key that this connection's heartbeats write; empty until a script has run."""
-        return self._sender.heartbeat_key
 
     async def commit(
         self,
@@ -200,7 +159,7 @@ class GroupCommit:
     def _expire(self, request: PendingRequest) -> None:
         """Fail a request whose deadline has passed."""
         if request.sent:
-            cause = self._sender.unconfirmed_because
+            cause = self.sender.unconfirmed_because
             reason = f"; {cause}" if cause else ""
             request.fail(
                 WriteOutcomeUnknown(
@@ -224,7 +183,7 @@ class GroupCommit:
             "pending requests fail, and the next request restarts the loop",
             exc_info=loop_task.exception(),
         )
-        self._sender.drop_chain()
+        self.sender.forget_barriers()
         for request in [*self._in_flight, *self._queue]:
             request.fail(WriteOutcomeUnknown("internal error; see the server's log"))
         self._queue.clear()
@@ -238,18 +197,19 @@ class GroupCommit:
             await asyncio.gather(self._loop_task, return_exceptions=True)
         self._unconfirmed.fail("the connection to the store was closed")
         for request in self._queue:
-            if not request.is_answered:
+            if not request.future.done():
                 request.future.set_exception(ConnectionRetiredError())
         self._queue.clear()
-        await self._sender.close()
+        await self.sender.close()
 
     # The loop ------------------------------------------------------------------------------
 
     async def _loop(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            self._unconfirmed.drop_abandoned()
-            beat_s = self._sender.next_beat_s(unconfirmed=bool(self._unconfirmed))
+            if self._unconfirmed:
+                self._unconfirmed.drop_abandoned()
+            beat_s = self.sender.next_beat_s(unconfirmed=bool(self._unconfirmed))
             timer = None if beat_s is None else loop.call_at(beat_s, self._arrived.set)
             await self._arrived.wait()
             if timer is not None:
@@ -257,18 +217,17 @@ class GroupCommit:
             batch = self._gather()
             if not self._queue:
                 self._arrived.clear()
-            if batch or self._heartbeat_is_due():
+            if batch or self._beat_is_due():
                 self._in_flight = batch
                 await self._send(batch)
 
-    def _heartbeat_is_due(self) -> bool:
-        beat_s = self._sender.next_beat_s(unconfirmed=bool(self._unconfirmed))
+    def _beat_is_due(self) -> bool:
+        beat_s = self.sender.next_beat_s(unconfirmed=bool(self._unconfirmed))
         return beat_s is not None and asyncio.get_running_loop().time() >= beat_s
 
-    def _confirm_soon(self) -> None:
-        """Send a heartbeat now if replies are waiting for a barrier."""
+    def _retry_barrier_now(self) -> None:
         if self._unconfirmed:
-            self._sender.beat_now()
+            self.sender.retry_s = asyncio.get_running_loop().time()
             self._arrived.set()
 
     def _gather(self) -> list[PendingRequest]:
@@ -280,18 +239,18 @@ class GroupCommit:
             if batch and batch_bytes + self._queue[0].size_bytes > PIPELINE_MAX_BYTES:
                 break
             request = self._queue.popleft()
-            if not request.is_answered and request.deadline_s > now_s:
+            if not request.future.done() and request.deadline_s > now_s:
                 batch.append(request)
                 batch_bytes += request.size_bytes
         return batch
 
     async def _send(self, batch: list[PendingRequest], *, sources: Sources = Sources.NONE) -> None:
-        """Send a batch, or a heartbeat if it is empty, and handle each request's reply."""
+        """Send a batch, which may be empty, with its barrier, and handle each request's reply."""
         was_open, self._is_open = self._is_open, False
         try:
-            sent = await self._sender.send(batch, sources=sources)
+            sent = await self.sender.send(batch, sources=sources)
         except DdqError as error:
-            waiting = [request for request in batch if not request.is_answered]
+            waiting = [request for request in batch if not request.future.done()]
             if not (was_open and waiting and isinstance(error, StoreUnreachable)):
                 self._fail(batch, error)
                 return
@@ -309,12 +268,12 @@ class GroupCommit:
                 request.fail(WriteOutcomeUnknown("the connection closed before the store answered"))
             raise
         self._is_open = True
-        unknown = self._settle(batch, sent, sources)
+        unknown = self._deliver(batch, sent, sources)
         if unknown:
             # The store's script cache is empty after a restart or failover. Resend with the source.
             await self._send(unknown, sources=Sources(sources + 1))
 
-    def _settle(
+    def _deliver(
         self, batch: Sequence[PendingRequest], sent: Sent, sources: Sources
     ) -> list[PendingRequest]:
         """Complete, fail or hold each request. Return the requests that failed with NOSCRIPT."""
@@ -325,12 +284,12 @@ class GroupCommit:
             elif isinstance(reply, redis.exceptions.RedisError):
                 self._refuse(request, reply)
             else:
-                if not sent.confirmed and not request.is_answered:
+                if not sent.confirmed and not request.future.done():
                     reply_bytes = size_bytes(reply)
                     request.size_bytes += reply_bytes
                     self._queued_bytes += reply_bytes
                     request.held_from_s = asyncio.get_running_loop().time()
-                self._unconfirmed.add(request, reply)
+                self._unconfirmed.append((request, reply))
         if sent.confirmed:
             self._unconfirmed.release(sent.replicas_acked, asyncio.get_running_loop().time())
         return unknown
@@ -347,8 +306,8 @@ class GroupCommit:
             request.fail(NotHereError(error))
         else:
             failure = store_error(request.script, error)
-            if isinstance(failure, NotEnoughReplicas) and self._sender.lacks_replicas_because:
-                cause = self._sender.lacks_replicas_because
+            if isinstance(failure, NotEnoughReplicas) and self.sender.lacks_replicas_because:
+                cause = self.sender.lacks_replicas_because
                 failure = NotEnoughReplicas(f"{failure.message}; {cause}")
             request.fail(failure)
         if is_lost_role(error):

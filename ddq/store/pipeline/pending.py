@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from ddq.entropy import Clock
 from ddq.errors import DdqError, WriteOutcomeUnknown
-from ddq.store.connection import Command, Reply
+from ddq.store.connection import Reply
 from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import Script
 
@@ -58,18 +58,6 @@ class PendingRequest:
     sent: bool = False
     held_from_s: float | None = None
 
-    def command(self, *, with_source: bool) -> Command:
-        """Return EVALSHA, or EVAL for a store that has not cached the script."""
-        args = sent_arguments(self.args)
-        if with_source:
-            return ("EVAL", self.script.source, len(self.keys), *self.keys, *args)
-        return ("EVALSHA", self.script.sha1, len(self.keys), *self.keys, *args)
-
-    @property
-    def is_answered(self) -> bool:
-        """Return whether the caller has received a result or has stopped waiting."""
-        return self.future.done()
-
     def answer(self, committed: Committed) -> None:
         """Give the caller its reply, if it still waits."""
         if not self.future.done():
@@ -81,7 +69,7 @@ class PendingRequest:
             self.future.set_exception(error)
 
 
-class UnconfirmedReplies:
+class UnconfirmedReplies(list[tuple[PendingRequest, Reply]]):
     """Holds script replies until a barrier (WAIT and ROLE) confirms that their writes replicated.
 
     Args:
@@ -90,33 +78,24 @@ class UnconfirmedReplies:
 
     def __init__(self, on_held: Callable[[float], None] = lambda _: None) -> None:
         self._on_held = on_held
-        self._replies: list[tuple[PendingRequest, Reply]] = []
-
-    def __len__(self) -> int:
-        return len(self._replies)
-
-    def add(self, request: PendingRequest, reply: Reply) -> None:
-        """Keep a reply until ``release`` or ``fail``."""
-        self._replies.append((request, reply))
 
     def drop_abandoned(self) -> None:
         """Drop the replies whose callers have stopped waiting."""
-        if self._replies:
-            self._replies = [each for each in self._replies if not each[0].is_answered]
+        self[:] = [each for each in self if not each[0].future.done()]
 
     def release(self, replicas_acked: int, now_s: float) -> None:
         """Deliver all held replies: a barrier covers every earlier write of its connection."""
-        for request, reply in self._replies:
+        for request, reply in self:
             if request.held_from_s is not None:
                 self._on_held(now_s - request.held_from_s)
             request.answer(Committed(reply, replicas_acked))
-        self._replies.clear()
+        self.clear()
 
     def fail(self, reason: str) -> None:
         """Fail all requests with an unknown outcome."""
-        for request, _ in self._replies:
+        for request, _ in self:
             request.fail(WriteOutcomeUnknown(f"the write was not confirmed: {reason}"))
-        self._replies.clear()
+        self.clear()
 
 
 def sent_arguments(args: Sequence[Argument]) -> list[str | bytes | int]:
@@ -131,21 +110,17 @@ def size_bytes(value: object) -> int:
     return sum(map(size_bytes, value)) if isinstance(value, list | tuple) else NUMBER_BYTES
 
 
+@dataclass(slots=True)
 class SendTime(AtSend):
-    """This process's time at the send, in Unix ms. The script compares it with the store's clock.
+    """This process's time at the send, in Unix ms, for the script's check of the clocks."""
 
-    Args:
-        clock: this process's clock.
-    """
-
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._sent_ms = 0
+    clock: Clock
+    sent_ms: int = 0
 
     def value(self) -> int:
         """Return the current time, and remember it for ``explains``."""
-        self._sent_ms = self._clock.now_ms()
-        return self._sent_ms
+        self.sent_ms = self.clock.now_ms()
+        return self.sent_ms
 
     def explains(self, store_ms: int, skew_ms: int) -> bool:
         """Return whether a delay, rather than clock skew, explains why the store's time was ahead.
@@ -157,9 +132,10 @@ class SendTime(AtSend):
             store_ms: the store's time when the script rejected the call.
             skew_ms: the allowed difference between the two clocks.
         """
-        return self._sent_ms + skew_ms < store_ms <= self._clock.now_ms() + skew_ms
+        return self.sent_ms + skew_ms < store_ms <= self.clock.now_ms() + skew_ms
 
 
+@dataclass(slots=True)
 class NotAfter(AtSend):
     """The time after which the script rejects the request, in Unix ms; 0 means no limit.
 
@@ -167,18 +143,17 @@ class NotAfter(AtSend):
     back before the send, the request could stay valid for longer than the store remembers requests,
     and a late retry would take effect twice. So the limit is applied again at the send.
 
-    Args:
+    Attributes:
         not_after_ms: the time given in the request, or derived from its deadline; 0 for no limit.
         ahead_max_ms: how far that time may be ahead of this process's clock.
     """
 
-    def __init__(self, clock: Clock, not_after_ms: int, ahead_max_ms: int) -> None:
-        self._clock = clock
-        self._not_after_ms = not_after_ms
-        self._ahead_max_ms = ahead_max_ms
+    clock: Clock
+    not_after_ms: int
+    ahead_max_ms: int
 
     def value(self) -> int:
         """Return ``not_after_ms``, capped at ``ahead_max_ms`` from now."""
-        if self._not_after_ms == 0:
+        if self.not_after_ms == 0:
             return 0
-        return min(self._not_after_ms, self._clock.now_ms() + self._ahead_max_ms)
+        return min(self.not_after_ms, self.clock.now_ms() + self.ahead_max_ms)

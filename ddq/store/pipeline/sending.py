@@ -1,4 +1,4 @@
-"""Sends a batch of scripts with its barrier, and reads the barrier's replies, under either rule.
+"""Sends a batch of scripts with its barrier, and reads the barrier's replies.
 
 WAIT only covers the writes of *its own connection*, so on another connection, or in a second send
 that reached another master, it would prove nothing about these scripts. Every script writes
@@ -8,10 +8,9 @@ never reaches a client.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Protocol
 
 import redis.exceptions
 
@@ -19,18 +18,14 @@ from ddq.config import MS_PER_SECOND
 from ddq.errors import StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
-from ddq.store.pipeline.pending import PendingRequest
+from ddq.store.pipeline.pending import PendingRequest, sent_arguments
 from ddq.store.pipeline.replica_count import count_nodes
 from ddq.store.topology import is_lost_role
 
 RETRY_S = 0.25
-"""The longest interval between barriers while replies are unconfirmed.
-
-It also limits a chain's wait for all replicas, and is the interval between queries to the
-Sentinels. A fraction of the window alone would exceed most deadlines if down-after is long.
-"""
+"""The longest interval between barriers while replies are unconfirmed."""
 ALL_WAIT_S = 1.5
-"""The WAIT or WAITAOF timeout for a connection that needs all replicas, and so maintains no chain.
+"""The timeout of WAIT or WAITAOF.
 
 Each repeated barrier waits for a newer write, so a replica that lags by more than this never
 confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
@@ -82,44 +77,65 @@ class Sent:
     confirmed: bool
 
 
-class Sender(Protocol):
+class Sender:
     """Sends GroupCommit's batches on one connection, and decides when they are confirmed.
 
-    A store with terms uses TermSender, and any other store uses BarrierSender.
+    This class sends no barrier, which suits FAST and a single node. See TermSender for replicas.
+
+    Args:
+        connection: the connection, which this object closes.
+        timeout_s: the timeout of one send.
+
+    Attributes:
+        retry_s: when to repeat the barrier for unconfirmed replies, in event loop time.
+        retry_now: set by GroupCommit, so that a sender can have the barrier repeated early.
     """
 
-    @property
-    def heartbeat_key(self) -> str:
-        """Return the key that heartbeats write, or an empty string."""
+    def __init__(self, connection: Connection, timeout_s: float) -> None:
+        self._connection, self._timeout_s = connection, timeout_s
+        self.retry_s = float("-inf")
+        self.retry_now: Callable[[], None] = lambda: None
 
     @property
     def broken_because(self) -> str:
-        """Return why every replica must confirm writes for now, or an empty string."""
+        """Return why a majority of the nodes is not enough for now, or an empty string."""
+        return ""
 
     @property
     def unconfirmed_because(self) -> str:
         """Return the likely cause of an unconfirmed write, or an empty string."""
+        return ""
 
     @property
     def lacks_replicas_because(self) -> str:
         """Return the likely cause of a NotEnoughReplicas error, or an empty string."""
+        return ""
 
     async def send(
         self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
     ) -> Sent:
-        """Send a batch and its barrier. An empty batch is a heartbeat."""
+        """Send a batch, which may be empty, and its barrier.
+
+        Raises:
+            StoreUnreachable, WriteOutcomeUnknown: see ``exchange``.
+            DemotedError: the node is no longer the leader. The writes may still take effect.
+        """
+        replies = await exchange(self._connection, batch, sources, (), self._timeout_s)
+        return Sent(replies, 0, confirmed=True)
 
     def next_beat_s(self, *, unconfirmed: bool) -> float | None:
-        """Return when the next heartbeat is due, in event loop time; None if none is needed."""
+        """Return when an empty batch is due, in event loop time; None if none is needed."""
+        return self.retry_s if unconfirmed else None
 
-    def beat_now(self) -> None:
-        """Make the next heartbeat for unconfirmed replies due now."""
-
-    def drop_chain(self) -> None:
+    def forget_barriers(self) -> None:
         """Stop relying on earlier barriers."""
+
+    def on_failure(self, *, is_replaced: bool) -> None:
+        """React to a node that has failed, or that another master has replaced."""
 
     async def close(self) -> None:
         """Close the connection."""
+        await self._connection.close()
 
 
 async def exchange(
@@ -135,11 +151,17 @@ async def exchange(
         StoreUnreachable: nothing was sent.
         WriteOutcomeUnknown: the reply was lost.
     """
-    commands = [*_commands(batch, sources), *barrier]
+    commands: list[Command] = []
+    cached: set[str] = set()
     for request in batch:
+        script, keys = request.script, request.keys
+        is_cached = sources is Sources.NONE or (sources is Sources.ONCE and script.sha1 in cached)
+        head = ("EVALSHA", script.sha1) if is_cached else ("EVAL", script.source)
+        commands.append((*head, len(keys), *keys, *sent_arguments(request.args)))
+        cached.add(script.sha1)
         request.sent = True
     try:
-        return await connection.send(commands, timeout_s)
+        return await connection.send([*commands, *barrier], timeout_s)
     except NotSentError as error:
         for request in batch:
             request.sent = False
@@ -170,13 +192,6 @@ def wait_commands(
         # closed between the first count and its ROLE.
         waits += [_ROLE, ("WAITAOF", 1, replicas_count, 1)]
     return [_ROLE, *waits, _ROLE]
-
-
-def _commands(batch: Sequence[PendingRequest], sources: Sources) -> list[Command]:
-    if sources is not Sources.ONCE:
-        return [request.command(with_source=sources is Sources.ALL) for request in batch]
-    first = {request.script.sha1: request for request in reversed(batch)}
-    return [request.command(with_source=first[request.script.sha1] is request) for request in batch]
 
 
 def fsync_steps_ms(wait_ms: int) -> list[int]:

@@ -20,6 +20,7 @@ from ddq.store.pipeline.sending import (
     RETRY_S,
     TIMEOUT_SHARE,
     DemotedError,
+    Sender,
     Sent,
     Sources,
     exchange,
@@ -35,18 +36,13 @@ _TICK = ("EVAL", TICK, 1, TERM)
 _PASSING = ("NOREPLICAS", "BUSY", "MISCONF")
 
 
-class TermSender:
-    """Owns one connection to the leader. Implements ``Sender``.
+class TermSender(Sender):
+    """Owns one connection to the leader.
 
     Args:
-        connection: the connection, which this object closes.
-        timeout_s: the timeout of one send.
         level: the durability, QUORUM or ALL.
         nodes: the configured data nodes. If the term has more members, their number counts.
     """
-
-    heartbeat_key = ""
-    broken_because = ""
 
     def __init__(
         self,
@@ -56,13 +52,12 @@ class TermSender:
         nodes: DataNodes,
         leader: Node,
     ) -> None:
-        self._connection, self._timeout_s = connection, timeout_s
+        super().__init__(connection, timeout_s)
         self._level, self._nodes = level, nodes
         self._leader = (leader.host, leader.port)
         self._tick_reply = b""
         self._members = nodes
         self._last: Answer | None = None
-        self._retry_s = float("-inf")
 
     @property
     def unconfirmed_because(self) -> str:
@@ -86,33 +81,13 @@ class TermSender:
         """Return the likely cause of a NotEnoughReplicas error, or an empty string."""
         return self.unconfirmed_because
 
-    def next_beat_s(self, *, unconfirmed: bool) -> float | None:
-        """Return when to repeat the barrier, in event loop time; None if no reply waits for it."""
-        return self._retry_s if unconfirmed else None
-
-    def beat_now(self) -> None:
-        """Make the next barrier for unconfirmed replies due now."""
-        self._retry_s = asyncio.get_running_loop().time()
-
-    def drop_chain(self) -> None:
-        """Do nothing: a barrier does not depend on earlier barriers."""
-
-    async def close(self) -> None:
-        """Close the connection."""
-        await self._connection.close()
-
     async def send(
         self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
     ) -> Sent:
-        """Send a batch, which may be empty, and its barrier.
-
-        Raises:
-            StoreUnreachable, WriteOutcomeUnknown: see ``exchange``.
-            DemotedError: the node is not the leader. The writes may still take effect.
-        """
+        """See Sender.send."""
         loop, fsync = asyncio.get_running_loop(), self._level.fsync
         sent_s, wait_s = loop.time(), min(ALL_WAIT_S, TIMEOUT_SHARE * self._timeout_s)
-        self._retry_s = sent_s + RETRY_S
+        self.retry_s = sent_s + RETRY_S
         barrier = [_TICK, *wait_commands(self._needed_count(), wait_s, fsync=fsync)]
         replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
         own, tick = replies[: len(batch)], replies[len(batch)]

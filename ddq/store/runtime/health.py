@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from ddq.errors import DdqError, StoreMalformed
-from ddq.store.runtime.chains import keep_chains
 from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
 from ddq.store.runtime.checks.sick_nodes import survey_store
@@ -19,6 +18,7 @@ from ddq.store.runtime.lifecycle import examine_store, is_warning, store_call
 from ddq.store.runtime.open import Store
 from ddq.store.sickness import Sickness
 from ddq.store.topology import Node, SentinelTopology
+from ddq.store.without_terms.keeper import keep_chains
 from ddq.telemetry.health import Health
 
 log = logging.getLogger("ddq.store.watching")

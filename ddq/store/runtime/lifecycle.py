@@ -207,7 +207,7 @@ async def examine_store(store: Store) -> Examination:
     deadline_s = store_call(store).deadline_s
     router, settings = store.router, store.settings
     examination = await examine(router.topology, router.nodes, settings, deadline_s)
-    router.keep_time(examination.timing(settings), may_widen=not examination.findings)
+    router.without_terms.keep_time(examination.timing(settings), may_widen=not examination.findings)
     unlisted = next((each for each in examination.findings if each.where == "data_nodes"), None)
     if unlisted is not None and not router.nodes.replicas_count:
         # After a failover the new master shows no sign of the replicas seen here.

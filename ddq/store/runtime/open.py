@@ -21,8 +21,8 @@ from ddq.store.registry.shard_settings import ShardSettings
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.scheduler_api import SchedulerApi
 from ddq.store.schema.scripts import Script, default_scripts
-from ddq.store.timing_rule import Timing
 from ddq.store.topology import Topology
+from ddq.store.without_terms.timing_rule import Timing
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics, null_metrics
 

@@ -10,7 +10,7 @@ import redis.exceptions
 from redis.asyncio.connection import AbstractConnection
 
 from ddq.store.connection import Connection, Reply
-from ddq.store.timing_rule import ElectionAnswer
+from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.info import info_fields as info_fields  # noqa: PLC0414 - re-exported
 from ddq.store.topology.master import is_from_replica
 from ddq.store.topology.node import Node

@@ -20,7 +20,6 @@ from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 
 from ddq.errors import DdqError, StoreUnreachable
 from ddq.store.connection import Connection, RedisConnection, Reply
-from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.base import (
     Listener,
     Redirect,
@@ -28,6 +27,7 @@ from ddq.store.topology.base import (
     SentinelSettings,
 )
 from ddq.store.topology.cluster_report import ClusterReport, Link, ask_links, ask_node
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.master import MasterConnection, ask_role
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import GAP_S, SharedRefresh, ask_all

@@ -12,11 +12,10 @@ behind a network partition. Only its leader knows which.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology.node import Node
 
 QUESTION_COMMAND = "IS-MASTER-DOWN-BY-ADDR"
@@ -24,6 +23,27 @@ QUESTION_EPOCH = 0
 """The epoch sent in the query. With 0, the Sentinel reports its vote but casts no new vote."""
 QUESTION_NAME = "ddq"
 """The candidate sent in the query. Any name works except ``*``, for which no vote is reported."""
+
+
+@dataclass(frozen=True, slots=True)
+class ElectionAnswer:
+    """The Sentinels' combined response to the query whether an election is in progress.
+
+    Attributes:
+        pending: the reason why an election to replace the master may be in progress; empty if the
+            Sentinels that responded know of none.
+        complete: whether every known Sentinel responded. An unreachable Sentinel may have started
+            an election that the others do not know of.
+        missing: maps the name of each Sentinel that did not respond to the reason.
+    """
+
+    pending: str = ""
+    complete: bool = True
+    missing: Mapping[str, str] = field(default_factory=dict)
+
+
+NO_ELECTIONS = ElectionAnswer()
+"""The response for a store without Sentinels: no election is in progress."""
 
 
 class Vote(NamedTuple):

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 from ddq.store.connection import Connection
-from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology.election import (
     Ballot,
+    ElectionAnswer,
     Elections,
 )
 from ddq.store.topology.node import Node

@@ -24,8 +24,8 @@ from redis.asyncio.connection import AbstractConnection
 from ddq.config import MS_PER_SECOND
 from ddq.errors import DdqError, StoreUnreachable
 from ddq.store.connection import Connection, NotSentError, RedisConnection, Reply
-from ddq.store.timing_rule import WINDOW_SHARE, ElectionAnswer
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
+from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.election_query import ElectionQuery
 from ddq.store.topology.leader import Terms, ask_term
 from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
@@ -509,7 +509,7 @@ class SentinelTopology:
             return RECHECK_INTERVAL_S
         if self._events.reports_down:
             return CHECK_INTERVAL_S
-        return min(CHECK_INTERVAL_S, max(RECHECK_INTERVAL_S, WINDOW_SHARE * self._down_after_s))
+        return min(CHECK_INTERVAL_S, max(RECHECK_INTERVAL_S, self._down_after_s / 2))
 
     async def _check(self) -> bool:
         try:

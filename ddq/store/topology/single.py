@@ -11,8 +11,8 @@ from redis.asyncio.connection import AbstractConnection
 
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, RedisConnection, Reply
-from ddq.store.timing_rule import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.endpoint import Destination, EndpointConnection
 from ddq.store.topology.master import OPEN_TIMEOUT_S, MasterConnection, ask_role
 from ddq.store.topology.node import Node

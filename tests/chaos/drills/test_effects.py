@@ -39,9 +39,9 @@ async def async_nothing(*_):
 
 
 EMPTIED_ACTIONS = [
-    (Loop.HEARTBEAT, "store.timing_rule.Chain.hear", nothing),
-    (Loop.CHAIN_START, "store.timing_rule.Chain.hear", nothing),
-    (Loop.ELECTIONS, "store.timing_rule.Chain.hear", nothing),
+    (Loop.HEARTBEAT, "store.without_terms.timing_rule.Chain.hear", nothing),
+    (Loop.CHAIN_START, "store.without_terms.timing_rule.Chain.hear", nothing),
+    (Loop.ELECTIONS, "store.without_terms.timing_rule.Chain.hear", nothing),
     (Loop.MASTER_LOOKUP, "store.topology.SentinelTopology._master", property(nothing, nothing)),
     (Loop.MASTER_PROBE, "store.topology.SentinelTopology._master", property(nothing, nothing)),
     (Loop.SENTINEL_EVENTS, "store.topology.SentinelTopology._on_switch", nothing),

@@ -36,12 +36,12 @@ from ddq.store.barrier import DataNodes
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.rollback import Ledgers
-from ddq.store.pipeline.router import Router
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.scripts import load_scripts
-from ddq.store.timing_rule import Policy, Timing
 from ddq.store.topology.election import Elections
 from ddq.store.topology.sentinel import SentinelTopology
+from ddq.store.without_terms.chains import Chains
+from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability
 from ddq.worker import handlers
 from ddq.worker.completer import Completer
@@ -88,7 +88,7 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             task.TopicSettings().retry_policy.initial_backoff_ms,
             Visitor._acquire,
             Scheduler._work,
-            Router._start_chain,
+            Chains._start,
             vars(runner)["DurabilityLevel"],
             ReadyNotifier.notify,
             Retrieval.retrieve,

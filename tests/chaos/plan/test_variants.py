@@ -17,7 +17,7 @@ from chaos.plan.plan import RunPlan, read_plan, save_plan
 from chaos.plan.scenarios.catalogue import CORE, scenario
 from chaos.plan.variants import with_variant
 from chaos.runner.application import application_topics
-from ddq.store.timing_rule import Timing
+from ddq.store.without_terms.timing_rule import Timing
 
 PLAN = RunPlan("master-killed", 1, Mode.QUORUM)
 

@@ -50,7 +50,7 @@ def test_requests_race_with_the_faults(engine, tmp_path, shards_count):
 
 
 def test_a_cancel_that_skips_the_barrier_is_found(engine, tmp_path, monkeypatch):
-    settle = GroupCommit._settle
+    settle = GroupCommit._deliver
 
     def answer_early(self, batch, sent, sources):
         for request, reply in zip(batch, sent.replies, strict=True):
@@ -58,5 +58,5 @@ def test_a_cancel_that_skips_the_barrier_is_found(engine, tmp_path, monkeypatch)
                 request.answer(Committed(reply, 1))
         return settle(self, batch, sent, sources)
 
-    monkeypatch.setattr(GroupCommit, "_settle", answer_early)
+    monkeypatch.setattr(GroupCommit, "_deliver", answer_early)
     assert is_found(engine, tmp_path, "partition-host")

@@ -50,8 +50,8 @@ from ddq.store.runtime.checks.sick_nodes import (
 from ddq.store.runtime.checks.terms import of_terms, of_timing_rule
 from ddq.store.runtime.checks.topics import of_default_durability
 from ddq.store.sickness import Sickness
-from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
+from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.replica_links import replica_lags_s
 
 

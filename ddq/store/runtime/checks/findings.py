@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.store.timing_rule import Timing
+from ddq.store.without_terms.timing_rule import Timing
 
 
 @dataclass(frozen=True, slots=True)

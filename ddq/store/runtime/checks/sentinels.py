@@ -8,8 +8,8 @@ from collections.abc import Set as AbstractSet
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.outage import ADVISED_SILENCE_MS, of_silence
-from ddq.store.timing_rule import ElectionAnswer
 from ddq.store.topology import Node, SentinelSettings
+from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.sentinel_report import SentinelState
 
 FAILOVER_TIMEOUT_MAX_MS = 60_000

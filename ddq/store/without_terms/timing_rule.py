@@ -3,7 +3,7 @@
 A *barrier* is the pair of commands WAIT and ROLE, sent after a batch of scripts on the same
 connection. WAIT counts the replicas that have the connection's writes, and ROLE lists the attached
 replicas. The successive barriers of one connection form a *chain*. This module uses no clock and no
-connection: BarrierSender passes in each barrier's result and acts on the decision.
+connection: ChainSender passes in each barrier's result and acts on the decision.
 
 WAIT counts the replicas of *this node*. It cannot tell whether the Sentinels still consider this
 node the master: Sentinel promotes one replica, and detaches the other replica from the old master
@@ -26,10 +26,10 @@ only while no failover can be in progress (ADR 012, ADR 018). Four rules ensure 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ddq.store.barrier import Answer, DataNodes
+from ddq.store.topology.election import ElectionAnswer
 from ddq.task import Durability
 
 SENTINEL_INFO_PERIOD_S = 1.0
@@ -114,27 +114,6 @@ class Policy:
         return (
             self.mode is Durability.QUORUM and nodes.majority_replicas_count < nodes.replicas_count
         )
-
-
-@dataclass(frozen=True, slots=True)
-class ElectionAnswer:
-    """The Sentinels' combined response to the query whether an election is in progress.
-
-    Attributes:
-        pending: the reason why an election to replace the master may be in progress; empty if the
-            Sentinels that responded know of none.
-        complete: whether every known Sentinel responded. An unreachable Sentinel may have started
-            an election that the others do not know of.
-        missing: maps the name of each Sentinel that did not respond to the reason.
-    """
-
-    pending: str = ""
-    complete: bool = True
-    missing: Mapping[str, str] = field(default_factory=dict)
-
-
-NO_ELECTIONS = ElectionAnswer()
-"""The response for a store without Sentinels: no election is in progress."""
 
 
 @dataclass(slots=True)

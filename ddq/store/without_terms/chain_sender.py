@@ -24,6 +24,7 @@ from ddq.store.pipeline.sending import (
     RETRY_S,
     TIMEOUT_SHARE,
     DemotedError,
+    Sender,
     Sent,
     Sources,
     exchange,
@@ -32,9 +33,9 @@ from ddq.store.pipeline.sending import (
 )
 from ddq.store.schema.keys import heartbeat_key
 from ddq.store.schema.scripts import Script
-from ddq.store.timing_rule import NO_ELECTIONS, Chain, ElectionAnswer, Policy
-from ddq.store.topology.suspension import SUSPENSION_MIN_S
-from ddq.store.topology.suspension import suspended_s as suspended_s  # noqa: PLC0414 - re-exported
+from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
+from ddq.store.topology.suspension import SUSPENSION_MIN_S, suspended_s
+from ddq.store.without_terms.timing_rule import Chain, Policy
 from ddq.task import Durability
 
 log = logging.getLogger("ddq.store.barrier_sender")
@@ -52,48 +53,46 @@ async def no_elections(_deadline_s: float) -> ElectionAnswer:
     return NO_ELECTIONS
 
 
-class BarrierSender:
+class ChainSender(Sender):
     """Owns one connection to a store node, and maintains its chain of barriers.
 
     Args:
-        connection: the connection, which this object closes.
-        timeout_s: the timeout of one send.
-        policy: the rules for confirming writes; None sends no barriers.
-        heartbeat: the script that a heartbeat runs; required with a policy.
+        policy: the rules for confirming writes.
+        heartbeat: the script that a heartbeat runs.
         keep_s: how long heartbeats continue after the last request. They continue beyond that while
             a replica is down.
         on_break: called when a settled chain breaks, so that a majority is no longer enough.
-        on_no_election: called when the Sentinels report that no election is in progress.
+        restart: see Chains.restart.
         ask_elections: queries the Sentinels whether an election to replace the node may be in
             progress. Its argument is a deadline in event loop time.
         trusted_s: the last time at which the node was known to be the master; see Chain.
         suspended_s: returns the total time that this machine has been suspended since boot.
-    """
 
-    lacks_replicas_because = ""
+    Attributes:
+        heartbeat_key: the key that heartbeats write; empty until the first script's reply arrives.
+    """
 
     def __init__(
         self,
         connection: Connection,
         timeout_s: float,
-        policy: Policy | None,
+        policy: Policy,
         *,
-        heartbeat: Script | None,
-        keep_s: float,
-        on_break: Callable[[], None],
-        on_no_election: Callable[[], None],
-        ask_elections: Callable[[float], Awaitable[ElectionAnswer]],
-        trusted_s: float,
-        suspended_s: Callable[[], float],
+        heartbeat: Script,
+        keep_s: float = 0.0,
+        on_break: Callable[[], None] = lambda: None,
+        restart: Callable[[str, bool], None] = lambda *_: None,
+        ask_elections: Callable[[float], Awaitable[ElectionAnswer]] = no_elections,
+        trusted_s: float = float("-inf"),
+        suspended_s: Callable[[], float] = suspended_s,
     ) -> None:
-        self._connection = connection
-        self._timeout_s = timeout_s
+        super().__init__(connection, timeout_s)
         self._policy = policy
         self._heartbeat = heartbeat
-        self._heartbeat_key = ""
+        self.heartbeat_key = ""
         self._keep_s = keep_s
         self._on_break = on_break
-        self._on_no_election = on_no_election
+        self._restart = restart
         self._chain: Chain | None = None
         self._trusted_s = trusted_s
         self._elections_over_s = float("-inf")
@@ -104,7 +103,7 @@ class BarrierSender:
         self._ask_again_s = float("-inf")
         self._wanted_count = 0
         self._has_shared_address = False
-        self._beat_s = self._retry_s = self._keep_until_s = float("-inf")
+        self._beat_s = self._keep_until_s = float("-inf")
 
     @property
     def broken_because(self) -> str:
@@ -125,60 +124,44 @@ class BarrierSender:
 
     @property
     def _needs_all(self) -> bool:
-        return self._policy is not None and self._policy.mode is Durability.ALL
+        return self._policy.mode is Durability.ALL
 
-    @property
-    def heartbeat_key(self) -> str:
-        """Return the key that heartbeats write; empty until the first script's reply arrives."""
-        return self._heartbeat_key
+    def on_failure(self, *, is_replaced: bool) -> None:
+        """Have the chain replaced, if there was a chain."""
+        if self.heartbeat_key:
+            self._restart(self.heartbeat_key, is_replaced)
 
     async def close(self) -> None:
         """Close the connection, and cancel a running query to the Sentinels."""
         if self._question is not None:
             self._question.cancel()
-        await self._connection.close()
+        await super().close()
 
     # Heartbeats ----------------------------------------------------------------------------
 
     def next_beat_s(self, *, unconfirmed: bool) -> float | None:
-        """Return the event loop time of the next heartbeat, or None if no heartbeat is needed.
-
-        Args:
-            unconfirmed: whether replies are waiting for confirmation. The heartbeat is then due
-                sooner.
-        """
-        if self._policy is None or self._chain is None:
+        """Return when the next heartbeat is due, in event loop time; None if none is needed."""
+        if self._chain is None:
             return None
         if unconfirmed:
-            return self._retry_s
+            return self.retry_s
         # Keep the chain alive while a replica is down. That host's Sentinel may be down too, and a
         # broken chain would then have to wait out any election that this Sentinel may have started.
         is_kept = self._beat_s < self._keep_until_s or self._chain.lacks_replica
         return self._beat_s if self._policy.chained and is_kept else None
-
-    def beat_now(self) -> None:
-        """Make the next heartbeat for unconfirmed replies due now."""
-        self._retry_s = asyncio.get_running_loop().time()
 
     # Sending -------------------------------------------------------------------------------
 
     async def send(
         self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
     ) -> Sent:
-        """Send a batch and its barrier, or a heartbeat if the batch is empty.
-
-        Raises:
-            StoreUnreachable: nothing was sent.
-            WriteOutcomeUnknown: the reply was lost.
-            DemotedError: the reply came from a demoted node. The writes have not necessarily
-                failed: they may have reached the replicas and survive the failover.
-        """
+        """See Sender.send. An empty batch is a heartbeat."""
         if batch:
             self._keep_until_s = asyncio.get_running_loop().time() + self._keep_s
         try:
             return await self._exchange(batch, sources)
         except (DdqError, DemotedError):
-            self.drop_chain()
+            self.forget_barriers()
             raise
 
     async def _exchange(self, batch: Sequence[PendingRequest], sources: Sources) -> Sent:
@@ -186,8 +169,6 @@ class BarrierSender:
         sent_s = loop.time()
         barrier = self._barrier(sent_s, alone=not batch)
         replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
-        if self._policy is None:
-            return Sent(replies, 0, confirmed=True)
         own = replies[: len(batch)]
         # Without a batch, the barrier covers the heartbeat's write, which is the first reply.
         written = replies[: max(1, len(batch))]
@@ -202,10 +183,10 @@ class BarrierSender:
         self._has_shared_address = answer.has_shared_address
         self._notice_suspension()
         for request, reply in zip(batch, own, strict=True):
-            if not (self._heartbeat_key and isinstance(reply, redis.exceptions.RedisError)):
+            if not (self.heartbeat_key and isinstance(reply, redis.exceptions.RedisError)):
                 # Follow the latest successful script. Cluster slots move, and heartbeats on a key
                 # that has left this node would fail, so the chain would never settle.
-                self._heartbeat_key = heartbeat_key(request.keys[0])
+                self.heartbeat_key = heartbeat_key(request.keys[0])
         if self._chain is None:
             self._chain = Chain(
                 self._policy, self._trusted_s, elections_over_s=self._elections_over_s
@@ -216,7 +197,7 @@ class BarrierSender:
             # the heartbeat itself failed, keep the normal interval: a store with too few replicas
             # rejects writes immediately, so this would become a busy loop.
             if batch:
-                self._beat_s = self._retry_s = sent_s
+                self._beat_s = self.retry_s = sent_s
             return Sent(own, 0, confirmed=False)
         return Sent(own, answer.acked_count, confirmed=self._judge(self._chain, answer))
 
@@ -230,9 +211,9 @@ class BarrierSender:
         if chain.wanted_count(now_s) > self._wanted_count:
             # This WAIT asked for fewer replicas than are needed now, and returned as soon as it had
             # them. The other replicas may have the write too, so check again at once.
-            self._retry_s = now_s
+            self.retry_s = now_s
         if chain.settled_s is not None and chain.settled_s > now_s:
-            self._retry_s = min(self._retry_s, chain.settled_s)
+            self.retry_s = min(self.retry_s, chain.settled_s)
             self._beat_s = min(self._beat_s, chain.settled_s)
         if self._question is None and now_s >= self._ask_again_s and chain.wants_elections(now_s):
             self._ask_again_s = now_s + RETRY_S
@@ -250,35 +231,33 @@ class BarrierSender:
             self._question = None
         chain.hear(asked_s, answer)
         if not answer.pending:
-            self._on_no_election()
+            self.retry_now()
 
     def _barrier(self, now_s: float, *, alone: bool) -> list[Command]:
         """Return the barrier's commands, preceded by a heartbeat's write if ``alone`` is set."""
         policy = self._policy
-        if policy is None:
-            return []
         window_s = policy.timing.window_s
         share_s = window_s / BEATS_PER_WINDOW
-        self._beat_s, self._retry_s = now_s + share_s, now_s + min(share_s, RETRY_S)
+        self._beat_s, self.retry_s = now_s + share_s, now_s + min(share_s, RETRY_S)
         chain = self._chain or Chain(policy)
         replicas = self._wanted_count = chain.wanted_count(now_s)
         # Waiting for a majority beyond the window is useless. A wait for all replicas is shorter:
         # if only a majority confirms, the reply must still arrive in time to continue the chain.
+        # A share of the window alone would exceed most deadlines if down-after is long.
         wait_s = min(share_s, RETRY_S) if chain.wants_all(now_s) else window_s
         if not policy.chained:
             wait_s = ALL_WAIT_S
         wait_s = min(wait_s, TIMEOUT_SHARE * self._timeout_s)
         commands: list[Command] = []
         if alone:
-            assert self._heartbeat is not None
-            commands.append(("EVAL", self._heartbeat.source, 1, self._heartbeat_key))
+            commands.append(("EVAL", self._heartbeat.source, 1, self.heartbeat_key))
         return commands + wait_commands(
             replicas, wait_s, fsync=policy.fsync, has_shared_address=self._has_shared_address
         )
 
     # The chain -----------------------------------------------------------------------------
 
-    def drop_chain(self) -> None:
+    def forget_barriers(self) -> None:
         """Discard the chain, but keep its record of when the master was last trusted or silent."""
         if self._chain is not None:
             self._trusted_s = self._chain.trusted_s
@@ -296,5 +275,5 @@ class BarrierSender:
                 "out",
                 {"suspended_s": lost_s},
             )
-            self.drop_chain()
+            self.forget_barriers()
             self._trusted_s -= lost_s

@@ -24,7 +24,7 @@ SCAN_INTERVAL_S = 120.0
 
 
 async def keep_chains(router: Router, settings: Settings) -> None:
-    """Send a request with each QUORUM barrier that a topic needs, at intervals, until cancelled."""
+    """Send a request at each QUORUM level that a topic needs, at intervals, until cancelled."""
     loop, timeout_s = asyncio.get_running_loop(), settings.store_timeout_ms / MS_PER_SECOND
     heartbeat, keys = default_scripts()["heartbeat"], [heartbeat_key(TOPICS)]
     of_topics: set[DurabilityLevel] = set()
@@ -42,9 +42,9 @@ async def keep_chains(router: Router, settings: Settings) -> None:
                     async for topic in topics
                 }
                 scan_s = loop.time() + SCAN_INTERVAL_S
-        for barrier in of_topics | {barrier for _, barrier in router.connections()}:
-            if barrier.mode is Durability.QUORUM:
+        for level in of_topics | {level for _, level in router.connections()}:
+            if level.mode is Durability.QUORUM:
                 # The health check reports a store that fails.
                 with contextlib.suppress(DdqError):
-                    await router.route(heartbeat, keys, [], loop.time() + timeout_s, barrier)
+                    await router.route(heartbeat, keys, [], loop.time() + timeout_s, level)
         await asyncio.sleep(REQUEST_INTERVAL_S)

@@ -1,0 +1,1 @@
+"""The timing rule, by which a replicated store without terms confirms writes."""
