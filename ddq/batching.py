@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
@@ -88,6 +88,7 @@ class Batcher(Generic[K, T]):
     Attributes:
         queues: of the keys that have entries waiting or in flight.
         is_busy: whether the last batch had several entries.
+        paces: each key's pace, which outlives its queue.
     """
 
     def __init__(
@@ -97,15 +98,7 @@ class Batcher(Generic[K, T]):
         self.policy = policy
         self.queues: dict[K, _Queue[K, T]] = {}
         self.is_busy = False
-        self._paces: dict[K, Pace] = {}
-
-    def pace_of(self, key: K) -> Pace:
-        """Return the key's pace, which outlives its queue."""
-        if key not in self._paces:
-            if len(self._paces) >= PACES_MAX_COUNT:
-                self._paces.clear()
-            self._paces[key] = Pace(self.policy.interval_s)
-        return self._paces[key]
+        self.paces: defaultdict[K, Pace] = defaultdict(lambda: Pace(self.policy.interval_s))
 
     async def submit(self, key: K, entry: Entry[T]) -> Any:
         """Return the entry's result. Cancelling withdraws it, unless it is already in flight."""
@@ -147,7 +140,9 @@ class _Queue(Generic[K, T]):
         self._next: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._swept_until_s = self._added_s = -math.inf
-        self._pace = batcher.pace_of(key)
+        if len(batcher.paces) >= PACES_MAX_COUNT and key not in batcher.paces:
+            batcher.paces.clear()
+        self._pace = batcher.paces[key]
         self._delayed: set[asyncio.Task[None]] = set()
         self._hold: asyncio.Event | None = None
 
@@ -178,7 +173,9 @@ class _Queue(Generic[K, T]):
         if self._next is not None and not self._next.done():
             return
         if not self.waiting:
-            self._cancel_timer()
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
             if not self.in_flight:
                 del self._batcher.queues[self._key]
         elif force or len(self.in_flight) < self._policy.slots:
@@ -188,11 +185,6 @@ class _Queue(Generic[K, T]):
                 self._sweep()
             else:
                 self._timer = self._loop.call_later(wait_s, lambda: self._schedule(force=True))
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
 
     def _sweep(self) -> None:
         self._swept_until_s = self._loop.time() + SWEEP_S

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -12,6 +13,7 @@ from chaos.mutants.mistakes import Patch
 from ddq.node import run
 from ddq.node.decision import Follow, Lead
 from ddq.node.local.config import DEFAULTS, write_config
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline.rollback import Ledger, Ledgers
 
 FORGET_S = 3.6
@@ -44,10 +46,11 @@ def _ungated_start() -> Iterator[None]:
 def _short_memory() -> AbstractContextManager[object]:
     current = Ledgers.current
 
-    def renewed(ledgers: Ledgers, now_s: float) -> Ledger:
-        if now_s - current(ledgers, now_s).since_s > FORGET_S:
+    def renewed(ledgers: Ledgers, level: DurabilityLevel) -> Ledger | None:
+        ledger = current(ledgers, level)
+        if ledger and asyncio.get_running_loop().time() - ledger.since_s > FORGET_S:
             ledgers._current = None  # noqa: SLF001 - the mutation resets this field
-        return current(ledgers, now_s)
+        return current(ledgers, level)
 
     return mock.patch.object(Ledgers, "current", renewed)
 

@@ -6,6 +6,7 @@ noted in a Problems, which raises InvalidArgument with all of it.
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager
@@ -35,14 +36,14 @@ VIOLATIONS_MAX_COUNT = 20
 """Violations that an error names; for the others it gives their number. There may be a million."""
 
 
+@dataclasses.dataclass(slots=True, eq=False)
 class Problems:
-    """Collects what is wrong with a request, under the path of the field in question."""
+    """Collects a request's invalid fields, each with its path."""
 
-    def __init__(self) -> None:
-        self._violations: list[FieldViolation] = []
-        self._count = 0
-        self._too_large = False
-        self._path: list[str] = []
+    _violations: list[FieldViolation] = dataclasses.field(default_factory=list)
+    _path: list[str] = dataclasses.field(default_factory=list)
+    _count: int = 0
+    _too_large: bool = False
 
     def __enter__(self) -> list[str]:
         return self._path

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from ddq.store.hosts import canonical_host
 from ddq.task import Durability, TopicSettings
 
 
-@dataclass(frozen=True, slots=True)
-class DurabilityLevel:
+class DurabilityLevel(NamedTuple):
     """The durability that a write must reach before its reply; by default, only the master."""
 
     mode: Durability = Durability.FAST

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable, Sequence
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from ddq.errors import DdqError
@@ -17,15 +17,12 @@ I = TypeVar("I")  # noqa: E741 - an item of a batch
 T = TypeVar("T")
 Args = list[str | bytes | int]
 Read = Callable[[Sequence[I], Sequence[Any], Receipt], list[Outcome[T]]]
-"""The outcomes of the first items, from what a script returned for them and its receipt."""
+"""Returns the outcomes of the first items, given a script's results for them and its receipt."""
+TASK_ID = attrgetter("id")
 
 
 def one_by_one(read: Callable[[I, Any], T | DdqError]) -> Read[I, T]:
-    """Read the results of a script one after the other.
-
-    Args:
-        read: what the script's result for an item stands for.
-    """
+    """Return a Read that decodes each item's result with ``read``."""
 
     def read_all(items: Sequence[I], results: Sequence[Any], receipt: Receipt) -> list[Outcome[T]]:
         outcomes: list[Outcome[T]] = []
@@ -50,6 +47,49 @@ def rows(values: Sequence[Any]) -> Sequence[Sequence[Any]]:
     return [*zip(*[rest] * columns, strict=True)]
 
 
+async def by_shard(
+    topic: Topic,
+    items: Sequence[I],
+    run: Callable[[int, Sequence[I]], Awaitable[list[Outcome[T]]]],
+    id_of: Callable[[I], str] = TASK_ID,
+) -> list[Outcome[T]]:
+    """Await ``run(index, its items)`` for all shards at once, and return an outcome for each item.
+
+    If a shard's script fails, only the items that still lack an outcome there get its error.
+    """
+    if topic.shards == 1:
+        return await _until_answered(run, 0, items)
+    positions: dict[int, list[int]] = {}
+    for position, item in enumerate(items):
+        positions.setdefault(shard_of(id_of(item), topic.shards), []).append(position)
+    if len(positions) == 1:
+        return await _until_answered(run, next(iter(positions)), items)
+    answers = await asyncio.gather(
+        *(
+            _until_answered(run, index, [items[at] for at in ats])
+            for index, ats in positions.items()
+        )
+    )
+    outcomes: list[Outcome[T]] = [Outcome()] * len(items)
+    for shard, answered in zip(positions.values(), answers, strict=True):
+        for position, outcome in zip(shard, answered, strict=True):
+            outcomes[position] = outcome
+    return outcomes
+
+
+async def _until_answered(
+    run: Callable[[int, Sequence[I]], Awaitable[list[Outcome[T]]]], index: int, items: Sequence[I]
+) -> list[Outcome[T]]:
+    """A script reads a limited number of bytes, and may answer only for the first items."""
+    outcomes: list[Outcome[T]] = []
+    try:
+        while len(outcomes) < len(items):
+            outcomes += await run(index, items[len(outcomes) :])
+    except DdqError as error:
+        outcomes += [Outcome(error=error)] * (len(items) - len(outcomes))
+    return outcomes
+
+
 async def run_batch(
     scripts: ShardScripts,
     topic: Topic,
@@ -63,50 +103,18 @@ async def run_batch(
     head: Args,
     results_of: Callable[[Any], Sequence[Any]] | None = None,
 ) -> list[Outcome[T]]:
-    """Run a batch script on every shard that the items live on, all shards at the same time.
-
-    A script reads a bounded number of bytes. It answers for its first items, at least for one, and
-    the others are sent again in the next script.
+    """Run a script ``by_shard``.
 
     Args:
-        id_of: the task id of an item.
-        arguments: the script's arguments for some items, with the topic's present settings.
-        read: see Read.
-        head: the script's arguments before those of the items.
-        results_of: the results of the items in what the script returned; see rows.
-
-    Returns:
-        One outcome an item. A shard whose script failed gives that error to those of its items that
-        no script has answered for, and to no others.
+        arguments: returns the arguments after ``head``, given the current topic and some items.
+        results_of: finds the items' results in the script's reply; see rows.
     """
 
-    def args(some: Sequence[I], now: Topic) -> Args:
-        return [*head, *arguments(now, some)]
+    async def run(index: int, some: Sequence[I]) -> list[Outcome[T]]:
+        reply = await scripts.run_on_shard(
+            topic, index, script, lambda current: [*head, *arguments(current, some)], call
+        )
+        results = results_of(reply.body[0]) if results_of else reply.body[0]
+        return read(some, rows(results), reply.receipt)
 
-    async def run(index: int, items: Sequence[I]) -> list[Outcome[T]]:
-        outcomes: list[Outcome[T]] = []
-        try:
-            while len(outcomes) < len(items):
-                left = items[len(outcomes) :]
-                reply = await scripts.run_on_shard(topic, index, script, partial(args, left), call)
-                results = results_of(reply.body[0]) if results_of else reply.body[0]
-                outcomes += read(left, rows(results), reply.receipt)
-        except DdqError as error:
-            outcomes += [Outcome(error=error)] * (len(items) - len(outcomes))
-        return outcomes
-
-    if topic.shards == 1:
-        return await run(0, items)
-    positions: dict[int, list[int]] = {}
-    for position, item in enumerate(items):
-        positions.setdefault(shard_of(id_of(item), topic.shards), []).append(position)
-    if len(positions) == 1:
-        return await run(next(iter(positions)), items)
-    answers = await asyncio.gather(
-        *(run(index, [items[at] for at in shard]) for index, shard in positions.items())
-    )
-    outcomes: list[Outcome[T]] = [Outcome()] * len(items)
-    for shard, answered in zip(positions.values(), answers, strict=True):
-        for position, outcome in zip(shard, answered, strict=True):
-            outcomes[position] = outcome
-    return outcomes
+    return await by_shard(topic, items, run, id_of)

@@ -15,6 +15,7 @@ import traceback
 import uuid
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any, TextIO
 
 from ddq.telemetry import tracing
@@ -31,27 +32,20 @@ TEXT_MAX_CHARS = 32_768
 _PLAIN = (str, int, float, bool, type(None))
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Request:
-    """The request that runs now, for the lines that are logged meanwhile.
+    """The RPC that runs now, for the lines that are logged meanwhile. A stream has no message."""
 
-    Args:
-        method: the RPC.
-        message: the request itself; None: a stream of them.
-    """
-
-    __slots__ = ("_fields", "_message", "_method")
-
-    def __init__(self, method: str, message: Any = None) -> None:
-        self._method = method
-        self._message = message
-        self._fields: Mapping[str, str] | None = None
+    method: str
+    message: Any = None
+    _fields: Mapping[str, str] | None = None
 
     def fields(self) -> Mapping[str, str]:
         """Return the method, the topic if any, and the given or a generated request_id."""
         if self._fields is None:
-            request_id = getattr(self._message, "request_id", "") or uuid.uuid4().hex
-            topic = getattr(self._message, "topic", "")
-            self._fields = {"rpc": self._method, "request_id": request_id} | (
+            request_id = getattr(self.message, "request_id", "") or uuid.uuid4().hex
+            topic = getattr(self.message, "topic", "")
+            self._fields = {"rpc": self.method, "request_id": request_id} | (
                 {"topic": topic} if isinstance(topic, str) and topic else {}
             )
         return self._fields

@@ -57,7 +57,8 @@ class Scripts:
     async def run_on_shard(
         self, topic: Topic, _index: int, script: str, args: Any, _call: Call
     ) -> ScriptReply:
-        args(topic)
+        if callable(args):
+            args(topic)
         done: tuple[Any, ...] = {"enqueue": (b"CREATED", 1, 1, 1, 9_000), "ack": (b"OK", 4)}[script]
         return ScriptReply([[len(done), *done * COUNT]], RECEIPT)
 

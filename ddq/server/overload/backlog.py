@@ -80,14 +80,15 @@ class Backlog:
         now_s: a monotonic clock.
 
     Attributes:
-        count: how many wait, or did at the last look.
+        count: the calls that waited at the last sample, less those that were handed over since.
     """
 
     def __init__(self, counts: Channelz, now_s: Callable[[], float] = time.monotonic) -> None:
         self._counts = counts
         self._now_s = now_s
-        self._handed_over = 0
-        self._ended_unseen = 0
+        self.count = self._handed_over = 0
+        self._seen = 0
+        """The calls that were handed over, or are known to have ended while they waited."""
         self._arrivals: deque[tuple[float, int]] = deque()
         self._next_sample_s = 0.0
         self._next_recount_s = 0.0
@@ -95,6 +96,8 @@ class Backlog:
     def hand_over(self, *, alone: bool = False) -> None:
         """Count a call that left the backlog. One that came ``alone`` does not pay for a sample."""
         self._handed_over += 1
+        self._seen += 1
+        self.count = max(0, self.count - 1)
         if (not alone or self.count) and self._now_s() >= self._next_sample_s:
             self._sample()
 
@@ -104,28 +107,18 @@ class Backlog:
         return self.count
 
     @property
-    def count(self) -> int:
-        """Return the calls that wait, as of the last sample and all that were handed over since."""
-        if not self._arrivals:
-            return 0
-        return max(0, self._arrivals[-1][1] - self._seen)
-
-    @property
     def age_s(self) -> float:
         """Return a lower limit of the oldest call's age, or 0 if none waits."""
         while self._arrivals and self._arrivals[0][1] <= self._seen:
             self._arrivals.popleft()
         return self._now_s() - self._arrivals[0][0] if self._arrivals else 0.0
 
-    @property
-    def _seen(self) -> int:
-        return self._handed_over + self._ended_unseen
-
     def _sample(self) -> None:
         now_s = self._now_s()
         self._next_sample_s = now_s + SAMPLE_S
         arrived = self._counts.started_count()
-        self._ended_unseen = min(self._ended_unseen, arrived - self._handed_over)
+        self._seen = min(self._seen, arrived)
+        self.count = arrived - self._seen
         while self._arrivals and self._arrivals[0][1] <= self._seen:
             self._arrivals.popleft()
         self._arrivals.append((now_s, arrived))
@@ -142,7 +135,8 @@ class Backlog:
         waiting = max(0, self._counts.open_count() - under_way)
         arrived = self._counts.started_count()
         # Among the open ones are rejected calls that gRPC is still answering: they do not wait.
-        self._ended_unseen = max(0, arrived - self._handed_over - waiting)
+        self._seen = max(self._handed_over, arrived - waiting)
+        self.count = max(0, arrived - self._seen)
         ended_s = self._now_s()
         self._arrivals.append((ended_s, arrived))
         cost_s = min(time.thread_time() - began_cpu_s, ended_s - began_s)

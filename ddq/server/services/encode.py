@@ -382,7 +382,7 @@ def put_enqueued(target: queue_pb2.EnqueueResult, value: Enqueued, _: Receipt | 
     """Set the result of an enqueue."""
     target.id = value.id
     target.created = value.created
-    target.state = state(value.state)
+    target.state = value.state  # type: ignore[assignment]  # both enums use the same numbers
     target.revision = value.revision
     target.incarnation = value.incarnation
     put_timestamp(target.due_time, value.due_ms)

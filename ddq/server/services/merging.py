@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from operator import attrgetter
 from typing import Generic, Protocol, TypeVar
 
 from ddq.batching import Batcher, BatchPolicy, Entry
@@ -76,7 +77,7 @@ class Merging(Generic[I, V]):
         return outcome
 
     async def _send(self, key: tuple[str, int], batch: list[Entry[tuple[I, Call]]]) -> None:
-        items, calls = zip(*[entry.item for entry in batch], strict=True)
+        items, calls = zip(*map(attrgetter("item"), batch), strict=True)
         call = calls[0]
         if len(calls) > 1:
             call = replace(

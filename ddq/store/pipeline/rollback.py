@@ -9,11 +9,16 @@ it with `ddq store accept-rollback`.
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 from ddq.entropy import Clock, Entropy, SystemClock
+from ddq.store.barrier import DurabilityLevel
 from ddq.store.legacy import old_constructor
+from ddq.store.schema.keys import KNOWN_SHARDS_MAX_COUNT
+from ddq.task import Durability
 
 NAME_BYTES = 8
 RENAME_S = 3_600.0
@@ -29,6 +34,7 @@ A shard's scope contains its topic's uid, so a recreated topic starts with new c
 REGISTRY: Scope = b""
 
 
+@lru_cache(KNOWN_SHARDS_MAX_COUNT)
 def shard_scope(uid: bytes, index: int) -> Scope:
     """Return the scope of a topic's shard."""
     return uid + index.to_bytes(2, "big")
@@ -111,13 +117,11 @@ class Ledgers:
         self._clock = clock
         self._current: Ledger | None = None
 
-    def current(self, now_s: float) -> Ledger:
-        """Return the ledger of this process.
-
-        Args:
-            now_s: the event loop's time.
-        """
+    def current(self, level: DurabilityLevel) -> Ledger | None:
+        """Return the ledger of this process; None at FAST, where any failover may lose writes."""
+        if level.mode is Durability.FAST:
+            return None
         if self._current is None:
-            name = self._entropy.token(NAME_BYTES).hex()
+            name, now_s = self._entropy.token(NAME_BYTES).hex(), asyncio.get_running_loop().time()
             self._current = Ledger(name, now_s, self._clock.now_ms())
         return self._current

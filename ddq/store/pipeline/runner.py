@@ -1,4 +1,8 @@
-"""Runs a script on a shard: adds the common arguments, and decodes the common errors."""
+"""Adds the arguments for the checks that all scripts share, and decodes their errors.
+
+The checks are in prelude/control.lua: the topic's revision, the clocks, the request's expiry, and
+whether the store has lost confirmed writes (rollback.py).
+"""
 
 from __future__ import annotations
 
@@ -16,10 +20,10 @@ from ddq.errors import DdqError, WriteOutcomeUnknown
 from ddq.store.barrier import FAST, DurabilityLevel, strength
 from ddq.store.legacy import alias
 from ddq.store.pipeline.pending import Argument, NotAfter, SendTime
-from ddq.store.pipeline.rollback import NO_PROCESS, NOTHING, REGISTRY, Ledger, Ledgers, shard_scope
+from ddq.store.pipeline.rollback import NO_PROCESS, NOTHING, REGISTRY, Ledgers, shard_scope
 from ddq.store.pipeline.router import Router
 from ddq.store.schema.errors import malformed_text
-from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId
+from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId, shard_keys
 from ddq.store.schema.scripts import Script
 from ddq.task import Durability, Receipt, Topic
 from ddq.telemetry import tracing
@@ -38,7 +42,7 @@ class Call:
         request_id: identifies retries of operations that have no task id or lease token for that
             purpose; may be empty.
         durable: whether replies wait for the topic's durability. Schedulers do not wait, because
-            clients see their changes only through later replies that do wait.
+            a client sees a promotion only in a later reply, whose barrier covers the promotion.
         waits_for_slot: whether to retry a script until the deadline while its Cluster slot is being
             moved. Otherwise the script fails at once.
     """
@@ -182,7 +186,7 @@ class ScriptRunner:
         skew_ms = self._settings.max_clock_skew_ms
         not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)
         while True:
-            ledger = self._ledger(level)
+            ledger = self._ledgers.current(level)
             sent = SendTime(self._clock)
             common: list[Argument] = [
                 topic.uid,
@@ -196,7 +200,7 @@ class ScriptRunner:
             ]
             running = self._router.route(
                 self._scripts[name],
-                shard.keys,
+                shard_keys(shard.topic, shard.index),
                 [*common, *args],
                 call.deadline_s,
                 level,
@@ -251,7 +255,7 @@ class ScriptRunner:
             least = DurabilityLevel(Durability.QUORUM, self._default.fsync)
         wanted = max(least or self._default, level or FAST, key=strength)
         level = wanted if call.durable else FAST
-        ledger = self._ledger(level)
+        ledger = self._ledgers.current(level)
         not_after = NotAfter(self._clock, call.not_after_ms, self._not_after_ahead_max_ms)
         confirmed = ledger.arguments(REGISTRY) if ledger else NO_PROCESS
         committed = await self._router.route(
@@ -282,7 +286,7 @@ class ScriptRunner:
         from creating the topic again.
         """
         level = DurabilityLevel.of(topic.settings)
-        ledger = self._ledger(level)
+        ledger = self._ledgers.current(level)
         scope = shard_scope(topic.uid, shard.index)
         known = ledger.confirmed.get(scope, NOTHING) if ledger else NOTHING
         try:
@@ -291,12 +295,6 @@ class ScriptRunner:
             # Ignore this error: the caller raises the shard's RollbackDetected instead.
             return False
         return not record.startswith(topic.uid) and self.registry_recovery > known.registry_recovery
-
-    def _ledger(self, level: DurabilityLevel) -> Ledger | None:
-        if level.mode is Durability.FAST:
-            # FAST writes may be lost in a normal failover, so they get no rollback check.
-            return None
-        return self._ledgers.current(asyncio.get_running_loop().time())
 
 
 def refusal(

@@ -1,7 +1,4 @@
-"""Runs scripts on a topic's shards, and reloads the topic if the cached copy is stale.
-
-This layer sits between the users of the store, such as JobStore, and ScriptRunner.
-"""
+"""Runs scripts on a topic's shards, and reloads the topic if the cached copy is stale."""
 
 from __future__ import annotations
 
@@ -29,8 +26,7 @@ class TopicGoneError(Exception):
 class TopicCache(Protocol):
     """The methods of the topic registry that keep a cached topic current."""
 
-    def known(self, name: str) -> Topic | None:
-        """Return the cached topic, which may be stale."""
+    known: Callable[[str], Topic | None]
 
     async def load(self, name: str, call: Call) -> Topic | None:
         """Reload a topic from the store."""
@@ -43,7 +39,7 @@ class ShardScripts:
     """Runs a script on one shard of a topic, using the topic's current settings.
 
     Args:
-        runner: runs a single attempt of the script.
+        runner: makes each try of the script.
         topics: reloads a stale topic.
         shard_settings: updates a shard whose settings are older than the registry's.
     """
@@ -91,31 +87,31 @@ class ShardScripts:
         current = self._topics.known(topic.name) or topic
         if not by_name and current.uid != topic.uid:
             current = topic
-        _check_shard(topic, index, current)
+        if not index < current.shards == topic.shards:
+            raise _wrong_shard(topic, index, current)
         for _ in range(ATTEMPTS_MAX_COUNT):
             try:
                 own = args(current) if callable(args) else args
                 return await self._runner.run_checked(current, shard, script, own, call)
-            except (TopicStaleError, RollbackDetected) as error:
-                if isinstance(error, RollbackDetected) and not await self._runner.is_given_up(
-                    current, shard, call
-                ):
+            except RollbackDetected:
+                if not await self._runner.is_given_up(current, shard, call):
                     raise
-                if not confirms_deletion and await self._seems_deleted(topic.name, call):
-                    raise TopicNotFound(f"topic {topic.name!r} does not exist") from None
-                loaded = await self._topics.load(topic.name, call)
-                if not by_name and (loaded is None or loaded.uid != topic.uid):
-                    raise TopicGoneError from None
-                if loaded is None or (loaded.deleting and not while_deleting):
-                    raise TopicNotFound(f"topic {topic.name!r} does not exist") from None
-                current = loaded
-                # Check before configuring, which would create the shard. Deleting a topic erases
-                # only the shards within its count, and a leftover shard would block reuse of the
-                # name.
-                _check_shard(topic, index, current)
-                ahead = await self._shard_settings.configure(current, shard, call)
-                if ahead is not None:
-                    await self._topics.catch_up(current, ahead, call)
+            except TopicStaleError:
+                pass
+            if not confirms_deletion and await self._seems_deleted(topic.name, call):
+                raise TopicNotFound(f"topic {topic.name!r} does not exist")
+            loaded = await self._topics.load(topic.name, call)
+            if not by_name and (loaded is None or loaded.uid != topic.uid):
+                raise TopicGoneError
+            if loaded is None or (loaded.deleting and not while_deleting):
+                raise TopicNotFound(f"topic {topic.name!r} does not exist")
+            current = loaded
+            # Check before configuring, which would create the shard. Deleting a topic erases only
+            # the shards within its count, and a leftover shard would block reuse of the name.
+            if not index < current.shards == topic.shards:
+                raise _wrong_shard(topic, index, current)
+            if (ahead := await self._shard_settings.configure(current, shard, call)) is not None:
+                await self._topics.catch_up(current, ahead, call)
         raise TopicChanged(
             f"the settings of topic {topic.name!r} keep changing during this request; try again"
         )
@@ -125,12 +121,10 @@ class ShardScripts:
         return seen is None or seen.deleting
 
 
-def _check_shard(asked: Topic, index: int, current: Topic) -> None:
-    """Raise an error if the topic's shard count has changed, or ``index`` is out of range."""
+def _wrong_shard(asked: Topic, index: int, current: Topic) -> TopicChanged | TopicNotFound:
     if current.shards != asked.shards:
-        raise TopicChanged(
+        return TopicChanged(
             f"topic {asked.name!r} was recreated with another number of shards during this request"
         )
-    if index >= current.shards:
-        # A scheduler may still refer to a shard of a deleted topic that had the same name.
-        raise TopicNotFound(f"topic {asked.name!r} has no shard {index}")
+    # A scheduler may still refer to a shard of a deleted topic that had the same name.
+    return TopicNotFound(f"topic {asked.name!r} has no shard {index}")

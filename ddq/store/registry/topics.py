@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -93,6 +93,8 @@ class TopicRegistry:
         self._entropy = entropy
         self._auto_create = auto_create
         self._known: dict[str, Topic] = {}
+        self.known: Callable[[str], Topic | None] = self._known.get
+        """Returns the cached topic of a name, without asking the store; it may be stale."""
 
     @property
     def default_settings(self) -> TopicSettings:
@@ -214,19 +216,12 @@ class TopicRegistry:
             known = self._known[name] = unpack_topic(name, record)
         return known
 
-    def known(self, name: str) -> Topic | None:
-        """Return the cached topic, without asking the store; it may be stale."""
-        return self._known.get(name)
-
     async def find(self, name: str, call: Call) -> Topic | None:
         """Return the topic, from the cache if possible; None if it is missing or being deleted."""
-        topic = await self._cached(name, call)
-        return None if topic is None or topic.deleting else topic
-
-    async def _cached(self, name: str, call: Call) -> Topic | None:
-        """Return the cached topic. Reload it if it was being deleted: the name may be free now."""
         topic = self._known.get(name)
-        return await self.load(name, call) if topic is None or topic.deleting else topic
+        if topic is None or topic.deleting:  # The name may have been used again since.
+            topic = await self.load(name, call)
+        return None if topic is None or topic.deleting else topic
 
     async def require(self, name: str, call: Call) -> Topic:
         """Return the topic.
@@ -234,7 +229,9 @@ class TopicRegistry:
         Raises:
             TopicNotFound: it does not exist, or is being deleted.
         """
-        topic = await self._cached(name, call)
+        topic = self._known.get(name)
+        if topic is None or topic.deleting:
+            topic = await self.load(name, call)
         if topic is None:
             raise TopicNotFound(f"topic {name!r} does not exist")
         if topic.deleting:
@@ -250,7 +247,9 @@ class TopicRegistry:
         Raises:
             TopicNotFound: the topic is being deleted, or is missing and ``auto_create`` is off.
         """
-        topic, created = await self._cached(name, call), False
+        topic, created = self._known.get(name), False
+        if topic is None or topic.deleting:
+            topic = await self.load(name, call)
         if topic is None and self._auto_create:
             topic, created = await self.create(name, 1, self.default_settings, call)
         if topic is None:

@@ -119,8 +119,8 @@ def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
     # A task may have a second digest, which is compared and never stored.
     digest, old_digest = task.digest[:DIGEST_BYTES], task.digest[DIGEST_BYTES:]
     options = len(task.options).to_bytes(2, "big") + task.options
-    terms = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + old_digest
-    return [pack_id(task.id), _when(task.schedule), digest, terms, content]
+    extra = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + old_digest
+    return [pack_id(task.id), _when(task.schedule), digest, extra, content]
 
 
 @compiled("store")

@@ -60,7 +60,8 @@ KNOWN_SHARDS_MAX_COUNT = 10_000
 
 
 @functools.lru_cache(KNOWN_SHARDS_MAX_COUNT)
-def _keys(topic: str, index: int) -> tuple[str, ...]:
+def shard_keys(topic: str, index: int) -> tuple[str, ...]:
+    """Return all keys of a shard, in the order of ROOTS."""
     tag = ShardId(topic, index).tag
     return tuple(f"ddq:{root}:{tag}" for root in ROOTS)
 
@@ -80,7 +81,7 @@ class ShardId:
     @property
     def keys(self) -> tuple[str, ...]:
         """Return all keys of the shard, in the order of ROOTS."""
-        return _keys(self.topic, self.index)
+        return shard_keys(self.topic, self.index)
 
     def key(self, root: str) -> str:
         """Return one key of the shard; ``root`` is one of ROOTS."""
