@@ -21,7 +21,7 @@ suites_of() {
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
         ddq/console/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
         ddq/celery/*) echo long_library celery_tests ;;&
-        ddq/native/* | ddq/outbox/* | ddq/worker/lost_writes.py) echo install_tests ;;&
+        ddq/native/* | ddq/outbox/* | ddq/worker/integrations/lost_writes.py) echo install_tests ;;&
 
         # Other languages and examples
         clients/go/*) echo conformance_go long_version_tests end_to_end_tests ;;&

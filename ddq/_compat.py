@@ -211,6 +211,9 @@ MODULES = {
     "worker.storeclock": "worker.heartbeater",
     "worker.suspects": "worker.poison",
     "worker.threads": "worker.handlers",
+} | {
+    f"worker.{name}": f"worker.integrations.{name}"
+    for name in ("flask_g", "flask_teardown", "lost_writes", "sessions")
 }
 """Old module -> current module."""
 

@@ -345,10 +345,10 @@ class _AsyncEngineThread:
             async with self._engine.begin() as connection:
                 return await connection.run_sync(run)
 
-        return self._thread.submit(self._runner.run_checked, begin()).result()
+        return self._thread.submit(self._runner.run, begin()).result()
 
     def close(self) -> None:
         with self._thread:
             if not self._shares_pool:
-                self._thread.submit(self._runner.run_checked, self._engine.dispose()).result()
+                self._thread.submit(self._runner.run, self._engine.dispose()).result()
             self._thread.submit(self._runner.close).result()

@@ -8,7 +8,7 @@ from concurrent.futures import Executor, Future
 from typing import Any, ParamSpec, TypeVar
 
 from ddq.testing.loop import CallerThread
-from ddq.worker.integrations import uses_django
+from ddq.worker.integrations.django import uses_django
 
 P = ParamSpec("P")
 R = TypeVar("R")

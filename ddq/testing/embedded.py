@@ -21,9 +21,9 @@ from ddq.testing.loop import close_loop
 from ddq.testing.outbox import OutboxRows
 from ddq.testing.patches import Patcher, Patches
 from ddq.testing.queue import Queue
-from ddq.worker import sessions
 from ddq.worker.hooks import HookThreads
-from ddq.worker.integrations import DjangoConnections
+from ddq.worker.integrations import sessions
+from ddq.worker.integrations.django import DjangoConnections
 
 _DDQ = [sys.executable, "-P", "-c", "import sys; from ddq.cli import main; sys.exit(main())"]
 # Deleting each test's topics causes warnings, and unittest does not capture stderr.

@@ -8,18 +8,15 @@ import contextvars
 import functools
 import inspect
 import logging
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import ParamSpec, TypeVar
 
 from ddq.spawning import start_soon
-from ddq.worker.flask_teardown import AsyncTeardown
+from ddq.worker import integrations
 from ddq.worker.handlers import DaemonThreads
-from ddq.worker.integrations import DjangoConnections, manages_django
 from ddq.worker.job import Job
-from ddq.worker.sessions import flask_context, manages_flask
 
 log = logging.getLogger("ddq.worker")
 
@@ -59,7 +56,7 @@ class HookThreads(Executor):
 
 
 async def call_hook(hook: Callable[[], object], thread: Executor | None) -> None:
-    """Call a hook, and close the Django connections that it has opened.
+    """Call a hook, and close the database connections that it has opened.
 
     Args:
         thread: runs a sync hook; None calls the hook in the event loop.
@@ -78,7 +75,7 @@ async def call_hook(hook: Callable[[], object], thread: Executor | None) -> None
         for variable, value in context.items():
             variable.set(value)
     if inspect.isawaitable(result):
-        async with DjangoConnections(None) if manages_django() else contextlib.nullcontext():
+        async with integrations.around_async_hook():
             await result
 
 
@@ -120,18 +117,11 @@ async def _call_and_log(hook: Callable[[], object], job: Job) -> None:
     job.moves_to_loop = False
     try:
         async with contextlib.AsyncExitStack() as stack:
-            if manages_flask():
-                await stack.enter_async_context(AsyncTeardown(job))
-                stack.enter_context(flask_context(job))
+            await integrations.enter_error_hook(stack, job)
             await call_hook(hook, None)
     except Exception as error:
         message = "the on_error hook failed for %(topic)s/%(task)s"
-        django = sys.modules.get("django.core.exceptions")
-        if django and isinstance(error, django.SynchronousOnlyOperation):
-            message += (
-                ", because it runs in the event loop; make the hook async, and use Django's async "
-                "queries or sync_to_async"
-            )
+        message += integrations.why_hook_failed(error)
         log.exception(message, {"topic": job.topic, "task": job.id})
 
 
@@ -142,6 +132,4 @@ def _call_and_close(hook: Callable[[], object]) -> object:
         # An asyncio future cannot carry it, and would never finish.
         raise RuntimeError("the hook raised StopIteration") from error
     finally:
-        # Checked only now, since the hook may have set up Django.
-        if manages_django():
-            DjangoConnections(None).close_all()
+        integrations.after_sync_hook()

@@ -13,13 +13,10 @@ from collections.abc import Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Literal
+from typing import Any, Literal
 
 from ddq.client import Lease
 from ddq.client.codec.tasks import sendable_result
-
-if TYPE_CHECKING:
-    from ddq.worker.lost_writes import Writes
 
 
 class Retry(Exception):  # noqa: N818 - a request, not an error
@@ -188,10 +185,10 @@ class Job:
     hook_context: Context | None = None
     # A sync wrapper has returned a coroutine, around which the middleware has yet to run.
     moves_to_loop: bool = False
-    # Holds the Flask context for that coroutine, and tears it down if the coroutine never starts.
+    # Only integrations/sessions.py uses these four, to pass an attempt's state to that coroutine
+    # and to the error hook.
     flask_finalizer: weakref.finalize[..., Job] | None = None
-    flask_writes: Writes | None = None
-    # For the error hook: a failed attempt's values in Flask's g, and the rows of its session.
+    flask_writes: Any = None
     flask_values: dict[str, object] | None = None
     flask_rows: tuple[object, ...] = ()
     # Created on first use, because they would double the cost of a job.

@@ -15,22 +15,15 @@ from datetime import timedelta
 from ddq.client import Client
 from ddq.client.codec.arguments import check_spans, listed, wrong_type
 from ddq.config import Settings
-from ddq.telemetry.logs import enable_own_loggers
+from ddq.worker import integrations
 from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Reports, call_in, run_in_thread
 from ddq.worker.fetcher import Fetcher
 from ddq.worker.handlers import Handler, Handlers, check_handler, has_async
 from ddq.worker.hooks import ErrorHooks
-from ddq.worker.integrations import detected_middleware, inherited_context, uses_django
 from ddq.worker.job import Job, Verdict, current_job
 from ddq.worker.middleware import with_middleware
 from ddq.worker.observer import Observer
 from ddq.worker.options import WorkerOptions
-from ddq.worker.sessions import (
-    FlaskContext,
-    flask_attempts,
-    shares_flask_context,
-    warn_of_shared_sessions,
-)
 from ddq.worker.signals import sigint_cannot_raise, stop_on_signals
 
 log = logging.getLogger("ddq.worker")
@@ -150,7 +143,7 @@ class Worker:
         on_error: Callable[[Job, BaseException], object] | None = None,
         lifespan: Callable[[], AbstractAsyncContextManager[object]] = contextlib.nullcontext,
         name: str | None = None,
-        flask_context: FlaskContext | None = None,
+        flask_context: integrations.FlaskContext | None = None,
     ) -> None:
         check_spans({"grace": grace, "poll": poll, "clock_skew": clock_skew})
         check_spans(
@@ -178,7 +171,7 @@ class Worker:
             prefetch=prefetch,
             name=name,
         )
-        self._shares_flask_context = shares_flask_context(flask_context)
+        self._shares_context = integrations.shares_flask_context(flask_context)
         self._handle_signals = handle_signals
         self._on_settled = on_settled
         self._lifespan = lifespan
@@ -204,12 +197,10 @@ class Worker:
         async with contextlib.AsyncExitStack() as stack:
             if not await self._start(stack):
                 return
-            # Detected only now, since a start hook may have set up Django, Flask or Sentry.
-            if uses_django():
-                enable_own_loggers()
             async_slots = self._options.concurrency if has_async(self._handler) else 0
-            with flask_attempts(is_shared=self._shares_flask_context, async_slots=async_slots):
-                await self._run(with_middleware(self._handler, detected_middleware()))
+            # Only now, since a start hook may have set up a framework.
+            with integrations.around_worker(self._shares_context, async_slots) as added:
+                await self._run(with_middleware(self._handler, added))
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> bool:
         """Enter the lifespan; return False if the worker was stopped and its grace is over."""
@@ -239,8 +230,7 @@ class Worker:
         app_loop = asyncio.get_running_loop()
         ended: asyncio.Future[BaseException | None] = app_loop.create_future()
         with self._signals() as owns_interrupts:
-            context, slots = inherited_context(), self._options.concurrency
-            warn_of_shared_sessions(context)
+            context, slots = integrations.inherited_context(), self._options.concurrency
             mailbox = context.run(Mailbox, app_loop)
             handlers = context.run(
                 Handlers, handler, mailbox, slots, owns_interrupts=owns_interrupts

@@ -19,7 +19,7 @@ from ddq.client import Client, RetryPolicy
 from ddq.outbox.sqlalchemy import SQLAlchemyOutbox
 from ddq.testing import make_job
 from ddq.worker import AttemptStopped
-from ddq.worker.sessions import flask_context
+from ddq.worker.integrations.sessions import flask_context
 from tools.repo import ROOT
 
 

@@ -23,8 +23,9 @@ from werkzeug.local import LocalProxy
 from chaos.clusters.postgres import running_postgres
 from ddq.app import App, AppGroup, current_job
 from ddq.client import Client
-from ddq.worker import AttemptStopped, DeadLetter, Worker, lost_writes
-from ddq.worker.flask_g import warn_of_sharing
+from ddq.worker import AttemptStopped, DeadLetter, Worker
+from ddq.worker.integrations import lost_writes
+from ddq.worker.integrations.flask_g import warn_of_sharing
 from tests.app.test_env_file import work as command
 from tests.app.test_flask import shop, work
 

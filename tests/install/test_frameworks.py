@@ -37,7 +37,7 @@ def check():
     session = sa.orm.Session(sa.create_engine("sqlite://"))
     session.execute(sa.text("CREATE TABLE t (a)"))
     session.execute(sa.text("INSERT INTO t VALUES (1)"))
-    is_seen = ddq.worker.lost_writes.has_uncommitted()
+    is_seen = ddq.worker.integrations.lost_writes.has_uncommitted()
     session.commit()
     return is_seen
 """
@@ -52,9 +52,9 @@ class Node(sa.orm.declarative_base()):
 kept = sa.orm.Session()
 kept.add(root := Node())
 def check():
-    was_clean = not ddq.worker.lost_writes.has_uncommitted()
+    was_clean = not ddq.worker.integrations.lost_writes.has_uncommitted()
     root.parent = 7
-    is_seen = ddq.worker.lost_writes.has_uncommitted()
+    is_seen = ddq.worker.integrations.lost_writes.has_uncommitted()
     root.children.append(child := Node())
     sa.orm.attributes.flag_modified(root, "parent")
     return was_clean and is_seen and root.parent == 7 and child in root.children

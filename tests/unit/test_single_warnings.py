@@ -7,7 +7,7 @@ import pytest
 
 from ddq.app import waiting
 from ddq.celery import settings
-from ddq.worker import flask_g
+from ddq.worker.integrations import flask_g
 
 
 @pytest.mark.parametrize(

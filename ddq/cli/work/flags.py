@@ -37,7 +37,7 @@ from ddq.cli.work.watchdog import Watchdog
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS
 from ddq.telemetry.logs import add_fallback
-from ddq.worker.sessions import FLASK_CONTEXT_VARIABLE, shares_flask_context
+from ddq.worker.integrations.sessions import FLASK_CONTEXT_VARIABLE, shares_flask_context
 
 DEFAULT_GRACE = timedelta(seconds=30)
 _PROCESSES = "Processes"

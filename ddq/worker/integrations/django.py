@@ -1,4 +1,4 @@
-"""Middleware for Django, Flask and Sentry, which a worker adds if the application uses them."""
+"""Looks after Django's connections, caches and context variables around attempts and hooks."""
 
 from __future__ import annotations
 
@@ -6,31 +6,12 @@ import contextlib
 import contextvars
 import sys
 import threading
-from collections.abc import Iterator
 from typing import ClassVar
 
-from ddq.worker.flask_teardown import AsyncTeardown
-from ddq.worker.job import Job, current_job
-from ddq.worker.middleware import Middleware
-from ddq.worker.rollback import with_rollback
-from ddq.worker.sessions import flask_context, has_uncommitted, manages_flask
+from ddq.worker.job import Job
 
 _OLDEST_DJANGO = (3, 2, 4)
 """The first version that can list the cache clients without creating them."""
-
-
-def detected_middleware() -> list[Middleware]:
-    """Return the middleware for the libraries in use, without importing any."""
-    found: list[Middleware] = []
-    # Version 1 of the SDK has no isolation scopes.
-    if hasattr(sys.modules.get("sentry_sdk"), "isolation_scope"):
-        found.append(sentry_scope)
-    if manages_django():
-        found.append(DjangoConnections)
-    if manages_flask():
-        # A teardown function may commit unless it gets an exception.
-        found += AsyncTeardown, *with_rollback([flask_context], has_uncommitted)
-    return found
 
 
 def uses_django() -> bool:
@@ -44,14 +25,12 @@ def manages_django() -> bool:
     return is_supported and DjangoConnections.enabled
 
 
-def inherited_context() -> contextvars.Context:
-    """Return the context from which each attempt and each error hook gets a copy of its own.
+def without_locals() -> contextvars.Context:
+    """Return a copy of the current context without asgiref's Locals.
 
-    Django keeps cache clients and other state of one thread or request in asgiref's Locals.
-    Attempts would share the state that a start hook or an import has left there.
+    Django keeps cache clients and other state of one thread or request there. Attempts would share
+    the state that a start hook or an import has left.
     """
-    if not manages_django():
-        return contextvars.copy_context()
     from asgiref.local import Local  # noqa: PLC0415 - not a dependency of ddq
 
     # A new Local shows how the context variables of Locals are named.
@@ -63,20 +42,6 @@ def inherited_context() -> contextvars.Context:
         if variable.name not in local_names:
             context.run(variable.set, value)
     return context
-
-
-@contextlib.contextmanager
-def sentry_scope(job: Job) -> Iterator[None]:
-    """Give an attempt its own user, tags and breadcrumbs, which its error hook sees too."""
-    import sentry_sdk  # noqa: PLC0415 - not a dependency of ddq
-
-    with sentry_sdk.isolation_scope() as scope:
-        scope.clear_breadcrumbs()
-        scope.set_context("ddq", {"topic": job.topic, "id": job.id, "attempt": job.attempt})
-        job.hook_context = contextvars.copy_context()
-        # Otherwise the job would refer to itself, and keep its payload until the next collection.
-        job.hook_context.run(current_job.set, None)
-        yield
 
 
 class _IdleCaches(threading.local):

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, ref
 
-from ddq.worker.flask_g import _warn_once
+from ddq.worker.integrations.flask_g import _warn_once
 from ddq.worker.job import DeadLetter
 
 log = logging.getLogger("ddq.worker")

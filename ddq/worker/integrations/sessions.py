@@ -13,9 +13,9 @@ import weakref
 from collections.abc import Iterator
 from typing import Any, Literal, get_args
 
-from ddq.worker import lost_writes
-from ddq.worker.flask_g import holds_session, is_session, lending, warn_of_sharing
-from ddq.worker.flask_teardown import Where, pop
+from ddq.worker.integrations import lost_writes
+from ddq.worker.integrations.flask_g import holds_session, is_session, lending, warn_of_sharing
+from ddq.worker.integrations.flask_teardown import Where, pop
 from ddq.worker.job import AttemptStopped, Job
 
 log = logging.getLogger("ddq.worker")
