@@ -349,6 +349,8 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "worker.fetcher": {"ANSWER_VALID_S": "RESPONSE_VALID_S", "Control": "Fetcher"},
     "worker.heartbeater": {"Heartbeats": "Heartbeater"},
+    "worker.hooks": _moved("worker.integrations", "manages_django"),
+    "worker.worker": _moved("worker.integrations", "uses_django"),
 }
 """Current module -> old name -> its current name there, or its path if it moved elsewhere."""
 

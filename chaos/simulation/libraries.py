@@ -36,7 +36,7 @@ def stand_ins(network: Network) -> dict[str, object]:
         "ddq.worker.poison._rounds": SimpleNamespace(setdefault=lambda _, rounds: rounds),
         # A test may have loaded Django or Sentry.
         "ddq.worker.worker.detected_middleware": list,
-        "ddq.worker.worker.uses_django": bool,
+        "ddq.worker.integrations.uses_django": bool,
     }
 
 

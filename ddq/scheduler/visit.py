@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from ddq.config import MS_PER_SECOND
 from ddq.scheduler.gauges import ShardGauges
@@ -97,13 +97,11 @@ class Visitor:
                 return False
             assert shard.next_wake_up is not None
             promotes = shard.next_wake_up.promotable
-        assert shard.leadership is not None
+        api = self._scheduler_api
         if promotes:
             asked_s = _now_s()
-            moved = await self._scheduler_api.promote(
-                topic, shard.id, shard.leadership, self._call(), limit
-            )
-            if self._is_deposed(shard, moved, asked_s):
+            moved = await self._as_leader(api.promote, topic, shard, limit)
+            if moved.deposed:
                 return True
             shard.pace.note(moved.count, asked_s)
             shard.pace.round_s = _now_s() - asked_s
@@ -114,19 +112,11 @@ class Visitor:
         # Reap after every batch of promotions, so that a flood of due tasks cannot delay the retry
         # of tasks whose leases have expired.
         if shard.next_wake_up is not None and shard.next_wake_up.reapable:
-            asked_s = _now_s()
-            moved = await self._scheduler_api.reap(
-                topic, shard.id, shard.leadership, self._call(), limit
-            )
-            if self._is_deposed(shard, moved, asked_s):
+            if (moved := await self._as_leader(api.reap, topic, shard, limit)).deposed:
                 return True
             self._metrics.reaped.inc(moved.count)
         if shard.next_wake_up is not None and shard.next_wake_up.expirable:
-            asked_s = _now_s()
-            moved = await self._scheduler_api.expire(
-                topic, shard.id, shard.leadership, self._call(), limit
-            )
-            if self._is_deposed(shard, moved, asked_s):
+            if (moved := await self._as_leader(api.expire, topic, shard, limit)).deposed:
                 return True
             self._metrics.expired.inc(moved.count)
         return False
@@ -164,19 +154,24 @@ class Visitor:
         )
         return True
 
-    def _is_deposed(self, shard: Shard, moved: Moved, asked_s: float) -> bool:
+    async def _as_leader(
+        self, script: Callable[..., Awaitable[Moved]], topic: Topic, shard: Shard, limit: int
+    ) -> Moved:
+        """Run a script that the store refuses to a deposed scheduler; see is_leader in the Lua."""
+        asked_s = _now_s()
+        moved = await script(topic, shard.id, shard.leadership, self._call(), limit)
         shard.note(moved.next_wake_up, asked_s, _now_s())
-        if not moved.deposed:
+        if moved.deposed:
+            log.info(
+                "shard %(shard)s is led by another scheduler now; this scheduler stops scheduling "
+                "its tasks",
+                {"shard": shard.id.tag},
+            )
+            self._metrics.deposed.inc()
+            shard.leadership = None
+        else:
             self._prolong(shard)
-            return False
-        log.info(
-            "shard %(shard)s is led by another scheduler now; this scheduler stops scheduling "
-            "its tasks",
-            {"shard": shard.id.tag},
-        )
-        self._metrics.deposed.inc()
-        shard.leadership = None
-        return True
+        return moved
 
     def _prolong(self, shard: Shard) -> None:
         shard.led_until_s = _now_s() + self._settings.leader_lease_ms / MS_PER_SECOND

@@ -1,6 +1,6 @@
 """The connection to a store node: sends a pipeline of commands and returns all its replies.
 
-Everything above speaks only this. Tests put a store of their own making behind it.
+Tests replace the store behind this interface.
 """
 
 from __future__ import annotations
@@ -69,15 +69,14 @@ class RedisConnection:
                 timeout_s = end_s - loop.time()
             return await self._exchange.send(packed_commands(commands), len(commands), timeout_s)
         except BaseException:
-            # Whatever is still on its way would be taken for the answer to the next command.
+            # A reply that is still in flight would be mistaken for the next command's reply.
             await self.close()
             raise
 
     async def _open(self, timeout_s: float) -> Exchange:
         try:
             async with asyncio.timeout(timeout_s):
-                # Kept before it is open: a store that hangs while it opens ends this by the
-                # timeout, and an open socket that nothing refers to would stay.
+                # Store the driver first, so that close() finds its socket after a timeout.
                 driver = self._driver = self._make()
                 await driver.connect()  # type: ignore[no-untyped-call]
         except (OSError, redis.exceptions.RedisError, TimeoutError) as error:
@@ -107,11 +106,7 @@ _INCOMPLETE = object()
 
 
 class Exchange(asyncio.Protocol):
-    """Commands and their replies on an open connection, one pipeline after the other.
-
-    Args:
-        transport: of the connection; what arrives comes here from now on.
-    """
+    """Takes over an open transport, and sends one pipeline at a time on it."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
@@ -128,11 +123,7 @@ class Exchange(asyncio.Protocol):
         transport.set_protocol(self)
 
     async def send(self, packed: bytes, count: int, timeout_s: float) -> list[Reply]:
-        """Send commands; see Connection.send.
-
-        Args:
-            count: of the commands.
-        """
+        """Send ``count`` packed commands; see Connection.send."""
         if self._is_over:
             raise NotSentError("the store has closed the connection")
         self._count, self._replies = count, []
@@ -156,7 +147,7 @@ class Exchange(asyncio.Protocol):
     def take(self, reply: Reply) -> None:
         """Accept the reply to the next command."""
         if self._all is None or self._all.done():
-            # Of a store that closes the connection, and says why.
+            # A store sends an error before it closes the connection.
             self._fail(f"the store sent {reply!r:.80} although no command was pending")
         elif isinstance(reply, redis.exceptions.ConnectionError):
             # A store that still loads its data rejects every command before it runs. One that
@@ -173,7 +164,7 @@ class Exchange(asyncio.Protocol):
         self._fail(_describe(error) if error is not None else "the store closed the connection")
 
     def _expire(self) -> None:
-        # In a process that stood still the replies and the end of the time come in one moment.
+        # After a pause of this process, the replies may arrive together with the timeout.
         if self._all is not None and not self._all.done():
             self._fail("no answer in time")
 

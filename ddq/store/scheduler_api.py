@@ -195,18 +195,9 @@ class SchedulerApi:
         return text(reply.body[0][0]) == "RESIGNED"
 
     async def promote(
-        self,
-        topic: Topic,
-        shard: ShardId,
-        held: Leadership,
-        call: Call,
-        limit: int | None = None,
+        self, topic: Topic, shard: ShardId, held: Leadership, call: Call, limit: int | None = None
     ) -> Moved:
-        """Move one batch of due tasks to ready.
-
-        Args:
-            limit: the most tasks to examine; promote_batch_count by default.
-        """
+        """Move at most ``limit`` due tasks to ready, by default promote_batch_count."""
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
         args = (held.nonce, held.epoch, settings.leader_lease_ms, limit)
@@ -215,18 +206,9 @@ class SchedulerApi:
         return _moved(status, count, late_ms, reply.store_ms, times)
 
     async def reap(
-        self,
-        topic: Topic,
-        shard: ShardId,
-        held: Leadership,
-        call: Call,
-        limit: int | None = None,
+        self, topic: Topic, shard: ShardId, held: Leadership, call: Call, limit: int | None = None
     ) -> Moved:
-        """End one batch of attempts whose leases have expired.
-
-        Args:
-            limit: the most leases to examine; promote_batch_count by default.
-        """
+        """End one batch of attempts whose leases have expired; see ``promote``."""
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
         randoms: list[str | bytes | int] = [repr(self._entropy.random()) for _ in range(limit)]
@@ -236,18 +218,9 @@ class SchedulerApi:
         return _moved(status, count, -1, reply.store_ms, times)
 
     async def expire(
-        self,
-        topic: Topic,
-        shard: ShardId,
-        held: Leadership,
-        call: Call,
-        limit: int | None = None,
+        self, topic: Topic, shard: ShardId, held: Leadership, call: Call, limit: int | None = None
     ) -> Moved:
-        """Move one batch of waiting tasks to dead, because their deadlines have come.
-
-        Args:
-            limit: the most tasks to examine; promote_batch_count by default.
-        """
+        """Move one batch of waiting tasks past their deadline to dead; see ``promote``."""
         settings = self._settings
         limit = settings.promote_batch_count if limit is None else limit
         args = (held.nonce, held.epoch, settings.leader_lease_ms, limit)
@@ -318,14 +291,11 @@ def _moved(status: bytes, count: int, late_ms: int, store_ms: int, times: list[i
 
 
 class StoreOffset:
-    """Turns times of one node's clock into times of the event loop.
+    """Converts times of one node's clock into event loop time. Each master of a Cluster needs one.
 
-    A script reads its clock somewhere between the request and the reply, so each reply bounds the
-    offset from both sides. An estimate that lies within the bounds is kept: a reply that was held
-    up for two seconds says little, and would make the next wake-up two seconds late.
-
-    The masters of a Cluster each have a clock of their own, and may be apart by twice the accepted
-    skew: one offset for all of them would be wrong for most.
+    A script reads its clock between the request and the reply, so each reply limits the offset on
+    both sides. An estimate within those limits is kept: a reply that was delayed by two seconds
+    would otherwise make the next wake-up two seconds late.
     """
 
     def __init__(self) -> None:

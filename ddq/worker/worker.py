@@ -20,6 +20,7 @@ from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Reports, call
 from ddq.worker.fetcher import Fetcher
 from ddq.worker.handlers import Handler, Handlers, check_handler, has_async
 from ddq.worker.hooks import ErrorHooks
+from ddq.worker.integrations import detected_middleware
 from ddq.worker.job import Job, Verdict, current_job
 from ddq.worker.middleware import with_middleware
 from ddq.worker.observer import Observer
@@ -199,8 +200,8 @@ class Worker:
                 return
             async_slots = self._options.concurrency if has_async(self._handler) else 0
             # Only now, since a start hook may have set up a framework.
-            with integrations.around_worker(self._shares_context, async_slots) as added:
-                await self._run(with_middleware(self._handler, added))
+            with integrations.around_worker(self._shares_context, async_slots):
+                await self._run(with_middleware(self._handler, detected_middleware()))
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> bool:
         """Enter the lifespan; return False if the worker was stopped and its grace is over."""

@@ -169,8 +169,8 @@ class World(contextlib.ExitStack):
             "ddq.worker.handlers.DaemonThreads": _threads,
             # Other tests of this process may have loaded Django or Sentry.
             "ddq.worker.worker.detected_middleware": list,
-            "ddq.worker.worker.uses_django": bool,
-            "ddq.worker.hooks.manages_django": bool,
+            "ddq.worker.integrations.uses_django": bool,
+            "ddq.worker.integrations.manages_django": bool,
         } | {f"ddq.worker.{module}.time": clock for module in TIMED_MODULES}
         for target, replacement in replacements.items():
             self.enter_context(mock.patch(target, replacement))

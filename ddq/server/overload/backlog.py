@@ -1,8 +1,7 @@
 """Measures the backlog: calls that have arrived and wait inside gRPC for a handler.
 
 gRPC hands over one call in each turn of the event loop, so a server that lacks CPU time never
-has many calls in flight: those that it does not keep up with wait inside gRPC. How many these are,
-gRPC says through channelz, its own statistics.
+has many calls in flight: the other calls wait inside gRPC, whose statistics (channelz) count them.
 """
 
 from __future__ import annotations
@@ -76,7 +75,7 @@ class Backlog:
     them, until ``recount`` compares it with the calls that are open.
 
     Args:
-        counts: of gRPC.
+        counts: gRPC's statistics.
         now_s: a monotonic clock.
 
     Attributes:

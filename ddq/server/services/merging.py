@@ -57,7 +57,7 @@ class Merging(Generic[I, V]):
 
     Args:
         operation: the method.
-        shard_of: the shard that a task of a topic is on, as far as that is known.
+        shard_of: returns a task's shard, given its topic and id.
     """
 
     run = alias("submit")
@@ -104,7 +104,7 @@ class Merging(Generic[I, V]):
             else:
                 entry.result.set_result(outcome._replace(error=error.copy()))
         if again:
-            # Another request had expired. Any others that have are in the earlier half.
+            # The batch had the earliest not_after of its requests. Bisect to find the expired ones.
             again.sort(key=lambda entry: entry.item[1].not_after_ms)
             middle = len(again) // 2
             await asyncio.gather(

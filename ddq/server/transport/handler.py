@@ -32,8 +32,7 @@ log = logging.getLogger("ddq.server.rpc")
 throttled = ThrottledLog(log)
 
 REPLY_MARGIN_S = 0.1
-"""The store has to have answered so much before a call's deadline: a reply, or an error that says
-what is known, would otherwise miss its caller, which learns only that the deadline has passed."""
+"""The store must reply this long before a call's deadline, so that the caller gets the result."""
 REPLY_MARGIN_SHARE = 0.1
 """The margin of a short deadline, as a share of it."""
 
@@ -52,7 +51,7 @@ def _answer_within_s(remaining_s: float) -> float:
 
 
 class CallFactory:
-    """Makes a Call from what a request and its transport say about time."""
+    """Makes a Call from a request and its timeout."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._settings = settings
@@ -84,7 +83,7 @@ class CallFactory:
             try:
                 problems.raise_if_any()
             except InvalidArgument as error:
-                # From which a caller learns whether its own clock is wrong.
+                # This lets the caller check its own clock.
                 error.metadata["server_time_ms"] = str(now_ms)
                 raise
         return Call(
@@ -101,7 +100,7 @@ class RunningCalls:
     Attributes:
         tasks: the task of each open gRPC call, and whether it is a stream.
         count: ddq handlers that are running, multiplexed calls included.
-        begun_count: those that were ever started.
+        begun_count: all handlers that have ever started.
         idle: set while ``count`` is 0.
         are_held: replies have to pass ``may_reply``.
     """

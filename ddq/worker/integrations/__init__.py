@@ -19,12 +19,12 @@ from ddq.worker.rollback import with_rollback
 
 
 @contextlib.contextmanager
-def around_worker(shares_context: bool, async_slots: int) -> Iterator[list[Middleware]]:
-    """Prepare the libraries in use for a worker, and yield the middleware for its attempts."""
+def around_worker(shares_context: bool, async_slots: int) -> Iterator[None]:
+    """Prepare the libraries in use for a worker that runs in the block."""
     if uses_django():
         enable_own_loggers()
     with sessions.flask_attempts(is_shared=shares_context, async_slots=async_slots):
-        yield detected_middleware()
+        yield
 
 
 def detected_middleware() -> list[Middleware]:
