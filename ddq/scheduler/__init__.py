@@ -1,4 +1,4 @@
-"""The scheduler: makes due tasks ready, ends expired leases and cleans up finished tasks."""
+"""Makes due tasks ready, ends expired leases and cleans up. loop.py says when, visit.py does it."""
 
 from ddq.scheduler.loop import Scheduler
 

@@ -157,7 +157,7 @@ class Visitor:
     async def _as_leader(
         self, script: Callable[..., Awaitable[Moved]], topic: Topic, shard: Shard, limit: int
     ) -> Moved:
-        """Run a script that the store refuses to a deposed scheduler; see is_leader in the Lua."""
+        """Run a script that rejects a deposed scheduler; see is_leader in hints.lua."""
         asked_s = _now_s()
         moved = await script(topic, shard.id, shard.leadership, self._call(), limit)
         shard.note(moved.next_wake_up, asked_s, _now_s())

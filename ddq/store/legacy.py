@@ -19,6 +19,17 @@ def alias(path: str) -> Any:
     return property(lambda self: get(self), doc=f"Alias of ``{path}``.")  # noqa: PLW0108
 
 
+def old_names(**paths: str) -> Callable[[type[T]], type[T]]:
+    """Give a class an ``alias`` for each of these names."""
+
+    def decorate(cls: type[T]) -> type[T]:
+        for name, path in paths.items():
+            setattr(cls, name, alias(path))
+        return cls
+
+    return decorate
+
+
 def old_constructor(adapter: Callable[..., None]) -> Callable[[type[T]], type[T]]:
     """Let a class also accept the arguments of ``adapter``.
 

@@ -2,7 +2,8 @@
 
 A *term* is a period in which the data nodes copy one node only, the term's *leader*. The first
 write of a term is its *stamp*, the hash ``ddq:term``. The stamp is replicated with the data, so it
-tells how recent each node's data is. ddq/node/terms starts the terms (ADR 069).
+tells how recent each node's data is. ddq/node/terms/change.py starts a term, and explains why
+the new leader has every confirmed write.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ A *guard*, the ddq process beside each data node, runs these steps over one *lin
 1. *Lock*: close all other connections to each node. A link never reconnects, so this stops any
    earlier guard. Then choose a term above every promise.
 2. *Fence*: make each node *promise* to copy only that term's leader, and end its replication. Then
-   read its *position*, which tells how recent its data is. The *furthest* node has the newest data.
+   read its *position*, the term and count of its last tick. The *furthest* node has the highest
+   position among a majority that has lost no data.
 3. *Lead*: write the term's record, the *stamp*, to the furthest node. Create the term's replication
    user there, and point the other nodes at that node.
 
@@ -210,6 +211,7 @@ class TermChange:
                 node.address == master_without_terms,
                 node.address in preferred,
                 node.stamp.count,
+                # Nodes that are equal so far have the same confirmed writes. The rest breaks ties.
                 self._calls[node.address],
                 node.address not in group.held,
                 node.address == self.wanted,

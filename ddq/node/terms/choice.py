@@ -1,4 +1,4 @@
-"""Reads which node the Sentinels have chosen as master."""
+"""Reads which node the Sentinels have chosen as master. change.py chooses a term's leader."""
 
 from __future__ import annotations
 

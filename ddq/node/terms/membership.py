@@ -73,12 +73,11 @@ class Group:
         """
         best = max((node.position for node in self.writable.values()), default=(-1, -1))
         # No node can copy the further data of a node that cannot write.
-        present = [at for at, node in self.nodes.items() if node.position <= best]
-        stored = [at for at in present if at in storing]
+        fenced = [at for at, node in self.nodes.items() if node.position <= best]
+        stored = [at for at in fenced if at in storing]
         # While the members change, the old leader may be no member.
         is_settled = self.members == self.stamp.members and all(self.members.values())
-        if not is_settled or not is_majority(stored, self.members):
-            present = stored
+        present = fenced if is_settled and is_majority(stored, self.members) else stored
         intact = [at for at in self.intact if at in stored]
         return bool(stored) and not awaited(self.members, present, intact)
 

@@ -14,7 +14,7 @@ from typing import Generic, Protocol, TypeVar
 from ddq.batching import Batcher, BatchPolicy, Entry
 from ddq.config import LIMITS
 from ddq.errors import DdqError, RequestExpired
-from ddq.store.legacy import alias
+from ddq.store.legacy import old_names
 from ddq.store.pipeline.runner import Call
 from ddq.task import Outcome
 
@@ -50,6 +50,7 @@ class Operation(Protocol[I_contra, V]):
     ) -> list[Outcome[V]]: ...
 
 
+@old_names(run="submit")
 class Merging(Generic[I, V]):
     """Merges the requests for one method of JobStore.
 
@@ -59,8 +60,6 @@ class Merging(Generic[I, V]):
         operation: the method.
         shard_of: returns a task's shard, given its topic and id.
     """
-
-    run = alias("submit")
 
     def __init__(self, operation: Operation[I, V], shard_of: Callable[[str, str], int]) -> None:
         self._operation = operation

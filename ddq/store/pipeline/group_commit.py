@@ -30,7 +30,7 @@ from ddq.errors import (
     WriteOutcomeUnknown,
 )
 from ddq.spawning import start_soon
-from ddq.store.legacy import alias, group_commit_from_connection, old_constructor
+from ddq.store.legacy import alias, group_commit_from_connection, old_constructor, old_names
 from ddq.store.pipeline.pending import (
     NUMBER_BYTES,
     Argument,
@@ -55,6 +55,7 @@ class ConnectionRetiredError(Exception):
     """The request was not sent because this connection is closed. Retry it on a new connection."""
 
 
+@old_names(held_count="unconfirmed_count", run="commit", heartbeat_key="sender.heartbeat_key")
 @old_constructor(group_commit_from_connection)
 class GroupCommit:
     """Runs scripts on one store node at one durability level, batching concurrent calls.
@@ -70,8 +71,7 @@ class GroupCommit:
             it was held.
     """
 
-    held_count, run = alias("unconfirmed_count"), alias("commit")
-    broken_because, heartbeat_key = alias("sender.broken_because"), alias("sender.heartbeat_key")
+    broken_because = alias("sender.broken_because")
 
     def __init__(
         self,
@@ -209,21 +209,21 @@ class GroupCommit:
         while True:
             if self._unconfirmed:
                 self._unconfirmed.drop_abandoned()
-            beat_s = self.sender.next_beat_s(unconfirmed=bool(self._unconfirmed))
-            timer = None if beat_s is None else loop.call_at(beat_s, self._arrived.set)
+            due_s = self.sender.next_barrier_s(unconfirmed=bool(self._unconfirmed))
+            timer = None if due_s is None else loop.call_at(due_s, self._arrived.set)
             await self._arrived.wait()
             if timer is not None:
                 timer.cancel()
             batch = self._gather()
             if not self._queue:
                 self._arrived.clear()
-            if batch or self._beat_is_due():
+            if batch or self._barrier_is_due():
                 self._in_flight = batch
                 await self._send(batch)
 
-    def _beat_is_due(self) -> bool:
-        beat_s = self.sender.next_beat_s(unconfirmed=bool(self._unconfirmed))
-        return beat_s is not None and asyncio.get_running_loop().time() >= beat_s
+    def _barrier_is_due(self) -> bool:
+        due_s = self.sender.next_barrier_s(unconfirmed=bool(self._unconfirmed))
+        return due_s is not None and asyncio.get_running_loop().time() >= due_s
 
     def _retry_barrier_now(self) -> None:
         if self._unconfirmed:

@@ -20,7 +20,7 @@ from ddq.errors import StoreUnreachable
 from ddq.spawning import start_soon
 from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import MeteredConnection
-from ddq.store.legacy import alias
+from ddq.store.legacy import old_names
 from ddq.store.pipeline.group_commit import ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Argument, Committed
 from ddq.store.pipeline.sending import Sender
@@ -50,6 +50,8 @@ class SlotMovingError(StoreUnreachable):
     """
 
 
+@old_names(lanes="connections", run="route", guard="single_node")
+@old_names(timing="without_terms.timing", keep_time="without_terms.keep_time")
 class Router:
     """Runs each script on the master that has its keys.
 
@@ -57,9 +59,6 @@ class Router:
         nodes: the configured data nodes of each master.
         timing: for a store without terms; see without_terms/chains.py.
     """
-
-    lanes, run, guard = alias("connections"), alias("route"), alias("single_node")
-    timing, keep_time = alias("without_terms.timing"), alias("without_terms.keep_time")
 
     def __init__(
         self,
@@ -74,7 +73,7 @@ class Router:
         self.nodes = nodes
         self._settings, self._metrics = settings, metrics
         metrics.held.set_function(
-            lambda: sum(connection.unconfirmed_count for connection in self._connections.values())
+            lambda: sum(group.unconfirmed_count for group in self._connections.values())
         )
         self.single_node = SingleNodeCheck(declared=bool(settings.data_nodes.strip()))
         # Always replaced, never mutated, because Prometheus reads it from another thread.
@@ -116,36 +115,34 @@ class Router:
         moves = 0
         while True:
             node = await self.topology.node_of(keys[0], deadline_s)
-            connection = self._connections.get((node, level)) or self._connect(node, level)
+            group = self._connections.get((node, level)) or self._connect(node, level)
             try:
-                return await connection.commit(script, keys, args, deadline_s)
+                return await group.commit(script, keys, args, deadline_s)
             except ConnectionRetiredError:
-                # Drop only this connection: another request may already have replaced it.
-                self._drop(node, level, connection)
-            except NotHereError as error:
+                # Drop only this GroupCommit: another request may already have replaced it.
+                self._drop(node, level, group)
+            except NotHereError as error:  # only in a Cluster
                 redirect = self.topology.redirected(node, error.reply)
-                if redirect is not None and not redirect.asking and node != redirect.node:
-                    # The redirect has updated the slot map, so retry at once. The limit prevents a
-                    # busy loop between two nodes that redirect to each other.
-                    moves += 1
-                    if moves <= MOVES_AT_ONCE_COUNT:
-                        continue
-                # A script needs all its keys on one node, so it cannot run while its slot migrates.
-                if not waits_for_slot:
-                    if isinstance(error.reply, ClusterDownError):
-                        # The node is cut off, or no master has the slot. Unlike a migration, that
-                        # may last a long time.
-                        raise StoreUnreachable(
-                            f"the store's Cluster is down, so the {script.name} request was not "
-                            f"run: {error}"
-                        ) from None
-                    raise SlotMovingError(
-                        f"the {script.name} request was not run: its Cluster slot is being moved "
-                        f"({error})"
-                    ) from None
-                await self._pause(deadline_s, script, error)
+                is_moved = redirect is not None and not redirect.asking and node != redirect.node
+                moves += is_moved
+                # A redirect has updated the slot map, so retry at once. The limit prevents a busy
+                # loop between two nodes that redirect to each other.
+                if not is_moved or moves > MOVES_AT_ONCE_COUNT:
+                    await self._wait_for_slot(script, error, deadline_s, may_wait=waits_for_slot)
 
-    async def _pause(self, deadline_s: float, script: Script, error: NotHereError) -> None:
+    async def _wait_for_slot(
+        self, script: Script, error: NotHereError, deadline_s: float, *, may_wait: bool
+    ) -> None:
+        """A script needs all its keys on one node, so it cannot run while its slot migrates."""
+        if not may_wait and isinstance(error.reply, ClusterDownError):
+            # The node is cut off, or no master has the slot. That may outlast any migration.
+            raise StoreUnreachable(
+                f"the store's Cluster is down, so the {script.name} request was not run: {error}"
+            ) from None
+        if not may_wait:
+            raise SlotMovingError(
+                f"the {script.name} request was not run: its Cluster slot is being moved ({error})"
+            ) from None
         if asyncio.get_running_loop().time() + MIGRATION_PAUSE_S >= deadline_s:
             raise StoreUnreachable(
                 f"the {script.name} request was not run before the deadline; the store's last "
@@ -154,7 +151,7 @@ class Router:
         await asyncio.sleep(MIGRATION_PAUSE_S)
 
     def connections(self) -> Mapping[ConnectionKey, GroupCommit]:
-        """Return the open connections."""
+        """Return the GroupCommit of each open connection."""
         return self._connections
 
     async def close(self) -> None:
@@ -162,15 +159,15 @@ class Router:
         self._closed = True
         connections, self._connections = list(self._connections.values()), {}
         stopping = self.without_terms.stop()
-        await asyncio.gather(*(connection.close() for connection in connections), *self._closing)
+        await asyncio.gather(*(group.close() for group in connections), *self._closing)
         await asyncio.gather(*stopping, return_exceptions=True)
         await self.topology.close()
 
-    def _drop(self, node: Node, level: DurabilityLevel, connection: GroupCommit) -> None:
+    def _drop(self, node: Node, level: DurabilityLevel, group: GroupCommit) -> None:
         """Remove a connection from the table, unless it has already been replaced."""
-        if self._connections.get((node, level)) is connection:
+        if self._connections.get((node, level)) is group:
             self._connections = {
-                key: other for key, other in self._connections.items() if other is not connection
+                key: other for key, other in self._connections.items() if other is not group
             }
 
     def _connect(self, node: Node, level: DurabilityLevel) -> GroupCommit:
@@ -179,33 +176,31 @@ class Router:
                 "the connections to the store are closed: the process is shutting down"
             )
         settings, is_durable = self._settings, level.mode is not Durability.FAST
-        wire = self.topology.connect(node)
+        connection = self.topology.connect(node)
         if is_durable and not self.nodes.replicas_count:
-            wire = SingleNodeConnection(wire, self.single_node)
-        wire, timeout_s = (
-            MeteredConnection(wire, self._metrics),
-            settings.store_timeout_ms / MS_PER_SECOND,
-        )
+            connection = SingleNodeConnection(connection, self.single_node)
+        connection = MeteredConnection(connection, self._metrics)
+        timeout_s = settings.store_timeout_ms / MS_PER_SECOND
         if not is_durable:
-            sender = Sender(wire, timeout_s)
+            sender = Sender(connection, timeout_s)
         elif self.has_terms:
-            sender = TermSender(wire, timeout_s, level, self.nodes, node)
+            sender = TermSender(connection, timeout_s, level, self.nodes, node)
         else:
-            sender = self.without_terms.sender(wire, node, level)
-        connection = GroupCommit(
+            sender = self.without_terms.sender(connection, node, level)
+        group = GroupCommit(
             sender,
             settings.store_queue_max_count,
             queue_max_bytes=settings.store_queue_max_bytes,
             on_trouble=lambda reason: self._on_trouble(node, level, reason),
             on_held=self._metrics.held_seconds.observe,
         )
-        self._connections = {**self._connections, (node, level): connection}
-        return connection
+        self._connections = {**self._connections, (node, level): group}
+        return group
 
     def _on_trouble(self, node: Node, level: DurabilityLevel, reason: str) -> None:
         self.topology.suspect(node, reason)
-        if connection := self._connections.get((node, level)):
-            connection.sender.on_failure(is_replaced=False)
+        if group := self._connections.get((node, level)):
+            group.sender.on_failure(is_replaced=False)
 
     def _retire(self, node: Node, reason: str) -> None:
         log.warning(
@@ -213,9 +208,9 @@ class Router:
             {"node": node, "reason": reason},
         )
         self._metrics.masters_lost.inc()
-        for (of, _), connection in self._connections.items():
+        for (of, _), group in self._connections.items():
             if of == node:
-                connection.sender.on_failure(is_replaced=True)
+                group.sender.on_failure(is_replaced=True)
         self._close_connections(node)
 
     def _reconnect_without_terms(self) -> None:
@@ -224,11 +219,11 @@ class Router:
                 self._close_connections(node)
 
     def _close_connections(self, node: Node) -> None:
-        closing = [connection for (of, _), connection in self._connections.items() if of == node]
+        closing = [group for (of, _), group in self._connections.items() if of == node]
         self._connections = {
-            key: connection for key, connection in self._connections.items() if key[0] != node
+            key: group for key, group in self._connections.items() if key[0] != node
         }
-        for connection in closing:
-            task = start_soon(connection.close(), name="ddq connection closes")
+        for group in closing:
+            task = start_soon(group.close(), name="ddq connection closes")
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)

@@ -18,7 +18,7 @@ from ddq.durations import moment_text
 from ddq.entropy import Clock, Entropy
 from ddq.errors import DdqError, WriteOutcomeUnknown
 from ddq.store.barrier import FAST, DurabilityLevel, strength
-from ddq.store.legacy import alias
+from ddq.store.legacy import old_names
 from ddq.store.pipeline.pending import Argument, NotAfter, SendTime
 from ddq.store.pipeline.rollback import NO_PROCESS, NOTHING, REGISTRY, Ledgers, shard_scope
 from ddq.store.pipeline.router import Router
@@ -112,6 +112,7 @@ _EXPLANATIONS = {
 }
 
 
+@old_names(run="run_checked")
 class ScriptRunner:
     """Runs scripts, adding the arguments that all scripts share.
 
@@ -121,8 +122,6 @@ class ScriptRunner:
         scripts: the scripts by name; see load_scripts.
         metrics: counts scripts and their errors.
     """
-
-    run = alias("run_checked")
 
     def __init__(
         self,

@@ -123,8 +123,8 @@ class Sender:
         replies = await exchange(self._connection, batch, sources, (), self._timeout_s)
         return Sent(replies, 0, confirmed=True)
 
-    def next_beat_s(self, *, unconfirmed: bool) -> float | None:
-        """Return when an empty batch is due, in event loop time; None if none is needed."""
+    def next_barrier_s(self, *, unconfirmed: bool) -> float | None:
+        """Return when a barrier without a batch is due, in event loop time; None for never."""
         return self.retry_s if unconfirmed else None
 
     def forget_barriers(self) -> None:

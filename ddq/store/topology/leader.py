@@ -45,7 +45,7 @@ async def ask_term(connection: Connection) -> TermReport:
     if any(isinstance(each, Exception) and "BUSY" in str(each) for each in (stamp, reply)):
         raise NotSentError("the node is busy with a script")
     info = info_fields(reply)
-    # A user that may not run INFO cannot tick either, and keeps the timing rule.
+    # A user that may not run INFO cannot tick either, so the store counts as one without terms.
     found = Stamp.parse(stamp) if info else Stamp()
     return TermReport(found, info.get("run_id", ""), info.get("role") == "master")
 

@@ -139,7 +139,7 @@ class ChainSender(Sender):
 
     # Heartbeats ----------------------------------------------------------------------------
 
-    def next_beat_s(self, *, unconfirmed: bool) -> float | None:
+    def next_barrier_s(self, *, unconfirmed: bool) -> float | None:
         """Return when the next heartbeat is due, in event loop time; None if none is needed."""
         if self._chain is None:
             return None

@@ -2,7 +2,9 @@
 -- finish(). Redis does not roll back a script that fails midway, so a script calls begin(), then loads and
 -- validates its tasks, and only then writes (see changes.lua).
 --
--- Terms that the scripts use:
+-- The check that stops a deposed scheduler, is_leader(), is in hints.lua.
+--
+-- Words that the scripts use:
 --   control hash     The shard's settings, counters and scheduler leadership.
 --   index            A sorted set with the ids of all tasks in one state.
 --   sequence         A counter of the shard that grows with every call and every change to a task.
@@ -10,6 +12,7 @@
 --   incarnation      The sequence at a task's enqueue. It tells apart tasks that reuse an id.
 --   held task        A scheduled, ready, leased or dead task. Only these have a payload.
 --   tombstone        The state record that remains of a succeeded, cancelled or purged task.
+--   leader           The scheduler that may move the shard's tasks. Unrelated to the data nodes' leader.
 --   run              A task's attempts until it is dead. A redrive starts a new run.
 --   successor        An enqueue that is kept until the lease of the task with its id ends.
 --   deliverable task A ready task that does not wait for a slot of its key.
