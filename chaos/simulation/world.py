@@ -199,7 +199,8 @@ class World:
 
     async def run_scheduler(self) -> None:
         """Run the loops of ``ddq scheduler``."""
-        store = self.open_store()
+        # By default all stores share their metrics, and led_counts could not tell them apart.
+        store = self.open_store(metrics=Metrics())
         scheduler, self._schedulers[self.loop.current.name] = Scheduler(store), store.metrics
         process, stop = self.loop.current, asyncio.Event()
         self.stops[process.name] = stop

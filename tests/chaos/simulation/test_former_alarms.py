@@ -88,6 +88,12 @@ PLANS = {
         Fault("dropped-links", "server", pick=1, begin_s=2.779, hold_s=1.33),
         Fault("pause", "server", pick=1, begin_s=2.779, hold_s=5.244, number=1),
     ),
+    # A scheduler takes the shard on a master that is cut off, and the failover undoes that.
+    "120133": storm(
+        120133,
+        Setup(down_after_s=5.0, leader_lease_s=10.0, copy_s=0.1),
+        Fault("cut", begin_s=9.41, hold_s=7.143),
+    ),
 }
 
 
@@ -95,3 +101,14 @@ PLANS = {
 def test_the_plan_has_no_findings(engine, tmp_path, name):
     outcome = play(engine, PLANS[name], tmp_path)
     assert not outcome.findings, "\n".join(map(str, [*outcome.timeline, *outcome.findings]))
+
+
+def test_a_fault_of_the_active_scheduler_hits_the_scheduler_that_leads(engine, tmp_path_factory):
+    """Both picks must hit the same scheduler, since only one leads the topic's only shard."""
+    victims = set()
+    for pick in range(2):
+        fault = Fault("kill", "active-scheduler", pick, begin_s=2.0, hold_s=0.1)
+        plan = storm(120133, Setup(leader_lease_s=10.0), fault)
+        timeline = play(engine, plan, tmp_path_factory.mktemp("run")).timeline
+        victims |= {line.text for line in timeline if "active-scheduler" in line.text}
+    assert len(victims) == 1
