@@ -402,6 +402,8 @@ def _resolve(fullname: str, name: str) -> object:
     if f"{fullname}.{name}".removeprefix("ddq.") in MODULES:
         return import_module(f"{fullname}.{name}")
     module = fullname.removeprefix("ddq.")
+    if name == "__all__" and NAMES.get(module):  # for `import *`
+        return [each for each in (*vars(sys.modules[fullname]), *NAMES[module]) if each[0] != "_"]
     if name not in NAMES.get(module, ()):
         raise AttributeError(f"module {fullname!r} has no attribute {name!r}")
     moved_to, _, current = NAMES[module][name].rpartition(".")

@@ -11,6 +11,7 @@ __all__ = [
     "AccessControl",
     "Caller",
     "CertificateFiles",
+    "Guard",  # an old name; see _compat.py
     "Rule",
     "Waiting",
     "check_exposure",

@@ -19,12 +19,29 @@ def alias(path: str) -> Any:
     return property(lambda self: get(self), doc=f"Alias of ``{path}``.")  # noqa: PLW0108
 
 
+class _OldName:
+    """Reads, sets and deletes the attribute at a dotted path, so that patching an object works."""
+
+    def __init__(self, path: str) -> None:
+        *self._owners, self._name = path.split(".")
+
+    def __get__(self, instance: object, cls: type) -> Any:
+        start = cls if instance is None else instance
+        return functools.reduce(getattr, [*self._owners, self._name], start)
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(functools.reduce(getattr, self._owners, instance), self._name, value)
+
+    def __delete__(self, instance: object) -> None:
+        delattr(functools.reduce(getattr, self._owners, instance), self._name)
+
+
 def old_names(**paths: str) -> Callable[[type[T]], type[T]]:
-    """Give a class an ``alias`` for each of these names."""
+    """Let each of these names stand for the attribute at its path."""
 
     def decorate(cls: type[T]) -> type[T]:
         for name, path in paths.items():
-            setattr(cls, name, alias(path))
+            setattr(cls, name, _OldName(path))
         return cls
 
     return decorate
