@@ -149,7 +149,7 @@ class Visitor:
         self._metrics.acquired.inc()
         self._prolong(shard)
         log.debug(
-            "this scheduler now leads shard %(shard)s, in epoch %(epoch)d",
+            "this scheduler now leads shard %(shard)s, identified by epoch %(epoch)d",
             {"shard": shard.id.tag, "epoch": acquired.leadership.epoch},
         )
         return True

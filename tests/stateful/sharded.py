@@ -108,7 +108,7 @@ class SteppedCalls:
     async def require_keys(self, call):
         """The topic's format has keys."""
 
-    async def run(self, topic, index, name, args, call, **options):
+    async def run_on_shard(self, topic, index, name, args, call, **options):
         """Wait until the caller has run the script."""
         reply = self.loop.create_future()
         self.sent.append(Script(index, name, args, options, reply, self.loop.time()))
