@@ -17,6 +17,10 @@ GATES_MAX_COUNT = 32
 """Each call in flight takes two file descriptors, and a gevent pool starts thousands of tasks."""
 
 
+class FullError(OperationalError):  # type: ignore[misc]
+    """The store or the topic has no room for a message."""
+
+
 class Link:
     """One connection to a helper."""
 
@@ -157,5 +161,5 @@ def call(path: str, timeout_s: float | None, *fields: object, body: bytes = b"")
         raise
     _own().idle[path].append(link)
     if kind != "ok":
-        raise (OperationalError if kind == "outage" else KombuError)(*values)
+        raise {"outage": OperationalError, "full": FullError}.get(kind, KombuError)(*values)
     return values, reply

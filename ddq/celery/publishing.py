@@ -1,5 +1,6 @@
 """The half of a Kombu channel that publishes messages, and counts and purges queues."""
 
+import time
 import uuid
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -12,13 +13,15 @@ from kombu.transport import virtual
 from kombu.utils import json
 
 from ddq.celery import lengths, messages
-from ddq.celery.settings import warn_once
-from ddq.celery.start_gate import note_publish
+from ddq.celery.link import FullError
+from ddq.celery.settings import log, warn_once
+from ddq.celery.start_gate import is_last_chance, note_publish
 
 if TYPE_CHECKING:
     from ddq.celery.transport import Transport
 
 UNCONFIRMED_MAX_COUNT = 1_000
+RETRY_PAUSE_S = 1.0
 
 _unconfirmed: dict[str, str] = {}
 """The ids of the publishes that have failed, by a hash of their message. A retry reuses the id."""
@@ -148,7 +151,20 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         eta = headers.get("eta") if "task" in headers else None
         key = messages.key_of(headers["id"]) if headers.get("id") else None
         due = eta.isoformat() if isinstance(eta, datetime) else eta
-        self._call("publish", topic, message_id, key, due, body=payload)
+        while True:
+            try:
+                self._call("publish", topic, message_id, key, due, body=payload)
+                return
+            except OperationalError as error:
+                # Only the workers can make room in a full store, so they must not wait for room.
+                if isinstance(error, FullError) or not is_last_chance(headers.get("id")):
+                    raise
+                log.warning(
+                    "%(id)s is a task's next step, so the worker waits until ddq has confirmed "
+                    "its publish: %(error)s",
+                    {"id": headers.get("id"), "error": error},
+                )
+                time.sleep(RETRY_PAUSE_S)
 
     def _revoked_keys(self, message: Any) -> list[str]:
         """Return the keys that a command revokes. It is this process's own, and safe to decode."""

@@ -79,6 +79,20 @@ def note_publish(*, has_failed: bool) -> None:
             link.call(delivery[0], WAIT_MAX_S, "keep", delivery[2], has_failed)
 
 
+def is_last_chance(task_id: object) -> bool:
+    """Return whether the running task's next step is lost if it fails to publish this task.
+
+    Celery publishes a retry, a chain's next step and a chord's body where no code of the
+    application can handle a failure. A chord fails even if its last task is delivered again.
+    """
+    if not (current_task and _delivery(current_task)):
+        return False
+    request = current_task.request
+    # Celery may have taken the last step out of the chain by now.
+    has_step = task_id == request.id or request.chain is not None or request.callbacks
+    return bool(request.chord or (has_step and not current_task.acks_late))
+
+
 def _check(task: Any, path: str, leased_s: float, number: int) -> str:
     """Return the helper's verdict on a task with ``acks_late``, or "start" if there is none."""
     with contextlib.suppress(OSError, KombuError):

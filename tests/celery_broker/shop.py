@@ -10,6 +10,7 @@ from pathlib import Path
 from celery import Celery, Task, signals
 from kombu import Queue
 from kombu.common import Broadcast
+from kombu.exceptions import OperationalError
 
 FOLDER = Path(os.environ["SHOP_FOLDER"])
 
@@ -65,6 +66,22 @@ def again(self, until):
     note(f"try{self.request.retries}", until)
     if not self.request.retries:
         raise self.retry(countdown=0)
+
+
+@app.task(name="early_again", bind=True)
+def early_again(self, until):
+    note(f"try{self.request.retries}", until)
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+
+@app.task(name="forward")
+def forward(until):
+    note("forward", until)
+    try:
+        note.delay("forwarded")
+    except OperationalError:
+        write("outage")
 
 
 class Static(Task):

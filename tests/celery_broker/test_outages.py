@@ -6,6 +6,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from celery import signature
 
 from ddq.client import TopicSettings
 from tests.celery_broker.site import until
@@ -23,6 +24,41 @@ def test_a_task_with_acks_late_comes_again_if_its_retry_was_not_published(site, 
         (site.folder / "go").touch()
         until(lambda: "reject requeue=False" in site.log)
     until(lambda: site.runs == ["try0", "try0", "try1"])
+
+
+@pytest.mark.parametrize("kind", ["retry", "chain", "link"])
+def test_a_task_without_acks_late_waits_until_its_next_step_is_published(site, route, kind):
+    site.worker(url=route.url, **{**IMPATIENT, "task_publish_retry": False})
+    then = signature("note", ["then"], immutable=True)
+    if kind == "retry":
+        site.send("early_again", "go")
+    else:
+        site.send("note", "first", "go", **{kind: [then]})
+    until(lambda: site.runs)
+    with route.muted():
+        (site.folder / "go").touch()
+        until(lambda: "waits until ddq has confirmed" in site.log)
+    until(lambda: len(site.runs) == 2 and site.log.count("succeeded") == 1 + (kind != "retry"))
+    assert site.runs in (["try0", "try1"], ["first", "then"])
+
+
+def test_a_tasks_own_publish_still_fails_in_an_outage(site, route):
+    site.worker(url=route.url, **IMPATIENT)
+    site.send("forward", "go")
+    until(lambda: site.runs)
+    with route.muted():
+        (site.folder / "go").touch()
+        until(lambda: "outage" in site.runs)
+
+
+def test_a_retry_does_not_wait_for_room_that_only_its_worker_can_make(site):
+    site.worker("--concurrency", "1", "--prefetch-multiplier", "1", **IMPATIENT)
+    site.send("early_again", "go")
+    until(lambda: site.runs)
+    site.send("note", "timer", countdown=600)
+    site.client.update_topic(f"{site.namespace}.celery", TopicSettings(max_tasks=1))
+    (site.folder / "go").touch()
+    until(lambda: "reject requeue=False" in site.log)
 
 
 def test_a_helper_outlasts_its_worker_for_a_task_whose_ack_is_in_doubt(site, route):

@@ -35,6 +35,8 @@ async def _reply(helper: Helper | ValueError, fields: list[Any], body: bytes) ->
         return await helper.call(fields[0], fields[1:], body)
     except (*REJECTIONS, TypeError, ValueError) as error:
         return frames.pack("rejected", f"ddq: {error}")
+    except (errors.StoreFull, errors.TopicFull) as error:
+        return frames.pack("full", f"ddq: {error}")
     except (errors.DdqError, TimeoutError) as error:
         return frames.pack("outage", f"ddq: {str(error) or 'the server has not replied in time'}")
 
