@@ -43,7 +43,12 @@ class Declared(queue_declare_ok_t):  # type: ignore[misc]
         return queue_declare_ok_t(self.queue, self.message_count, self.consumer_count)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._plain())
+        try:
+            return iter(self._plain())
+        except OperationalError as error:
+            # As above: the name must be readable in an outage too.
+            warn_once(f"queue_declare reports 0 for the length of {self.queue}: {error}")
+            return iter((self.queue, 0, self.consumer_count))
 
     def __getitem__(self, index: Any) -> Any:
         return self.queue if index == 0 else self._plain()[index]

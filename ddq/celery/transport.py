@@ -30,7 +30,6 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def __init__(self, client: Any, **options: object) -> None:
         super().__init__(client, **options)
-        urls.check(client)
         self.settings = settings_of(client)
         self.feed: link.Link | None = None
         """The connection on which messages arrive. Its end returns their leases."""
@@ -59,6 +58,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def establish_connection(self) -> Any:
         """Start the helper if necessary, and check that a server is reachable."""
+        urls.check(self.client)
         self._path = launcher.helper_path(self.settings, check=True)
         try:
             self.call("connect")

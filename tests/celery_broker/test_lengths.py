@@ -68,6 +68,8 @@ def test_an_outage_fails_a_count_but_no_declaration(site, route):
         channel = connection.channel()
         with route.closed():
             assert Queue("celery")(channel).declare() == "celery"
+            name, count, _ = channel.queue_declare("celery")
+            assert (name, count) == ("celery", 0)
             with pytest.raises(OperationalError):
                 _ = channel.queue_declare("celery").message_count
             with pytest.raises(OSError, match="cannot read the length of 'celery'"):

@@ -7,7 +7,7 @@ import sys
 import pytest
 from kombu import Connection
 
-from ddq.celery import settings
+from ddq.celery import launcher, settings
 from tests.celery_broker.site import PATIENCE_S, until
 from tools.repo import ROOT
 
@@ -83,9 +83,11 @@ def test_another_brokers_url_does_not_lead_to_the_default_address(site, monkeypa
         monkeypatch.setattr("ddq.celery.urls.current_app", app)
     else:
         monkeypatch.setenv("CELERY_BROKER_URL", url)
-    # Making the transport connects nowhere.
+    monkeypatch.setattr(launcher, "helper_path", lambda *_, **__: pytest.fail("it has connected"))
+    # Eager tasks make the transport, and never connect.
+    transport = app.connection().create_transport()
     with pytest.raises(ValueError, match="localhost:50051; remove broker_transport"):
-        app.connection().create_transport()
+        transport.establish_connection()
     assert Connection("ddq://localhost").create_transport().driver_type == "ddq"
     app.conf.broker_transport = None
     assert app.connection().transport_cls == url.partition(":")[0]

@@ -145,3 +145,19 @@ def test_a_revoke_cancels_although_the_workers_cannot_be_told(site):
         with connection.Consumer([queue]), pytest.raises(OperationalError):
             result.revoke()
     assert site.counts().cancelled == 1
+
+
+async def test_a_full_topic_delays_the_reports_but_no_cancel(site, ddq_address, monkeypatch):
+    monkeypatch.setattr(revokes, "BATCH_MAX_COUNT", 2)
+    async with Client(ddq_address) as client:
+        context = Context(client, Settings(ddq_address, site.namespace, timeout_s=600))
+        topic, keys = context.topic("a"), [*"012345"]
+        await client.enqueue_batch(topic, [task(key, key) for key in (*keys, "stays")])
+        await client.update_topic(topic, TopicSettings(max_tasks=1))
+        revoking = asyncio.create_task(revokes.Revokes(context).revoke([topic], keys))
+        async with asyncio.timeout(15):
+            while await contents(client, topic) != [["stays"], []]:  # noqa: ASYNC110 - no event
+                await asyncio.sleep(0.05)
+        await client.update_topic(topic, TopicSettings(max_tasks=9))
+        await revoking
+        assert await contents(client, topic) == [["stays"], keys]

@@ -16,7 +16,7 @@ REVOKES_IN_FLIGHT = 32
 TOPICS_IN_FLIGHT = 4
 """For a revoke whose keys alone fill ``REVOKES_IN_FLIGHT``."""
 BATCH_MAX_COUNT = 200
-"""The payloads of a batch are in memory at once."""
+"""The payloads of a batch are in memory until the batch is reported."""
 SCANNED_PER_KEY = 5
 """Scanning this many tasks costs about as much as looking up one key."""
 _LIVE = (TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED)
@@ -45,6 +45,7 @@ class Revokes:
 
     def __init__(self, context: Context) -> None:
         self._context, self._client = context, context.client
+        self._reports: set[asyncio.Task[None]] = set()
 
     async def revoke(self, topics: Iterable[str], keys: Collection[str]) -> None:
         """Cancel the messages that have one of the keys."""
@@ -60,6 +61,9 @@ class Revokes:
 
         if keys:
             await _for_each(topics, in_topic, max(TOPICS_IN_FLIGHT, REVOKES_IN_FLIGHT // len(keys)))
+        # Only now, because a full store takes no report, and the cancels must not wait for that.
+        if self._reports:
+            await asyncio.wait([*self._reports], timeout=self._context.settings.timeout_s)
 
     async def _size(self, topic: str) -> int:
         counts = (await self._client.stats(topic)).counts
@@ -127,13 +131,14 @@ class Revokes:
                 case error:
                     failures.append(error)
         reporting = self.report(topic, [(task, task.payload or b"") for task in cancelled])
+        self._reports.add(reporting)
+        reporting.add_done_callback(self._reports.discard)
         # A leased task may be running, so only its worker can report it. It is not redelivered.
         if leased:
             results = await self._client.cancel_batch(topic, leased, revoke_lease=True)
             failures += [e.error for e in results if e.error and not isinstance(e.error, _ENDED)]
         if failures:
             raise max(failures, key=lambda each: isinstance(each, errors.OutcomeUnknown))
-        await asyncio.wait([reporting], timeout=self._context.settings.timeout_s)
 
     def report(self, topic: str, revoked: Sequence[tuple[Task, bytes]]) -> asyncio.Task[None]:
         """Publish copies for which a worker records REVOKED, and fails the tasks' chords."""
