@@ -49,6 +49,8 @@ def test_a_tasks_own_publish_still_fails_in_an_outage(site, route):
     with route.muted():
         (site.folder / "go").touch()
         until(lambda: "outage" in site.runs)
+    site.send("note", "afterwards")
+    until(lambda: "afterwards" in site.runs)
 
 
 def test_a_retry_does_not_wait_for_room_that_only_its_worker_can_make(site):
