@@ -86,6 +86,9 @@ _PYTHON = {
     "the plan rarely misses that the furthest disk is full: tests/node/terms/test_guard_model.py": {
         "node/terms/change": ["nodes=usable"],
     },
+    "a node joins beside a copy and a sick disk in one of a thousand seeds; no test is known": {
+        "node/terms/plan": ["can_start(sure)", "group.sick & set(joining)"],
+    },
     "no operator elects a node: tests/node/terms/test_failovers.py": {
         "node/terms/change": ["self.forced", "self.imposed"],
     },
