@@ -64,6 +64,8 @@ class _Reaper:
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process, self._parent, self._wait_s = process, os.getpid(), EXIT_WAIT_S
         self._sys, self._close_links = sys, link.close_all
+        assert process.stdin is not None
+        self._stdin = process.stdin.fileno()
         # gevent's replacements for these modules' functions fail in a finalizer.
         self._posix, self._time = import_module("posix"), _unpatched("time")
 
@@ -77,11 +79,13 @@ class _Reaper:
         end_s = time.monotonic() + self._wait_s
         try:
             self._close_links()
-            process.stdin.close()
+            # This closes the pipe without the file object, which gevent may have torn down.
+            posix.dup2(posix.open("/dev/null", posix.O_WRONLY), self._stdin)
             while time.monotonic() < end_s and not posix.waitpid(process.pid, posix.WNOHANG)[0]:
                 time.sleep(0.005)
             process.poll()
-        except (OSError, RuntimeError):  # The helper was reaped before, or gevent has ended.
+            process.stdin.close()
+        except (OSError, RuntimeError, TypeError):  # The helper was reaped, or gevent has ended.
             return
 
 
