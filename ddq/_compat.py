@@ -235,7 +235,7 @@ NAMES: dict[str, dict[str, str]] = {
     "app.function": _moved("app.transactions", "cancel_key_on_commit"),
     "celery.helper.main": _moved("celery.helper.calls", "CONNECT_SHARE"),
     "celery.helper.queues": _moved("celery.helper.revokes", "REVOKES_IN_FLIGHT"),
-    "celery.link": _moved("celery.launcher", "helper_path")
+    "celery.link": _moved("celery.launcher", "helper_path _helpers")
     | _moved("celery.socket_file", "remove_socket"),
     "celery.transport": _moved("celery.consuming", "PREFETCH_MAX_COUNT QoS")
     | _moved("celery.publishing", "UNCONFIRMED_MAX_COUNT"),

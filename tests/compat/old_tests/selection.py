@@ -55,6 +55,7 @@ class Change:
 
 
 _FLASK = "tests/app/test_flask_lost_work.py"
+_PUBLISHING = "tests/celery_broker/test_publishing.py"
 _OUTAGES = "tests/celery_broker/test_outages.py"
 
 CHANGES: tuple[Change, ...] = (
@@ -100,5 +101,19 @@ CHANGES: tuple[Change, ...] = (
                 ),
             ),
         ),
+    ),
+    Change(
+        f"{_PUBLISHING}::test_the_advice_for_a_message_that_does_not_fit_helps",
+        "The transport compresses this message, and accepts it. The edit sends a message that "
+        "does not fit even then.",
+        (
+            (_PUBLISHING, '"x" * 800_000)', '__import__("os").urandom(900_000).hex())'),
+            (_PUBLISHING, "; .*task_compression", "; store the data elsewhere"),
+        ),
+    ),
+    Change(
+        f"{_PUBLISHING}::test_a_topic_exchange_reaches_each_matching_queue_of_task_queues",
+        "The test patches Celery's current_app in an internal module, which no longer imports it.",
+        ((_PUBLISHING, "ddq.celery.transport.current_app", "ddq.celery.publishing.current_app"),),
     ),
 )
