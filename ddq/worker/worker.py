@@ -20,7 +20,7 @@ from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Reports, call
 from ddq.worker.fetcher import Fetcher
 from ddq.worker.handlers import Handler, Handlers, check_handler, has_async
 from ddq.worker.hooks import ErrorHooks
-from ddq.worker.integrations import detected_middleware
+from ddq.worker.integrations import FlaskContext, detected_middleware
 from ddq.worker.job import Job, Verdict, current_job
 from ddq.worker.middleware import with_middleware
 from ddq.worker.observer import Observer
@@ -144,7 +144,7 @@ class Worker:
         on_error: Callable[[Job, BaseException], object] | None = None,
         lifespan: Callable[[], AbstractAsyncContextManager[object]] = contextlib.nullcontext,
         name: str | None = None,
-        flask_context: integrations.FlaskContext | None = None,
+        flask_context: FlaskContext | None = None,
     ) -> None:
         check_spans({"grace": grace, "poll": poll, "clock_skew": clock_skew})
         check_spans(
