@@ -329,7 +329,7 @@ NAMES: dict[str, dict[str, str]] = {
     | {"shown_metrics": "telemetry.http.served_metrics"},
     "store.operator_api": {"Operations": "OperatorApi"},
     "store.recovery_api": {"Repair": "RecoveryApi"},
-    "store.pipeline.router": _moved("store.barrier", "strength")
+    "store.pipeline.router": _moved("store.barrier", "strength Barrier")
     | _moved("store.without_terms.chains", "CHAIN_START_TIMEOUT_S CHAIN_START_PAUSE_S")
     | _moved("store.without_terms.chains", "CHAIN_START_LATE_PAUSE_S"),
     "store.scheduler_api": {"Outlook": "NextWakeUp", "Upkeep": "SchedulerApi"},
