@@ -94,7 +94,8 @@ class SentinelTopology:
         """
         self._master: Node | None = None
         self._is_backed = True
-        """Whether most Sentinels named the leader at the last lookup, and considered it up."""
+        """Whether most Sentinels considered the leader up at the last lookup, and none named
+        another node. A guard that loses the leader may reach only that Sentinel."""
         self._epoch = -1
         self._doubts = itertools.count(1)
         self._doubt = next(self._doubts)
@@ -174,8 +175,9 @@ class SentinelTopology:
         if not self.terms.is_on:
             return None
         if survey.leader:
-            count = sum(view.master == survey.leader and not view.is_down for view in views)
-            self._is_backed = named == {survey.leader} and self._is_majority(count, views)
+            is_unanimous = {view.master for view in views} == {survey.leader}
+            count = sum(not view.is_down for view in views)
+            self._is_backed = is_unanimous and self._is_majority(count, views)
             if named and survey.leader not in {self._master, *named}:
                 await self._until_promotion_is_seen(survey.leader)
             return survey.leader, epoch

@@ -94,6 +94,16 @@ PLANS = {
         Setup(down_after_s=5.0, leader_lease_s=10.0, copy_s=0.1),
         Fault("cut", begin_s=9.41, hold_s=7.143),
     ),
+    # The leader is cut off while one Sentinel names another node, so no election replaces it.
+    "200007": storm(
+        200007,
+        Setup(down_after_s=1.0, leader_lease_s=1.0, syncs_always=True),
+        Fault("failover-plain", pick=2113624936, begin_s=0.786, hold_s=1.321),
+        Fault("failover-plain", pick=2113624936, begin_s=3.312, hold_s=1.678, number=1),
+        Fault("cut", "successor", pick=2113624936, begin_s=4.89, hold_s=2.879, number=2),
+        Fault("failover-plain", pick=1427667848, begin_s=5.04, hold_s=1.871, number=3),
+        Fault("cut", pick=2113624936, begin_s=7.911, hold_s=2.937, number=4),
+    ),
 }
 
 
