@@ -78,6 +78,10 @@ class FakeRedis:
     async def stop(self) -> None:
         """Closes the port and all connections, like a process that was killed."""
         if self._server is not None:
+            # asyncio leaves a socket open if the server closes between its accept and its set-up.
+            for listener in self._server.sockets:
+                asyncio.get_running_loop().remove_reader(listener.fileno())
+            await asyncio.sleep(0)
             self._server.close()
             self.drop()
             await self._server.wait_closed()
@@ -96,6 +100,9 @@ class FakeRedis:
                 writer.write(encode(["message", channel, message]))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._server is None or not self._server.is_serving():
+            writer.transport.abort()
+            return
         task = asyncio.current_task()
         assert task is not None
         self._served.add(task)
