@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from chaos.clusters import Ability
 from chaos.clusters.process import disk, fakeclock, firewall, power
 from chaos.faults import KINDS, Kind, Mode
 from chaos.faults.links import TOXIPROXY
-from chaos.faults.model import LINK_TARGETS, FaultRow, Topology
+from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS, FaultRow, Topology
 from chaos.plan.features import SIGNALS_ONLY, topology
 from chaos.plan.plan import RunPlan
 from chaos.plan.scenarios.catalogue import scenario
@@ -17,7 +17,10 @@ from chaos.plan.scenarios.catalogue import scenario
 LEFT_OUT = "left out: "
 """Begins each line about something that a run does not test; tools/nightly.py repeats them."""
 DEFAULT_STORE = "valkey-9"
-_NO_TOXIPROXY = "connection faults (build Toxiproxy with `tools/gotool.sh server`)"
+_OF_CONNECTIONS = "connection faults"
+_OF_CLUSTER = "Cluster faults other than kills and pauses"
+_CLUSTER_PARTITIONS = "partitions between the nodes of a Cluster"
+_NO_TOXIPROXY = f"{_OF_CONNECTIONS} (build Toxiproxy with `tools/gotool.sh server`)"
 
 
 def untestable(plan: RunPlan) -> list[str]:
@@ -46,7 +49,7 @@ def _never_drawn(plan: RunPlan) -> list[str]:
     """Return the faults that the generator cannot choose for this machine and topology."""
     deployed = topology(plan)
     if deployed is Topology.CLUSTER and SIGNALS_ONLY in plan.variant:
-        return ["Cluster faults other than kills and pauses, to save time (use CLUSTER=docker)"]
+        return [f"{_OF_CLUSTER} (to save time; use CLUSTER=docker)"]
     kinds = [each for each in KINDS if deployed in each.topologies]
     found = [
         f"{need} faults ({why})"
@@ -55,11 +58,35 @@ def _never_drawn(plan: RunPlan) -> list[str]:
     ]
     if not has_toxiproxy(plan.cluster):
         found.append(_NO_TOXIPROXY)
-    if rows := sorted(row.name.lower() for row in set(FaultRow) - {each.row for each in kinds}):
-        found.append(f"the store's {', '.join(rows)} faults (not in the topology {deployed.value})")
+    rows = set(FaultRow) - {each.row for each in kinds}
+    found += sorted(f"{_of_row(row)} (not in the topology {deployed.value})" for row in rows)
     if deployed is Topology.CLUSTER and plan.mode is not Mode.ALL:
-        found.append("partitions between the nodes of a Cluster (use DURABILITY=all)")
+        found.append(f"{_CLUSTER_PARTITIONS} (use DURABILITY=all)")
     return found
+
+
+def _of_row(row: FaultRow) -> str:
+    return f"the store's {row.name.lower()} faults"
+
+
+def tested_by(plan: RunPlan, faults: Iterable[tuple[str, str]]) -> list[str]:
+    """Return the names under which another run would leave out these pairs of kind and target."""
+    kinds, deployed, found = {each.name: each for each in KINDS}, topology(plan), set[str]()
+    for name, target in faults:
+        if (kind := kinds.get(name)) is None:
+            continue
+        found |= {f"{name} {target}", *(f"{need} faults" for need in kind.needs)}
+        if target in LINK_TARGETS:
+            found.add(_OF_CONNECTIONS)
+        if target in PROCESS_TARGETS:
+            continue
+        found.add(_of_row(kind.row))
+        if deployed is Topology.CLUSTER and deployed in kind.topologies:
+            if kind.row is not FaultRow.OPERATOR and name not in {"kill", "pause"}:
+                found.add(_OF_CLUSTER)
+            if kind.row is FaultRow.PARTITION and plan.mode is Mode.ALL:
+                found.add(_CLUSTER_PARTITIONS)
+    return sorted(found)
 
 
 def can_inject(cluster: str, kind: Kind, target: str) -> bool:

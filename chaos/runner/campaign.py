@@ -28,7 +28,7 @@ from chaos.history.reader import BadHistoryError
 from chaos.history.run_folder import Run
 from chaos.plan.generator import playable
 from chaos.plan.plan import RunPlan
-from chaos.plan.preflight import LEFT_OUT, left_out
+from chaos.plan.preflight import LEFT_OUT, left_out, tested_by
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.report.cause import first_clues
 from chaos.report.failure import first_anomaly
@@ -78,6 +78,7 @@ class RunOutcome(msgspec.Struct):
             was lost; see chaos/checker/situations.py.
         harm: which promises were only late, and which lost something or gave a wrong result.
         left_out: the faults that the run did not inject, each with the reason in parentheses.
+        tested: the faults that took effect, by each name that ``left_out`` may have for them.
     """
 
     name: str
@@ -95,6 +96,7 @@ class RunOutcome(msgspec.Struct):
     pairs: list[str] = []
     harm: str = ""
     left_out: list[str] = []
+    tested: list[str] = []
 
     @property
     def exit_code(self) -> int:
@@ -209,7 +211,8 @@ def _explain(folder: Path, judgement: Judgement) -> list[str]:
 
 def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
     results, view = judgement.results, judgement.view
-    kinds = {window.kind for window in view.timeline.windows if window.verified}
+    faults = {(window.kind, window.target) for window in view.timeline.windows if window.verified}
+    kinds = {kind for kind, _ in faults}
     gates = measure(view, resolve(view), dict.fromkeys(GATES, 0.0))
     log = Run(folder).application
     return RunOutcome(
@@ -222,6 +225,7 @@ def _outcome(plan: RunPlan, folder: Path, judgement: Judgement) -> RunOutcome:
         problem="; ".join(results.problems),
         harm=results.harm,
         left_out=results.left_out,
+        tested=tested_by(plan, faults),
         excused_share=results.excused_share,
         recovery_ms=results.recovery_ms,
         measured={gate.name: gate.measured for gate in gates},
@@ -284,8 +288,12 @@ def run_all(
 
 
 def omissions(outcomes: Iterable[RunOutcome]) -> str:
-    """Return the end of a last line, which names the faults that any of the runs left out."""
-    names = dict.fromkeys(each.partition(" (")[0] for one in outcomes for each in one.left_out)
+    """Return the end of a last line, which names the left-out faults that no run has tested."""
+    left, tested = dict[str, None](), set[str]()
+    for one in outcomes:
+        left |= dict.fromkeys(each.partition(" (")[0] for each in one.left_out)
+        tested.update(one.tested)
+    names = [name for name in left if name not in tested]
     return f"; not tested: {', '.join(names)}" if names else ""
 
 
