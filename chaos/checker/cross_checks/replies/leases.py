@@ -14,6 +14,7 @@ from chaos.checker.cross_checks.replies.statements import (
 from chaos.checker.facts.cases import Case
 from chaos.checker.inference.attempts import leasing_attempts
 from chaos.checker.inference.resolve import SLACK_NS, may_have_lapsed
+from chaos.checker.inference.states import may_be_purged
 from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.order import DONE, UNDONE
 from chaos.checker.verdict import Anomaly
@@ -187,19 +188,18 @@ def _expired(case: Case, lease: Entry) -> bool:
 
 
 def _revoked_in_flight(view: RunView, case: Case, lease: Entry) -> bool:
-    """Return whether a lease was revoked while a Retrieve that may have made it was in flight.
+    """Return whether a lease was revoked or purged during a Retrieve that may have made it.
 
     If the first reply was lost, the client's retry does not report such a lease.
     """
     after = next((each for _, each in case.entries if each.revision > lease.revision), None)
-    if after is None or after.op != "cancel":
-        return False
     leased_ns = moment_ns(view, lease.at_ms)[1]
-    revoked_ns = moment_ns(view, after.at_ms)[0]
-    return any(
-        op.ok and op.begin_ns <= leased_ns and revoked_ns <= op.end_ns
-        for op in view.grouped.retrieves_of(case.topic)
-    )
+    retrieves = view.grouped.retrieves_of(case.topic)
+    end_ns = max((op.end_ns for op in retrieves if op.ok and op.begin_ns <= leased_ns), default=-1)
+    if after is None or after.op == "purge":
+        # The journal records a purge only when an operation next touches the task.
+        return may_be_purged(view, case, lease.incarnation, end_ns)
+    return after.op == "cancel" and moment_ns(view, after.at_ms)[0] <= end_ns
 
 
 def _repeats(one: Op, other: Op) -> bool:
