@@ -25,7 +25,7 @@ class Bounds(msgspec.Struct):
     lateness_ms: int = 250
     recovery_ms: int = 12_000
     takeover_ms: int = 11_000
-    search_nodes: int = 5_000
+    search_nodes: int = 50_000
     store_timeout_ms: int = 5_000
 
     @property

@@ -19,6 +19,7 @@ from itertools import pairwise
 
 from chaos.checker.excuses.workers import STREAM
 from chaos.checker.facts.cases import Case, is_successor
+from chaos.checker.inference.revocations import interrupted_retrieves
 from chaos.checker.inference.timing import error_ms
 from chaos.checker.view import MS, RunView
 from chaos.history.journal import Entry
@@ -236,7 +237,7 @@ def _retrieves(view: RunView) -> None:
         if view.journal_complete and not candidates and op.request.request_id not in reported:
             op.fate = "absent"
     lapsed = [op for op in view.grouped.retrieves if op.ok and may_have_lapsed(view, op)]
-    lapsed += view.partial_retrieves
+    lapsed += (*view.partial_retrieves, *interrupted_retrieves(view))
     at_ns = {tag: start_ns for start_ns, _, tag in calls}
     for tag, ops in claims.items():
         if len(ops) != 1:

@@ -31,6 +31,7 @@ from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.facts.store_clock import NEAR_NS
 from chaos.checker.inference.resolve import may_have_lapsed
+from chaos.checker.inference.revocations import interrupted_retrieves
 from chaos.checker.inference.slots import key_waits
 from chaos.checker.inference.timing import error_ms, moment_ns
 from chaos.checker.promises.g06_bounded_lateness import quantile
@@ -211,6 +212,7 @@ def _empty(view: RunView, topic: str) -> list[Op]:
     Retrieves that were or may have been retried are left out: a retry returns the first attempt's
     leases, so it is rightly empty once those leases have ended.
     """
+    interrupted = {op.index for op in interrupted_retrieves(view)}
     return [
         op
         for op in view.grouped.retrieves_of(topic)
@@ -218,6 +220,7 @@ def _empty(view: RunView, topic: str) -> list[Op]:
         and not op.reply.leases
         and not view.grouped.is_repeated(op)
         and not may_have_lapsed(view, op)
+        and op.index not in interrupted
     ]
 
 

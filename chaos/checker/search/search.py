@@ -21,6 +21,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from chaos.checker.facts.cases import Case, is_successor
+from chaos.checker.inference.revocations import overlapping_retrieves
 from chaos.checker.view import MS, RunView
 from chaos.history.operations import (
     SUCCESSOR_REMOVED,
@@ -220,7 +221,7 @@ class Search:
         self._ghosts = [(op.begin_ns, self._ghost_until_ms(op)) for op in ghosts]
         if self._has_unreported_lease():
             partial = [op for op in view.partial_retrieves if case.topic in op.request.topics]
-            partial += self._interrupted_retrieves()
+            partial += overlapping_retrieves(view, case)
             self._ghosts += [(op.begin_ns, latest_ms(view, op, None)) for op in partial]
             ghosts += partial
         self._last_promotion = max((each.lease.promotion for each in case.deliveries), default=0)
@@ -249,22 +250,6 @@ class Search:
             if op.ok
             and op.end_ns - op.begin_ns + error_ns >= (op.request.lease_ms or self._lease_ms) * MS
         )
-
-    def _interrupted_retrieves(self) -> list[Op]:
-        """Return the successful Retrieves during which a request may have revoked a lease.
-
-        A retry omits such a lease, however soon it follows the lost reply.
-        """
-        case = self._case
-        cancels = [op for op in (*case.cancels, *case.key_cancels) if op.request.revoke]
-        purges = self._view.grouped.purges.get(case.topic, ())
-        ends = [op for op in (*cancels, *purges) if op.may_have_happened]
-        return [
-            op
-            for op in (self._view.grouped.retrieves_of(case.topic) if ends else ())
-            if op.ok
-            and any(end.begin_ns <= op.end_ns and op.begin_ns <= end.end_ns for end in ends)
-        ]
 
     def _ghost_until_ms(self, op: Op) -> float:
         """Return the latest store time at which a Retrieve can have made an unreported lease.

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos.random_histories.generator import with_retries
 from tests.chaos.random_histories.judging import Outcome, false_alarm, judge_wrong
 
 SEEDS = range(25)
@@ -30,6 +31,11 @@ def test_histories_with_expiry_and_keys_are_valid(tmp_path: Path, seed: int) -> 
 @pytest.mark.parametrize("seed", [*range(8), 7714])
 def test_histories_with_successors_are_valid(tmp_path: Path, seed: int) -> None:
     assert not false_alarm(tmp_path, seed, options=seed % 2 == 0, follows=True)
+
+
+@pytest.mark.parametrize("seed", [5, 35, 45, 70, 71, 76, 101])
+def test_histories_with_retries_within_a_call_are_valid(tmp_path: Path, seed: int) -> None:
+    assert not false_alarm(tmp_path, seed, **with_retries(seed))
 
 
 @pytest.mark.parametrize("seed", [*MISSED, *UNSENT])

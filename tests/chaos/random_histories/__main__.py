@@ -21,6 +21,7 @@ from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.chaos.random_histories.generator import with_retries
 from tests.chaos.random_histories.judging import Outcome, Wrong, false_alarm, judge_wrong
 
 BATCH = 50
@@ -33,15 +34,12 @@ def batch(numbers: range) -> tuple[int, list[str], list[Wrong]]:
     """Judges the histories of these numbers: how many, false alarms, and the wrong ones."""
     gc.disable()
     with TemporaryDirectory() as name:
-        # A third of the numbers is judged again with expiry and keys, and a third with successors.
-        drawn = [(n, False, False) for n in numbers]
-        drawn += [(n, True, False) for n in numbers if n % 3 == 0]
-        drawn += [(n, n % 2 == 0, True) for n in numbers if n % 3 == 1]
-        alarms = [
-            said
-            for n, options, follows in drawn
-            if (said := false_alarm(Path(name), n, options=options, follows=follows))
-        ]
+        # Each number is judged again with one more feature, and often with the preceding ones.
+        drawn = [(n, {}) for n in numbers]
+        drawn += [(n, {"options": True}) for n in numbers if n % 3 == 0]
+        drawn += [(n, {"options": n % 2 == 0, "follows": True}) for n in numbers if n % 3 == 1]
+        drawn += [(n, with_retries(n)) for n in numbers if n % 3 == 2]
+        alarms = [said for n, features in drawn if (said := false_alarm(Path(name), n, **features))]
         wrong = [judge_wrong(Path(name), number) for number in numbers]
     gc.enable()
     gc.collect()

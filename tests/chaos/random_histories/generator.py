@@ -27,7 +27,10 @@ OPTIONS = {"one": (150, "k"), "two": (0, "k1"), "three": (700, "k"), "four": (3,
 class HistoryGenerator:
     """Issues random operations, by processes that have one operation under way at a time."""
 
-    def __init__(self, seed: int, *, options: bool = False, follows: bool = False) -> None:
+    def __init__(
+        self, seed: int, *, options: bool = False, follows: bool = False, retries: bool = False
+    ) -> None:
+        self.retries = retries
         self.follows = follows
         self.options = options
         self.key_cancels: list[tuple[str, bool, str]] = []
@@ -70,6 +73,8 @@ class HistoryGenerator:
         chosen()
         if self.follows and rng.random() < 0.4:
             self.follow()
+        if self.retries and rng.random() < 0.25:
+            self.deliver_on_retry()
         self.acts += 1
         if self.options:
             history.expire()
@@ -79,8 +84,8 @@ class HistoryGenerator:
             history.reap()
             history.promote()
 
-    def produce(self) -> None:
-        history, rng, task = self.history, self.rng, self.task()
+    def produce(self, task: str = "") -> None:
+        history, rng, task = self.history, self.rng, task or self.task()
         kind = rng.random()
         if kind < 0.4:
             mode = rng.choice(
@@ -143,6 +148,32 @@ class HistoryGenerator:
             request_id=request_id, **self.how(),
         )  # fmt: skip
 
+    def deliver_on_retry(self) -> None:
+        """Lose a Retrieve's reply, and aim requests at its tasks before the client retries it."""
+        history, rng = self.history, self.rng
+        asked = {"max_tasks": rng.choice([1, 2]), "lease_ms": rng.choice([200, 2_000])}
+        asked |= {"request_id": f"r{rng.getrandbits(32)}", "process": f"retrying.{self.acts}"}
+        before = {each.id for each in index(history.shard, State.LEASED)}
+        history.retrieve(**asked, lost=True)
+        history.events.pop()
+        invocation = history.events.pop()
+        leased = sorted({each.id for each in index(history.shard, State.LEASED)} - before)
+        for _ in range(rng.randrange(5) if leased else 0):
+            task = rng.choice(leased)
+            if rng.random() < 0.2:
+                history.cancel(task, revoke=True, **self.how())
+            elif self.options and rng.random() < 0.2:
+                self.cancel_by_key()
+            elif self.follows and rng.random() < 0.3:
+                self.follow()
+            else:
+                self.produce(task)
+        if not self.options and rng.random() < 0.2:
+            history.wait(0.25)
+            history.reap()
+        self.leases += history.retrieve(**asked)
+        history.events[-2] = invocation
+
     def settle(self) -> None:
         lease = self.lease()
         if lease is None:
@@ -161,7 +192,9 @@ class HistoryGenerator:
     def cancel_by_key(self) -> None:
         rng = self.rng
         if not self.key_cancels or rng.random() < 0.7:
-            self.key_cancels.append((rng.choice(["k", "k1"]), rng.random() < 0.3, f"c{self.acts}"))
+            self.key_cancels.append(
+                (rng.choice(["k", "k1"]), rng.random() < 0.3, f"c{len(self.key_cancels)}")
+            )
         key, revoke, request_id = self.key_cancels[-1]
         self.history.cancel_by_key(key, revoke=revoke, request_id=request_id, **self.how())
 
@@ -170,9 +203,14 @@ SPREAD_MS = (0.0, 5.0, 50.0, 300.0)
 """By how much some operations begin earlier and are answered later, one for each history."""
 
 
-def generate(seed: int, *, options: bool = False, follows: bool = False) -> SyntheticHistory:
+def generate(seed: int, **features: bool) -> SyntheticHistory:
     """The history that a seed draws, one operation after the other."""
-    return HistoryGenerator(seed, options=options, follows=follows).run()
+    return HistoryGenerator(seed, **features).run()
+
+
+def with_retries(seed: int) -> dict[str, bool]:
+    """The features of a seed's history whose client retries Retrieves within one call."""
+    return {"options": seed % 2 == 0, "follows": seed % 5 < 2, "retries": True}
 
 
 def overlap(history: SyntheticHistory, seed: int) -> SyntheticHistory:

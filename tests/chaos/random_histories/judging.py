@@ -48,9 +48,9 @@ def broken(results: Results) -> set[str]:
     return {p.id for p in results.promises if p.verdict == "INVALID"} - NOT_ASKED
 
 
-def false_alarm(folder: Path, number: int, *, options: bool = False, follows: bool = False) -> str:
+def false_alarm(folder: Path, number: int, **features: bool) -> str:
     """What is wrong with the verdict on the right history of a number; "" if nothing is."""
-    history = overlap(generate(number, options=options, follows=follows), number)
+    history = overlap(generate(number, **features), number)
     for journal in (True, False):
         results = judge(write_run(folder, history, journal=journal)).results
         unknown = {p.id for p in results.promises if p.verdict == "UNKNOWN"} - NOT_KNOWN[journal]
@@ -60,7 +60,9 @@ def false_alarm(folder: Path, number: int, *, options: bool = False, follows: bo
             said = [a["summary"] for p in results.promises if p.id in named for a in p.anomalies]
             said += [why for p in results.promises if p.id in unknown for why in p.unknown]
             where = "with" if journal else "without"
-            name = f"{number}{' with options' * options}{' with successors' * follows}"
+            name = (
+                f"{number}{''.join(f' with {name}' for name, is_on in features.items() if is_on)}"
+            )
             return f"number {name} {where} a journal: {'; '.join(said[:3])}"
     return ""
 

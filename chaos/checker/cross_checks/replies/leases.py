@@ -14,7 +14,7 @@ from chaos.checker.cross_checks.replies.statements import (
 from chaos.checker.facts.cases import Case
 from chaos.checker.inference.attempts import leasing_attempts
 from chaos.checker.inference.resolve import SLACK_NS, may_have_lapsed
-from chaos.checker.inference.states import may_be_purged
+from chaos.checker.inference.revocations import retrieves_that_lost
 from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.order import DONE, UNDONE
 from chaos.checker.verdict import Anomaly
@@ -146,7 +146,7 @@ def leases_of_no_request(view: RunView) -> Iterator[Anomaly]:
         if answer is not None and _expired(case, entry):
             said = f"was leased at {entry.at_ms} ms, and is not in the reply at {view.at(answer)}"
             yield view.of_entries("G7", said, witness)
-        elif not _revoked_in_flight(view, case, entry) and not any(
+        elif not retrieves_that_lost(view, case, entry) and not any(
             since_ns <= last_ns
             and at_ns <= until_ns
             and case.topic in topics
@@ -185,21 +185,6 @@ def _expired(case: Case, lease: Entry) -> bool:
     """
     after = next((each for _, each in case.entries if each.revision > lease.revision), None)
     return after is None or after.reaps
-
-
-def _revoked_in_flight(view: RunView, case: Case, lease: Entry) -> bool:
-    """Return whether a lease was revoked or purged during a Retrieve that may have made it.
-
-    If the first reply was lost, the client's retry does not report such a lease.
-    """
-    after = next((each for _, each in case.entries if each.revision > lease.revision), None)
-    leased_ns = moment_ns(view, lease.at_ms)[1]
-    retrieves = view.grouped.retrieves_of(case.topic)
-    end_ns = max((op.end_ns for op in retrieves if op.ok and op.begin_ns <= leased_ns), default=-1)
-    if after is None or after.op == "purge":
-        # The journal records a purge only when an operation next touches the task.
-        return may_be_purged(view, case, lease.incarnation, end_ns)
-    return after.op == "cancel" and moment_ns(view, after.at_ms)[0] <= end_ns
 
 
 def _repeats(one: Op, other: Op) -> bool:
