@@ -147,11 +147,12 @@ def test_a_task_moves_or_is_replaced(ddq_queue):
 
 
 def test_tasks_are_cancelled_by_id_and_by_key(ddq_queue):
-    service = load("cancel")
+    service = load("cancel", "debounce")
+    service.on_edit("ada", "Draft")
     for reminder_id, user in zip("abcd", ["ada", "ada", "ada", "bob"], strict=True):
         service.schedule(reminder_id, user, "tea", DUE)
     assert service.cancel("a")
-    assert service.cancel_all("ada") == 2
+    assert service.cancel_all("ada") == 3
     assert list(ddq_queue.run(service.app)) == ["d"]
     assert not service.cancel("d")
     assert service.remind.cancel("d") is CancelResult.FINISHED
@@ -328,28 +329,34 @@ def localized(name: str, address: str) -> str:
 
 async def test_an_app_connects_by_variables_or_by_arguments(remote):
     await shell(localized("variables", remote) + "python reminders.py")
-    service = load(app=localized("access", remote))
-    with contextlib.closing(service.app):
+    service = load("inspect", app=localized("access", remote))
+    with contextlib.closing(service.app), service.client():
         assert await service.remind.cancel_async("tea") is CancelResult.CANCELLED
+        assert await asyncio.to_thread(service.status, "tea") == "cancelled"
     async with Client(remote, access=Access(tls_ca="ca.pem")) as without_token:
         with pytest.raises(Unauthenticated):
             await without_token.get_task("reminders", "tea")
 
 
-async def test_the_server_accepts_the_token_and_promotes_a_task():
+async def test_the_server_accepts_the_token_and_promotes_a_task(tmp_path_factory):
     shutil.copytree(
         ROOT / "deploy/compose", "deploy/compose", ignore=shutil.ignore_patterns("secrets", ".env")
     )
-    address = f"127.0.0.1:{free_port()}"
+    shutil.copy(ROOT / ".gitignore", ".")
+    await shell("git init --quiet && git add --all")
+    address, home = f"127.0.0.1:{free_port()}", str(tmp_path_factory.mktemp("home"))
     script = BLOCKS["server"].replace("0.0.0.0:50051", f"{address} --metrics-listen 127.0.0.1:0")
-    async with started("sh", "-ec", script.replace("ddq serve", "exec ddq serve")) as server:
+    script = script.replace("ddq serve", "exec ddq serve")
+    async with started("sh", "-ec", script, HOME=home) as server:
         assert server.stdout is not None
         await server.stdout.readuntil(address.encode())
-        access = Access(tls_ca="deploy/compose/secrets/ca.pem", token_file="token")
+        secrets = "deploy/compose/secrets"
+        access = Access(tls_ca=f"{secrets}/ca.pem", token_file=f"{secrets}/token")
         async with Client(address, access=access) as client:
             await client.enqueue("reminders", task_id="tea", delay=timedelta(milliseconds=100))
             (lease,) = await client.retrieve("reminders", wait=timedelta(seconds=30))
     assert lease.task.id == "tea"
+    assert await shell("git ls-files --others --exclude-standard") == ""
 
 
 SLOW_TASK = """
