@@ -318,7 +318,7 @@ async def _play_step(
             say(FaultPhase.NOT_AVAILABLE, {"why": str(error)})
             return
         except (DidNotHappenError, OSError, ReplyError) as error:
-            # Beside another fault, or behind one that is not settled, a node may not be there.
+            # Another fault may have stopped the target node.
             say(FaultPhase.DID_NOT_HAPPEN, {"why": str(error)})
         else:
             if step.stays and staying is not None:

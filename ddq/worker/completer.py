@@ -158,7 +158,7 @@ class Completer:
 
         self._tasks.running.add(task)
         try:
-            # The credit goes first, so that the next tasks run while the store takes these.
+            # Yield so that the fetcher requests more tasks before these acks are sent.
             await asyncio.sleep(0)
             if self._is_aborted:
                 return

@@ -183,7 +183,7 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
                     await asyncio.sleep(_POLL_S)
                 is_gone = True
     finally:
-        # Also if this wait is cancelled, when the worker stops at once.
+        # Kill the group even if a forced stop cancels this wait.
         if not is_gone:
             _signal_group(process.pid, signal.SIGKILL)
     await process.wait()

@@ -66,8 +66,7 @@ local HELD = { true, true, true, false, true, false, false }
 -- Values of a task's `verdict`: how a worker last ended a lease. The verdict is stored with that lease's token
 -- (`settled_token`), so that a retried ack, nack, release or snooze is recognized and succeeds again.
 local NONE, ACKED, RETRIED, DEAD_LETTERED, RELEASED, SNOOZED = 0, 1, 2, 3, 4, 5
--- The `verdict` of a leased task that has a successor; other leased tasks have NONE. It keeps the task off the
--- fast path.
+-- The `verdict` of a leased task that has a successor; other leased tasks have NONE.
 local FOLLOWED = 6
 
 local COUNTERS = {
