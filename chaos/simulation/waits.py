@@ -69,9 +69,9 @@ class Wait(Enum):
         "when enough replicas have copied the leader's data. The leader sends one copy at a time.",
     )
     MISSING = Row(
-        "A new term is needed while a node is missing, and the nodes that have not restarted since "
-        "they last caught up are no majority. For example, one host is down and the leader "
-        "restarts. The missing host may hold a write's only copy.",
+        "A new term is needed while one host is down, and another has restarted and not caught up. "
+        "With five hosts, that takes three such hosts. The missing host may hold a write's only "
+        "copy.",
         "when the missing host returns, or an operator "
         f"[continues without it](RUNBOOKS.md#cold-start). The guards notice within {RETURN_S:g} s "
         "that a cut-off host is back.",
