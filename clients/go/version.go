@@ -1,4 +1,4 @@
 package ddq
 
 // version is the ddq release that this library belongs to. A test compares it with ddq/__init__.py.
-const version = "0.9.0"
+const version = "0.10.0"
