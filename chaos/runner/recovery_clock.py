@@ -84,6 +84,9 @@ class RecoveryClock:
         self._starting = [node for node in cluster.data if node not in lost | slow]
         self._slow_ips = {node.ip for node in slow}
         self._named: dict[StoreNode, str] = {}
+        self._epochs: dict[StoreNode, str] = {}
+        self._is_disputed = False
+        self._settled_ns: int | None = None
         self._rested: set[StoreNode] = set()
         self._last_failover = FAILOVER
         self.started_ns = now_ns() if started_ns is None else started_ns
@@ -135,6 +138,7 @@ class RecoveryClock:
                 self._of_copies(),
             )
         )
+        settles_dispute = self._settles_dispute(is_ordered=ORDERED in reasons)
         if not cluster.has_terms:
             # Without terms, the Sentinels alone bring the replicas back to their master.
             try:
@@ -145,9 +149,20 @@ class RecoveryClock:
             # By now the guards must choose a leader without the Sentinels.
             reasons -= {MASTER_DOWN, STARTING}
             # The guards also order a failover if the Sentinels' choice copies for too long.
-            if self._copying_ips.isdisjoint(self._named.values()):
+            if self._copying_ips.isdisjoint(self._named.values()) and not settles_dispute:
                 reasons.discard(ORDERED)
         return next((reason for reason in _RANKED if reason in reasons), "")
+
+    def _settles_dispute(self, *, is_ordered: bool) -> bool:
+        """Return whether this is the first order since Sentinels named two masters in one epoch.
+
+        The guards give that order only once all nodes are in sync, so it can come late.
+        """
+        choices = {(epoch, self._named[sentinel]) for sentinel, epoch in self._epochs.items()}
+        self._is_disputed |= len(choices) > len(set(self._epochs.values()))
+        if self._is_disputed and is_ordered and self._settled_ns is None:
+            self._settled_ns = self._now_ns() + ELECTION_MS * MS
+        return self._settled_ns is not None and self._now_ns() <= self._settled_ns
 
     async def _of_copies(self) -> str:
         if self._copies is None or self._has_passed(COPIES_WATCHED_MS):
@@ -177,6 +192,10 @@ class RecoveryClock:
             is_ordered = "force_failover" in master["flags"] and sentinel in self._rested
             self._last_failover = ORDERED if is_ordered else FAILOVER
         before, self._named[sentinel] = self._named.get(sentinel, master["ip"]), master["ip"]
+        # During its own failover, a Sentinel shows the old master beside the new epoch.
+        self._epochs.pop(sentinel, None)
+        if not is_failing_over:
+            self._epochs[sentinel] = master["config-epoch"]
         if sum(ip in self._slow_ips for ip in self._named.values()) >= self._cluster.quorum:
             return SLOW_MASTER
         if master.get("failover-state") == "reconf_slaves":

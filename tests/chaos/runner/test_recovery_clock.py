@@ -23,7 +23,7 @@ DATA = [StoreNode(f"d{n}", NodeKind.DATA, f"h{n}", f"ip{n}", 1) for n in range(3
 SENTINELS = [StoreNode(f"s{n}", NodeKind.SENTINEL, f"h{n}", f"ip{n}", 2) for n in range(3)]
 DOWN, ELECTING = {"flags": "s_down,master"}, {"flags": "master,failover_in_progress"}
 ORDERED = {"flags": "master,failover_in_progress,force_failover"}
-AT_REST = {"ip": "ip0", "flags": "master", "last-ok-ping-reply": "900"}
+AT_REST = {"ip": "ip0", "flags": "master", "last-ok-ping-reply": "900", "config-epoch": "3"}
 
 
 class Store:
@@ -98,6 +98,35 @@ async def test_a_round_that_stays_postponed_ends_before_its_deadline(state, has_
 async def test_a_failover_does_not_move_a_missed_deadline(write_error, deadline_s):
     store = Store(lambda now_s: ELECTING if now_s > 9 else {}, 10)
     assert (await store.timed(write_error))[0] == deadline_s
+
+
+class DividedStore(Store):
+    """The Sentinel s2 has a view of its own."""
+
+    def __init__(self, view, is_ordered):
+        super().__init__(lambda now_s: ORDERED if is_ordered(now_s) else {}, 999)
+        self.view = view
+
+    async def command(self, node, *words, **options):
+        if node != SENTINELS[2]:
+            return await super().command(node, *words, **options)
+        return [word for pair in (AT_REST | self.view).items() for word in pair]
+
+
+@pytest.mark.parametrize(
+    ("view", "is_ordered", "deadline_s"),
+    [
+        ({"ip": "ip1"}, lambda now_s: 9 < now_s <= 10, 15),
+        ({"ip": "ip1"}, lambda now_s: now_s > 9, 19.25),
+        ({"ip": "ip1"}, lambda _: False, 8),
+        ({"ip": "ip1", "config-epoch": "2"}, lambda now_s: 9 < now_s <= 10, 8),
+    ],
+    ids=["one order", "endless orders", "no order", "a Sentinel lags"],
+)
+async def test_a_late_order_counts_once_if_the_sentinels_dispute_an_epoch(
+    view, is_ordered, deadline_s
+):
+    assert (await DividedStore(view, is_ordered).timed())[0] == deadline_s
 
 
 class CopyingStore(Store):
