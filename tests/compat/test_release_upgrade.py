@@ -1,4 +1,4 @@
-"""The changelog's upgrade from 0.8.0, and the way back, under an application of 0.8.0."""
+"""The changelog's upgrades that keep the format, and the ways back, under an old application."""
 
 import pytest
 
@@ -12,15 +12,14 @@ from tests.compat.upgrade_steps import read_steps
 from tests.node.terms.site import PATIENCE_S, running
 
 __all__ = ["source"]
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.parametrize("commit", [COMMITS["0.8.0"]]),
-    pytest.mark.timeout(900),
-]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 
-async def test_the_changelogs_steps_lead_to_this_release_and_back(source, tmp_path):
-    replace, back = read_steps("0.9.0")
+@pytest.mark.parametrize(
+    ("commit", "release"), [(COMMITS["0.8.0"], "0.9.0"), (COMMITS["0.9.0"], "0.10.0")]
+)
+async def test_the_changelogs_steps_lead_to_this_release_and_back(source, tmp_path, release):
+    replace, back = read_steps(release)
     async with running(tmp_path, kind=Deployment, source=source) as site:
         await site.start_application()
         await site.follow(replace, is_upgrade=True)

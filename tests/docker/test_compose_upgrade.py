@@ -157,10 +157,12 @@ async def test_the_changelogs_steps_lead_to_format_5(tmp_path, operator, old_rel
         assert operator.images() == {IMAGE}
 
 
-@pytest.mark.parametrize("version", ["0.8.0"])
-async def test_the_changelogs_steps_lead_to_this_release_and_back(tmp_path, operator, old_release):
+@pytest.mark.parametrize(("version", "release"), [("0.8.0", "0.9.0"), ("0.9.0", "0.10.0")])
+async def test_the_changelogs_steps_lead_to_this_release_and_back(
+    tmp_path, operator, old_release, release
+):
     source, old_image = old_release
-    (upgrade,) = read_commands("0.9.0", "Compose")
+    (upgrade,) = read_commands(release, "Compose")
     async with old_application(operator, tmp_path, source) as application:
         operator.check_out(ROOT)
         for image in (IMAGE, old_image):
