@@ -211,6 +211,18 @@ class World:
 
         await _run_loops(store, Health(), run_and_exit(), scheduler.worker_gauges.run())
 
+    def exit(self, status: int) -> None:
+        """Stand in for ``os._exit``, which would end the search instead of a simulated process."""
+        process = self.loop.current
+
+        def crash() -> None:
+            if process.is_alive:
+                process.kill()
+                raise ChildProcessError(f"{process.name} exits with status {status}")
+
+        # Raised in the process itself, the error could be caught by ddq.
+        self.loop.system.soon(crash)
+
     def close(self) -> None:
         """Kill every process, and let their tasks end."""
         stores = [p for host in self.hosts for p in (host.node.process, host.sentinel.process)]
@@ -265,6 +277,7 @@ def simulated(engine: Engine, setup: Setup, seed: int) -> Iterator[World]:
         "ddq.client.rpc.clock.SystemTiming.monotonic_s": loop.time,
         "ddq.store.worker_directory.monotonic": loop.time,
         "ddq.server.workers.tracker.monotonic": loop.time,
+        "os._exit": world.exit,
         "secrets.token_bytes": lambda count: world.entropy.token(count),  # noqa: PLW0108
         "ddq.entropy.SystemEntropy.token": lambda _, count: world.entropy.token(count),
         "ddq.entropy.SystemEntropy.random": lambda _: world.entropy.random(),

@@ -11,7 +11,9 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
+from chaos.checker.verdict import Verdict
 from chaos.cli.app import main
+from chaos.mutants.storm import STORM_MISTAKES
 from chaos.runner.simulation import run_simulation
 from chaos.simulation import search
 from chaos.simulation.draw import CARDS, draw_plan
@@ -59,6 +61,14 @@ def test_a_loop_that_lets_no_time_pass_is_found(engine, tmp_path, monkeypatch):
 def test_a_crash_of_a_guard_is_found(engine, tmp_path, monkeypatch):
     monkeypatch.setattr(guard, "CALM_INTERVAL_S", None)
     assert "crash" in rules(engine, tmp_path, "kill")
+
+
+@pytest.mark.parametrize("name", ["scheduler-exits", "guard-exits"])
+def test_a_process_that_exits_is_reported_as_a_crash(capsys, name):
+    with STORM_MISTAKES[name][-1]():
+        verdict = search.search(Request(seed=1, seeds_count=4, shrinks=False), print)
+    assert verdict is Verdict.INVALID
+    assert re.search(r"crash.* exits with status 1", capsys.readouterr().out, re.DOTALL)
 
 
 def test_the_seeds_deal_every_card():
