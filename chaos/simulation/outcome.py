@@ -46,6 +46,9 @@ class Finding(NamedTuple):
     @property
     def harm(self) -> str:
         """Return what the finding means for an application's work."""
+        if self.rule in ("spin", "no recovery"):
+            # Such a run may end before the stored tasks are read, which would show a loss.
+            return "ddq was stuck, and no loss had shown by then"
         if self.is_late:
             return "no work was lost, but ddq was late"
         harms = {NOT_JUDGED: "not judged", "crash": "a process crashed", "G2": "work was lost"}

@@ -58,6 +58,12 @@ def test_a_loop_that_lets_no_time_pass_is_found(engine, tmp_path, monkeypatch):
     assert "spin" in rules(engine, tmp_path, "kill")
 
 
+def test_a_run_that_ends_early_does_not_claim_that_no_work_was_lost(engine, tmp_path, monkeypatch):
+    monkeypatch.setattr(Scheduler, "_sleep", lambda _: asyncio.sleep(0))
+    findings = play(engine, Plan(0, Setup(), [Round([Fault("kill")])]), tmp_path).findings
+    assert findings[0].harm == "ddq was stuck, and no loss had shown by then"
+
+
 def test_a_crash_of_a_guard_is_found(engine, tmp_path, monkeypatch):
     monkeypatch.setattr(guard, "CALM_INTERVAL_S", None)
     assert "crash" in rules(engine, tmp_path, "kill")
