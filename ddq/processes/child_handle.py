@@ -121,8 +121,13 @@ class Child:
 
     async def show(self) -> None:
         """Waits for its metrics and its health as they are now, or for its end."""
+        if self._writer.is_closing():
+            return
         self._shown.clear()
-        self._writer.write(b'{"show": true}\n')
+        # If the process has just exited, the transport's own write would fail, and discard the
+        # unread last lines. If the socket is full, an earlier request still waits.
+        with contextlib.suppress(OSError):
+            os.write(self._writer.get_extra_info("socket").fileno(), b'{"show": true}\n')
         await self._shown.wait()
 
     def signal(self, number: signal.Signals) -> None:

@@ -1,5 +1,6 @@
 """Child processes: signals to them, and their end with the parent, with or without prctl."""
 
+import asyncio
 import os
 import select
 import signal
@@ -29,6 +30,24 @@ async def test_signals_to_an_exiting_process_do_not_take_its_exit_status():
             for _ in range(100):
                 child.signal(signal.SIGCONT)
         assert await child.ended() == 7
+
+
+@pytest.mark.parametrize("is_asked_first", [False, True])
+async def test_a_scrape_beside_an_exit_keeps_the_last_lines_of_the_process(is_asked_first):
+    script = """kill -STOP $$; echo '{"report": {"calls": 7}}' >&$1"""
+    child = await Child.start(["/bin/bash", "-c", script], 1, b"")
+    while process_state(child.pid) != "T":
+        await asyncio.sleep(0.001)
+    scrapes = [asyncio.create_task(child.show())] if is_asked_first else []
+    await asyncio.sleep(0)
+    child.signal(signal.SIGCONT)
+    # The parent reads nothing meanwhile, as on a busy machine.
+    while process_state(child.pid) not in {None, "Z"}:
+        pass
+    await child.show()
+    await asyncio.gather(*scrapes, child.ended())
+    assert child.report == {"calls": 7}
+    await asyncio.wait_for(child.show(), TIMEOUT_S)
 
 
 async def test_outside_linux_a_worker_process_is_left_to_stop_within_its_grace(monkeypatch):
