@@ -151,13 +151,15 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         eta = headers.get("eta") if "task" in headers else None
         key = messages.key_of(headers["id"]) if headers.get("id") else None
         due = eta.isoformat() if isinstance(eta, datetime) else eta
+        is_step = is_last_chance(headers)
+        verb = "publish_step" if is_step else "publish"
         while True:
             try:
-                self._call("publish", topic, message_id, key, due, body=payload)
+                self._call(verb, topic, message_id, key, due, body=payload)
                 return
             except OperationalError as error:
-                # Only the workers can make room in a full store, so they must not wait for room.
-                if isinstance(error, FullError) or not is_last_chance(headers.get("id")):
+                # Only the workers can make room in a full store, so they wait for one timeout only.
+                if isinstance(error, FullError) or not is_step:
                     raise
                 log.warning(
                     "%(id)s is a task's next step, so the worker waits until ddq has confirmed "

@@ -11,7 +11,9 @@ have been applied, and the helper may not live to publish the task again.
 import contextlib
 import functools
 import inspect
+import math
 import time
+from collections.abc import Mapping
 from typing import Any
 
 from celery import current_task, signals
@@ -79,18 +81,27 @@ def note_publish(*, has_failed: bool) -> None:
             link.call(delivery[0], WAIT_MAX_S, "keep", delivery[2], has_failed)
 
 
-def is_last_chance(task_id: object) -> bool:
-    """Return whether the running task's next step is lost if it fails to publish this task.
+def is_last_chance(headers: Mapping[str, Any]) -> bool:
+    """Return whether the running task's next step is lost if it fails to publish this message.
 
-    Celery publishes a retry, a chain's next step and a chord's body where no code of the
-    application can handle a failure. A chord fails even if its last task is delivered again.
+    Celery publishes a retry, a replacement, a callback, a chain's next step and a chord's body
+    where no code of the application can handle a failure. A chord fails even if its last task is
+    delivered again, and a task that reaches its time limit is acked even with ``acks_late``.
     """
     if not (current_task and _delivery(current_task)):
         return False
     request = current_task.request
-    # Celery may have taken the last step out of the chain by now.
-    has_step = task_id == request.id or request.chain is not None or request.callbacks
-    return bool(request.chord or (has_step and not current_task.acks_late))
+    errbacks = (each for each in request.errbacks or () if isinstance(each, Mapping))
+    has_step = (
+        headers.get("id") == request.id
+        or (headers.get("replaced_task_nesting") or 0) > (request.get("replaced_task_nesting") or 0)
+        or any(each.get("task") == headers.get("task") for each in errbacks)
+        # Celery may have taken the last step out of the chain by now.
+        or request.chain is not None
+        or request.callbacks
+    )
+    comes_again = current_task.acks_late and math.isinf(worker.time_limit_s(current_task))
+    return bool(request.chord or (has_step and not comes_again))
 
 
 def _check(task: Any, path: str, leased_s: float, number: int) -> str:

@@ -75,6 +75,23 @@ def early_again(self, until):
         raise self.retry(countdown=0)
 
 
+@app.task(name="swap", bind=True)
+def swap(self, until):
+    note("first", until)
+    return self.replace(note.si("then") | add.si(1))
+
+
+@app.task(name="fail")
+def fail(until):
+    raise ValueError(note("first", until))
+
+
+@app.task(name="rescue")
+def rescue(_task_id):
+    """Celery publishes an error callback with one parameter, and calls the others itself."""
+    write("then")
+
+
 @app.task(name="forward")
 def forward(until):
     note("forward", until)

@@ -42,6 +42,49 @@ def test_a_task_without_acks_late_waits_until_its_next_step_is_published(site, r
     assert site.runs in (["try0", "try1"], ["first", "then"])
 
 
+@pytest.mark.parametrize("task", ["swap", "fail"])
+def test_a_task_waits_for_its_replacement_and_its_error_callback(site, route, task):
+    site.worker(url=route.url, **{**IMPATIENT, "task_publish_retry": False})
+    site.send(task, "go", link_error=[signature("rescue")] if task == "fail" else None)
+    until(lambda: site.runs)
+    with route.muted():
+        (site.folder / "go").touch()
+        until(lambda: "waits until ddq has confirmed" in site.log)
+    until(lambda: site.runs == ["first", "then"])
+
+
+@pytest.mark.parametrize(
+    ("task", "limit"),
+    [
+        ("early_again", "soft_time_limit"),
+        ("again", "time_limit"),
+        ("note", "time_limit"),
+        ("late", "soft_time_limit"),
+    ],
+)
+def test_a_next_step_is_published_after_a_time_limit_has_ended_its_task(site, route, task, limit):
+    flags = "--concurrency", "1"
+    settings = {"broker_transport_options": {"timeout_s": 6}}
+    site.worker(*flags, pool="prefork", url=route.url, **settings)
+    # The pool's process makes its first connection here.
+    site.send("forward", None)
+    until(lambda: "forwarded" in site.runs)
+    if task.endswith("again"):
+        site.send(task, "go", **{limit: 4})
+    else:
+        site.send(
+            task, "try0", "go", chain=[signature("note", ["try1"], immutable=True)], **{limit: 4}
+        )
+    until(lambda: "try0" in site.runs)
+    with route.closed():
+        (site.folder / "go").touch()
+        until(lambda: "cannot publish a task's next step, retrying" in site.log)
+    assert "time limit (4s) exceeded" in site.log
+    until(lambda: "try1" in site.runs)
+    until(lambda: site.counts().succeeded == site.counts().enqueued)
+    assert site.runs.count("try1") == 1
+
+
 def test_a_tasks_own_publish_still_fails_in_an_outage(site, route):
     site.worker(url=route.url, **IMPATIENT)
     site.send("forward", "go")

@@ -33,8 +33,8 @@ class Helper:
         """Return the frame of a call's reply."""
         client, value = self.context.client, None
         match verb, fields:
-            case "publish", [topic, message_id, key, eta]:
-                await self._queues.publish(topic, message_id, key, eta, body)
+            case "publish" | "publish_step", [topic, message_id, key, eta]:
+                await getattr(self._queues, verb)(topic, message_id, key, eta, body)
             case "begin", [number]:
                 self.leases.begin(number)
                 return b""  # The caller does not wait.

@@ -6,7 +6,7 @@ import time
 from datetime import UTC, datetime, timedelta
 
 from ddq import errors
-from ddq.celery.helper.context import FOREVER, OWED_MAX_S, Context
+from ddq.celery.helper.context import FOREVER, OWED_MAX_S, REJECTIONS, Context
 from ddq.celery.helper.revokes import Revokes
 from ddq.client import OnConflict, Task, TaskState
 
@@ -17,6 +17,8 @@ HEAD_START_S = 1.0
 PROMOTION_MAX_S = 2.0
 """How long a count waits for due messages to become ready."""
 PROMOTION_PAUSE_S = 0.02
+TAKEOVER_S = 2.0
+"""A task retries its next step's publish within this time, unless the task has been ended."""
 
 
 class Queues:
@@ -26,6 +28,7 @@ class Queues:
         self._context, self._client = context, context.client
         self._registered: set[str] = set()
         self._revokes = Revokes(context)
+        self._steps: dict[tuple[str, str], asyncio.Task[None]] = {}
         self._begun: dict[str, tuple[asyncio.Event, asyncio.Task[errors.DdqError | None]]] = {}
 
     async def register(self, topic: str) -> None:
@@ -71,6 +74,35 @@ class Queues:
                 f"the eta {eta} is out of range for {topic}; give a time from 1970 to ten years "
                 "ahead, and keep a later date in your database"
             ) from None
+
+    async def publish_step(
+        self, topic: str, message_id: str, key: str | None, eta: str | None, payload: bytes
+    ) -> None:
+        """Publish a task's next step. If a time limit or a kill ends the task, go on without it."""
+        context, name = self._context, (topic, message_id)
+
+        async def attempt() -> None:
+            try:
+                await self.publish(topic, message_id, key, eta, payload)
+            except REJECTIONS as error:
+                context.warn(f"the task {key} is lost", error)
+            except TimeoutError:
+                raise errors.Unavailable("the server has not replied in time") from None
+
+        async def take_over() -> None:
+            await asyncio.sleep(TAKEOVER_S)
+            await context.persist("publish a task's next step", attempt)
+            self._steps.pop(name, None)
+
+        if earlier := self._steps.pop(name, None):
+            earlier.cancel()
+        try:
+            await self.publish(topic, message_id, key, eta, payload)
+        except (errors.DdqError, TimeoutError) as error:
+            if not isinstance(error, (*REJECTIONS, errors.StoreFull, errors.TopicFull)):
+                self._steps[name] = context.start(take_over())
+                context.owe(self._steps[name], f"the task {key}")
+            raise
 
     async def enqueue(
         self, topic: str, task_id: str, key: str | None, payload: bytes, due: datetime | None = None
