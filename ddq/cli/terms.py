@@ -56,7 +56,7 @@ def requesting(observer: Observer) -> Iterator[None]:
 async def show(observer: Observer) -> None:
     """Show each data node's term, role and guard, and what to do next.
 
-    Takes the same options and environment variables as `ddq node`.
+    Reaches the nodes with the same options and environment variables as `ddq node`.
     """
     from ddq.node.terms.status import COLUMNS, read_status  # noqa: PLC0415 - loaded when used
 
