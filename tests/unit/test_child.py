@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from chaos.clusters.process.launch import process_state
+from chaos.eventually import eventually
 from ddq.child import launched
 from ddq.processes.child_handle import Child
 from tests.support.pidfd import pidfd_open
@@ -36,8 +37,7 @@ async def test_signals_to_an_exiting_process_do_not_take_its_exit_status():
 async def test_a_scrape_beside_an_exit_keeps_the_last_lines_of_the_process(is_asked_first):
     script = """kill -STOP $$; echo '{"report": {"calls": 7}}' >&$1"""
     child = await Child.start(["/bin/bash", "-c", script], 1, b"")
-    while process_state(child.pid) != "T":
-        await asyncio.sleep(0.001)
+    await eventually(lambda: process_state(child.pid) == "T", TIMEOUT_S)
     scrapes = [asyncio.create_task(child.show())] if is_asked_first else []
     await asyncio.sleep(0)
     child.signal(signal.SIGCONT)
