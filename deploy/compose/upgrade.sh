@@ -66,12 +66,24 @@ replace_data_node() {
 # The Sentinel can crash if the old master stops before the Sentinel has seen the promotion.
 is_promoting() { compose exec --no-TTY sentinel1 valkey-cli -p 26379 sentinel master mymaster | grep wait_promotion >/dev/null; }
 
+# A Sentinel can take 10 s to see that a replica has returned, and answers NOGOODSLAVE until then.
+order_failover() {
+    local reply
+    for _ in $(seq 30); do
+        reply=$(compose exec --no-TTY sentinel1 valkey-cli -e -p 26379 sentinel failover mymaster coordinated 2>&1) && return 0
+        [[ $reply == *NOGOODSLAVE* ]] || break
+        sleep 1
+    done
+    echo "upgrade: sentinel1 has rejected the failover; look at its log, and run upgrade.sh again: $reply" >&2
+    exit 1
+}
+
 # The old master is replaced next, so the two other nodes must be in sync to form a majority.
 # The guards of 0.9.0 and older also make the old master take a full copy, which writes would wait for.
 hand_over() {
     wait_until_in_sync "move the master from $1"
     is_master "$1" || return 0
-    compose exec --no-TTY sentinel1 valkey-cli -e -p 26379 sentinel failover mymaster coordinated >/dev/null
+    order_failover
     for _ in $(seq 30); do
         is_master "$1" || is_promoting || return 0
         sleep 1

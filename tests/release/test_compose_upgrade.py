@@ -23,6 +23,7 @@ case "$*" in
 *"ps --all --quiet server") printf 'server-1\\nserver-2\\n' ;;
 "rm "*) echo "$2" >>replaced ;;
 *"failover"*)
+    if [ -e rejection ]; then cat rejection >&2; exit 1; fi
     echo failover >>replaced
     echo master_link_status:down >data1
     echo role:master >data2
@@ -109,6 +110,22 @@ def test_the_master_stays_if_a_replica_never_catches_up(tmp_path):
     assert "waiting to move the master" in waiting
     assert "data2. Look at their logs, and run upgrade.sh again" in gave_up
     assert (tmp_path / "replaced").read_text().split()[-1] == "data3"
+
+
+@pytest.mark.parametrize(
+    ("rejection", "sleep", "last"),
+    [
+        ("NOGOODSLAVE No suitable replica", "rm -f rejection", "data1"),
+        ("NOGOODSLAVE No suitable replica", "", "data3"),
+        ("NOAUTH Authentication required", "rm -f rejection", "data3"),
+    ],
+)
+def test_the_failover_waits_until_the_sentinel_has_seen_a_replica(tmp_path, rejection, sleep, last):
+    files = {"data3": "master_link_status:up", "rejection": rejection}
+    with start_upgrade(tmp_path, files | {"sleep": f"#!/bin/sh\n{sleep}"}) as upgrade:
+        _, said = upgrade.communicate()
+    assert (tmp_path / "replaced").read_text().split()[-1] == last
+    assert upgrade.returncode == (last != "data1") == (f"upgrade.sh again: {rejection}" in said)
 
 
 def test_a_second_run_waits_for_the_first(tmp_path):
