@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from math import inf
 
 from ddq.node.terms.membership import Group
@@ -49,6 +50,15 @@ def has_lost_link(node: NodeState, group: Group) -> bool:
     is_cut = any(group.missed_s.get(at, inf) < still_s for at in ends)
     is_stalled = node.is_receiving and (not is_cut or node.sickness is Sickness.SLOW_DISK)
     return has_silent_link(node, group.leader) and not is_stalled
+
+
+def is_copy_lost(group: Group, silent: Collection[str]) -> bool:
+    """Return whether the transfer in flight has a silent link, and reaches no other receiver.
+
+    The nodes that wait behind that transfer get no copy until the leader has closed the link.
+    """
+    receivers = {at: node for at, node in group.nodes.items() if node.is_receiving}
+    return bool(receivers.keys() & silent) and not any(map(hears_master, receivers.values()))
 
 
 def has_long_copy(group: Group) -> bool:

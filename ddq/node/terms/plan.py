@@ -23,6 +23,7 @@ from ddq.node.terms.copies import (
     has_long_copy,
     has_lost_link,
     hears_master,
+    is_copy_lost,
     waits_for_copy,
 )
 from ddq.node.terms.link import split_address
@@ -323,7 +324,7 @@ def _links(group: Group, leader: NodeState, replicas: Mapping[str, NodeState]) -
     """
     at, follow = leader.address, ("REPLICAOF", *split_address(leader.address))
     silent = [name for name, node in replicas.items() if has_lost_link(node, group)]
-    if silent and not has_long_copy(group):
+    if silent and (not has_long_copy(group) or is_copy_lost(group, silent)):
         # The old link would hold up the next copy, and count as a second node in WAIT.
         yield Repair(f"{at} keeps a silent link", at, [_DROP_REPLICAS], SILENT_LINK_S)
     if at == group.own and (blockers := ", ".join(sorted(blocking_copies(group)))):

@@ -104,6 +104,14 @@ PLANS = {
         Fault("failover-plain", pick=1427667848, begin_s=5.04, hold_s=1.871, number=3),
         Fault("cut", pick=2113624936, begin_s=7.911, hold_s=2.937, number=4),
     ),
+    # A firewall drops the connection of a copy, behind which the other replica waits for its own.
+    "405019": storm(
+        1,
+        Setup(down_after_s=1.0, copy_s=12.0),
+        Fault("kill", "replica", begin_s=0.3, hold_s=0.2),
+        Fault("promote", "replica", pick=1, begin_s=3.4, hold_s=0.2, number=1),
+        Fault("dropped-links", "copier", begin_s=5.6, hold_s=0.2, number=2),
+    ),
 }
 
 
