@@ -111,12 +111,16 @@ async def test_a_stream_that_breaks_in_the_middle_loses_no_task_and_starts_none_
         )  # fmt: skip
         running = asyncio.create_task(made.run())
         for first in range(0, len(ids), 10):
-            # All places are free, and the server has credit for them.
-            for _ in range(min(first, 10)):
+            for _ in range(min(first, 8)):
                 await settled.acquire()
+            # After a cut, one task can come by the repeated request. The second needs a new stream.
+            for task_id in ids[first : first + 2]:
+                await direct.enqueue("mail", b"x", task_id=task_id)
+                await settled.acquire()
+            # All places are free, and the server has credit for them.
             link.swallows = first % 20 == 10
             await direct.enqueue_batch(
-                "mail", [NewTask(b"x", task_id) for task_id in ids[first : first + 10]]
+                "mail", [NewTask(b"x", task_id) for task_id in ids[first + 2 : first + 10]]
             )
             # Some are leased in replies that do not arrive.
             while link.swallows and (await counts(direct))[1] == 0:
