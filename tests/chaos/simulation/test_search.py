@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from chaos.checker.verdict import Verdict
 from chaos.cli.app import main
 from chaos.mutants.storm import STORM_MISTAKES
 from chaos.runner.simulation import run_simulation
@@ -70,11 +69,11 @@ def test_a_crash_of_a_guard_is_found(engine, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["scheduler-exits", "guard-exits"])
-def test_a_process_that_exits_is_reported_as_a_crash(capsys, name):
+def test_a_process_that_exits_is_reported_as_a_crash(engine, tmp_path, name):
     with STORM_MISTAKES[name][-1]():
-        verdict = search.search(Request(seed=1, seeds_count=4, shrinks=False), print)
-    assert verdict is Verdict.INVALID
-    assert re.search(r"crash.* exits with status 1", capsys.readouterr().out, re.DOTALL)
+        finding = play(engine, Plan(0, Setup(), [Round([Fault("kill")])]), tmp_path).findings[0]
+    assert finding.rule == "crash"
+    assert finding.summary.endswith(" exits with status 1")
 
 
 def test_the_seeds_deal_every_card():
