@@ -60,19 +60,27 @@ def stalls_in_procedures(run: RunFacts) -> Iterator[tuple[str, Interval, Op]]:
 
 
 def stalls_during(
-    run: RunFacts, usable: Spans, is_ignored: Callable[[Op], bool] = lambda _: False
+    run: RunFacts,
+    usable: Spans,
+    is_ignored: Callable[[Op], bool] = lambda _: False,
+    *,
+    counts_leases: bool = False,
 ) -> Iterator[tuple[str, Interval, Op]]:
-    """Yield the same as ``recoveries``, for the given times and without some requests."""
+    """Yield the same as ``recoveries``, for the given times and without some requests.
+
+    With ``counts_leases``, a confirmed lease ends its caller's stall like any other write. Another
+    rule must then find a server that grants leases and fails their acks.
+    """
     end_ns, by_shard = run.history.end_ns, writes_by_shard(run.grouped)
     groups = {f"shard {n} of {topic}": ops for (topic, n), ops in by_shard.items()}
     writes = {op.index for ops in by_shard.values() for op in ops}
     for op in run.history.ops:
-        # Skip Retrieves: they are slow whenever no task is ready, which is not a stall.
-        if op.index in writes or (op.op != "retrieve" and is_hindered(op)):
+        has_leased = counts_leases and op.op == "retrieve" and op.ok and op.reply.leases
+        if op.index in writes or has_leased or _is_waiting(op):
             groups.setdefault(f"the server of {op.process.partition('.')[0]}", []).append(op)
     unhealthy = Spans([(0, end_ns)]).without(usable).intervals
     for name, ops in groups.items():
-        hindered = [op for op in ops if is_hindered(op) and not is_ignored(op)]
+        hindered = [op for op in ops if _is_waiting(op) and not is_ignored(op)]
         hindered.sort(key=lambda op: op.begin_ns)
         # The padding bridges a caller's short pause between two requests.
         waiting = Spans((op.begin_ns, op.closed_ns + LONG_NS) for op in hindered)
@@ -81,6 +89,11 @@ def stalls_during(
         for begin, end in waited.without(Spans([*answered, *unhealthy])).intervals:
             if end - begin > SLOW_NS:
                 yield name, (begin, end), next(op for op in hindered if op.closed_ns > begin)
+
+
+def _is_waiting(op: Op) -> bool:
+    # A Retrieve is slow whenever no task is ready, which is not a stall.
+    return op.op != "retrieve" and is_hindered(op)
 
 
 def _healthy(run: RunFacts) -> Spans:

@@ -112,7 +112,11 @@ def _stalls_by_round(view: RunView) -> Iterator[tuple[Round, list[_Stall]]]:
     # The lead-in gives a stall that ends soon after the healing its true length.
     healed = Spans((each.note.healed_ns - LONG_NS, each.ended_ns) for each in rounds)
     is_ignored = _is_to_a_dead_server(rounds)
-    stalls = [*stalls_during(view.facts, healed, is_ignored), *_failing_servers(view, is_ignored)]
+    stalls = [
+        # partial_outages.py judges each kind of call by itself.
+        *stalls_during(view.facts, healed, is_ignored, counts_leases=True),
+        *_failing_servers(view, is_ignored),
+    ]
     for each in rounds:
         own = [
             _Stall(name, max(begin_ns, each.note.healed_ns), min(end_ns, each.ended_ns), op)

@@ -139,6 +139,36 @@ def test_a_server_that_fails_every_write_quickly_has_not_recovered(tmp_path, fai
     assert ("the server api1 confirmed no write" in explanation(results)) == is_late
 
 
+@pytest.mark.parametrize(
+    ("lost_count", "gets_leases", "expected"),
+    [(2, True, ""), (2, False, "the server of w confirmed no write"), (4, True, "calls of ack")],
+)
+def test_a_lease_ends_a_workers_stall_but_hides_no_failing_acks(
+    tmp_path, lost_count, gets_leases, expected
+):
+    history = SyntheticHistory()
+    for n in range(2 * lost_count):
+        history.enqueue(f"due{n}")
+    history.promote()
+    held = history.retrieve(max_tasks=lost_count, lease_ms=HOUR_MS)
+    if not gets_leases:
+        history.retrieve(max_tasks=lost_count, lease_ms=HOUR_MS)
+    healed_ns = history.now_ns - LIMIT_S * 10**9
+    for n, lease in enumerate(held):
+        history.ack(lease, process=f"w.{n}", lost=True, arrives=False)
+        # The ack times out 0.7 s later.
+        history.wait(0.7)
+        history.events[-1]["time_ns"] = history.now_ns
+        history.enqueue(f"other{n}", process="p0", delay_ms=HOUR_MS)
+        history.wait(0.1)
+        assert bool(history.retrieve(process=f"w.{n + 1}", lease_ms=HOUR_MS)) == gets_leases
+    write_for(history, 1)
+    history.note("harness", "round", RoundNote(healed_ns, healed_ns, "gone"))
+    results = judged(tmp_path, history, drained=False)
+    assert broken(results) == ({"G6"} if expected else set())
+    assert expected in explanation(results)
+
+
 def with_waits(run, since_s, until_s, share):
     samples = (
         WaitSample(
