@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,7 @@ from chaos.clusters.docker.cleanup import sweep
 from chaos.clusters.docker.engine import RUN_LABEL, Engine
 from chaos.clusters.process import FAST_PERIODS_MS
 from chaos.clusters.resp import ReplyError
+from chaos.systems.ddq.containers import DockerToxiproxy
 from tests.chaos.clusters.test_disk import check_that_damage_stops_the_node
 
 
@@ -118,6 +119,23 @@ async def test_a_data_node_is_cut_off_from_the_sentinel_on_its_own_host() -> Non
         assert await cluster.dropped_packets(name) > 0
         # The other two see it well, and two are a majority.
         assert await cluster.master() == node
+
+
+async def test_a_proxy_serves_again_soon_after_its_upstream_answered_no_syn():
+    async with started(sentinel_periods_ms=FAST_PERIODS_MS) as cluster:
+        node, proxies = cluster.sentinels[0], DockerToxiproxy(cluster, cluster.folder)
+        await proxies.start()
+        link = await proxies.link("client", [node.address], b"PING\r\n")
+        proxy = link.address_map[node.address].split(":")
+        name = await cluster.cut([Cut(proxies.ip, node.ip)])
+        _, blocker = await asyncio.open_connection(*proxy)
+        # By default, Linux would send the proxy's next SYN over 10 s after the healing.
+        await asyncio.sleep(20)
+        await cluster.heal(name)
+        reader, writer = await asyncio.open_connection(*proxy)
+        writer.write(link.hello)
+        with closing(blocker), closing(writer):
+            assert await asyncio.wait_for(reader.readline(), 8) == b"+PONG\r\n"
 
 
 async def test_clocks_and_disks_can_be_spoilt_and_are_good_again(client: Any) -> None:

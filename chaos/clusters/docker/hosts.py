@@ -58,11 +58,18 @@ class Hosts:
     def __contains__(self, host: str) -> bool:
         return host in self._holders
 
-    async def add(self, host: str, ips: Sequence[str], mounts: Mapping[Path, str]) -> None:
+    async def add(
+        self,
+        host: str,
+        ips: Sequence[str],
+        mounts: Mapping[Path, str],
+        sysctls: Mapping[str, str] | None = None,
+    ) -> None:
         """Makes a host with these addresses.
 
         Args:
             mounts: volumes that live as long as the host does, by path.
+            sysctls: kernel settings of the host's network.
         """
         engine = self._engine
         self._folder.mkdir(parents=True, exist_ok=True)
@@ -76,6 +83,7 @@ class Hosts:
             labels=engine.labels,
             user="root",
             cap_add=["NET_ADMIN"],
+            sysctls=dict(sysctls or {}),
             volumes=[
                 f"{self._folder}:{self._folder}",
                 *(f"{volume}:{path}" for path, volume in mounts.items()),

@@ -24,6 +24,9 @@ from chaos.systems.ddq.processes import ProcessSystem
 _TOXIPROXY = Path("/usr/local/bin/toxiproxy-server")
 _TOXIPROXY_LAST = 190
 _TOXIPROXY_HOST = "proxies"
+_TOXIPROXY_SYSCTLS = {"net.ipv4.tcp_syn_retries": "1"}
+"""A proxy accepts nothing while it connects upstream, and a dead container answers no SYN. With the
+default retries, the proxy would stay blocked for up to a minute after that container is back."""
 
 
 class DockerSystem(ProcessSystem):
@@ -83,7 +86,7 @@ class DockerToxiproxy(Toxiproxy):
         super().__init__(_TOXIPROXY, self.ip, folder.absolute())
 
     async def _launch(self, command: Sequence[str], log: Path) -> Child:
-        await self._containers.hosts.add(_TOXIPROXY_HOST, [self.ip], {})
+        await self._containers.hosts.add(_TOXIPROXY_HOST, [self.ip], {}, _TOXIPROXY_SYSCTLS)
         return await self._containers.launch_in(
             "toxiproxy",
             command,
