@@ -16,7 +16,7 @@ from chaos.history.waits import WaitSample, read_waits
 WORKLOAD_SLOWDOWN, APPLICATION_SLOWDOWN = 5.0, 2.0
 """The usual traffic is always this much slower in the calm phase."""
 CLUSTER_STRETCH = 2.0
-"""The least stretch of a Cluster, which has three times the data nodes."""
+"""The least stretch of a store with more than three data nodes: a Cluster, or five hosts."""
 GENERATED_DEMAND = 1.5
 """A generated application has about ten topics, and its calm phase also stops processes."""
 _STRETCHES = ((1.5, 1.0), (0.9, 2.0), (0.0, 3.0))

@@ -33,6 +33,7 @@ from chaos.history.final import collect_final
 from chaos.history.notes import LeftOutNote, PhaseNote, RunNote, TopicSettings
 from chaos.history.run_folder import Final, Run
 from chaos.history.writer import HistoryWriter
+from chaos.plan.features import FIVE_HOSTS
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan, save_plan
 from chaos.plan.preflight import LEFT_OUT
@@ -333,7 +334,8 @@ class RecordedSession:
                 )
 
     async def _play_calm(self) -> None:
-        least = CLUSTER_STRETCH if isinstance(self.deployment.cluster, ShardedCluster) else 1.0
+        is_sharded = isinstance(self.deployment.cluster, ShardedCluster)
+        least = CLUSTER_STRETCH if is_sharded or FIVE_HOSTS in self.plan.variant else 1.0
         # Slow the traffic down first, so that its backlog is gone when the calm phase begins, and
         # the CPU waits until then show how busy that phase will be.
         self._pool.slow_down(WORKLOAD_SLOWDOWN, least)
