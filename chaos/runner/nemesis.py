@@ -17,6 +17,7 @@ from chaos.clusters.resp import ReplyError
 from chaos.faults import kind
 from chaos.faults.nemesis import Schedule, play
 from chaos.faults.stranding import STRAND
+from chaos.plan.features import FIVE_HOSTS
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import left_out
 from chaos.plan.scenarios.catalogue import scenario
@@ -34,6 +35,8 @@ SERVED_SHARE = 0.95
 OPERATIONS_SHARE = 0.3
 """The fraction of the planned operations (rate times duration) that a run must complete. It is
 low because faults and a slow machine reduce the rate."""
+FIVE_HOSTS_RATE_SHARE = 0.5
+"""Five hosts leave two cores little time for traffic, and a round without CPU is not judged."""
 _FAILOVER_SEEN_S = 5.0
 
 
@@ -54,7 +57,7 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
         end_to_end=True,
         calm=True,
         all_retry=chosen.application(plan) is None,
-        rate_share=chosen.rate_share,
+        rate_share=chosen.rate_share * (FIVE_HOSTS_RATE_SHARE if FIVE_HOSTS in plan.variant else 1),
         left_out=left_out(plan),
     )
 

@@ -11,6 +11,7 @@ from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS
 from chaos.plan.generator import complete, playable
 from chaos.plan.plan import RunPlan, read_plan, save_plan
 from chaos.plan.scenarios.catalogue import STORM
+from chaos.runner.nemesis import scenario_experiment
 
 
 def planned(variant="plain", mode=Mode.QUORUM):
@@ -63,6 +64,12 @@ def test_a_saved_storm_keeps_its_hosts_and_its_faults(tmp_path):
         save_plan(tmp_path / "schedule.json", plan, {}, played)
         assert playable(read_plan(tmp_path / "schedule.json")) == plan
     assert (STORM.needs(plan).hosts_count, STORM.needs(planned()).hosts_count) == (5, 3)
+
+
+def test_five_hosts_get_less_traffic_and_the_same_gates():
+    three, five = (scenario_experiment(planned(variant)) for variant in ("plain", "five-hosts"))
+    assert five.rate_share == three.rate_share / 2
+    assert five.gates == three.gates
 
 
 @pytest.mark.parametrize("seed", range(10))
