@@ -163,6 +163,11 @@ async def test_a_copy_postpones_only_if_writes_wait(copies_s, mode, lost, deadli
     assert await CopyingStore(copies_s).watched(mode, lost) == (deadline_s, reasons)
 
 
+@pytest.mark.parametrize(("copies_s", "deadline_s"), [((20,), 25.25), ((0,), 8), ((), 8)])
+async def test_a_replica_that_the_master_does_not_list_is_not_in_sync(copies_s, deadline_s):
+    assert (await CopyingStore(copies_s).watched())[0] == deadline_s
+
+
 async def test_a_round_whose_copies_never_end_is_judged():
     store = CopyingStore((999, 999))
     assert await store.watched(write_error=TimeoutError) == (60, {COPY})
