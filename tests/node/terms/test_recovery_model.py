@@ -39,7 +39,7 @@ class RecoveryMachine(RuleBasedStateMachine):
     )
     def start(self, order, copy_s, checks_disks):
         started = running_store(self.engine, order, copy_s, checks_disks=checks_disks)
-        self.store = self.stack.enter_context(started)
+        self.store, self.checks_disks = self.stack.enter_context(started), checks_disks
 
     @rule(host=HOST, disk=st.sampled_from([*SICK_DISKS, None]), gap_s=GAP_S)
     def change_disk(self, host, disk, gap_s):
@@ -80,7 +80,14 @@ class RecoveryMachine(RuleBasedStateMachine):
         if has_all or is_majority(intact, hosts):
             # A master sends one copy at a time, and five nodes need two replicas.
             copies_s = len(hosts) // 2 * store.world.setup.copy_s
-            assert store.resumes(RECOVERY_S + copies_s), "\n".join(map(str, store.world.timeline))
+            has_resumed = store.resumes(RECOVERY_S + copies_s)
+            timeline = "\n".join(map(str, store.world.timeline))
+            assert has_resumed or self.has_unreported_block(), timeline
+
+    def has_unreported_block(self):
+        """Guards of 0.7.0 cannot tell that a disk blocks the leader; see docs/OPERATIONS.md."""
+        leader = self.store.world.leader
+        return not self.checks_disks and leader and leader.config["appendfsync"] == "always"
 
     def teardown(self):
         with self.stack:
@@ -93,3 +100,13 @@ class RecoveryMachine(RuleBasedStateMachine):
 def test_writes_resume(engine):
     share = settings(max_examples=max(1, settings().max_examples // 10), stateful_step_count=8)
     run_state_machine_as_test(lambda: RecoveryMachine(engine), settings=share)
+
+
+@pytest.mark.parametrize("checks_disks", [True, False])
+def test_only_guards_that_check_disks_must_replace_a_blocked_leader(engine, checks_disks):
+    machine = RecoveryMachine(engine)
+    machine.start("ACB", 0.5, checks_disks)
+    with machine.stack:
+        machine.change_disk(0, "blocking", 3)
+        machine.writes_resume()
+        assert bool(machine.store.pause_s) != checks_disks
