@@ -49,6 +49,10 @@ class HistoryGenerator:
         """The whole history."""
         for _ in range(STEPS):
             self.act()
+        # Tasks must keep expiring for as long as overlap() can prolong the last operations.
+        for _ in range(4 if self.options else 0):
+            self.history.expire()
+            self.history.wait(0.2)
         return self.history
 
     def how(self) -> dict[str, Any]:
