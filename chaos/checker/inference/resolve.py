@@ -20,7 +20,7 @@ from itertools import pairwise
 from chaos.checker.excuses.workers import STREAM
 from chaos.checker.facts.cases import Case, is_successor
 from chaos.checker.inference.revocations import interrupted_retrieves
-from chaos.checker.inference.timing import error_ms
+from chaos.checker.inference.timing import error_ms, moment_ns
 from chaos.checker.view import MS, RunView
 from chaos.history.journal import Entry
 from chaos.history.operations import (
@@ -243,7 +243,11 @@ def _retrieves(view: RunView) -> None:
         if len(ops) != 1:
             continue
         ops[0].fate = "applied"
-        if not any(op.begin_ns - SLACK_NS <= at_ns[tag] <= op.closed_ns for op in lapsed):
+        # The estimate of the store's clock can be off by more than a short call lasts.
+        earliest_ns = moment_ns(view, groups[tag][0].at_ms)[0]
+        if not any(
+            op.begin_ns - SLACK_NS <= at_ns[tag] and earliest_ns <= op.closed_ns for op in lapsed
+        ):
             view.unreported.setdefault(ops[0].index, []).extend(groups[tag])
 
 

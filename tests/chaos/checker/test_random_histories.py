@@ -28,12 +28,12 @@ def test_histories_with_expiry_and_keys_are_valid(tmp_path: Path, seed: int) -> 
     assert not false_alarm(tmp_path, seed, options=True)
 
 
-@pytest.mark.parametrize("seed", [*range(8), 7714])
+@pytest.mark.parametrize("seed", [*range(8), 7714, 6116092])
 def test_histories_with_successors_are_valid(tmp_path: Path, seed: int) -> None:
     assert not false_alarm(tmp_path, seed, options=seed % 2 == 0, follows=True)
 
 
-@pytest.mark.parametrize("seed", [5, 35, 45, 70, 71, 76, 101])
+@pytest.mark.parametrize("seed", [5, 35, 45, 70, 71, 76, 101, 6113870])
 def test_histories_with_retries_within_a_call_are_valid(tmp_path: Path, seed: int) -> None:
     assert not false_alarm(tmp_path, seed, **with_retries(seed))
 
