@@ -37,7 +37,8 @@ class Copies:
         copying = {each["ip"] for each in replicas if each["state"] != "online"}
         online = {each["ip"] for each in replicas} - copying
         needed_count = len(data) if self._mode is Mode.ALL else len(data) // 2 + 1
-        # A node that restarts during a long copy is not listed: its new term would end that copy.
+        # Count the master and its online replicas. No master lists a node that has restarted
+        # during a long copy, because the guards admit that node only after the copy.
         return SeenCopies(copying, online, bool(copying) and 1 + len(online) < needed_count)
 
     async def _replicas_of(self, node: StoreNode) -> list[dict[str, str]]:
