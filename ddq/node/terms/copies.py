@@ -89,6 +89,15 @@ def waits_for_copy(group: Group) -> bool:
     return bool(group.copying) and not has_majority
 
 
+def slow_receivers(group: Group) -> set[str]:
+    """Return the nodes whose copy advances although their disk is slow."""
+    return {
+        at
+        for at, node in group.nodes.items()
+        if node.sickness is Sickness.SLOW_DISK and node.is_receiving and hears_master(node)
+    }
+
+
 def blocking_copies(group: Group) -> set[str]:
     """Return the lost or stalled receivers that hold up a copy which writes wait for."""
     still = {at for at, node in group.nodes.items() if not hears_master(node)} & group.copying

@@ -18,6 +18,7 @@ from typing import NoReturn
 from ddq.node.terms.advice import problem
 from ddq.node.terms.change import ChangeError, TermChange
 from ddq.node.terms.choice import Choice
+from ddq.node.terms.copies import slow_receivers
 from ddq.node.terms.link import QUERY_TIMEOUT_S, LinkError, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, unguarded
@@ -68,6 +69,7 @@ class Guard:
         self._silent: set[str | None] = set()
         self._fell_silent_s: dict[str | None, float] = {}
         self._own_silent_s = -inf
+        self._slow_receivers: set[str] = set()
         self._promoting_since_s = inf
         self._observer, self._forced = observer, forced
         self._forced_term: int | None = None
@@ -132,7 +134,9 @@ class Guard:
             at: 0.0 if at in silent else now_s - self._fell_silent_s.get(at, -inf)
             for at in group.members
         }
-        return replace(group, blocked=own if is_blocked else None, missed_s=missed_s)
+        slow = self._slow_receivers = self._slow_receivers & silent | slow_receivers(group)
+        blocked = own if is_blocked else None
+        return replace(group, blocked=blocked, missed_s=missed_s, slow_receivers=slow)
 
     def _with_age(self, choice: Choice, now_s: float) -> Choice:
         """Add to a choice for how long a Sentinel has been promoting a node."""

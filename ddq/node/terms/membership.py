@@ -33,6 +33,7 @@ class Group:
         blocked: that node, if a slow disk keeps it from responding in time.
         missed_s: how long ago each member last stopped responding to the observer; 0 if it has not
             responded since.
+        slow_receivers: the members whose copy advanced on a slow disk when they last responded.
     """
 
     stamp: Stamp
@@ -44,6 +45,7 @@ class Group:
     blocked: str | None = None
     own: str | None = None
     missed_s: Mapping[str, float] = field(default_factory=dict)
+    slow_receivers: Collection[str] = ()
 
     @property
     def sick(self) -> set[str]:

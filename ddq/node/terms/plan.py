@@ -18,6 +18,7 @@ from typing import TypeAlias
 from ddq.node.terms.change import detach, seal
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.copies import (
+    SILENT_COPY_S,
     SILENT_S,
     blocking_copies,
     has_long_copy,
@@ -327,10 +328,12 @@ def _links(group: Group, leader: NodeState, replicas: Mapping[str, NodeState]) -
     if silent and (not has_long_copy(group) or is_copy_lost(group, silent)):
         # The old link would hold up the next copy, and count as a second node in WAIT.
         yield Repair(f"{at} keeps a silent link", at, [_DROP_REPLICAS], SILENT_LINK_S)
-    if at == group.own and (blockers := ", ".join(sorted(blocking_copies(group)))):
+    if at == group.own and (blockers := blocking_copies(group)):
         # The leader would keep its other copies waiting for a minute.
-        why = f"the copy to {blockers} holds up the other copies"
-        yield Repair(why, at, [_DROP_REPLICAS], HANDSHAKE_S)
+        why = f"the copy to {', '.join(sorted(blockers))} holds up the other copies"
+        # A Sentinel's command blocks a slow receiver for two syncs, and the copy then goes on.
+        is_slow = blockers.issubset(group.slow_receivers)
+        yield Repair(why, at, [_DROP_REPLICAS], SILENT_COPY_S if is_slow else HANDSHAKE_S)
     for name, node in replicas.items():
         renew = [detach(name), follow]
         if node.source != at:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ddq.node.terms.copies import has_lost_link, has_silent_link
+from ddq.node.terms.copies import has_lost_link, has_silent_link, slow_receivers
 from ddq.node.terms.state import NodeState
 from ddq.store.sickness import REPORT_SETTING, Sickness
 from ddq.store.term import Stamp
@@ -53,3 +53,15 @@ def test_a_copy_that_stands_still_is_lost_only_beside_a_cut(info, missed_s, repo
     replica = replace(replica, config={**replica.config, REPORT_SETTING: report})
     leader = observations.leader(copying="b" if replica.is_receiving else "")
     assert has_lost_link(replica, observations.group(leader, replica, missed_s=missed_s)) == is_lost
+
+
+@pytest.mark.parametrize(
+    ("still_s", "report", "is_slow"),
+    [(0, Sickness.SLOW_DISK.report, True), (2, Sickness.SLOW_DISK.report, False), (0, "", False)],
+    ids=["slow", "hanging", "healthy"],
+)
+def test_a_receiver_is_slow_only_while_its_copy_advances(still_s, report, is_slow):
+    replica = observations.node("b", "a", COPY | {"master_sync_last_io_seconds_ago": str(still_s)})
+    replica = replace(replica, config={**replica.config, REPORT_SETTING: report})
+    group = observations.group(observations.leader(copying="b"), replica)
+    assert slow_receivers(group) == ({"b:1"} if is_slow else set())

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ddq.node.terms.choice import Choice
+from ddq.node.terms.copies import SILENT_COPY_S
 from ddq.node.terms.plan import CATCH_UP_S, HANDSHAKE_S, PROMOTION_S, SETTLE_S, Change, Repair, plan
 from ddq.store.term import PRIORITY_MARK
 from tests.node.terms.observations import TERM, group, leader, node
@@ -100,6 +101,17 @@ def test_a_node_in_sync_takes_over_from_a_leader_without_a_majority(in_sync, cop
 def test_the_leaders_guard_ends_a_copy_to_a_lost_host(own, loading, expected_s):
     seen = group(leader(copying="bc"), node("b", "a"), own=own, loading=loading)
     assert patiences_s(DROP_REPLICAS, planned(Repair, seen)) == expected_s
+
+
+@pytest.mark.parametrize(
+    ("slow", "expected_s"),
+    [("de", SILENT_COPY_S), ("d", HANDSHAKE_S), ("b", HANDSHAKE_S)],
+    ids=["both are slow", "one is lost", "a waiting node is slow"],
+)
+def test_only_slow_receivers_may_be_blocked_for_long(slow, expected_s):
+    nodes = leader(copying="bcde"), node("b", "a"), node("c", "a")
+    seen = group(*nodes, members="abcde", own="a", slow_receivers={f"{at}:1" for at in slow})
+    assert patiences_s(DROP_REPLICAS, planned(Repair, seen)) == [expected_s]
 
 
 @pytest.mark.parametrize(

@@ -110,3 +110,15 @@ def test_only_guards_that_check_disks_must_replace_a_blocked_leader(engine, chec
         machine.change_disk(0, "blocking", 3)
         machine.writes_resume()
         assert bool(machine.store.pause_s) != checks_disks
+
+
+def test_a_copy_outlasts_a_sentinels_command_to_its_slow_receiver(engine):
+    machine = RecoveryMachine(engine)
+    machine.start("ACBED", 40, checks_disks=True)
+    with machine.stack:
+        machine.stop(1, 3)
+        machine.change_disk(4, "very slow", 0.25)
+        machine.writes_resume()
+        machine.fail_over(12)
+        machine.lose_power(0)
+        assert not machine.store.pause_s
