@@ -18,7 +18,7 @@ from chaos.checker.excuses.intervals import RunFacts
 from chaos.checker.excuses.rounds import rounds_of
 from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.writes import SLOW_NS
-from chaos.checker.facts.cases import Case, Delivery, Grouped
+from chaos.checker.facts.cases import Case, Grouped
 from chaos.checker.facts.store_clock import StoreClock, clock_error_ms
 from chaos.checker.facts.timeline import MS, Quiet, Timeline, timeline
 from chaos.checker.verdict import Anomaly
@@ -174,51 +174,13 @@ class RunView:
         known = self.run.topics.get(topic)
         return known is None or known.journal
 
-    def policies(self, case: Case, incarnation: int = 0) -> list[RetrySettings]:
-        """Return the retry policies that an incarnation may have, with defaults filled in.
-
-        The enqueue that created the incarnation sets its policy, and run_again keeps it. If that
-        enqueue is unknown, the policy of any enqueue that may have happened is possible.
-        """
-        if not any(op.request.policy for op in case.enqueues):
-            return [self._policy_of(case.topic)]
-        makers = [op for op in case.enqueues if op.may_have_happened]
-        mine = [
-            op
-            for op in makers
-            if op.ok and op.reply.created and op.reply.incarnation == incarnation
-        ]
-        if incarnation and not mine and all(op.op == "enqueue" for op in case.makers):
-            # No reply names the enqueue that created this incarnation. Rule out those known to have
-            # created another one; only a run_again could have passed their policy on.
-            mine = [op for op in makers if not (op.ok and op.reply.created)]
-        return [*map(self.policy_of_enqueue, mine or makers)] or [self._policy_of(case.topic)]
-
     def policy_of_enqueue(self, op: Op) -> RetrySettings:
         """Return the retry policy that an enqueue gives its task, with defaults filled in."""
         if op.request.policy is None:
-            return self._policy_of(op.request.topic)
+            return self.policy_of_topic(op.request.topic)
         return _fill(op.request.policy, self.settings(op.request.topic).policy)
 
-    def policy(self, case: Case, delivery: Delivery | None = None) -> RetrySettings:
-        """Return the most lenient combination of the retry policies that a task may have.
-
-        If the run did not record the topic's settings, return the policy in the delivery's lease.
-        """
-        if case.topic not in self.run.topics and delivery and delivery.lease.policy:
-            return delivery.lease.policy
-        policies = self.policies(case, delivery.lease.incarnation if delivery else 0)
-        if len(policies) == 1:
-            return policies[0]
-        return RetrySettings(
-            max(policy.max_attempts or 0 for policy in policies),
-            min(policy.initial_backoff_ms or 0 for policy in policies),
-            min(policy.max_backoff_ms or 0 for policy in policies),
-            min(policy.multiplier or 0.0 for policy in policies),
-            min(policy.jitter or 0.0 for policy in policies),
-        )
-
-    def _policy_of(self, topic: str) -> RetrySettings:
+    def policy_of_topic(self, topic: str) -> RetrySettings:
         """Return the retry policy of a topic's tasks that have no policy of their own."""
         policy = self._policies.get(topic)
         if policy is None:

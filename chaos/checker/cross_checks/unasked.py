@@ -12,15 +12,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import MappingProxyType
 
 from chaos.checker.facts.cases import Case, is_successor
+from chaos.checker.inference.causes import in_time
 from chaos.checker.inference.options import lives
 from chaos.checker.inference.rejected import rejected_cause
 from chaos.checker.inference.resolve import SLACK_NS
 from chaos.checker.inference.states import is_past_retention, may_be_purged
-from chaos.checker.inference.timing import moment_ns, slack_ns
+from chaos.checker.inference.timing import moment_ns
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
 from chaos.history.journal import Entry
-from chaos.history.operations import CUT_OFF
 from chaos.history.reader import Op
 
 PROMISES: Mapping[str, str] = MappingProxyType(
@@ -60,15 +60,7 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
                 continue
             if entry.op not in PROMISES and not _needs_a_deletion(view, case, entry):
                 continue
-            first_ns = view.store_span_ns(entry.at_ms)[0]
-            last_ns = moment_ns(view, entry.at_ms, SLACK_NS)[1]
-            last_ns += slack_ns(view, entry.topic, entry.shard, SLACK_NS)
-            # A store whose clock was set back accepts requests after their deadlines.
-            clock_set = view.wrong_clocks.troubled(first_ns, last_ns)
-            if not any(
-                op.begin_ns <= last_ns and (clock_set or _latest_ns(op) >= first_ns)
-                for op in _able(view, case, entry)
-            ):
+            if not in_time(view, _able(view, case, entry), entry):
                 yield _anomaly(view, case, witness)
                 break
 
@@ -82,16 +74,6 @@ def _anomaly(view: RunView, case: Case, witness: tuple[int, Entry]) -> Anomaly:
         return view.of_entries(promise, f"{change}, but no client requested it", witness)
     summary = f"{change}: {view.despite_error(rejected)}"
     return view.anomaly(promise, summary, case, rejected, entries=[position])
-
-
-def _latest_ns(op: Op) -> int:
-    """Return the latest time at which a request may take effect."""
-    # Normally a request's deadline has passed when its caller stops waiting. That does not hold if
-    # the request never completed or the caller gave up early (CUT_OFF): it may take effect later.
-    open_end = op.end < 0 or op.error == CUT_OFF
-    # A client that does not retry reports an unknown outcome before the deadline.
-    deadline_ns = max(op.closed_ns, op.begin_ns + op.timeout_ms * 1_000_000)
-    return op.end_ns if open_end else deadline_ns + SLACK_NS
 
 
 def _needs_a_deletion(view: RunView, case: Case, entry: Entry) -> bool:

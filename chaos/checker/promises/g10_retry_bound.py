@@ -16,6 +16,7 @@ import sys
 from itertools import pairwise
 
 from chaos.checker.facts.cases import Case, Delivery
+from chaos.checker.inference.policies import lenient_policy, possible_policies
 from chaos.checker.inference.timing import error_ms
 from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.refunds import false_refunds
@@ -39,7 +40,7 @@ def check(view: RunView) -> Found:
             found.looked_at += 1
             runs.setdefault((delivery.lease.incarnation, delivery.lease.run), []).append(delivery)
         for leases in runs.values():
-            policy = view.policy(case, leases[0])
+            policy = lenient_policy(view, case, leases[0])
             _count(view, found, case, leases, policy)
             for first, second in pairwise(leases):
                 if second.lease.attempt == first.lease.attempt + 1:
@@ -61,7 +62,7 @@ def _reported(view: RunView, found: Found, case: Case) -> None:
         return
     for delivery in case.deliveries:
         said = delivery.lease.policy
-        policies = view.policies(case, delivery.lease.incarnation)
+        policies = possible_policies(view, case, delivery.lease.incarnation)
         if said is None or said in policies:
             continue
         names = said.__struct_fields__
@@ -158,7 +159,7 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
     if not case.entries:
         return
     known = bool(case.enqueues) or case.topic in view.run.topics
-    policy = view.policy(case) if known else RetrySettings(sys.maxsize, 0)
+    policy = lenient_policy(view, case) if known else RetrySettings(sys.maxsize, 0)
     most = policy.max_attempts or 1
     # A nack with an explicit delay skips the backoff. Entries do not name their request, so if any
     # nack of this task had a delay, only expiries are checked against the backoff.
@@ -174,7 +175,7 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
         entry = witness[1]
         key = (entry.incarnation, entry.run)
         if entry.op in waits and entry.after == "scheduled":
-            own = view.policies(case, entry.incarnation) if known else [policy]
+            own = possible_policies(view, case, entry.incarnation) if known else [policy]
             backoff_ms = min(base_backoff_ms(each, entry.attempt) for each in own)
             if entry.due_ms < entry.at_ms + backoff_ms and not view.journal_alone:
                 summary = (
@@ -246,7 +247,7 @@ def _retries(view: RunView, found: Found, case: Case) -> None:
         entry = witness[1]
         if entry.op not in {"expire", "nack"}:
             continue
-        policies = view.policies(case, entry.incarnation)
+        policies = possible_policies(view, case, entry.incarnation)
         longest_ms = max(_longest_backoff_ms(policy, entry.attempt) for policy in policies)
         most = min(policy.max_attempts or 1 for policy in policies)
         if entry.after == "scheduled" and entry.due_ms > entry.at_ms + longest_ms:

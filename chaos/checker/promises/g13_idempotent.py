@@ -17,6 +17,7 @@ from chaos.checker.excuses.excuses import OUTAGES_AND_PAUSES
 from chaos.checker.facts.cases import REMEMBERED_MS, Case, Delivery
 from chaos.checker.facts.store_clock import NEAR_NS
 from chaos.checker.inference.attempts import allowed_count
+from chaos.checker.inference.causes import in_time
 from chaos.checker.inference.timing import moment_ns
 from chaos.checker.rules.chain import illegal_transitions
 from chaos.checker.rules.successors import broken_successions
@@ -358,7 +359,7 @@ def _taken(view: RunView, found: Found, case: Case) -> None:
         if last.op in {"replace", "set_aside"}:
             continue
         finished = last.after in ENDED
-        if finished and (_may_replace(case, entry) or entry.at_ms >= last.at_ms + keep_ms):
+        if finished and (_may_replace(view, case, entry) or entry.at_ms >= last.at_ms + keep_ms):
             continue
         kept = f"kept its tombstone for {keep_ms} ms" if finished else "still existed"
         summary = (
@@ -369,7 +370,7 @@ def _taken(view: RunView, found: Found, case: Case) -> None:
         return
 
 
-def _may_replace(case: Case, entry: Entry) -> bool:
+def _may_replace(view: RunView, case: Case, entry: Entry) -> bool:
     """Return whether an enqueue that may replace a finished task can have made this entry."""
     named = [
         op
@@ -385,5 +386,5 @@ def _may_replace(case: Case, entry: Entry) -> bool:
     ]
     return any(
         op.request.on_conflict in {"replace_finished", "debounce", "debounce_or_follow"}
-        for op in makers
+        for op in in_time(view, makers, entry) or makers
     )

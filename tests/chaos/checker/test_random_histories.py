@@ -14,6 +14,8 @@ ACCUSED = (7100, 7283, 14553, 14903, 18952, 100081, 100111, 100233)
 """Right histories that a judge has found INVALID, or that were not right."""
 MISSED = (32, 146, 167, 1252, 1415, 1552, 2413, 2512, 3439, 4044, 5463, 13942, 18898, 20290, 38568)
 """Wrong histories that a judge has found VALID."""
+UNTIMELY = (6211126, 6216138)
+"""Wrong histories that only an enqueue from another time would explain."""
 UNSENT = (1798514855, 1798515422)
 """Wrong histories in which a reap gives back the attempt of a lease that no client received."""
 
@@ -38,6 +40,6 @@ def test_histories_with_retries_within_a_call_are_valid(tmp_path: Path, seed: in
     assert not false_alarm(tmp_path, seed, **with_retries(seed))
 
 
-@pytest.mark.parametrize("seed", [*MISSED, *UNSENT])
+@pytest.mark.parametrize("seed", [*MISSED, *UNTIMELY, *UNSENT])
 def test_wrong_histories_that_were_missed_are_named(tmp_path: Path, seed: int) -> None:
     assert judge_wrong(tmp_path, seed).outcome is Outcome.NAMED
