@@ -89,19 +89,31 @@ def waits_for_copy(group: Group) -> bool:
     return bool(group.copying) and not has_majority
 
 
-def slow_receivers(group: Group) -> set[str]:
-    """Return the nodes whose copy advances although their disk is slow."""
-    return {
-        at
+def slow_receivers(group: Group, earlier: Collection[str]) -> set[str]:
+    """Return the nodes whose present copy has advanced although their disk was slow.
+
+    A disk needs a second to count as slow, so a copy that it stops at once has no younger input.
+    The earlier nodes stay while they are blocked, and afterwards, when they first report old input.
+    """
+    inputs_s = {
+        at: int(node.info.get("master_sync_last_io_seconds_ago", 0))
         for at, node in group.nodes.items()
-        if node.sickness is Sickness.SLOW_DISK and node.is_receiving and hears_master(node)
+        if node.sickness is Sickness.SLOW_DISK and node.is_receiving
     }
+    blocked = group.copying - {*group.nodes, *group.loading}
+    kept = blocked.union(inputs_s).intersection(earlier)
+    return kept | {at for at, ago_s in inputs_s.items() if ago_s == 0}
 
 
 def blocking_copies(group: Group) -> set[str]:
     """Return the lost or stalled receivers that hold up a copy which writes wait for."""
-    still = {at for at, node in group.nodes.items() if not hears_master(node)} & group.copying
-    if not (still - group.sick and waits_for_copy(group)):
+    copying = {at: node for at, node in group.nodes.items() if at in group.copying}
+    # The receivers share one transfer, which therefore advances for all of them or for none.
+    if any(map(hears_master, copying.values())) or not waits_for_copy(group):
         return set()
-    stalled = {at for at in still & group.sick if group.nodes[at].is_receiving}
-    return stalled | group.copying - {*group.nodes, *group.loading}
+    lost = group.copying - {*group.nodes, *group.loading}
+    stalled = {at for at in copying.keys() & group.sick if copying[at].is_receiving}
+    if copying.keys() - group.sick:
+        return stalled | lost
+    # A sick node gains nothing from a new transfer that a stalled receiver would hold up again.
+    return lost if copying and not stalled else set()

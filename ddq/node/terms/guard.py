@@ -134,7 +134,7 @@ class Guard:
             at: 0.0 if at in silent else now_s - self._fell_silent_s.get(at, -inf)
             for at in group.members
         }
-        slow = self._slow_receivers = self._slow_receivers & silent | slow_receivers(group)
+        slow = self._slow_receivers = slow_receivers(group, self._slow_receivers)
         blocked = own if is_blocked else None
         return replace(group, blocked=blocked, missed_s=missed_s, slow_receivers=slow)
 

@@ -33,7 +33,7 @@ class Group:
         blocked: that node, if a slow disk keeps it from responding in time.
         missed_s: how long ago each member last stopped responding to the observer; 0 if it has not
             responded since.
-        slow_receivers: the members whose copy advanced on a slow disk when they last responded.
+        slow_receivers: the members whose present copy has advanced on a slow disk.
     """
 
     stamp: Stamp

@@ -57,11 +57,12 @@ def test_a_copy_that_stands_still_is_lost_only_beside_a_cut(info, missed_s, repo
 
 @pytest.mark.parametrize(
     ("still_s", "report", "is_slow"),
-    [(0, Sickness.SLOW_DISK.report, True), (2, Sickness.SLOW_DISK.report, False), (0, "", False)],
+    [(0, Sickness.SLOW_DISK.report, True), (1, Sickness.SLOW_DISK.report, False), (0, "", False)],
     ids=["slow", "hanging", "healthy"],
 )
-def test_a_receiver_is_slow_only_while_its_copy_advances(still_s, report, is_slow):
+def test_a_receiver_is_slow_once_its_copy_has_advanced_on_a_slow_disk(still_s, report, is_slow):
     replica = observations.node("b", "a", COPY | {"master_sync_last_io_seconds_ago": str(still_s)})
     replica = replace(replica, config={**replica.config, REPORT_SETTING: report})
     group = observations.group(observations.leader(copying="b"), replica)
-    assert slow_receivers(group) == ({"b:1"} if is_slow else set())
+    assert slow_receivers(group, ()) == ({"b:1"} if is_slow else set())
+    assert slow_receivers(group, {"b:1", "c:1"}) == ({"b:1"} if report else set())

@@ -103,6 +103,11 @@ def test_the_leaders_guard_ends_a_copy_to_a_lost_host(own, loading, expected_s):
     assert patiences_s(DROP_REPLICAS, planned(Repair, seen)) == expected_s
 
 
+def test_a_lost_host_that_only_waited_ends_no_copy():
+    nodes = leader(copying="bcd"), node("b", "a", COPYING), node("c", "a")
+    assert not patiences_s(DROP_REPLICAS, planned(Repair, group(*nodes, members="abcde", own="a")))
+
+
 @pytest.mark.parametrize(
     ("slow", "expected_s"),
     [("de", SILENT_COPY_S), ("d", HANDSHAKE_S), ("b", HANDSHAKE_S)],

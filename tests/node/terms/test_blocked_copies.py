@@ -1,0 +1,74 @@
+"""A leader's guard ends a copy that will not go on, and keeps a copy that will."""
+
+import random
+from contextlib import contextmanager
+
+import pytest
+
+from tests.node.terms.running_store import running_store
+from tests.profiles import seeds
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+COPY_S = 20
+RESTART_S = 2
+"""The time beyond a copy that the nodes need to reconnect and to confirm a write."""
+
+
+@contextmanager
+def waiting_behind_b(engine, phase_s, **syncs_s):
+    """Yield a store in which B has been receiving a copy for 5 s, and C waits for the next copy."""
+    with running_store(engine, "ABC", COPY_S) as store:
+        for name, sync_s in syncs_s.items():
+            store.hosts[name].disk.sync_s = sync_s
+        store.run_for(4)
+        for name, gap_s in (("B", 2), ("C", 3)):
+            node = store.hosts[name].node
+            node.lineage, node.previous = object(), (None, -1)
+            node.upstream.lose()
+            store.run_for(gap_s)
+        store.world.loop.run(store.world.loop.now_s + phase_s)
+        assert [store.hosts[name].node.upstream.state for name in "BC"] == ["transfer", "handshake"]
+        yield store
+
+
+def block(host):
+    """Have a node rewrite its configuration, as a Sentinel does."""
+    host.node.process.later(0.0, host.command, "CONFIG", "REWRITE")
+
+
+def copies_count(store, name):
+    begun = f"{store.hosts[name].ip} begins a full copy"
+    return sum(begun in line.text for line in store.world.timeline)
+
+
+@pytest.mark.parametrize("seed", seeds(3))
+def test_a_slow_receiver_keeps_its_copy_through_two_syncs(engine, seed):
+    rng = random.Random(seed)
+    sync_s = rng.uniform(2.5, 4.5)
+    with waiting_behind_b(engine, rng.uniform(0, 5), B=sync_s) as store:
+        block(store.hosts["B"])
+        assert store.resumes(COPY_S + 2 * sync_s)
+        assert copies_count(store, "B") == 1
+
+
+@pytest.mark.parametrize("seed", seeds(3))
+def test_a_healthy_disk_that_hangs_does_not_count_as_slow(engine, seed):
+    rng = random.Random(seed)
+    with waiting_behind_b(engine, rng.random()) as store:
+        loop, host = store.world.loop, store.hosts["B"]
+        began_s, host.disk.stalled_until_s = loop.now_s, loop.now_s + 200
+        loop.run(began_s + rng.uniform(1.5, 2.0))
+        block(host)
+        loop.run(began_s + 7)
+        assert copies_count(store, "C") == 1
+
+
+@pytest.mark.parametrize(
+    ("syncs_s", "limit_s"), [({}, 5), ({"C": 1.5}, 8), ({"B": 1.5}, 12)], ids=str
+)
+def test_a_lost_receiver_holds_up_a_copy_only_for_the_documented_time(engine, syncs_s, limit_s):
+    with waiting_behind_b(engine, 0, **syncs_s) as store:
+        lost, others = store.hosts["B"].ip, [store.hosts[name].ip for name in "AC"]
+        store.world.network.cut([pair for at in others for pair in ((lost, at), (at, lost))])
+        store.stop("B")
+        assert store.resumes(limit_s + COPY_S + RESTART_S)
