@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from redis.exceptions import ClusterDownError
 
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.errors import StoreUnreachable
+from ddq.errors import NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.spawning import start_soon
 from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import MeteredConnection
@@ -129,6 +129,13 @@ class Router:
                 # loop between two nodes that redirect to each other.
                 if not is_moved or moves > MOVES_AT_ONCE_COUNT:
                     await self._wait_for_slot(script, error, deadline_s, may_wait=waits_for_slot)
+            except (NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown) as error:
+                # A leader lists a silent host as its replica for a minute, and does not miss it.
+                if not isinstance(self.topology, SentinelTopology):
+                    raise
+                if (message := self.topology.terms.with_wait(error.message)) == error.message:
+                    raise
+                raise type(error)(message, metadata=error.metadata) from error
 
     async def _wait_for_slot(
         self, script: Script, error: NotHereError, deadline_s: float, *, may_wait: bool

@@ -105,13 +105,23 @@ class Terms:
 
     Attributes:
         stamp: the stamp that was last read; None before the first.
-        wait: names the hosts that the store waited for at the last lookup, if any.
+        awaited: the nodes that the store waited for when that was last known.
     """
 
     def __init__(self, connect: Callable[[Node], Connection]) -> None:
         self._connect = connect
         self.stamp: Stamp | None = None
-        self.wait = ""
+        self.awaited: list[str] = []
+
+    @property
+    def wait(self) -> str:
+        """Return a message that names the awaited nodes, or an empty string."""
+        return describe_wait(self.awaited) if self.awaited else ""
+
+    def with_wait(self, message: str) -> str:
+        """Return an error's message, extended if it does not name each awaited node."""
+        named = message.partition("waits for")[2]
+        return message if all(at in named for at in self.awaited) else f"{message}; {self.wait}"
 
     @property
     def is_on(self) -> bool:
@@ -128,6 +138,13 @@ class Terms:
         """Query each node once; see ``ask_all``."""
         answers = await ask_all({node: partial(self._ask, node) for node in nodes}, enough_count)
         return TermSurvey(answers.given, answers.failures)
+
+    async def find_awaited(self) -> list[str]:
+        """Query all members, and return the nodes without which no term can start."""
+        members = self.members
+        awaited = (await self.survey(members, len(members))).awaited
+        self.awaited = awaited if self.is_on else []
+        return awaited
 
     async def _ask(self, node: Node) -> TermReport:
         connection = self._connect(node)
@@ -170,8 +187,9 @@ class Terms:
         # An empty replica says nothing about the store.
         if any(each.stamp.store or each.is_master for each in survey.reports.values()):
             self.stamp = survey.stamp
-        is_waiting = self.is_on and survey.awaited and not survey.leader
-        self.wait = describe_wait(survey.awaited) if is_waiting else ""
+        # A leader ends the survey early, so a node that it lacks may only have responded late.
+        if not (self.is_on and survey.leader and survey.awaited):
+            self.awaited = survey.awaited if self.is_on else []
         return survey
 
 

@@ -127,9 +127,7 @@ class SentinelTopology:
                 await self._shared_refresh.join(deadline_s)
             except StoreUnreachable as error:
                 # A call whose deadline passes during a lookup must name the awaited hosts too.
-                if self.terms.wait in error.message:
-                    raise
-                raise StoreUnreachable(f"{error.message}; {self.terms.wait}") from None
+                raise StoreUnreachable(self.terms.with_wait(error.message)) from None
         assert self._master is not None
         return self._master
 

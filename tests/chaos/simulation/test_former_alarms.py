@@ -112,6 +112,13 @@ PLANS = {
         Fault("promote", "replica", pick=1, begin_s=3.4, hold_s=0.2, number=1),
         Fault("dropped-links", "copier", begin_s=5.6, hold_s=0.2, number=2),
     ),
+    # The leader runs, and still lists the silent host for which the store waits.
+    "7110502000244": storm(
+        7110502000244,
+        Setup(down_after_s=1.0, leader_lease_s=1.0, shards_count=2),
+        Fault("kill-host", begin_s=0.844),
+        Fault("silent-host", "replica", pick=2801139985, begin_s=4.498, number=1),
+    ),
 }
 
 

@@ -43,8 +43,7 @@ def of_timing_rule(
 
 async def awaited_nodes(topology: SentinelTopology) -> list[str]:
     """Return the data nodes without which the store cannot start a term."""
-    members = topology.terms.members
-    return (await topology.terms.survey(members, len(members))).awaited
+    return await topology.terms.find_awaited()
 
 
 async def of_terms(
