@@ -17,6 +17,8 @@ HOST = st.integers(0, 4)
 GAP_S = st.sampled_from([3, 0.25, 1, 12])
 RECOVERY_S = 20
 """The limit beyond the copies. A wait for the Sentinels to give up on a replica is longer."""
+PROMISE_SYNCS_COUNT = 4
+"""A promise takes two syncs, and is asked for again if a Sentinel closes the guard's connection."""
 
 
 class RecoveryMachine(RuleBasedStateMachine):
@@ -80,7 +82,10 @@ class RecoveryMachine(RuleBasedStateMachine):
         if has_all or is_majority(intact, hosts):
             # A master sends one copy at a time, and five nodes need two replicas.
             copies_s = len(hosts) // 2 * store.world.setup.copy_s
-            has_resumed = store.resumes(RECOVERY_S + copies_s)
+            # A term that cannot start without a sick node waits for that node's promise.
+            slowest_s = max(host.disk.sync_s for host in hosts.values())
+            promise_s = 0 if is_majority(intact, hosts) else PROMISE_SYNCS_COUNT * slowest_s
+            has_resumed = store.resumes(RECOVERY_S + copies_s + promise_s)
             timeline = "\n".join(map(str, store.world.timeline))
             assert has_resumed or self.has_unreported_block(), timeline
 
@@ -120,5 +125,17 @@ def test_a_copy_outlasts_a_sentinels_command_to_its_slow_receiver(engine):
         machine.change_disk(4, "very slow", 0.25)
         machine.writes_resume()
         machine.fail_over(12)
+        began_s = machine.store.world.loop.now_s
         machine.lose_power(0)
+        assert machine.store.world.loop.now_s - began_s < 2 * 40 + 2
+
+
+def test_a_cold_start_waits_for_the_promise_of_a_slow_node(engine):
+    machine = RecoveryMachine(engine)
+    machine.start("BCA", 40, checks_disks=True)
+    with machine.stack:
+        machine.lose_power(0)
+        machine.fail_over(3)
+        machine.change_disk(1, "very slow", 12)
+        machine.lose_power(1)
         assert not machine.store.pause_s
