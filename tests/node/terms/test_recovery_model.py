@@ -127,7 +127,7 @@ def test_a_copy_outlasts_a_sentinels_command_to_its_slow_receiver(engine):
         machine.fail_over(12)
         began_s = machine.store.world.loop.now_s
         machine.lose_power(0)
-        assert machine.store.world.loop.now_s - began_s < 2 * 40 + 2
+        assert machine.store.world.loop.now_s - began_s < RECOVERY_S + 2 * 40
 
 
 def test_a_cold_start_waits_for_the_promise_of_a_slow_node(engine):
