@@ -44,10 +44,11 @@ def copies_count(store, name):
 @pytest.mark.parametrize("seed", seeds(3))
 def test_a_slow_receiver_keeps_its_copy_through_two_syncs(engine, seed):
     rng = random.Random(seed)
-    sync_s = rng.uniform(2.5, 4.5)
-    with waiting_behind_b(engine, rng.uniform(0, 5), B=sync_s) as store:
+    sync_s, phase_s = rng.uniform(2.5, 4.5), rng.uniform(0, 5)
+    with waiting_behind_b(engine, phase_s, B=sync_s) as store:
         block(store.hosts["B"])
-        assert store.resumes(COPY_S + 2 * sync_s)
+        # A third sync follows the load.
+        assert store.resumes(COPY_S - 5 - phase_s + 3 * sync_s + RESTART_S)
         assert copies_count(store, "B") == 1
 
 
