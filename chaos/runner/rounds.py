@@ -127,13 +127,15 @@ class Rounds:
         session, hit = self._session, self._hit if lasting else []
         nodes = frozenset(node for node in session.sentinel.nodes if node.name in hit)
         is_slow = lasting is not None and lasting.kind == "slow-disk"
+        # A stopped guard is named by its node, which goes on running.
+        is_lost = lasting is not None and takes_a_node(lasting.target) and not is_slow
         clock = RecoveryClock(
             session.sentinel,
             session.plan.bounds(),
             session.writer.now_ns,
             session.faults.probe,
             started_ns=self._injected_ns,
-            lost=frozenset() if is_slow else nodes,
+            lost=nodes if is_lost else frozenset(),
             slow=nodes if is_slow else frozenset(),
             copies=self._copies,
         )

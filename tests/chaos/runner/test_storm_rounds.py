@@ -171,3 +171,21 @@ async def test_copies_are_slow_in_the_faults_of_the_first_rounds(number, is_slow
         await Rounds(session, slow_copies).play(schedule)
     # The waits follow the brief faults, the lone restart, the lasting fault and the repair.
     assert seen == [is_slow, False, is_slow, False]
+
+
+@pytest.mark.parametrize(
+    ("kind", "target", "is_lost"),
+    [("kill", "master", True), ("slow-disk", "replica", False), ("stop-guard", "guard", False)],
+)
+async def test_the_clock_ignores_only_a_node_that_is_taken_away(kind, target, is_lost):
+    """The master of a stopped guard still lists the copies that writes wait for."""
+    node = mock.Mock()
+    node.name = "d2"
+    rounds = Rounds(mock.Mock(sentinel=mock.Mock(nodes=[node])))
+    rounds._hit = ["d2"]
+    with (
+        mock.patch("chaos.runner.rounds.RecoveryClock", side_effect=InterruptedError) as clock,
+        pytest.raises(InterruptedError),
+    ):
+        await rounds._recover(Step(kind, target, stays=True))
+    assert clock.call_args.kwargs["lost"] == ({node} if is_lost else set())
