@@ -92,8 +92,12 @@ def waits_for_copy(group: Group) -> bool:
 def slow_receivers(group: Group, earlier: Collection[str]) -> set[str]:
     """Return the nodes whose present copy has advanced although their disk was slow.
 
-    A disk needs a second to count as slow, so a copy that it stops at once has no younger input.
-    The earlier nodes stay while they are blocked, and afterwards, when they first report old input.
+    A node qualifies if it has received data within the last second. That rules out a disk that
+    hangs, since a disk is reported as slow only after a second.
+
+    Args:
+        earlier: the previous result. Such a node is kept while it is blocked or still receives on
+            a slow disk, because its first report after a block shows no recent data.
     """
     inputs_s = {
         at: int(node.info.get("master_sync_last_io_seconds_ago", 0))

@@ -130,7 +130,7 @@ class Router:
                 if not is_moved or moves > MOVES_AT_ONCE_COUNT:
                     await self._wait_for_slot(script, error, deadline_s, may_wait=waits_for_slot)
             except (NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown) as error:
-                # A leader lists a silent host as its replica for a minute, and does not miss it.
+                # The leader lists a silent host as a replica for a minute, so errors can omit it.
                 if not isinstance(self.topology, SentinelTopology):
                     raise
                 if (message := self.topology.terms.with_wait(error.message)) == error.message:
