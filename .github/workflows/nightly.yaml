@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,270 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,280 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -56,7 +56,7 @@ jobs:
           - { job: outbox, minutes: 15 }
           - { job: outbox-control, minutes: 5 }
           - { job: celery, minutes: 40 }
-          - { job: full, minutes: 130 }
+          - { job: full, minutes: 140 }
           - { job: tests, minutes: 120, python: "3.11" }
           - { job: tests, minutes: 120, python: "3.15" }
           - { job: terms, minutes: 40 }
@@ -115,7 +115,7 @@ jobs:
           node-version: "20"
       - id: run
         # Below the job's timeout, so that there is time for the uploads.
-        timeout-minutes: 165
+        timeout-minutes: 173
         run: make nightly-jobs ARGS="$JOB" MINUTES="$MINUTES" SEED="$SEED" CLUSTER=docker
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: always()

@@ -101,7 +101,9 @@ def test_the_workflow_runs_every_job_within_its_timeout_and_chaos_on_four_stores
     # `full` runs the first three, and barrier.yaml the last.
     elsewhere = {"failover", "wagtail", "kubernetes", "barrier"}
     assert {row["job"] for row in rows} == set(nightly.JOBS) - elsewhere
-    assert max(row["minutes"] for row in rows) + nightly.GRACE_S / 60 < check["timeout-minutes"]
+    (step,) = (step for step in check["steps"] if step.get("id") == "run")
+    hang_minutes = max(row["minutes"] for row in rows) + nightly.GRACE_S / 60
+    assert hang_minutes < step["timeout-minutes"] < check["timeout-minutes"]
     stores = [row["store"].removesuffix("-bookworm") for row in rows if row["job"] == "chaos"]
     assert stores == ["valkey-9", "valkey-8", "redis:8", "redis:7.2"]
 
