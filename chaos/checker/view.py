@@ -84,7 +84,7 @@ class RunView:
         bystanders = Bystanders(history, self.timeline)
         self.waits = ProcessorWaits.of_run(list(waits), self.run.wall_ms, self.calm, bystanders)
         self.facts = RunFacts(history, self.grouped, self.timeline, self.bounds, self.clock)
-        self.excuses = Excuses(self.facts, rounds_of(self.facts, self.waits))
+        self.excuses = Excuses(self.facts, rounds_of(self.facts, self.waits), self.waits)
         self.application: Findings | None = None
         self.limited_journal: Journal | None = None
         self.replies: Replies | None = None

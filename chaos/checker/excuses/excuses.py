@@ -18,6 +18,7 @@ from chaos.checker.excuses.recovery import recovered_spans
 from chaos.checker.excuses.rounds import Round, round_excuses
 from chaos.checker.excuses.servers import ServerOutages
 from chaos.checker.excuses.takeovers import takeovers
+from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.workers import full_workers, waiting_workers
 from chaos.checker.excuses.writes import failing_writes
 from chaos.checker.facts.spans import Spans
@@ -45,7 +46,9 @@ class Excuses:
         server_outages: the excuses that apply only to the workers of one server.
     """
 
-    def __init__(self, run: RunFacts, rounds: Sequence[Round] = ()) -> None:
+    def __init__(
+        self, run: RunFacts, rounds: Sequence[Round] = (), cpu_waits: ProcessorWaits | None = None
+    ) -> None:
         self._end_ns = run.history.end_ns
         self._intervals: dict[_Key, list[ExcusedInterval]] = {}
         self.rounds = list(rounds)
@@ -61,7 +64,9 @@ class Excuses:
         self.add(with_cause(Cause.FAULT, Stage.PROMOTION, late))
         self.add(paused_topics(run, outages))
         self.server_outages = ServerOutages(run, recovered)
-        self._waiting = waiting_workers(run, self.server_outages)
+        self._waiting = waiting_workers(
+            run, self.server_outages, cpu_waits or ProcessorWaits((), 0)
+        )
         self.add(full_workers(self._waiting))
 
     def add(self, intervals: Iterable[ExcusedInterval]) -> None:

@@ -5,7 +5,8 @@ that the worker has asked the server for more tasks:
 
 - A Retrieve that returns nothing has waited for its whole wait time.
 - For a Retrieve that returns tasks, or a stream between two replies, the server may have been busy
-  delivering earlier tasks. Only the time beyond the lateness limit counts as waiting.
+  delivering earlier tasks. Only the time beyond the lateness limit counts as waiting, and CPU waits
+  of the server and the store do not use up that limit.
 - A Retrieve that was answered late or never may have been stuck at a stopped server. It counts only
   if it overlaps neither a fault nor the recovery time after one.
 - An idle stream sends nothing, so it looks the same as a stream of a stopped server. Streams
@@ -15,12 +16,14 @@ that the worker has asked the server for more tasks:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import pairwise
 
 from chaos.checker.excuses.faults import SERVER_TARGETS
 from chaos.checker.excuses.intervals import Cause, ExcusedInterval, RunFacts, Stage, with_cause
 from chaos.checker.excuses.servers import ServerOutages
+from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.facts.timeline import MS
@@ -32,8 +35,12 @@ from chaos.history.reader import FOREVER_NS, Note, Op
 STREAM = "/"
 """In the request_id of a stream's reply, this separates the stream's id from the reply's number."""
 
+_BeyondLimit = Callable[[int, int], Interval]
 
-def waiting_workers(run: RunFacts, outages: ServerOutages) -> dict[str, dict[str, Spans]]:
+
+def waiting_workers(
+    run: RunFacts, outages: ServerOutages, cpu_waits: ProcessorWaits
+) -> dict[str, dict[str, Spans]]:
     """Return when each worker waited, by topic and worker, for each topic in the journal."""
     if not run.clock.known:
         return {}  # G14 cannot measure waits without the store's clock
@@ -53,7 +60,11 @@ def waiting_workers(run: RunFacts, outages: ServerOutages) -> dict[str, dict[str
             retrieves.setdefault(worker, []).append(op)
         waiting[topic] = {}
         for worker, ops in retrieves.items():
-            waits = [*_waiting_retrieves(run, ops), *_waiting_streams(run, ops, credit_notes)]
+            beyond_limit = partial(_beyond_limit, run, cpu_waits, worker)
+            waits = [
+                *_waiting_retrieves(run, ops, beyond_limit),
+                *_waiting_streams(run, ops, credit_notes, beyond_limit),
+            ]
             waiting[topic][worker] = Spans(waits).without(outages.of_worker(worker))
     return waiting
 
@@ -80,7 +91,23 @@ def granted_ns(run: RunFacts, op: Op) -> int:
     )
 
 
-def _waiting_retrieves(run: RunFacts, retrieves: list[Op]) -> Iterator[Interval]:
+def _beyond_limit(
+    run: RunFacts, cpu_waits: ProcessorWaits, worker: str, begin_ns: int, end_ns: int
+) -> Interval:
+    """Return the rest of a wait after ddq has had the lateness limit, not counting CPU waits."""
+    limit_ns = passed_ns = begin_ns + run.bounds.lateness_ms * MS
+    # In an overloaded run, G14 subtracts all CPU waits of a ready task, including these.
+    while passed_ns < end_ns and not cpu_waits.is_overloaded:
+        later_ns = limit_ns + cpu_waits.delivery_ms(begin_ns, passed_ns, [worker]) * MS
+        if later_ns <= passed_ns:
+            break
+        passed_ns = later_ns
+    return passed_ns, end_ns
+
+
+def _waiting_retrieves(
+    run: RunFacts, retrieves: list[Op], beyond_limit: _BeyondLimit
+) -> Iterator[Interval]:
     recovery_ns = run.bounds.recovery_ms * MS
     near_faults = Spans((w.begin_ns, w.end_ns + recovery_ns) for w in run.timeline.windows)
     for op in retrieves:
@@ -91,13 +118,16 @@ def _waiting_retrieves(run: RunFacts, retrieves: list[Op]) -> Iterator[Interval]
             continue
         until_ns = min(op.closed_ns, op.begin_ns + op.request.wait_ms * MS)
         if op.ok and op.reply.leases:
-            yield op.begin_ns + run.bounds.lateness_ms * MS, min(until_ns, granted_ns(run, op))
+            yield beyond_limit(op.begin_ns, min(until_ns, granted_ns(run, op)))
         else:
             yield op.begin_ns, until_ns
 
 
 def _waiting_streams(
-    run: RunFacts, retrieves: list[Op], credit_notes: Mapping[str, list[Note]]
+    run: RunFacts,
+    retrieves: list[Op],
+    credit_notes: Mapping[str, list[Note]],
+    beyond_limit: _BeyondLimit,
 ) -> list[Interval]:
     replies: dict[str, list[Op]] = {}
     for op in retrieves:
@@ -107,7 +137,7 @@ def _waiting_streams(
             if op.ok and op.reply.leases:
                 replies[stream].append(op)
     waiting = Spans(
-        gap
+        beyond_limit(*gap)
         for stream, ops in replies.items()
         for gap in _gaps(run, credit_notes.get(stream, []), ops)
     )
@@ -132,4 +162,4 @@ def _gaps(run: RunFacts, credit_notes: list[Note], replies: list[Op]) -> Iterato
     for (since_ns, _, credit), (_, until_ns, _) in pairwise(events):
         has_credit = has_credit if credit is None else credit
         if has_credit:
-            yield since_ns + run.bounds.lateness_ms * MS, until_ns
+            yield since_ns, until_ns
