@@ -75,9 +75,10 @@ def _calls(view: RunView, each: Round) -> _Calls:
 def _ops(view: RunView, each: Round) -> Iterator[Op]:
     """Yield the calls of a round's calm seconds, except those to a dead server."""
     for op in view.history.ops:
-        # A call that hangs ends in the next round. An inspector's calls never wait by design.
+        # A call that hangs ends in the next round. Only a worker's Retrieve waits by design.
+        may_wait = op.op == "retrieve" and not op.process.startswith(INSPECTOR)
         long_ns = op.begin_ns + TIMEOUT_MIN_MS * MS
-        until_ns = min(op.closed_ns, long_ns) if op.process.startswith(INSPECTOR) else op.closed_ns
+        until_ns = op.closed_ns if may_wait else min(op.closed_ns, long_ns)
         is_inside = each.deadline_ns <= op.begin_ns and until_ns <= each.ended_ns
         if (
             is_inside

@@ -1,5 +1,6 @@
 """After a round's deadline, each server and each kind of call is judged by itself."""
 
+import random
 from itertools import pairwise
 
 import pytest
@@ -100,3 +101,26 @@ def test_rare_calls_are_judged_over_all_rounds(tmp_path, turns, late):
     for _ in range(3):
         play_round(history, cancels_of_api2({1}), turns=turns)
     assert judged(tmp_path, history, drained=False).late == late
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_workers_acks_that_hang_beyond_the_round_are_found_although_it_gets_leases(
+    tmp_path, seed
+):
+    rng, history = random.Random(seed), SyntheticHistory()
+    count = rng.randint(8, 12)
+    for number in range(count):
+        history.enqueue(f"t{number}")
+    history.promote()
+    began_ns, timeouts = history.now_ns, []
+    history.wait(LIMIT_S)
+    for number in range(count):
+        lease = history.lease(process=f"w.{number}", lease_ms=HOUR_MS)
+        history.ack(lease, process=f"w.{number}", lost=True, arrives=False)
+        timeouts.append(history.events.pop())
+        history.enqueue(f"other{number}", process="p0", delay_ms=HOUR_MS)
+        history.wait(rng.uniform(3.5, 4.5) / count)
+    history.note("harness", "round", RoundNote(began_ns, began_ns, "gone"))
+    history.wait(rng.uniform(0.1, 3))
+    history.events += [each | {"time_ns": history.now_ns} for each in timeouts]
+    assert "calls of ack" in explanation(judged(tmp_path, history, drained=False))
