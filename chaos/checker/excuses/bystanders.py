@@ -9,10 +9,11 @@ from collections.abc import Iterable
 
 from chaos.checker.facts.timeline import MS, Timeline
 from chaos.history.callers import SERVERS_COUNT, first_server
-from chaos.history.reader import FOREVER_NS, History
+from chaos.history.reader import FOREVER_NS, History, Note
 
 LAG_NS = 2_000 * MS
 """The harness polls roles and leaders, so it may record a change this much later."""
+_SCHEDULER_TARGETS = frozenset({"scheduler", "scheduler-leader", "scheduler-store", "leader-store"})
 
 
 class Bystanders:
@@ -24,8 +25,8 @@ class Bystanders:
         self._schedulers = {n.process for n in notes if n.process.startswith("scheduler")}
         levels = {run.durability, *(t.durability or run.durability for t in run.topics.values())}
         self._needs_replicas = levels != {"fast"}
-        self._first_fault_ns = min(
-            (note.time_ns for note in notes if note.op in {"fault", "stop"}), default=FOREVER_NS
+        self._may_move_ns = min(
+            (note.time_ns for note in notes if _may_move_clients(note)), default=FOREVER_NS
         )
 
     def of_promotion(self, begin_ns: int, end_ns: int) -> set[str]:
@@ -35,13 +36,13 @@ class Bystanders:
     def of_delivery(self, begin_ns: int, end_ns: int, workers: Iterable[str] = ()) -> set[str]:
         """Return the standbys, the replicas at FAST, and the servers that ``workers`` did not use.
 
-        After the first fault, a client may have moved to any server.
+        After a fault that hits more than the schedulers, a client may have moved to any server.
         """
         found = self._standbys(begin_ns, end_ns)
         if not self._needs_replicas:
             found |= self._replicas(begin_ns, end_ns)
         used = set(map(first_server, workers))
-        if used and all(used) and end_ns < self._first_fault_ns:
+        if used and all(used) and end_ns < self._may_move_ns:
             found |= {f"api{n + 1}" for n in range(SERVERS_COUNT)} - used
         return found
 
@@ -61,3 +62,9 @@ class Bystanders:
         ]
         others = {span.process for span in roles if span.state != "replica"}
         return {span.process for span in roles} - others
+
+
+def _may_move_clients(note: Note) -> bool:
+    if note.op == "stop":
+        return not note.process.startswith("scheduler")
+    return note.op == "fault" and note.value.target not in _SCHEDULER_TARGETS

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from chaos.checker.facts.timeline import MS
-from chaos.history.notes import CreditNote
+from chaos.history.notes import CreditNote, StopNote
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from chaos.history.waits import PERIOD_MS, WaitSample
 from tests.chaos.checker.test_promises import broken, explanation, judged
@@ -27,17 +27,17 @@ def starved_milliseconds(rng):
     return waits
 
 
-def samples(kind, waits):
+def samples(kind, waits, name=""):
     waited_ms = [0, *itertools.accumulate(waits)]
     return [
-        WaitSample(WALL_MS + at_ms, kind, "1", waited_ms[at_ms], at_ms - waited_ms[at_ms])
+        WaitSample(WALL_MS + at_ms, kind, "1", waited_ms[at_ms], at_ms - waited_ms[at_ms], name)
         for at_ms in range(0, len(waits), PERIOD_MS)
     ]
 
 
-def backlog(own_ms, waits, *, is_stream):
+def backlog(own_ms, waits, *, is_stream, history=None):
     """Deliver a backlog in order. Each delivery needs its entry of ``own_ms`` on a CPU."""
-    history = SyntheticHistory()
+    history = history or SyntheticHistory()
     for number in range(len(own_ms)):
         history.enqueue(f"t{number}")
     history.promote()
@@ -49,9 +49,9 @@ def backlog(own_ms, waits, *, is_stream):
         end_ms = next(itertools.islice(running, needed_ms, None))
         history.wait((end_ms - begin_ns // MS) / 1_000)
         request_id = f"{STREAM_ID}/{number}" if is_stream else ""
-        lease = history.lease(wait_ms=20_000, lease_ms=30_000, request_id=request_id)
+        lease = history.lease(process="w0", wait_ms=20_000, lease_ms=30_000, request_id=request_id)
         history.events[-2]["time_ns"] = begin_ns
-        history.ack(lease)
+        history.ack(lease, process="w0")
     if is_stream:
         history.note(STREAM_ID, "credit", CreditNote(0))
     return history
@@ -75,3 +75,38 @@ def test_only_the_cpu_waits_of_a_delivery_excuse_it(tmp_path, seed, is_stream):
         run.waits.write_bytes(msgspec.json.Encoder().encode_lines(samples(starved, waits)))
         results = judged(tmp_path / name, history)
         assert broken(results) == expected, f"{name}: {explanation(results)}"
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+@pytest.mark.parametrize(
+    ("hit", "may_move"),
+    [
+        ("scheduler", False),
+        ("scheduler-leader", False),
+        ("scheduler-store", False),
+        ("leader-store", False),
+        ("stop scheduler1", False),
+        ("api", True),
+        ("client-api", True),
+        ("master", True),
+        ("stop api1", True),
+    ],
+)
+def test_another_servers_waits_count_only_if_the_worker_may_have_moved_there(
+    tmp_path, hit, may_move, is_stream
+):
+    rng, history = random.Random(f"{hit} {is_stream}"), SyntheticHistory()
+    if hit.startswith("stop"):
+        history.note(hit.split()[1], "stop", StopNote("SIGTERM"))
+    else:
+        history.fault("pause", hit, "inject")
+        history.fault("pause", hit, "heal")
+    history.wait(rng.uniform(30, 40))
+    history.lead()
+    waits = starved_milliseconds(rng)
+    prompt_ms = [rng.randint(150, 220) for _ in range(rng.randint(20, 40))]
+    backlog(prompt_ms, waits, is_stream=is_stream, history=history)
+    starved = samples("server", waits, rng.choice(["api2", "api3"]))
+    write_run(tmp_path, history).waits.write_bytes(msgspec.json.Encoder().encode_lines(starved))
+    results = judged(tmp_path, history)
+    assert broken(results) == (set() if may_move else {"G14"}), explanation(results)
