@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import freezegun
 import grpc
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -14,7 +16,7 @@ from google.rpc import status_pb2
 
 from ddq import errors
 from ddq.client import Client, LeaseRef, NewTask
-from ddq.client.rpc.clock import StoreTime
+from ddq.client.rpc.clock import StoreTime, SystemTiming
 from ddq.server.status import to_status
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -260,3 +262,21 @@ def test_a_clock_that_is_set_right_is_trusted_again() -> None:
     timing.now_s += 0.1
     assert times.observe(true_ms + 100, asked)
     assert times.now_ms() == timing.wall_ms() == true_ms + 100
+
+
+def test_a_subclass_can_call_the_monotonic_clock_through_the_class():
+    class Late(SystemTiming):
+        def monotonic_s(self):
+            return SystemTiming.monotonic_s(self) + 5
+
+    before = time.monotonic()
+    readings = [SystemTiming.monotonic_s(), SystemTiming().monotonic_s(), Late().monotonic_s() - 4]
+    assert before <= readings[0] <= readings[1] <= time.monotonic()
+    assert readings[2] > readings[1]
+
+
+def test_freezegun_does_not_stop_the_monotonic_clock():
+    before = SystemTiming().monotonic_s()
+    with freezegun.freeze_time("2020-01-01"):
+        frozen = SystemTiming().monotonic_s()
+    assert before <= frozen <= time.monotonic()

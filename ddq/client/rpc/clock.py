@@ -45,8 +45,12 @@ class SystemTiming:
         """Return milliseconds since 1970."""
         return time.time_ns() // 1_000_000
 
-    # Seconds since some start; never goes back.
-    monotonic_s = staticmethod(time.monotonic)
+    # freezegun does not replace the attributes of a class.
+    _monotonic = staticmethod(time.monotonic)
+
+    def monotonic_s(self: object = None) -> float:
+        """Return seconds since some start. The method also works on the class itself."""
+        return SystemTiming._monotonic()
 
     async def sleep(self, delay_s: float) -> None:
         """Sleep for ``delay_s`` seconds."""
