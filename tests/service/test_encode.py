@@ -35,7 +35,7 @@ def made_up(*parts: object) -> str:
 @pytest.mark.parametrize(
     "token",
     [
-        "x", "ä", "=" * 5, "A" * 1_025, made_up(), made_up(0), made_up(0, "", "", ""),
+        "x", "ä", "0/", "0+", "=" * 5, "A" * 1_025, made_up(), made_up(0), made_up(0, "", "", ""),
         made_up(-1, "", ""), made_up("0", "", ""), made_up(0, "nan", ""), made_up(0, "x", ""),
         made_up(0, [], ""), made_up(0, "", "?"), made_up(0, "", 1), made_up([[]] * 9),
         base64.urlsafe_b64encode(b"[" * 600).decode(),

@@ -359,7 +359,9 @@ def cursor(token: str) -> Cursor:
         if len(token) > LIMITS.page_token_max_bytes:
             raise ValueError("the page token is too long")
         prefix, dot, position = token.rpartition(".")
-        shard, score, last_id = json.loads(base64.urlsafe_b64decode(position.encode()))
+        # urlsafe_b64decode() warns of "+" and "/", which a client may send.
+        standard = position.replace("-", "+").replace("_", "/")
+        shard, score, last_id = json.loads(base64.b64decode(standard.encode()))
         if not isinstance(shard, int) or shard < 0:
             raise ValueError("the page token has no valid shard index")
         if score != "":
