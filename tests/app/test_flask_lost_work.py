@@ -594,6 +594,7 @@ def test_a_stop_request_does_not_interrupt_an_async_teardown(shop, work):
 def test_a_late_ack_counts_unless_work_was_rolled_back(shop, work, left, told):
     seen, verdicts = [], []
     shop.web.teardown_appcontext(lambda error: seen.append(error and type(error)))
+    shop.web.teardown_appcontext(lambda _: "db" in g and g.db.close())
 
     def task():
         shop.add("invoice")

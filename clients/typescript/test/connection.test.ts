@@ -24,7 +24,7 @@ test("TLS verifies the server, and a rotated certificate is used once its key ma
     options,
     tls,
   );
-  const names: string[] = [];
+  const names: unknown[] = [];
   server.on("secureConnection", (socket: TLSSocket) =>
     names.push(socket.getPeerCertificate().subject.CN),
   );

@@ -58,6 +58,19 @@ _FLASK = "tests/app/test_flask_lost_work.py"
 _PUBLISHING = "tests/celery_broker/test_publishing.py"
 _OUTAGES = "tests/celery_broker/test_outages.py"
 
+# (file, old text, new text): faults of the old tests that today's Python or Node's types reject,
+# whichever version of ddq they test. These edits precede every run, and change no assertion.
+REPAIRS = (
+    # The test leaves a database open.
+    (
+        _FLASK,
+        "seen, verdicts =",
+        'shop.web.teardown_appcontext(lambda _: "db" in g and g.db.close())\n    seen, verdicts =',
+    ),
+    # A certificate can have several common names.
+    ("clients/typescript/test/connection.test.ts", "names: string[]", "names: unknown[]"),
+)
+
 CHANGES: tuple[Change, ...] = (
     *(
         Change(

@@ -4,6 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from tests.compat.old_tests.selection import RELEASE, REPAIRS
 from tools.repo import ROOT
 
 
@@ -16,6 +17,9 @@ def build(folder: Path, release: str, source: Path = ROOT) -> None:
     left_out = shutil.ignore_patterns("*_test.go", "test", "dist", "build", "node_modules")
     shutil.copytree(source / "clients", folder / "clients", ignore=left_out)
     _extract(folder, release, "clients/go/*_test.go", "clients/typescript/test")
+    if release == RELEASE:
+        for file, old, new in REPAIRS:
+            edit(folder / file, old, new)
 
 
 def edit(file: Path, old: str, new: str) -> None:
