@@ -38,7 +38,7 @@ if is_current; then
     exit 0
 fi
 if ! command -v go >/dev/null; then
-    echo "gotool: $name needs Go 1.25 or newer on the PATH; install Go and run the same command again" >&2
+    echo "gotool: $name needs Go 1.27 or newer on the PATH; install Go and run the same command again" >&2
     exit 1
 fi
 

@@ -10,7 +10,7 @@ const stdio = ["ignore", 2, 2];
 if (!existsSync(TSC)) {
   execSync("npm ci --prefix . --include=dev --ignore-scripts --no-audit --no-fund", { stdio });
 }
-const commonJs = ["--module", "commonjs", "--moduleResolution", "node10", "--outDir", "dist/cjs"];
+const commonJs = ["--module", "commonjs", "--moduleResolution", "bundler", "--outDir", "dist/cjs"];
 for (const flags of [[], commonJs]) {
   execFileSync(process.execPath, [TSC, "--noCheck", ...flags], { stdio });
 }

@@ -1,6 +1,6 @@
 module ddq/tools
 
-go 1.25.0
+go 1.27.0
 
 tool (
 	github.com/Shopify/toxiproxy/v2/cmd/server

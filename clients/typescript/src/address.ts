@@ -35,9 +35,6 @@ export function parseAddress(address: string, tls: boolean): Target {
       `address is "${address}"; give a path of at most ${SOCKET_PATH_MAX_BYTES} bytes`,
     );
   }
-  // Older versions pad the name with zeros, so that it matches no server's.
-  if (String(first).startsWith("\0") && Number.parseInt(process.versions.node, 10) < 22)
-    throw new TypeError(`address is "${address}"; give unix:PATH, or use Node 22 or later`);
   return target;
 }
 

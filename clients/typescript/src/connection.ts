@@ -1,5 +1,5 @@
 import type { ClientHttp2Stream } from "node:http2";
-import { Code, ConnectError, createClient, type Transport } from "@connectrpc/connect";
+import { type Client, Code, ConnectError, createClient, type Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { type AccessOptions, loadAccess } from "./access.js";
 import { ATTEMPT_HEADER, Attempts } from "./attempts.js";
@@ -61,7 +61,7 @@ interface CallState {
 /** One HTTP/2 connection to ddq, and the retries of the calls on it. */
 export class Connection {
   readonly transport: Transport;
-  readonly stub;
+  readonly stub: Client<typeof DelayQueueService>;
   readonly timeoutMs: number;
   readonly warn: (message: string) => void;
   readonly #access;

@@ -6,7 +6,7 @@ export class Context {
 
   /** Call `work` with these values. Its `enterWith` changes neither them nor those of the caller. */
   run<T>(work: () => T): T {
-    // Up to Node 22, enterWith writes to the current resource, so each call needs its own.
+    // With --no-async-context-frame, enterWith writes to the current resource, so each call has one.
     return this.#resource.runInAsyncScope(() => new AsyncResource("ddq").runInAsyncScope(work));
   }
 }

@@ -21,7 +21,7 @@ export function isServing(http2: ClientHttp2Session): Promise<boolean> {
     };
     const chunks: Buffer[] = [];
     stream.on("response", onHeaders).on("trailers", onHeaders);
-    stream.on("data", (chunk) => chunks.push(chunk)).on("error", () => {});
+    stream.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", () => {});
     stream.once("close", () => resolve(SERVING.equals(Buffer.concat(chunks))));
     stream.end(REQUEST);
   });

@@ -1,4 +1,3 @@
-import { randomUUID } from "node:crypto";
 import { isDate, isMap, isSet, isUint8Array } from "node:util/types";
 import { isMessage } from "@bufbuild/protobuf";
 
@@ -10,23 +9,20 @@ import { isMessage } from "@bufbuild/protobuf";
  * `job.json()` rounds beyond 2^53. NaN, Infinity and an invalid Date throw instead of becoming null.
  */
 export function jsonPayload<T>(value: T): string {
-  // JSON.rawJSON() is missing before Node 21, so a bigint is written as a marked string first.
-  const mark = randomUUID();
   const text = JSON.stringify(value, function (this: Record<string, unknown>, key, converted) {
     const given = this[key];
     const isInvalid = isDate(given) && Number.isNaN(given.getTime());
     if (isInvalid || (typeof converted === "number" && !Number.isFinite(converted))) {
       throw new TypeError(`${key || "the value"} is ${given}, which JSON lacks; give null instead`);
     }
-    if (typeof converted === "bigint") return `${mark}${converted}`;
+    if (typeof converted === "bigint") return JSON.rawJSON(String(converted));
     const bytes = given instanceof ArrayBuffer ? new Uint8Array(given) : given;
     if (isUint8Array(bytes)) return base64(bytes).replaceAll("+", "-").replaceAll("/", "_");
     if (isMap(converted)) return Object.fromEntries(converted as Map<string, unknown>);
     return isSet(converted) ? [...converted] : converted;
   });
   if (text === undefined) throw new TypeError(`JSON has no ${typeof value}; give null instead`);
-  if (!text.includes(mark)) return text;
-  return text.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
+  return text;
 }
 
 /** Let JSON.stringify write a record and its messages: a bigint as text, and bytes as base64. */

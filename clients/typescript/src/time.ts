@@ -61,7 +61,6 @@ export async function within<T>(
     throw new TypeError("signal is no AbortSignal; give the signal field of an AbortController");
   }
   const controller = new AbortController();
-  // AbortSignal.any() is missing in Node 18, and leaks on long-lived parents in Node 20.
   const forgets = parents.map((parent) => onAbort(parent, (reason) => controller.abort(reason)));
   try {
     return await work(controller.signal, (reason) => controller.abort(reason));

@@ -53,10 +53,8 @@ test("an address that cannot work is named in the error", () => {
   }
 });
 
-test("an abstract socket needs Node 22", () => {
-  const parse = () => parseAddress("unix-abstract:a", false).servers;
-  if (Number.parseInt(process.versions.node, 10) >= 22) assert.deepEqual(parse(), ["\0a"]);
-  else assert.throws(parse, /"unix-abstract:a"; give unix:PATH/);
+test("the path of an abstract socket begins with a zero", () => {
+  assert.deepEqual(parseAddress("unix-abstract:a", false).servers, ["\0a"]);
 });
 
 test("a token needs TLS if any server of a list is remote", () => {

@@ -52,7 +52,7 @@ def run(command: Sequence[str], folder: Path, remedy: str) -> None:
 
 def go_program(name: str) -> Path:
     """The program of the Go module peers/NAME; built again only where Go sees a change."""
-    remedy = "install Go 1.24 or newer"
+    remedy = "install Go 1.27 or newer"
     go = require("go", remedy)
     BUILT.mkdir(parents=True, exist_ok=True)
     target = BUILT / name
@@ -62,7 +62,7 @@ def go_program(name: str) -> Path:
 
 def go_library_worker(name: str, checkout: Path) -> list[str]:
     """Build peers/go_worker inside a copy of clients/go, whose module pins the dependencies."""
-    remedy = "install Go 1.24 or newer"
+    remedy = "install Go 1.27 or newer"
     go = require("go", remedy)
     source, target = _copy_library(checkout, "go", name) / "go_worker", BUILT / name
     shutil.copytree(PEERS / "go_worker", source)
@@ -72,7 +72,7 @@ def go_library_worker(name: str, checkout: Path) -> list[str]:
 
 def typescript_library_worker(name: str, checkout: Path) -> list[str]:
     """Build a copy of clients/typescript, and return the command of peers/ts_worker inside it."""
-    remedy = "install Node.js 20 or newer with npm"
+    remedy = "install Node.js 26 or newer with npm"
     node, npm = require("node", remedy), require("npm", remedy)
     library = _copy_library(checkout, "typescript", name)
     run([npm, "ci", "--no-audit", "--prefer-offline", "--ignore-scripts"], library, remedy)
@@ -91,7 +91,7 @@ def _copy_library(checkout: Path, language: str, name: str) -> Path:
 
 def node_driver(name: str) -> Driver:
     """peers/NAME/driver.mjs with its packages installed."""
-    remedy = "install Node.js 20 or newer with npm"
+    remedy = "install Node.js 26 or newer with npm"
     node, npm = require("node", remedy), require("npm", remedy)
     folder = BUILT / name
     manifest = (PEERS / name / "package.json").read_text()

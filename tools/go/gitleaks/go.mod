@@ -1,6 +1,6 @@
 module ddq/tools/gitleaks
 
-go 1.25.0
+go 1.27.0
 
 tool github.com/zricethezav/gitleaks/v8
 

@@ -1,6 +1,6 @@
 module ddq/tools/kubernetes
 
-go 1.26.0
+go 1.27.0
 
 tool ddq/tools/kubernetes
 

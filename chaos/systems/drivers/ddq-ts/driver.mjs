@@ -2,7 +2,7 @@
 import dns from "node:dns";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { gzipSync } from "node:zlib";
+import { crc32 } from "node:zlib";
 import { createClient } from "@connectrpc/connect";
 import { Client, DeadLetter, RejectedError, Retry, Snooze, TaskState } from "ddq";
 import { DelayQueueService } from "ddq/v1/delay_queue_service_pb";
@@ -27,11 +27,6 @@ const client = new Client({ timeoutMs: 120_000 });
 
 function emit(type, fields = {}) {
   console.log(JSON.stringify({ type, at_ms: Date.now(), ...fields }));
-}
-
-// Node 18 has no zlib.crc32, but a gzip stream ends with the CRC-32 and the length.
-function crc32(data) {
-  return gzipSync(data).subarray(-8).readUInt32LE();
 }
 
 // Has a field with a credential, as the errors of HTTP libraries do.
