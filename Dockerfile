@@ -14,27 +14,37 @@ RUN apt-get update -qq \
  && apt-get install -y -qq --no-install-recommends ca-certificates \
  && update-ca-certificates
 
-FROM tools AS python
-ENV PIP_CERT=/etc/ssl/certs/ca-certificates.crt PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
-RUN apt-get install -y -qq --no-install-recommends gcc libc6-dev python3-dev python3-venv \
- && python3 -m venv /opt/build \
- && python3 -m venv --without-pip /opt/ddq
-ENV PATH=/opt/build/bin:$PATH
-WORKDIR /src
-
-# conda-forge's build has TLS. Debian's is Valkey 8, which cannot read the files of Valkey 9.
-FROM python AS valkey
+FROM tools AS conda
 ARG PIP_INDEX_URL
 ARG PIP_EXTRA_INDEX_URL
 ARG CONDA_FORGE_URL
+RUN apt-get install -y -qq --no-install-recommends python3-venv \
+ && python3 -m venv /opt/installer \
+ && /opt/installer/bin/pip install --cert /etc/ssl/certs/ca-certificates.crt py-rattler==0.30.2
+ENV PATH=/opt/installer/bin:$PATH
 COPY tools/conda_install.py ./
-RUN pip install py-rattler==0.28.0 \
- && python conda_install.py /opt/valkey 'valkey-server=9.1' \
+# conda-forge's build has TLS. Debian's is Valkey 8, which cannot read the files of Valkey 9.
+RUN python conda_install.py /opt/valkey 'valkey-server=9.1' \
  && rm -rf /opt/valkey/include /opt/valkey/bin/valkey-benchmark /opt/valkey/bin/valkey-cli
 # A Sentinel of Valkey 9.1 can start a failover alone, which loses writes without terms.
 RUN python conda_install.py /opt/sentinel 'valkey-server=9.0' \
  && cp --remove-destination /opt/sentinel/bin/valkey-server /opt/valkey/bin/valkey-sentinel \
  && /opt/valkey/bin/valkey-sentinel --version
+# Debian's Python is older. With the links, Python trusts the system's certificate authorities.
+RUN python conda_install.py /opt/python 'python=3.15' \
+ && rm -rf /opt/python/ssl/certs /opt/python/ssl/*.pem /opt/python/lib/*.a /opt/python/share/man \
+ && ln -s /etc/ssl/certs /opt/python/ssl/certs \
+ && ln -s /etc/ssl/certs/ca-certificates.crt /opt/python/ssl/cert.pem \
+ && /opt/python/bin/python -m compileall -q -j 0 /opt/python/lib/python3.15
+
+FROM tools AS python
+ENV PIP_CERT=/etc/ssl/certs/ca-certificates.crt PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+COPY --from=conda /opt/python /opt/python
+RUN apt-get install -y -qq --no-install-recommends gcc libc6-dev \
+ && /opt/python/bin/python -m venv /opt/build \
+ && /opt/python/bin/python -m venv --without-pip /opt/ddq
+ENV PATH=/opt/build/bin:$PATH
+WORKDIR /src
 
 # A stage of its own, so that other edits of pyproject.toml keep the layers of the dependencies.
 FROM python AS requirements
@@ -61,16 +71,18 @@ COPY pyproject.toml README.md LICENSE ./
 COPY ddq ddq
 RUN DDQ_NATIVE=0 hatchling build --target wheel \
  && pip --python /opt/ddq/bin/python install --no-deps --root /package dist/*.whl \
- && cp ddq/native/*.so /package/opt/ddq/lib/python3*/site-packages/ddq/native/
+ && cp ddq/native/*.so /package/opt/ddq/lib/python3.15/site-packages/ddq/native/
 
 # Everything but ddq itself, which each image adds last.
 FROM debian:trixie-slim AS runtime
 # valkey-tools has valkey-cli, for health checks of data nodes and for operators.
 RUN apt-get update -qq \
- && apt-get install -y -qq --no-install-recommends python3 valkey-tools \
+ && apt-get install -y -qq --no-install-recommends netbase tzdata valkey-tools \
  && rm -rf /var/lib/apt/lists/* \
+ && ln -s /opt/python/bin/python3 /usr/bin/python3 \
  && useradd --uid 10001 --create-home --home-dir /var/lib/ddq ddq
-COPY --from=valkey /opt/valkey /opt/valkey
+COPY --from=conda /opt/python /opt/python
+COPY --from=conda /opt/valkey /opt/valkey
 COPY --from=build /opt/ddq /opt/ddq
 ENV PATH=/opt/ddq/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 USER ddq
