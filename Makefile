@@ -1,8 +1,9 @@
 # `make` alone lists the everyday targets. Every target first brings .venv up to date by itself; it
-# needs Python 3.11 or newer with its venv module (Debian: python3-venv), or uv.
+# needs the Python of .python-version with its venv module, or uv.
 
-# The Python that .venv is made with. Another one: make PYTHON=/path/to/python3.13 test
-PYTHON ?= python3
+# The Python that .venv is made with. Another one: make PYTHON=/path/to/python3.12 test
+WANTED_PYTHON := python$(strip $(shell cat .python-version))
+PYTHON ?= $(shell $(WANTED_PYTHON) -V >/dev/null 2>&1 && echo $(WANTED_PYTHON) || echo python3)
 # How many test processes run at once; each has a store of its own.
 JOBS ?= auto
 # Given to the program behind a target: make test ARGS='-k cancel -x'
@@ -12,7 +13,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/bootstrap.json
 SOURCES := ddq models chaos tools examples/tour
-CONDA_INSTALL := $(BIN)/uv run --quiet --isolated --no-project --with py-rattler==0.28.0 python tools/conda_install.py
+CONDA_INSTALL := $(BIN)/uv run --quiet --isolated --no-project --with py-rattler==0.30.2 python tools/conda_install.py
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -143,14 +144,14 @@ test-clients: $(NODE_READY) ## run the tests of the Go and TypeScript clients (n
 test-install: $(READY) ## install ddq with its oldest and its newest dependencies and test both (needs the network)
 	@$(BIN)/python -m pytest tests/install $(ARGS)
 
-# Django 6 needs a newer Python than .venv may have, so its tests get an environment from conda-forge.
+# These tests install other versions than the lock has, so each has its own environment.
 DJANGO ?= 6.1
 DJANGO_ENV := .tools/django
 DJANGO_ADD := $(BIN)/uv pip install --quiet --python $(DJANGO_ENV)/bin/python
 WAGTAIL_ENV := .tools/wagtail
 WAGTAIL_ADD := $(BIN)/uv pip install --quiet --python $(WAGTAIL_ENV)/bin/python
 $(DJANGO_ENV)/bin/python $(WAGTAIL_ENV)/bin/python: | $(READY)
-	@$(CONDA_INSTALL) "$(CURDIR)/$(@:/bin/python=)" python=3.12
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $(@:/bin/python=)
 
 .PHONY: django-packages
 django-packages: $(READY) $(DJANGO_ENV)/bin/python

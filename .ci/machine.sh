@@ -46,30 +46,47 @@ install_go() {
     fi
 }
 
+# Debian's Python and Node are too old. Those from conda-forge are installed here.
+NEWER=/opt/ddq-ci
+PATH=$NEWER/bin:$PATH
+USER_PATH=$NEWER/bin:/usr/local/bin:/usr/bin:/usr/sbin
+WANTED_PYTHON=python$(<.python-version)
+
+# Install a package from conda-forge, and put some of its programs on the PATH: SPEC PROGRAM...
+conda_install() {
+    local program folder=$NEWER/$1 installer=$scratch/installer
+    apt_install python3-venv
+    say "installing $1 from conda-forge"
+    /usr/bin/python3 -m venv "$installer"
+    "$installer/bin/pip" install --quiet py-rattler==0.30.2
+    # Root's cache is closed to other users, and links into it would be too.
+    as_root env RATTLER_CACHE_DIR="$NEWER/cache" "$installer/bin/python" tools/conda_install.py "$folder" "$1"
+    as_root mkdir -p "$NEWER/bin"
+    for program in "${@:2}"; do as_root ln --symbolic --force "$folder/bin/$program" "$NEWER/bin"; done
+    hash -r
+}
+
+# Print the path of the wanted Python. Root's own may be in a home that the ordinary user cannot read.
+find_python() (
+    if [ "$(id -u)" -eq 0 ]; then PATH=$USER_PATH; fi
+    "$WANTED_PYTHON" -c 'import ensurepip, venv' 2>/dev/null && command -v "$WANTED_PYTHON"
+)
+
 # The packages come in groups, so that a lint failure does not wait for a browser's installation.
 python_packages() {
     need make git python3
-    local package missing=()
-    # Debian's Python has no venv that can install pip without this package.
-    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
+    local missing=()
     [ -e /etc/ssl/certs/ca-certificates.crt ] || missing+=(ca-certificates)
     # With these, ddq is tested with its compiled functions, as most users have it.
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
-    python3 -c 'import pathlib, sysconfig; assert pathlib.Path(sysconfig.get_path("include"), "Python.h").exists()' \
-        2>/dev/null || missing+=(python3-dev)
-    # The ordinary user runs Debian's Python, since root's own may be in a closed home.
-    if [ "$(id -u)" -eq 0 ]; then
-        for package in python3-venv python3-dev; do
-            dpkg --status "$package" >/dev/null 2>&1 || missing+=("$package")
-        done
-    fi
     [ "${#missing[@]}" -eq 0 ] || apt_install "${missing[@]}"
+    find_python >/dev/null || conda_install "python=$(<.python-version)" "$WANTED_PYTHON"
     [ "$(git rev-parse --is-shallow-repository)" = false ] || stage git fetch --quiet --unshallow
 }
 
 client_packages() {
     go_is_new_enough || install_go
-    need node:nodejs npm
+    node -e 'process.exit(+(parseInt(process.versions.node) < 26))' 2>/dev/null || conda_install nodejs=26 node npm npx
 }
 
 test_packages() {
@@ -95,7 +112,7 @@ copy_for_user() {
 }
 
 # A second build would take as long as the first. tools/bootstrap.py still rebuilds the copy if it has
-# another Python than Debian's.
+# another Python than the ordinary user.
 copy_environment() {
     [ -e .venv/bootstrap.json ] || return 0
     find .venv/ ddq/native -path .venv/ -prune -print0 -o -name '*.so' -print0 |
@@ -120,7 +137,7 @@ as_user() {
     fi
     # The rest of the environment stays: it names certificates, proxies and package indexes.
     env --chdir "$scratch/ddq" -u TMPDIR -u PYTHON -u XDG_CACHE_HOME -u XDG_CONFIG_HOME -u XDG_RUNTIME_DIR \
-        HOME="$scratch/home" USER=nobody LOGNAME=nobody PATH=/usr/local/bin:/usr/bin:/usr/sbin \
+        HOME="$scratch/home" USER=nobody LOGNAME=nobody PATH="$USER_PATH" \
         setpriv --reuid nobody --regid nogroup --clear-groups "$@"
 }
 

@@ -3,9 +3,9 @@
 # Preparations ---------------------------------------------------------------------------------------
 
 build_environment() {
-    # Debian's Python is an optimized build, and root's own often is not.
+    # With the same Python, the ordinary user needs no second build.
     local python=()
-    if [ "$(id -u)" -eq 0 ] && [ ! -e .venv ]; then python=(PYTHON="${PYTHON:-/usr/bin/python3}"); fi
+    if [ "$(id -u)" -eq 0 ] && [ ! -e .venv ]; then python=(PYTHON="${PYTHON:-$(find_python)}"); fi
     stage make "${python[@]}" .venv/bootstrap.json
 }
 
@@ -13,7 +13,7 @@ build_user() {
     [ "$(id -u)" -eq 0 ] || return 0
     environment
     copy_for_user
-    stage as_user make PYTHON=/usr/bin/python3 .venv/bootstrap.json
+    stage as_user make PYTHON="$(find_python)" .venv/bootstrap.json
 }
 
 environment() { once build_environment; }

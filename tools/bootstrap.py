@@ -1,4 +1,4 @@
-"""Make `.venv` from `requirements.lock`, on a machine that has only Python 3.11 or newer.
+"""Make `.venv` from `requirements.lock`, on a machine that has only Python.
 
 Standard library only, because it runs before anything is installed. `make` calls it before every
 target; it does nothing when the environment already matches its inputs.
@@ -11,10 +11,10 @@ import sys
 
 # Before every other import and in syntax that old versions can read: on Python 3.8 the user should
 # read which version is needed, and not a SyntaxError.
-if sys.version_info < (3, 11):  # noqa: UP036 - this line is there for the old versions
+if sys.version_info < (3, 12):  # noqa: UP036 - this line is there for the old versions
     sys.exit(
-        "ddq needs Python 3.11 or newer, but {} is {}.{}. Run make again with "
-        "PYTHON=/path/to/python3.11 (or newer).".format(sys.executable, *sys.version_info[:2])
+        "ddq needs Python 3.12 or newer, but {} is {}.{}. Install Python 3.15, and run make again "
+        "with PYTHON=/path/to/python3.15.".format(sys.executable, *sys.version_info[:2])
     )
 
 import fcntl
@@ -60,7 +60,8 @@ def bootstrap(*, keep_python: bool) -> None:
     read_ns = newest_input_ns()
     wanted = inputs()
     have = read_stamp()
-    if keep_python and "python" in have:
+    # The environment of an earlier release can have Python 3.11, on which ddq does not install.
+    if keep_python and "python" in have and " 3.11." not in have["python"]:
         wanted["python"] = have["python"]
     if have == wanted:
         date_stamp(read_ns)

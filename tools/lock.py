@@ -22,7 +22,7 @@ def main() -> int:
         "compile",
         "--quiet",
         "--universal",
-        "--python-version=3.11",  # the oldest that is supported
+        "--python-version=3.12",  # the oldest that is supported
         "--generate-hashes",
         # Where packages come from is the installing machine's business, so the lock names no host.
         "--no-emit-index-url",

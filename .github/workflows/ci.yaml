@@ -27,15 +27,14 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
-          # make compat builds the Go client, which needs a newer Go than the linters.
           go-version-file: clients/go/go.mod
           cache-dependency-path: tools/go/go.sum
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
-          node-version: "20"
+          node-version: "26"
       - run: make lint
       - run: make types
       - run: make check-commits
@@ -52,7 +51,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       # Through the environment, never pasted into the command: the text is whatever its author wrote.
       - run: printenv PR_BODY | make --silent check-pr-body
         env:
@@ -65,7 +64,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.12", "3.13", "3.14", "3.15"]
+    env:
+      PYTHON: python${{ matrix.python }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -83,7 +84,9 @@ jobs:
       fail-fast: false
       matrix:
         # The oldest and the newest.
-        python: ["3.11", "3.15"]
+        python: ["3.12", "3.15"]
+    env:
+      PYTHON: python${{ matrix.python }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -108,7 +111,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make test ARGS="$TESTS"
         env:
           TESTS: >-
@@ -125,7 +128,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       # The Makefile and tests/conftest.py need a POSIX system.
       - run: python -m pip install --require-hashes -r requirements.lock
       - run: python -m pytest --confcutdir=tests/cli -m "not slow and not long" tests/cli/test_windows.py
@@ -140,42 +143,36 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
-          # Of all tools Helm needs the newest Go.
           go-version-file: tools/go/helm/go.mod
           cache-dependency-path: tools/go/go.sum
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
-          node-version: "20"
+          node-version: "26"
       - run: sudo apt-get update
       - run: sudo apt-get install --yes --no-install-recommends postgresql prometheus
       - run: make e2e
 
   clients:
-    name: the Go and TypeScript clients, on Node ${{ matrix.node }}
+    name: the Go and TypeScript clients
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        # Debian 12's, and a current one.
-        node: ["18", "24"]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
           go-version-file: clients/go/go.mod
           cache-dependency-path: clients/go/go.sum
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
-          node-version: ${{ matrix.node }}
+          node-version: "26"
       - run: make lint-clients
       - run: make test-clients
       - run: make conformance
@@ -197,7 +194,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: sudo apt-get update
       - run: sudo apt-get install --yes --no-install-recommends "$PACKAGE"
       - run: make test-store SERVER="/usr/bin/$PACKAGE"
@@ -213,7 +210,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
           go-version-file: tools/go/helm/go.mod
@@ -243,7 +240,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make wheel
       - run: make test-install
       - run: make test-django
@@ -263,7 +260,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
           go-version-file: tools/go/go.mod

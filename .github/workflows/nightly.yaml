@@ -57,7 +57,7 @@ jobs:
           - { job: outbox-control, minutes: 5 }
           - { job: celery, minutes: 40 }
           - { job: full, minutes: 140 }
-          - { job: tests, minutes: 120, python: "3.11" }
+          - { job: tests, minutes: 120, python: "3.12" }
           - { job: tests, minutes: 120, python: "3.15" }
           - { job: terms, minutes: 40 }
           - { job: histories, minutes: 60 }
@@ -79,6 +79,7 @@ jobs:
       JOB: ${{ matrix.job }}
       AS_ROOT: ${{ matrix.root }}
       MINUTES: ${{ matrix.minutes }}
+      PYTHON: python${{ matrix.python || '3.15' }}
       STORE: ${{ matrix.store || 'valkey-9' }}
       NIGHTLY_ARTIFACT: nightly-${{ matrix.job }}-${{ strategy.job-index }}
     # Only a job that fails sets one, and an empty output does not replace another job's.
@@ -93,7 +94,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: ${{ matrix.python || '3.11' }}
+          python-version: ${{ matrix.python || '3.15' }}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         if: matrix.job == 'secrets'
         with:
@@ -112,7 +113,7 @@ jobs:
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         if: matrix.job == 'compare' || matrix.job == 'full'
         with:
-          node-version: "20"
+          node-version: "26"
       - id: run
         # Below the job's timeout, so that there is time for the uploads.
         timeout-minutes: 173

@@ -240,10 +240,7 @@ GATES: dict[str, Callable[[Material], float]] = {
         each.is_judged and bool(each.note.lasting) for each in given.view.excuses.rounds
     ),
     "deposed batches refused": lambda given: _metric(given, "deposed_batches_refused"),
-    **{
-        name: (lambda given, of=of: of(given.view))  # type: ignore[misc]
-        for name, of in USES.items()
-    },
+    **{name: (lambda given, of=of: of(given.view)) for name, of in USES.items()},
     "unknowns later proved applied": lambda given: given.unknowns.applied,
     "unknowns later proved absent": lambda given: given.unknowns.absent,
     **{name: _of_application(name) for name in _APPLICATION_COUNTS},

@@ -32,15 +32,9 @@ def coverage(
     """Run scenarios under coverage.py, and list the functions and scripts that never ran."""
     # Late: no other command needs coverage.py, or loads ddq's store.
     from chaos.code_coverage.gaps import gaps  # noqa: PLC0415
-    from chaos.code_coverage.probe import IS_CHEAP, measuring  # noqa: PLC0415
+    from chaos.code_coverage.probe import measuring  # noqa: PLC0415
 
     out = Console(highlight=False, soft_wrap=True)
-    if not IS_CHEAP:
-        out.print(
-            "on Python 3.11, measuring slows ddq so much that runs fail on a small machine; "
-            "use a newer one, as in `make chaos-coverage PYTHON=python3.12`",
-            style="yellow",
-        )
     template = new_template(
         out, seed=seed, cluster="process", rate=rate, down_after_ms=DEFAULTS.down_after_ms
     )

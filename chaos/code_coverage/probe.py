@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,8 +17,6 @@ ROOT = Path(__file__).parents[2]
 PACKAGES = ("worker", "client", "app", "scheduler", "store")
 LINES, SCRIPTS = "lines", "scripts"
 """The files of a measurement. Each process adds a suffix to the first, and lines to the second."""
-IS_CHEAP = sys.version_info >= (3, 12)
-"""Whether each line is reported only once. Python 3.11 traces every line that is executed."""
 _FOLDER_VARIABLE = "CHAOS_COVERAGE_FOLDER"
 _SAVE_PERIOD_S = 2.0
 
@@ -33,8 +30,8 @@ def new_coverage(folder: Path, *, own_file: bool = False) -> coverage.Coverage:
         config_file=False,
     )
     made.set_option("run:disable_warnings", ["no-data-collected"])
-    if IS_CHEAP:
-        made.set_option("run:core", "sysmon")
+    # This core reports each line only once.
+    made.set_option("run:core", "sysmon")
     return made
 
 

@@ -137,7 +137,10 @@ async def _await_situations(evidence: Evidence, folder: Path, database: Database
 def _with_events(evidence: Evidence, folder: Path) -> Evidence:
     decoder = msgspec.json.Decoder(Request | HandlerRun)
     for _, event in decoded_lines(folder / EVENTS_FILE, decoder, evidence.problems):
-        (evidence.requests if isinstance(event, Request) else evidence.runs).append(event)
+        if isinstance(event, Request):
+            evidence.requests.append(event)
+        else:
+            evidence.runs.append(event)
     return evidence
 
 

@@ -5,12 +5,11 @@ import copy
 from collections import deque
 from datetime import datetime, time
 from decimal import Decimal
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 from zoneinfo import ZoneInfo
 
 from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
-from typing_extensions import TypedDict  # pydantic rejects that of typing before Python 3.12
 
 from ddq.app.members import originals
 from ddq.app.rejections import (

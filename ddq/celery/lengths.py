@@ -44,7 +44,8 @@ class Declared(queue_declare_ok_t):  # type: ignore[misc]
 
     def __iter__(self) -> Iterator[Any]:
         try:
-            return iter(self._plain())
+            fields: tuple[Any, ...] = self._plain()
+            return iter(fields)
         except OperationalError as error:
             # As above: the name must be readable in an outage too.
             warn_once(f"queue_declare reports 0 for the length of {self.queue}: {error}")

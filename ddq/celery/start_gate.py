@@ -44,6 +44,7 @@ def _prepare_worker(sender: Any, **_: object) -> None:
         launcher.helper_path(settings_of(connection))
     worker.watch(sender)
     # A task that is registered later inherits the gate.
+    kind: Any
     for kind in (sender.app.Task, *map(type, sender.app.tasks.values())):
         hook = inspect.getattr_static(kind, "before_start")
         if not getattr(hook, "is_gated", False):

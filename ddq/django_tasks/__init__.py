@@ -4,7 +4,7 @@ from importlib.util import find_spec
 
 if find_spec("django") is None or find_spec("django.tasks") is None:
     raise ImportError(
-        "the backend for django.tasks needs Django 6, which needs Python 3.12 or newer; run "
+        "the backend for django.tasks needs Django 6; run "
         'pip install "django>=6", or declare the tasks with ddq.app.App'
     )
 

@@ -122,9 +122,9 @@ class Attempt:
             exception_class_path=class_path(type(error)),
             traceback="".join(traceback.format_exception(error)),
         )
-        return self._result_class(
-            **self._finished(TaskResultStatus.FAILED) | {"errors": [reported]}
-        )
+        fields = self._finished(TaskResultStatus.FAILED)
+        fields["errors"] = [reported]
+        return self._result_class(**fields)
 
     def _finished(self, status: TaskResultStatus) -> dict[str, Any]:
         names = (each.name for each in dataclasses.fields(TaskResult) if each.init)

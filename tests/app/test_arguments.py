@@ -209,14 +209,11 @@ def test_following_the_advice_of_an_error_helps(app, rejected, advice, followed)
     assert delivered(app, *followed) == followed[1]
 
 
-def test_a_typed_dict_of_typing_works_or_names_the_one_that_does(app):
+def test_a_typed_dict_of_typing_works(app):
     class Standard(typing.TypedDict):
         x: int
 
-    if sys.version_info < (3, 12):
-        with pytest.raises(TypeError, match="import TypedDict from typing_extensions"):
-            echo(App("shop"), Standard)
-    assert delivered(app, Point if sys.version_info < (3, 12) else Standard, {"x": 1}) == {"x": 1}
+    assert delivered(app, Standard, {"x": 1}) == {"x": 1}
 
 
 def test_a_literal_field_tells_the_classes_of_a_union_apart(app):

@@ -17,9 +17,7 @@ def custom_factory(loop, work, **options):
     return asyncio.Task(work, loop=loop, **options)
 
 
-FACTORIES = [custom_factory]
-if sys.version_info >= (3, 12):
-    FACTORIES.append(asyncio.eager_task_factory)
+FACTORIES = [custom_factory, asyncio.eager_task_factory]
 
 
 @pytest.mark.parametrize("factory", FACTORIES)

@@ -9,7 +9,7 @@ from pathlib import Path
 from tools.repo import ROOT
 
 UV = Path(sys.executable).with_name("uv")
-CONDA_INSTALL = [UV, "run", "--quiet", "--isolated", "--no-project", "--with", "py-rattler==0.28.0"]
+CONDA_INSTALL = [UV, "run", "--quiet", "--isolated", "--no-project", "--with", "py-rattler==0.30.2"]
 CONDA_INSTALL += ["python", ROOT / "tools/conda_install.py"]
 
 

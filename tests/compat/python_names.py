@@ -16,7 +16,6 @@ import sys
 import typing
 from datetime import timedelta
 from functools import cache
-from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import FunctionType
 
@@ -38,36 +37,6 @@ TRACING = ("enable", "disable")
 OPERATORS = re.compile(r"__(a?(enter|exit|iter|next)|await|bool|call|contains|getitem|len)__")
 OPTIONAL = "<optional>"
 """The default of a keyword that a TypedDict declares, and whose value is therefore unknown."""
-
-
-class DjangoTasksStandIn:
-    """Supplies empty classes for the modules of Django 6, which does not run on Python 3.11.
-
-    They are enough to import ddq.django_tasks and to read its signatures.
-    """
-
-    def find_spec(self, name, *_):
-        is_new = re.match(r"django\.(tasks|utils\.json)\b", name)
-        return ModuleSpec(name, self, is_package=True) if is_new else None
-
-    def create_module(self, _):
-        return None
-
-    def exec_module(self, module):
-        @cache
-        def stand_in(name):
-            if name.startswith("__"):
-                raise AttributeError(name)
-            return _AnyAttribute(name, (), {"__module__": module.__name__})
-
-        module.__getattr__ = stand_in
-
-
-class _AnyAttribute(type):
-    def __getattr__(cls, name):
-        if name.isupper():
-            return name
-        raise AttributeError(name)
 
 
 def is_own(value):
@@ -310,6 +279,4 @@ if __name__ == "__main__":
 
     # The .venv has the checkout installed; it must not stand in for the old version.
     assert Path(ddq.__file__).resolve().parents[1] == Path.cwd(), f"imported {ddq.__file__}"
-    # As the last finder, it replaces nothing that is installed.
-    sys.meta_path.append(DjangoTasksStandIn())
     print(json.dumps(globals()[f"probe_{sys.argv[1]}"](*json.load(sys.stdin))))

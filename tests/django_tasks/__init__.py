@@ -1,1 +1,1 @@
-"""The backend for django.tasks: `make test-django`. Needs Django 6 and Python 3.12."""
+"""The backend for django.tasks: `make test-django`. Needs Django 6."""

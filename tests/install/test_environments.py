@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from ddq.cli.common.exits import ExitCode
+from tests.celery_apps.packages import CONDA_INSTALL
 from tests.cli.conftest import serving
 from tools.repo import ROOT
 
@@ -16,6 +17,7 @@ pytestmark = pytest.mark.timeout(900)
 
 UV = Path(sys.executable).with_name("uv")
 TRY = ROOT / "tools/try_installed.py"
+CLAIMED = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())
 TEST_TOOLS = [
     "pytest",
     "pytest-asyncio",
@@ -93,9 +95,17 @@ def wheel(tmp_path_factory):
     return next(folder.glob("*.whl"))
 
 
+@pytest.fixture(scope="module")
+def oldest_python(tmp_path_factory):
+    """The lowest versions of the dependencies have no wheels for a new Python."""
+    folder = tmp_path_factory.mktemp("conda")
+    run(*CONDA_INSTALL, "python", ROOT / "tools/conda_install.py", folder, f"python={CLAIMED[0]}")
+    return folder / "bin/python"
+
+
 @pytest.fixture
-def python(tmp_path):
-    run(UV, "venv", "--python", sys.executable, tmp_path / "venv")
+def python(oldest_python, tmp_path):
+    run(UV, "venv", "--python", oldest_python, tmp_path / "venv")
     return tmp_path / "venv/bin/python"
 
 
@@ -119,9 +129,8 @@ def test_it_works_at_both_ends_of_its_version_ranges(resolution, python, wheel):
 
 
 def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):
-    claimed = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())
-    install(python, "py-rattler==0.28.0")
-    run(python, ROOT / "tools/conda_install.py", tmp_path / "conda", f"python={claimed[-1]}")
+    install(python, "py-rattler==0.30.2")
+    run(python, ROOT / "tools/conda_install.py", tmp_path / "conda", f"python={CLAIMED[-1]}")
     run(UV, "venv", "--python", tmp_path / "conda/bin/python", tmp_path / "newest")
     newest = tmp_path / "newest/bin/python"
     install(newest, f"{wheel}[celery,console,otel]", "pytest", "django", "sqlalchemy")

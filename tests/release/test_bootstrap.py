@@ -14,9 +14,10 @@ from tools import bootstrap
 from tools.repo import ROOT
 
 
-def test_an_old_python_is_refused_and_the_required_version_named() -> None:
+@pytest.mark.parametrize("minor", [8, 11])
+def test_an_old_python_is_refused_and_the_required_version_named(minor) -> None:
     code = (
-        "import sys; sys.version_info = (3, 8, 18); sys.argv = ['tools/bootstrap.py'];"
+        f"import sys; sys.version_info = (3, {minor}, 18); sys.argv = ['tools/bootstrap.py'];"
         "exec(open('tools/bootstrap.py').read())"
     )
     done = subprocess.run(
@@ -24,8 +25,8 @@ def test_an_old_python_is_refused_and_the_required_version_named() -> None:
     )
     assert done.returncode == 1
     (line,) = done.stderr.splitlines()
-    assert line.startswith("ddq needs Python 3.11 or newer, but ")
-    assert "is 3.8." in line
+    assert line.startswith("ddq needs Python 3.12 or newer, but ")
+    assert f"is 3.{minor}." in line
     assert "PYTHON=" in line
 
 
@@ -182,3 +183,14 @@ def test_a_python_that_was_chosen_once_stays_until_another_is_asked_for(
     bootstrap.bootstrap(keep_python=keep)
     assert ("py -m venv ENV" in machine.steps) is not keep
     assert (bootstrap.read_stamp()["python"] == "another") is keep
+
+
+def test_an_environment_with_an_unsupported_python_is_recreated(on, keep_folder, tmp_path):
+    machine = on(Machine("venv", "network for pip"))
+    (tmp_path / "env" / "bin").mkdir(parents=True)
+    (tmp_path / "env" / "bin" / "python").touch()
+    old = {"python": "/usr/bin/python3.11 3.11.2 (main) [GCC 12.2.0]", "project": "old"}
+    bootstrap.STAMP.write_text(json.dumps(bootstrap.inputs() | old))
+    bootstrap.bootstrap(keep_python=True)
+    assert "py -m venv ENV" in machine.steps
+    assert bootstrap.read_stamp() == bootstrap.inputs()

@@ -19,8 +19,10 @@ PROGRAMS = {
     "id": "echo 1000",
     "sudo": '[ "$2" != dockerd ] && [ "$2" != kill ] && [ "$2" != docker ]',
     "python3": "",
+    "python3.99": "",
+    "node": "",
     "docker": '[ "$BROKEN" != docker ]',
-    "go": "echo go version go1.26.0",
+    "go": "echo go version go1.27.0",
 }
 FIRST_CHECKS = ("lint", "lint-clients", "lint-workflows", "types", "test-docs")
 CHANGELOG = "## [Unreleased]\n\n## [0.8.0]\n\nRun this.\n"
@@ -40,6 +42,7 @@ def write(checkout, path, text="changed"):
 def checkout(tmp_path):
     folder = tmp_path / "a checkout"
     shutil.copytree(ROOT / ".ci", folder / ".ci")
+    write(folder, ".python-version", "3.99\n")
     write(folder, "CHANGELOG.md", CHANGELOG)
     write(folder, "clients/go/worker.go", "package ddq")
     write(folder, "tests/__init__.py")

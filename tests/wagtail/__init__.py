@@ -1,1 +1,1 @@
-"""Wagtail on ddq: `make test-wagtail`. Needs Wagtail, Django 6 and Python 3.12."""
+"""Wagtail on ddq: `make test-wagtail`. Needs Wagtail and Django 6."""

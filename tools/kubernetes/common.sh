@@ -13,7 +13,7 @@ conda_install() {
     shift
     [ "$(cat "$folder/specs" 2>/dev/null)" != "$*" ] || return 0
     say "installing $* from conda-forge"
-    "$root/.venv/bin/uv" run --quiet --isolated --no-project --with py-rattler==0.28.0 \
+    "$root/.venv/bin/uv" run --quiet --isolated --no-project --with py-rattler==0.30.2 \
         python "$root/tools/conda_install.py" "$folder" "$@"
     echo "$*" >"$folder/specs"
 }

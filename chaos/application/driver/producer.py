@@ -143,13 +143,13 @@ class Producer:
         keywords = {field.name: getattr(task, field.name) for field in dataclasses.fields(task)}
         keywords["task_id"], payload = keywords.pop("id"), keywords.pop("payload")
         keywords = {name: value for name, value in keywords.items() if value is not None}
-        reply: Enqueued
         if "function" in options:
             function = self._functions[topic][options["function"]].options(**keywords)
+            enqueue: Callable[[str], Enqueued] = function.enqueue
+            enqueue_async: Callable[[str], Awaitable[Enqueued]] = function.enqueue_async
             if options.get("in_thread"):
-                return await asyncio.to_thread(function.enqueue, request.payload)
-            reply = await function.enqueue_async(request.payload)
-            return reply
+                return await asyncio.to_thread(enqueue, request.payload)
+            return await enqueue_async(request.payload)
         if options.get("batch"):
             if task.due is not None:  # as the relay of an outbox sends a task
                 task.requested_delay = timedelta(milliseconds=request.delay_ms)

@@ -80,8 +80,8 @@ class Excuses:
     ) -> Iterator[ExcusedInterval]:
         """Yield the intervals that apply to a shard, including those of its topic and the run."""
         for cause in causes:
-            for scope in ((None, None), (topic, None), (topic, shard)):
-                yield from self._intervals.get((cause, stage, *scope), ())
+            for name, number in ((None, None), (topic, None), (topic, shard)):
+                yield from self._intervals.get((cause, stage, name, number), ())
 
     def deadline_ns(
         self, topic: str, shard: int, unexcused_ns: int, causes: Iterable[Cause] = ALL_CAUSES

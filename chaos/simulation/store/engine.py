@@ -169,7 +169,7 @@ class Engine:
         request = _pack(("EVALSHA", digest, *arguments, *clock, node[1]))
         (result,) = self._exchange([request])
         # A script that crashes keeps its writes so far.
-        effects = (result, [], [], True, None) if isinstance(result, ReplyError) else result
+        effects: Any = (result, [], [], True, None) if isinstance(result, ReplyError) else result
         reply, published, decided, has_written, stamp = effects
         self.decided.update(decided)
         if has_written or published:

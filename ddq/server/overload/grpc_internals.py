@@ -25,7 +25,7 @@ TESTED_PARAMETERS = {
     "_schedule_rpc_coro": "rpc_coro rpc_state loop method_name",
     "execute_batch": "grpc_call_wrapper operations loop",
 }
-"""The functions of ``cygrpc`` that are used, with their parameters in grpcio 1.85."""
+"""The functions of ``cygrpc`` that are used, with their parameters in grpcio 1.86."""
 _NO_FLAGS = 0
 
 
@@ -93,7 +93,7 @@ def open_queues(
     except (AttributeError, ImportError, TypeError, ValueError) as error:
         log.warning(
             "fast load shedding does not work with grpcio %(version)s (%(error)s), so an "
-            "overloaded server handles fewer calls; install grpcio 1.85, which was tested",
+            "overloaded server handles fewer calls; install grpcio 1.86, which was tested",
             {"version": grpc.__version__, "error": error},
         )
         return None

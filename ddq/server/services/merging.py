@@ -84,9 +84,9 @@ class Merging(Generic[I, V]):
                 deadline_s=min([each.deadline_s for each in calls]),
                 not_after_ms=min([each.not_after_ms for each in calls]),
             )
-        outcomes: Sequence[Outcome[V] | DdqError]
+        outcomes: list[Outcome[V] | DdqError]
         try:
-            outcomes = await self._operation(key[0], [*items], call)
+            outcomes = [*await self._operation(key[0], [*items], call)]
         except DdqError as failure:
             outcomes = [failure] * len(batch)
         again = []

@@ -249,8 +249,9 @@ class RpcHandler:
         except Exception as error:
             self._count("INTERNAL")
             # Throttled, since a client may be able to trigger it at will.
+            kind: type = type(error)
             throttled.exception(
-                (self._name, type(error)),
+                (self._name, kind),
                 "%(method)s failed with an unexpected error; the client gets INTERNAL",
                 {"method": self._name},
             )

@@ -246,7 +246,7 @@ def _connection(
         common["credential_provider"] = _PasswordFile(common.pop("username"), access.password_file)
     if not node.port:
         return UnixDomainSocketConnection(path=node.host, **common)
-    tcp = common | {"host": node.host, "port": node.port, "socket_keepalive": True}
+    tcp: dict[str, Any] = {**common, "host": node.host, "port": node.port, "socket_keepalive": True}
     if not access.tls:
         return Connection(**tcp)
     make = partial(AliasedSSLConnection, tls_names) if tls_names else SSLConnection

@@ -126,7 +126,7 @@ def inspect_ddq() -> None:
 def inspect() -> None:
     """List the queue and the unacknowledged messages, by their documented keys."""
     addresses = [(host, int(port)) for host, port in (each.split(":") for each in SENTINELS)]
-    sentinel: Any = Sentinel(addresses, socket_timeout=5)  # type: ignore[no-untyped-call]
+    sentinel: Any = Sentinel(addresses, socket_timeout=5)
     try:
         with sentinel.master_for(MASTER_NAME) as master:
             waiting, held = master.pipeline().lrange("celery", 0, -1).hvals("unacked").execute()
