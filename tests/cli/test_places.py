@@ -79,6 +79,25 @@ def test_umlauts_are_shown_as_the_locale_writes_them(
     assert (status, out) == (0, f"{topic}/Übung: Grüße\n".encode("latin-1"))
 
 
+def test_text_is_read_in_the_locale_and_names_of_files_stay_bytes(germany, live, topic, tmp_path):
+    word, text = os.fsdecode("Übung".encode("latin-1")), "Übung"
+    (tmp_path / word).write_text("from the file")
+    flags = ("--id", word, "--key", word, "-H", f"{word}={word}")
+    assert run(germany, "enqueue", topic, word, *flags)[0] == 0
+    (found,) = live.ok("get", topic, text, "--json", "--utf8").documents
+    assert (found["payload"], found["key"], found["headers"]) == (text, text, {text: text})
+    assert run(germany, "cancel", topic, word)[0] == 0
+    assert run(germany, "enqueue", topic, "--file", str(tmp_path / word))[0] == 0
+    status, out, err = run(germany, "work", topic, "-n", "1", "--exec", f"cat - {tmp_path / word}")
+    assert (status, out) == (0, b"from the file" * 2), err
+
+
+@pytest.mark.parametrize("asked", [{"PYTHONUTF8": "1"}, {"LC_ALL": "C"}], ids=["asked", "C"])
+def test_output_can_be_utf_8_in_another_locale(asked, germany, live, topic):
+    live.ok("enqueue", topic, "x", "--id", ID)
+    assert ID.encode() in run(germany | asked, "list", topic, "-s", "ready")[1]
+
+
 def test_a_command_gets_its_task_in_utf_8(germany: dict[str, str], live: Cli, topic: str) -> None:
     """The command was not started, and the attempt failed."""
     live.ok("enqueue", topic, CYRILLIC, "--id", ID, "-H", f"{ID}={ID}", "--max-attempts", "1")
