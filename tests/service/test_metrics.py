@@ -288,8 +288,10 @@ async def test_calls_that_were_late_when_they_began_are_counted(store_server: St
 
 
 async def test_a_header_that_cannot_be_read_is_not_logged(
-    store_server: StoreServer, capfd: pytest.CaptureFixture[str]
+    store_server: StoreServer, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Older versions of prometheus_client compare the version's letters with a number.
+    monkeypatch.setattr("prometheus_client.exposition.choose_encoder", lambda header: header < 1)
     async with scheduling(store_server, metrics=FREE) as scheduler:
         request = urllib.request.Request(
             f"http://{scheduler.metrics}/metrics",

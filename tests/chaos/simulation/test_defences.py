@@ -118,6 +118,8 @@ def test_counting_changes_no_digest(engine, tmp_path_factory, defences):
     ("is_required", "has_reason", "verdict"),
     [(False, False, Verdict.VALID), (True, False, Verdict.UNKNOWN), (True, True, Verdict.VALID)],
 )
+# The search forks, and pytest's own processes have threads.
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_a_required_defence_must_decide(monkeypatch, defences, is_required, has_reason, verdict):
     key, site = next(each for each in defences.items() if "promote: if not is_l" in each[1].text)
     others = frozenset(defences) - {key}
