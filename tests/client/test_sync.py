@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import queue
+import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -142,6 +144,14 @@ def test_a_client_that_was_made_before_the_event_loop_says_so() -> None:
         asyncio.run(client.ack(LEASE))
     default.run_until_complete(client.close())
     default.close()
+
+
+@pytest.mark.slow
+def test_a_client_that_was_made_without_any_event_loop_says_so() -> None:
+    program = "import asyncio, ddq.client as c; asyncio.run(c.Client('127.0.0.1:1').check_health())"
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "create it in the coroutine" in done.stderr.splitlines()[-1]
 
 
 async def test_a_half_read_listing_may_be_dropped_in_the_thread_of_the_client(

@@ -150,6 +150,11 @@ class Connection:
         self.certificates = certificates
         self._metadata = metadata
         self._reloaded_s = time.monotonic()
+        # gRPC binds the channel to the current loop, which Python before 3.14 creates on demand.
+        # Without a current loop, gRPC makes its own, and that loop never runs.
+        self.loop: asyncio.AbstractEventLoop | None = None
+        with contextlib.suppress(RuntimeError):
+            self.loop = asyncio.get_event_loop()
         self._channel = self._open()
         self._draining: set[Channel] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -162,10 +167,6 @@ class Connection:
         self._search: asyncio.Task[None] | None = None
         self.moves_count = 0
         self.limits = attempt_limit.AttemptLimits()
-        # The loop that gRPC has just chosen. Outside a coroutine, it is one that may never run.
-        self.loop: asyncio.AbstractEventLoop | None = None
-        with contextlib.suppress(RuntimeError):
-            self.loop = asyncio.get_event_loop()
         self.queue = cast("DelayQueueServiceAsyncStub", _CurrentStub(lambda: self._channel.queue))
         self.admin = cast(
             "DelayQueueAdminServiceAsyncStub", _CurrentStub(lambda: self._channel.admin)

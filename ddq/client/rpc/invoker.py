@@ -146,8 +146,7 @@ class Invoker:
         """
         if self._connection.is_closed:
             raise RuntimeError("the client is closed")
-        loop = self._connection.loop
-        if loop is not asyncio.get_running_loop() and loop is not None:
+        if self._connection.loop is not asyncio.get_running_loop():
             # gRPC could send the request all the same, and then fail to wait for the answer.
             self._connection.check_process()
             raise RuntimeError(
