@@ -48,8 +48,9 @@ class SystemTiming:
     # freezegun does not replace the attributes of a class.
     _monotonic = staticmethod(time.monotonic)
 
-    def monotonic_s(self: object = None) -> float:
-        """Return seconds since some start. The method also works on the class itself."""
+    @staticmethod
+    def monotonic_s(self: object = None) -> float:  # noqa: ARG004, PLW0211
+        """Return seconds since some start. A subclass may pass itself, as to any method."""
         return SystemTiming._monotonic()
 
     async def sleep(self, delay_s: float) -> None:
