@@ -1,23 +1,17 @@
 """The wheel works with every version of its dependencies that it allows, and without POSIX."""
 
-import os
-import re
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from ddq.cli.common.exits import ExitCode
-from tests.celery_apps.packages import CONDA_INSTALL
 from tests.cli.conftest import serving
+from tests.install.conftest import CLAIMED, UV, install, run
 from tools.repo import ROOT
 
 pytestmark = pytest.mark.timeout(900)
 
-UV = Path(sys.executable).with_name("uv")
 TRY = ROOT / "tools/try_installed.py"
-CLAIMED = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text())
 TEST_TOOLS = [
     "pytest",
     "pytest-asyncio",
@@ -77,32 +71,6 @@ for module in pkgutil.walk_packages(ddq.__path__, "ddq."):
 """
 
 
-def run(*command, status=0, **options):
-    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
-    assert done.returncode == status, done.stdout + done.stderr
-    return done.stdout + done.stderr
-
-
-def install(python, *arguments):
-    run(UV, "pip", "install", "--python", python, *arguments)
-
-
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("dist")
-    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder]
-    run(*build, cwd=ROOT, env=os.environ | {"DDQ_NATIVE": "0"})
-    return next(folder.glob("*.whl"))
-
-
-@pytest.fixture(scope="module")
-def oldest_python(tmp_path_factory):
-    """The lowest versions of the dependencies have no wheels for a new Python."""
-    folder = tmp_path_factory.mktemp("conda")
-    run(*CONDA_INSTALL, "python", ROOT / "tools/conda_install.py", folder, f"python={CLAIMED[0]}")
-    return folder / "bin/python"
-
-
 @pytest.fixture
 def python(oldest_python, tmp_path):
     run(UV, "venv", "--python", oldest_python, tmp_path / "venv")
@@ -136,6 +104,15 @@ def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):
     install(newest, f"{wheel}[celery,console,otel]", "pytest", "django", "sqlalchemy")
     assert "ddq.server.main" in run(newest, "-I", "-c", IMPORT_ALL)
     assert "delivered" in run(newest, TRY, "pure")
+
+
+def test_a_client_works_in_the_default_loop_of_an_older_python(locked_python, tmp_path):
+    program = (
+        "import asyncio, sys, ddq.client; client = ddq.client.Client(sys.argv[1]); "
+        "print(asyncio.get_event_loop().run_until_complete(client.enqueue('a', b'')).state.name)"
+    )
+    with serving(tmp_path) as (address, _):
+        assert "READY" in run(locked_python, "-c", program, address)
 
 
 def test_every_dependency_has_a_wheel_for_windows(wheel):

@@ -2,14 +2,14 @@
 
 import os
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from ddq.client import RetryPolicy, TaskState
 from ddq.testing import ddq_address, ddq_queue
-from tests.cli.conftest import spawn
+from tests.cli.conftest import PROGRAM
+from tests.install.conftest import install, run
+from tools.repo import ROOT
 
 __all__ = ["ddq_address", "ddq_queue"]
 pytestmark = pytest.mark.timeout(300)
@@ -100,16 +100,27 @@ VERSIONS = {
 
 
 @pytest.mark.parametrize("packages", VERSIONS)
-def test_tasks_succeed(packages, tmp_path, ddq_queue):
+def test_tasks_succeed(packages, locked_python, tmp_path, ddq_queue):
     program, is_integrated = VERSIONS[packages]
-    install = [Path(sys.executable).with_name("uv"), "pip", "install", "--python", sys.executable]
-    subprocess.run([*install, "--target", tmp_path / "old", *packages.split()], check=True)
+    install(locked_python, "--target", tmp_path / "old", *packages.split())
     (tmp_path / "shop.py").write_text(program + TASKS)
     for name in (b"in_thread", b"in_loop"):
         call = b'{"function":"%b","arguments":{}}' % name
         ddq_queue.client.enqueue("shop", call, retry_policy=RetryPolicy(max_attempts=1))
     variables = os.environ | {"PYTHONPATH": str(tmp_path / "old")}
-    worker = spawn("work", "shop:app", "--count", "2", cwd=tmp_path, env=variables)
-    printed, log = worker.communicate(timeout=100)
+    work = [locked_python, *PROGRAM[1:], "work", "shop:app", "--count", "2"]
+    worker = subprocess.run(
+        work, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=100, check=False
+    )
     assert ddq_queue.tasks("shop", TaskState.DEAD) == []
-    assert printed.decode().split() == [str(is_integrated)] * 2, log.decode()
+    assert worker.stdout.split() == [str(is_integrated)] * 2, worker.stderr
+
+
+def test_commits_and_the_outbox_work_with_django_5(locked_python, tmp_path):
+    install(locked_python, "--target", tmp_path, "--no-deps", "django==5.2.*")
+    options = {"cwd": ROOT, "env": os.environ | {"PYTHONPATH": str(tmp_path)}}
+    assert run(locked_python, "-m", "django", "--version", **options).startswith("5.2")
+    tests = ["tests/app/test_on_commit.py", "tests/outbox/test_django.py"]
+    # That test's own program connects to a locked SQLite file, which Django 5.2 cannot do.
+    selection = ["-k", "not (test_a_locked_table_ends_a_wait and sqlite)"]
+    run(locked_python, "-m", "pytest", "-q", *selection, *tests, **options)
