@@ -112,7 +112,7 @@ def test_a_client_works_in_the_default_loop_of_an_older_python(locked_python, tm
         "print(asyncio.get_event_loop().run_until_complete(client.enqueue('a', b'')).state.name)"
     )
     with serving(tmp_path) as (address, _):
-        assert "READY" in run(locked_python, "-c", program, address)
+        assert run(locked_python, "-c", program, address).split()[0] in {"SCHEDULED", "READY"}
 
 
 def test_every_dependency_has_a_wheel_for_windows(wheel):

@@ -121,6 +121,4 @@ def test_commits_and_the_outbox_work_with_django_5(locked_python, tmp_path):
     options = {"cwd": ROOT, "env": os.environ | {"PYTHONPATH": str(tmp_path)}}
     assert run(locked_python, "-m", "django", "--version", **options).startswith("5.2")
     tests = ["tests/app/test_on_commit.py", "tests/outbox/test_django.py"]
-    # That test's own program connects to a locked SQLite file, which Django 5.2 cannot do.
-    selection = ["-k", "not (test_a_locked_table_ends_a_wait and sqlite)"]
-    run(locked_python, "-m", "pytest", "-q", *selection, *tests, **options)
+    run(locked_python, "-m", "pytest", "-q", *tests, **options)

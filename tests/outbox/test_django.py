@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -70,19 +71,25 @@ assert len(opened) <= 2 * bounded.THREADS_MAX_COUNT
 """
 
 WAITER = """
-import asyncio, django, pytest
+import asyncio, django, pytest, sqlite3
 django.setup()
 from django.db import connection, transaction
 from ddq.errors import TaskPending
 from tasks import app, note
 
+# Django cannot connect to a locked SQLite file, so this program holds that lock and pauses it.
+is_sqlite = connection.vendor == "sqlite"
+holder = sqlite3.connect(connection.settings_dict["NAME"] if is_sqlite else ":memory:")
+holder.execute("BEGIN EXCLUSIVE")
 kept = app.task(note, name="kept", keep_result=True)
 with pytest.raises(TaskPending, match="did not reply"):
     asyncio.run(kept.result_async("a", timeout_s=0.05))
 for _ in ("not connected", "connected"):
     with pytest.raises(TaskPending, match="did not reply"):
         kept.result("a", timeout_s=0.05)
+    holder.rollback()
     connection.ensure_connection()
+    holder.execute("BEGIN EXCLUSIVE")
 if connection.vendor == "postgresql":
     with transaction.atomic(), connection.cursor() as cursor:
         with pytest.raises(TaskPending, match="did not reply"):
@@ -253,7 +260,7 @@ def test_a_worker_relays_the_committed_rows_of_each_database(run, engine):
 
 
 def test_a_locked_table_ends_a_wait_and_lets_the_process_exit(run, engine):
-    with locked(engine):
+    with nullcontext() if engine.name == "sqlite" else locked(engine):
         assert "ended" in run("python", "-c", WAITER)
 
 

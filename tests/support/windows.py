@@ -20,10 +20,12 @@ _ABSENT = {
 
 AS_ON_WINDOWS = """
 import os, grpc.aio, pydantic_settings, redis.asyncio, rich.console, structlog, typer
+import asyncio; asyncio.new_event_loop().close()
 from tests.support.windows import act_as_windows
 (windows := act_as_windows()).__enter__()
 """
-"""The start of a program. Libraries come first, since they choose by platform at their import."""
+"""The start of a program. Libraries choose by platform at their import, and asyncio at its first
+loop, so both come first."""
 
 
 @contextlib.contextmanager

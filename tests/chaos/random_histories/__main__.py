@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from itertools import islice
+from multiprocessing import get_context
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -60,7 +61,8 @@ def judged(jobs: int, work: Iterable[range]) -> Iterator[tuple[int, list[str], l
         yield from map(batch, work)
         return
     left = iter(work)
-    with ProcessPoolExecutor(jobs) as pool:
+    # A process that is not forked would not find the functions of a package's __main__.
+    with ProcessPoolExecutor(jobs, get_context("fork")) as pool:
         running = [pool.submit(batch, numbers) for numbers in islice(left, 2 * jobs)]
         while running:
             yield running.pop(0).result()

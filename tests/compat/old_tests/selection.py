@@ -67,6 +67,18 @@ REPAIRS = (
         "seen, verdicts =",
         'shop.web.teardown_appcontext(lambda _: "db" in g and g.db.close())\n    seen, verdicts =',
     ),
+    # The test itself connects to a locked SQLite file. Today's copy pauses the lock for that.
+    (
+        "tests/outbox/test_django.py",
+        "    connection.ensure_connection()\nif",
+        '    connection.vendor == "sqlite" or connection.ensure_connection()\nif',
+    ),
+    # asyncio chooses by platform at its first loop.
+    (
+        "tests/support/windows.py",
+        "(windows := act_as_windows())",
+        "import asyncio; asyncio.new_event_loop().close()\n(windows := act_as_windows())",
+    ),
     # A certificate can have several common names.
     ("clients/typescript/test/connection.test.ts", "names: string[]", "names: unknown[]"),
 )

@@ -139,7 +139,9 @@ class RealProgram(Program):
     def set_full(self, is_full):
         size_bytes = 0 if is_full else resource.RLIM_INFINITY
         resource.prlimit(self._child.pid, resource.RLIMIT_CORE, (0, 0))
-        resource.prlimit(self._child.pid, resource.RLIMIT_FSIZE, (size_bytes, -1))
+        resource.prlimit(
+            self._child.pid, resource.RLIMIT_FSIZE, (size_bytes, resource.RLIM_INFINITY)
+        )
 
     def stall_for(self, duration_s):
         (flag := self._folder / "stalled").touch()
