@@ -167,9 +167,20 @@ CELERY ?= 5
 CELERY_ADD := $(BIN)/uv pip install --quiet --python $(BIN)/python --target
 CELERY_PROGRAMS := $(CURDIR)/.tools/celery-programs
 
+# uWSGI needs libpython, which conda-forge's Python 3.15 lacks. So uWSGI has its own Python.
+# Its build holds the path of that library, so a cached build would fail in another checkout.
+UWSGI_ENV := $(CURDIR)/.tools/uwsgi
+.tools/uwsgi/bin/python: | $(READY)
+	@$(CONDA_INSTALL) "$(UWSGI_ENV)" python=3.14 libpython=3.14
+
 .PHONY: celery-packages
-celery-packages: $(READY)
-	@$(CELERY_ADD) "$(CELERY_PROGRAMS)" --constraints requirements.lock gevent eventlet gunicorn uwsgi flower
+celery-packages: $(READY) .tools/uwsgi/bin/python
+	@$(BIN)/uv pip install --quiet --python "$(UWSGI_ENV)/bin/python" -r requirements.lock
+	@$(BIN)/uv pip install --quiet --python "$(UWSGI_ENV)/bin/python" --no-cache uwsgi
+	@echo "$(CURDIR)" > "$$("$(UWSGI_ENV)/bin/python" -c 'import site; print(site.getsitepackages()[0])')/ddq.pth"
+	@$(CELERY_ADD) "$(CELERY_PROGRAMS)" --constraints requirements.lock gevent eventlet gunicorn flower
+	@printf '#!/bin/sh\nexec "%s/bin/uwsgi" "$$@" --virtualenv "%s"\n' "$(UWSGI_ENV)" "$(UWSGI_ENV)" \
+		| install /dev/stdin "$(CELERY_PROGRAMS)/bin/uwsgi"
 
 .PHONY: test-celery
 test-celery: celery-packages #+ test Celery's transport, also with gevent, web servers and Flower; CELERY=5.5 selects a version (needs the network)
