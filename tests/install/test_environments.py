@@ -93,7 +93,11 @@ def test_it_works_at_both_ends_of_its_version_ranges(resolution, python, wheel):
     assert "delivered" in run(python, TRY, "pure")
     install(python, "--constraints", ROOT / "requirements.lock", *TEST_TOOLS)
     selection = ["-k", f"not ({' or '.join(NEED_THE_LOCK)})"]
-    run(python, "-m", "pytest", "-q", "-pno:anyio", *selection, *TESTS, cwd=ROOT)
+    known = [
+        f"-Wignore:Type google._upb._message.{name}MapContainer uses PyType_Spec:DeprecationWarning"
+        for name in ("Message", "Scalar")  # Importing protobuf 5.26 warns of these.
+    ]
+    run(python, "-m", "pytest", "-q", "-pno:anyio", *known, *selection, *TESTS, cwd=ROOT)
 
 
 def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):
