@@ -14,7 +14,7 @@ import sys
 _FILES_AND_PROGRAMS = frozenset(
     {"access_file", "database", "execute", "file", "store", "target", "token_file", "topics"}
 )
-"""Like the options for TLS, these parameters return to the system as the bytes that were typed."""
+"""These parameters and the tls_ options can name files, so their bytes must stay as typed."""
 
 
 def output_encoding() -> str | None:
