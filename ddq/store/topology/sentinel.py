@@ -197,12 +197,20 @@ class SentinelTopology:
                 # The node has handed over meanwhile, so the Sentinel sees no promotion.
                 return
 
-    async def _has_terms_elsewhere(self, answers: Answers[SentinelReport]) -> bool:
-        """Look for terms on the replicas, in a process that starts while no master responds."""
-        if self.terms.stamp is None:
+    async def _has_terms_elsewhere(
+        self, answers: Answers[SentinelReport], *, demoted: bool
+    ) -> bool:
+        """Look for terms on the replicas, in a process that has not seen a stamp yet.
+
+        The process may have started while no master responded, or while the master had an empty
+        disk. The guards demote such a master without an election.
+        """
+        known = self.terms.stamp
+        if known is None or (demoted and not known.store):
             nodes = {each.node for view in answers.given.values() for each in view.replicas}
-            survey = await self.terms.survey(nodes, len(nodes))
-            self.terms.stamp = survey.stamp if survey.stamp.has_terms else None
+            # A hung replica must not delay the failover of a store without terms.
+            survey = await self.terms.survey(nodes, len(nodes) if known is None else 1)
+            self.terms.stamp = survey.stamp if survey.stamp.has_terms else known
         return self.terms.is_on
 
     async def _find_named(self) -> tuple[Node, int] | None:
@@ -219,9 +227,9 @@ class SentinelTopology:
                     master, probe = named, self._probe(named)
             await probe
         except NotSentError as error:
-            if await self._has_terms_elsewhere(answers):
-                return None
             demoted = isinstance(error, NotMasterError)
+            if await self._has_terms_elsewhere(answers, demoted=demoted):
+                return None
             if demoted or self._doubt or (master, epoch) != (self._master, self._epoch):
                 # In all other cases the master is unchanged and its open connections work, so keep
                 # using them. It may only be rejecting new connections, as with too many clients.
