@@ -100,21 +100,3 @@ async def test_without_a_leader_the_error_says_whether_a_host_is_needed(run_id, 
     )
     assert survey.leader is None
     assert words in survey.why_no_leader()
-
-
-@pytest.mark.parametrize(
-    ("roles", "has_terms"),
-    [
-        ({"a": "master"}, True),
-        ({"a": "slave", "b": "slave"}, True),
-        ({"a": "master", "b": "slave"}, False),
-        ({"elsewhere": "master"}, False),
-    ],
-)
-async def test_empty_nodes_end_the_terms_only_as_a_new_store(roles, has_terms):
-    info = "run_id:new\r\nrole:{}\r\n".format
-    nodes = {host: Fixed([b"OK", [], info(role).encode()]) for host, role in roles.items()}
-    terms = leader.Terms(lambda at: nodes.get(at.host, Fixed(None)))
-    terms.stamp = stamp(1, "A")
-    await terms.find_leader([Node(host, 1) for host in roles])
-    assert terms.is_on == has_terms

@@ -184,25 +184,13 @@ class Terms:
             for task in polls:
                 task.cancel()
             await asyncio.gather(*polls, return_exceptions=True)
-        if self._describes_the_store(survey):
+        # An empty replica says nothing about the store.
+        if any(each.stamp.store or each.is_master for each in survey.reports.values()):
             self.stamp = survey.stamp
         # A leader ends the survey early, so a node that it lacks may only have responded late.
         if not (self.is_on and survey.leader and survey.awaited):
             self.awaited = survey.awaited if self.is_on else []
         return survey
-
-    def _describes_the_store(self, survey: TermSurvey) -> bool:
-        """Return whether a survey's stamp is the store's, even if that stamp is empty.
-
-        A member that has lost its disk has no stamp, and the Sentinels may promote it. So an empty
-        master shows a store without terms only if it is no member, or most members are empty.
-        """
-        if any(each.stamp.store for each in survey.reports.values()):
-            return True
-        members = self.members
-        masters = {at for at, each in survey.reports.items() if each.is_master}
-        most_are_empty = is_majority([*map(str, survey.reports)], [*map(str, members)])
-        return bool(masters - members or (masters and most_are_empty))
 
 
 def _address(node: Node) -> str:

@@ -200,17 +200,19 @@ class SentinelTopology:
     async def _has_terms_elsewhere(
         self, answers: Answers[SentinelReport], *, demoted: bool
     ) -> bool:
-        """Look for terms on the replicas, in a process that has not seen a stamp yet.
+        """Look for terms on the replicas, if no master has shown this process a stamp.
 
-        The process may have started while no master responded, or while the master had an empty
-        disk. The guards demote such a master without an election.
+        The process may have started while no master responded. Or the Sentinels have promoted a
+        node with an empty disk, which the guards demote without an election.
         """
         known = self.terms.stamp
         if known is None or (demoted and not known.store):
             nodes = {each.node for view in answers.given.values() for each in view.replicas}
             # A hung replica must not delay the failover of a store without terms.
             survey = await self.terms.survey(nodes, len(nodes) if known is None else 1)
-            self.terms.stamp = survey.stamp if survey.stamp.has_terms else known
+            # In such a store, a stamp without a running leader may be from a former store's disk.
+            if survey.stamp.has_terms and (known is None or survey.leader):
+                self.terms.stamp = survey.stamp
         return self.terms.is_on
 
     async def _find_named(self) -> tuple[Node, int] | None:
