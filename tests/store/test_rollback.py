@@ -68,6 +68,27 @@ async def test_a_flush_is_detected_by_a_process_that_was_idle(queue, hours):
     await assert_rejected(queue.add("a"))
 
 
+async def test_a_call_that_was_queued_before_the_lost_write_detects_the_loss(queue, monkeypatch):
+    """Otherwise that call raises the store's counter over the gap, and hides the loss for good."""
+    await queue.add("kept")
+    roll_back = snapshot(queue)
+    route, is_queued, may_send = queue.store.router.route, asyncio.Event(), asyncio.Event()
+
+    async def hold_the_first_call(*arguments, **options):
+        if not is_queued.is_set():
+            is_queued.set()
+            await may_send.wait()
+        return await route(*arguments, **options)
+
+    monkeypatch.setattr(queue.store.router, "route", hold_the_first_call)
+    queued = asyncio.create_task(queue.add("queued"))
+    await is_queued.wait()
+    await queue.add("lost")
+    roll_back()
+    may_send.set()
+    await assert_rejected(queued)
+
+
 async def test_a_removed_counter_is_no_loss_and_detects_the_next_one(queue, open_store_here):
     await queue.add("a")
     queue.clock.advance(3 * HOUR_MS)

@@ -16,13 +16,13 @@ NUMBER_BYTES = 8
 
 
 class AtSend:
-    """An integer argument whose value is computed when its script is sent.
+    """An argument whose value is computed when its script is sent.
 
     A request may wait in the queue, and a clock reading from before that wait would look like clock
     skew to the script.
     """
 
-    def value(self) -> int:
+    def value(self) -> int | str:
         """Return the argument for this send."""
         raise NotImplementedError
 

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from ddq.entropy import Clock, Entropy, SystemClock
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.legacy import old_constructor
+from ddq.store.pipeline.pending import Argument, AtSend
 from ddq.store.schema.keys import KNOWN_SHARDS_MAX_COUNT
 from ddq.task import Durability
 
@@ -77,11 +78,9 @@ class Ledger:
     since_ms: int
     confirmed: dict[Scope, Confirmed] = field(default_factory=dict)
 
-    def arguments(self, scope: Scope) -> list[str | int]:
+    def arguments(self, scope: Scope) -> list[Argument]:
         """Return the script arguments for the rollback check: process name, counter and details."""
-        calls, recovery, store_ms, sequence, _ = self.confirmed.get(scope, NOTHING)
-        # The details share one argument, which the script parses only if its counter is too low.
-        return [self.name, calls, f"{recovery} {store_ms} {sequence}"]
+        return [self.name, _Counter(self, scope), _Details(self, scope)]
 
     def confirm(
         self,
@@ -102,6 +101,33 @@ class Ledger:
         if len(self.confirmed) > SCOPES_MAX_COUNT:
             by_age = sorted(self.confirmed.items(), key=lambda entry: entry[1].store_ms)
             self.confirmed = dict(by_age[SCOPES_MAX_COUNT // 2 :])
+
+
+@dataclass(slots=True)
+class _Counter(AtSend):
+    """The confirmed call counter, read at each send.
+
+    A call may wait in the queue while a later call is confirmed and lost. With an older value it
+    would pass the check, and raise the stored counter over the gap.
+    """
+
+    ledger: Ledger
+    scope: Scope
+
+    def value(self) -> int:
+        return self.ledger.confirmed.get(self.scope, NOTHING).calls
+
+
+@dataclass(slots=True)
+class _Details(AtSend):
+    """The rest of that confirmed reply, which the script parses only if its counter is too low."""
+
+    ledger: Ledger
+    scope: Scope
+
+    def value(self) -> str:
+        _, recovery, store_ms, sequence, _ = self.ledger.confirmed.get(self.scope, NOTHING)
+        return f"{recovery} {store_ms} {sequence}"
 
 
 NO_PROCESS: list[str | int] = ["", 0, 0]
