@@ -288,4 +288,5 @@ class Sentinel(Server):
         is_chosen = self.failover is not None and self.failover.chosen is replica
         fields, info = replica.fields("slave", *["promoted"] * is_chosen), replica.as_replica
         fields["master-link-status"] = "ok" if info.get("master_link_status") == "up" else "err"
+        fields["info-refresh"] = round(1_000 * (self.loop.now_s - max(replica.info_s, 0.0)))
         return flat(fields | {"slave-priority": info.get("slave_priority", 100)})

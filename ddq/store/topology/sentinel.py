@@ -190,7 +190,9 @@ class SentinelTopology:
         end_s = loop.time() + PROMOTION_TIMEOUT_S
         while loop.time() < end_s:
             reports = (await self._ask_sentinels(needs_majority=False)).given.values()
-            if not any(report.is_promoting and leader in report.promoted for report in reports):
+            # A Sentinel that is cut off from the leader must not hold up a process that comes late.
+            hearing = (each for each in reports if each.promoted_silent_s < PROMOTION_TIMEOUT_S)
+            if not any(each.is_promoting and leader in each.promoted for each in hearing):
                 return
             await asyncio.sleep(GAP_S)
             if not (await self.terms.survey([leader], 1)).leader:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import redis.exceptions
 
+from ddq.config import MS_PER_SECOND
 from ddq.store.connection import Connection, NotSentError, ReplyLostError
 from ddq.store.topology.base import Replica, SentinelSettings
 from ddq.store.topology.election import (
@@ -63,6 +64,7 @@ class SentinelReport:
         is_promoting: whether it waits to see the promotion of a replica.
         promoted: that replica.
         is_down: whether it considers the master down.
+        promoted_silent_s: the time since that replica last answered its INFO.
     """
 
     run_id: bytes
@@ -74,6 +76,7 @@ class SentinelReport:
     is_promoting: bool = False
     promoted: tuple[Node, ...] = ()
     is_down: bool = False
+    promoted_silent_s: float = 0.0
 
     def __str__(self) -> str:
         return f"{self.master} since epoch {self.epoch}"
@@ -112,6 +115,8 @@ async def ask_sentinel(connection: Connection, sentinel: Node, name: str) -> Sen
         fields = _fields(state)
         master = Node(address[0].decode(), int(address[1]))
         peers, followers = list(map(_fields, others)), list(map(_fields, replicas))
+        promoted = [each for each in followers if "promoted" in each["flags"].split(",")]
+        silent_ms = max((int(each.get("info-refresh", 0)) for each in promoted), default=0)
         return SentinelReport(
             run_id=run_id,
             master=master,
@@ -134,8 +139,9 @@ async def ask_sentinel(connection: Connection, sentinel: Node, name: str) -> Sen
             others=tuple(map(_node, peers)),
             replicas=tuple(map(_replica, followers)),
             is_promoting=fields.get("failover-state") == "wait_promotion",
-            promoted=tuple(_node(r) for r in followers if "promoted" in r["flags"].split(",")),
+            promoted=tuple(map(_node, promoted)),
             is_down=_is_down(fields),
+            promoted_silent_s=silent_ms / MS_PER_SECOND,
         )
     except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error

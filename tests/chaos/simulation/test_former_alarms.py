@@ -1,5 +1,7 @@
 """The situations in which drawn seeds have raised alarms, as explicit plans named by the seeds."""
 
+import random
+
 import pytest
 
 from chaos.simulation.plan import Fault, Plan, Round
@@ -137,3 +139,22 @@ def test_a_fault_of_the_active_scheduler_hits_the_scheduler_that_leads(engine, t
         timeline = play(engine, plan, tmp_path_factory.mktemp("run")).timeline
         victims |= {line.text for line in timeline if "active-scheduler" in line.text}
     assert len(victims) == 1
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_paused_server_does_not_wait_anew_for_a_stuck_sentinel(engine, tmp_path, seed):
+    """As in 8150202000112, the Sentinel of a coordinated failover never sees its promotion."""
+    between = random.Random(seed).uniform
+    pauses = [
+        Fault("pause", "server", pick=pick, begin_s=0.79, hold_s=between(2.5, 4), number=2 + pick)
+        for pick in ([0], [1], [0, 1])[seed % 3]
+    ]
+    plan = storm(
+        seed,
+        Setup(down_after_s=1.0, leader_lease_s=1.0, copy_s=3.0, shares_disk=True, runs_worker=True),
+        Fault("failover", pick=2495144496, begin_s=0.79, hold_s=2.0),
+        *pauses,
+        Fault("cut", "replica", pick=0, begin_s=between(2.1, 2.6), hold_s=4.0, number=1),
+    )
+    outcome = play(engine, plan, tmp_path)
+    assert not outcome.findings, "\n".join(map(str, [*outcome.timeline, *outcome.findings]))

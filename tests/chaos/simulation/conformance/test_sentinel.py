@@ -121,6 +121,22 @@ async def test_a_replica_that_has_become_a_master_keeps_its_last_priority(stage)
 
 
 @on_both
+async def test_a_sentinel_reports_the_age_of_a_replicas_last_info(stage):
+    nodes = _, replica = await stage.store(2)
+    (only,) = await stage.sentinels(nodes, 1)
+
+    async def age_ms():
+        return int(as_pairs((await only("SENTINEL REPLICAS main"))[0])["info-refresh"])
+
+    await asyncio.sleep(0.5)
+    await replica.pause()
+    before_ms = await age_ms()
+    await asyncio.sleep(2)
+    assert 0 < before_ms <= 11_000
+    assert await age_ms() - before_ms >= 1_990
+
+
+@on_both
 async def test_a_loading_replica_is_chosen_without_an_offset_and_rejects_its_promotion(stage):
     nodes = master, replica = await stage.node(), await stage.node(copy_s=12)
     await master(";".join(f"SETRANGE {key} 20000 x" for key in range(KEYS_COUNT)))
