@@ -66,6 +66,8 @@ _TERMS_SIZES = (
     "--restarts=1 --nodes=5 --sick=1",
 )
 """Each is larger than the models of tests/models/test_terms.py."""
+_FIXED_SEEDS = "-Wignore:The --hypothesis-seed="
+"""Tests of planted bugs keep their own seed, and Hypothesis warns of that."""
 _LOST, _NOT_LOST = "^a write is lost", "^(holds|not finished): "
 _T = TypeVar("_T")
 
@@ -116,7 +118,7 @@ def _tests(budget: Budget, folder: str = "tests") -> Iterator[Step]:
     profile = ("env", "HYPOTHESIS_PROFILE=nightly", f"HYPOTHESIS_EXAMPLES={examples}")
     for seed in itertools.count(budget.seed):
         for file in budget.shuffled(files):
-            flags = ("-q", f"--hypothesis-seed={seed}", str(file.relative_to(ROOT)))
+            flags = ("-q", _FIXED_SEEDS, f"--hypothesis-seed={seed}", str(file.relative_to(ROOT)))
             yield Step((*profile, f"FIRST_SEED={seed}", *_PYTHON, "pytest", *flags), "^FAILED ")
 
 
