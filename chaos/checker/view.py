@@ -73,6 +73,7 @@ class RunView:
         self.history = history
         self.journal = journal
         self.final = final
+        self._allowed_error_ms = bounds.clock_error_ms
         error_ms = clock_error_ms(history, bounds.clock_error_ms)
         self.bounds = msgspec.structs.replace(bounds, clock_error_ms=error_ms)
         self.run = history.run
@@ -201,7 +202,10 @@ class RunView:
         if not self.wrong_clocks.troubled(first_ns, last_ns):
             return first_ns, last_ns
         # The clock may have been wrong only while no reply was quick enough to show its offset.
-        true_ns, error_ns = (at_ms - self.run.wall_ms) * MS, self.bounds.clock_error_ms * MS
+        # In an outage, no reply shows the size of the error either.
+        is_shown = self.clock.has_reading_near(at_ms)
+        error_ms = self.bounds.clock_error_ms if is_shown else self._allowed_error_ms
+        true_ns, error_ns = (at_ms - self.run.wall_ms) * MS, error_ms * MS
         return min(first_ns, true_ns - error_ns), max(last_ns, true_ns + error_ns)
 
     # Building anomalies

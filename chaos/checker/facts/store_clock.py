@@ -123,6 +123,10 @@ class StoreClock:
         """Return whether any reply gave a usable store time."""
         return bool(self._store_ms)
 
+    def has_reading_near(self, at_ms: int) -> bool:
+        """Return whether a quick reply has a store time within NEAR_NS of ``at_ms``."""
+        return abs(self._store_ms[self._nearest(at_ms)] - at_ms) * MS <= NEAR_NS
+
     def ns_of(self, at_ms: int) -> int:
         """Convert a store time to the controller's time."""
         at = self._nearest(at_ms)

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from chaos.simulation.plan import Fault, Plan, Round
+from chaos.simulation.plan import Fault, Moment, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
 
@@ -120,6 +120,19 @@ PLANS = {
         Setup(down_after_s=1.0, leader_lease_s=1.0, shards_count=2),
         Fault("kill-host", begin_s=0.844),
         Fault("silent-host", "replica", pick=2801139985, begin_s=4.498, number=1),
+    ),
+    # The leader's clock is wrong only while no write is confirmed, so no reply shows the error.
+    "8160101000028": storm(
+        8160101000028,
+        Setup(down_after_s=1.0, leader_lease_s=1.0, copy_s=0.5, shares_disk=True, runs_worker=True),
+        Fault("cut", pick=1447553393, begin_s=0.871079, hold_s=2.952787, number=1),
+        Fault(
+            "pause", pick=1447553393, begin_s=0.871079, hold_s=3.242949, number=2, after=Moment.COPY
+        ),
+        Fault("cable", pick=1447553393, begin_s=4.803866, hold_s=1.844902, number=3),
+        Fault("failover", pick=1447553393, begin_s=4.823866, hold_s=1.924902, number=4),
+        Fault("cut", pick=1447553393, begin_s=6.798768, hold_s=2.788581, number=5),
+        Fault("clock-jump", strength=0.3, begin_s=6.798768, hold_s=2.731871, number=6),
     ),
 }
 
