@@ -45,6 +45,8 @@ CHECK_INTERVAL_S = 5.0
 RECHECK_INTERVAL_S = 0.25
 PROBE_TIMEOUT_S = 1.0
 PROMOTION_TIMEOUT_S = 2.0
+PROMOTED_SILENT_MAX_S = 2.5
+"""In a failover a Sentinel asks for INFO each second, and a new term can cost it one reply."""
 _CREDENTIALS_REJECTED = re.compile(
     "invalid username-password pair|Authentication required|without any password configured"
 )
@@ -191,7 +193,7 @@ class SentinelTopology:
         while loop.time() < end_s:
             reports = (await self._ask_sentinels(needs_majority=False)).given.values()
             # A Sentinel that is cut off from the leader must not hold up a process that comes late.
-            hearing = (each for each in reports if each.promoted_silent_s < PROMOTION_TIMEOUT_S)
+            hearing = (each for each in reports if each.promoted_silent_s < PROMOTED_SILENT_MAX_S)
             if not any(each.is_promoting and leader in each.promoted for each in hearing):
                 return
             await asyncio.sleep(GAP_S)
