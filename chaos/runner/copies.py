@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import NamedTuple
 
 from chaos.clusters import StoreNode
@@ -27,8 +28,12 @@ class Copies:
     def __init__(self, cluster: SentinelCluster, mode: Mode) -> None:
         self._cluster, self._mode = cluster, mode
 
-    async def look(self, lost: frozenset[StoreNode]) -> SeenCopies:
-        """Return the copies to the nodes that are not lost."""
+    async def look(self, lost: frozenset[StoreNode], slow_ips: Collection[str] = ()) -> SeenCopies:
+        """Return the copies to the nodes that are not lost.
+
+        Args:
+            slow_ips: the nodes with a slow disk, which confirm no write in time.
+        """
         data = self._cluster.data
         nodes = [node for node in data if node not in lost]
         lists = await asyncio.gather(*map(self._replicas_of, nodes))
@@ -39,7 +44,8 @@ class Copies:
         needed_count = len(data) if self._mode is Mode.ALL else len(data) // 2 + 1
         # Count the master and its online replicas. No master lists a node that has restarted
         # during a long copy, because the guards admit that node only after the copy.
-        return SeenCopies(copying, online, bool(copying) and 1 + len(online) < needed_count)
+        prompt_count = 1 + len(online.difference(slow_ips))
+        return SeenCopies(copying, online, bool(copying) and prompt_count < needed_count)
 
     async def _replicas_of(self, node: StoreNode) -> list[dict[str, str]]:
         words = ("INFO", "replication")

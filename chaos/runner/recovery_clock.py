@@ -168,7 +168,7 @@ class RecoveryClock:
         if self._copies is None or self._has_passed(COPIES_WATCHED_MS):
             self._copying_ips.clear()
             return ""
-        seen = await self._copies.look(self._lost)
+        seen = await self._copies.look(self._lost, self._slow_ips)
         has_ended = not self._copying_ips.isdisjoint(seen.online_ips)
         self._copying_ips = (self._copying_ips - seen.online_ips) | seen.copying_ips
         if seen.copying_ips:

@@ -168,6 +168,11 @@ async def test_a_replica_that_the_master_does_not_list_is_not_in_sync(copies_s, 
     assert (await CopyingStore(copies_s).watched())[0] == deadline_s
 
 
+@pytest.mark.parametrize(("slow", "deadline_s"), [(DATA[2], 25.25), (DATA[1], 8)])
+async def test_a_slow_replica_does_not_stand_in_for_a_healthy_one_that_copies(slow, deadline_s):
+    assert (await CopyingStore((20, 0)).watched(slow=frozenset({slow})))[0] == deadline_s
+
+
 async def test_a_round_whose_copies_never_end_is_judged():
     store = CopyingStore((999, 999))
     assert await store.watched(write_error=TimeoutError) == (60, {COPY})
