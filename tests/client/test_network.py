@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import importlib.util
+import math
 from pathlib import Path
 
 import grpc
@@ -34,7 +35,9 @@ class Link(Forwarder):
 
     async def _serve(self, reader, writer):
         self.transports.append(writer.transport)
-        with contextlib.closing(writer):
+        # stop() waits for every connection, so it must also cancel those that are still delayed.
+        self._served.add(asyncio.current_task())
+        with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError):
             await asyncio.sleep(self.delay_s)
             await super()._serve(reader, writer)
 
@@ -73,6 +76,16 @@ def test_the_server_drops_a_dead_stream_before_its_client_subscribes_again():
 async def test_a_slow_handshake_completes(server):
     async with linked(server, delay_s=1.5) as (_, link):
         assert link.connections_count == 1
+
+
+async def test_a_link_stops_while_it_delays_a_connection(server):
+    async with linked(server) as (_, link):
+        link.delay_s = math.inf
+        reader, writer = await asyncio.open_connection(link.node.host, link.node.port)
+        with contextlib.closing(writer):
+            await eventually(lambda: len(link.transports) == 2, None)
+            await link.stop()
+            assert await reader.read() == b""
 
 
 @pytest.mark.slow

@@ -79,6 +79,15 @@ REPAIRS = (
         "(windows := act_as_windows())",
         "import asyncio; asyncio.new_event_loop().close()\n(windows := act_as_windows())",
     ),
+    # An asyncio server waits for its connections when it closes, here for a minute.
+    (
+        "tests/client/test_network.py",
+        "with contextlib.closing(writer):",
+        (
+            "self._served.add(asyncio.current_task())\n        "
+            "with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError):"
+        ),
+    ),
     # A certificate can have several common names.
     ("clients/typescript/test/connection.test.ts", "names: string[]", "names: unknown[]"),
 )
