@@ -27,6 +27,7 @@ def test_fixture(own): pass
 def test_renamed(renamed): pass
 @pytest.mark.usefixtures("of_root")
 def test_marked(): pass
+def test_plugged(of_plugin): pass
 def test_page(): assert PAGE
 def test_table(): read(ROOT / "docs" / "reference" / "table.md")
 def test_example(): copy(ROOT / "examples" / "shop")
@@ -43,7 +44,10 @@ FILES = {
     'markers = ["a"]',
     "tests/plugin.py": "def pytest_configure(): 'plugin value'",
     "chaos/eventually.py": "def eventually(): 'wait value'",
-    "tests/conftest.py": "from tests.support.fixtures import of_root, automatic",
+    "tests/conftest.py": "from tests.support.fixtures import of_root, automatic\n"
+    "pytest_plugins = ['tests.support.plugin']",
+    "tests/support/plugin.py": "def of_plugin(): helper()\ndef helper(): 'helper value'\n"
+    "def unused(): 'unused value'\ndef pytest_configure(): 'hook value'",
     "tests/a/conftest.py": "@pytest.fixture\ndef shared(): return 'shared value'",
     "tests/a/test_a.py": TESTS,
     "tests/a/test_self.py": "def main(): 'main value'\ndef test_self(): run(PYTHON, __file__)",
@@ -63,8 +67,8 @@ FILES = {
     "clients/typescript/test/fake.ts": 'import { test } from "node:test";\nfake value',
 }
 IN_TEST_A = (
-    "plain cases helper fixture renamed marked page table example program worker app late_import "
-    "TestGroup"
+    "plain cases helper fixture renamed marked plugged page table example program worker app "
+    "late_import TestGroup"
 )
 AUTOUSE = "\n@pytest.fixture(autouse=True)\ndef automatic(): pass\n"
 
@@ -117,6 +121,11 @@ def rerun(today):
         ("tests/a/test_a.py", "PAGE =", "a = pytest.importorskip('a')\nPAGE =", IN_TEST_A),
         ("chaos/eventually.py", "wait value", "", "helper"),
         ("tests/plugin.py", "plugin value", "", f"{IN_TEST_A} self"),
+        ("tests/support/plugin.py", "helper value", "", "plugged"),
+        ("tests/support/plugin.py", "unused value", "", ""),
+        ("tests/support/plugin.py", "hook value", "", f"{IN_TEST_A} self"),
+        ("tests/support/plugin.py", "def unused", f"{AUTOUSE}def unused", f"{IN_TEST_A} self"),
+        ("tests/conftest.py", "'tests.support.plugin'", "", f"{IN_TEST_A} self"),
         ("pyproject.toml", '"-p"', '"-k", "a", "-p"', f"{IN_TEST_A} self"),
         ("pyproject.toml", '["a"]', '["a", "b"]', ""),
         ("clients/go/main_test.go", "", "package ddq\n\nfunc TestMain() {\n}", "go"),
@@ -152,6 +161,7 @@ def test_an_old_test_runs_if_it_or_an_input_has_changed(today, file, old, new, e
         ("tests/a/program.py", "program"),
         ("tests/a/unused.py", ""),
         ("tests/support/values.py", "cases late_import"),
+        ("tests/support/plugin.py", f"{IN_TEST_A} self"),
         ("docs/PAGE.md", "page"),
         ("clients/go/a_test.go", "go"),
         ("clients/typescript/test/fake.ts", "typescript"),

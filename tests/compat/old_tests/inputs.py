@@ -41,6 +41,7 @@ class Tree:
         """Return a test's source, parameters, fixtures, helpers and pages, as a comparable set."""
         path = self.root / file
         conftests = [self.root / folder / "conftest.py" for folder in file.parents]
+        conftests += [plugin for each in conftests for plugin in self._plugins(each)]
         found, seen = set(), set()
         waiting = [(path, name), (self.root / "pyproject.toml", _EVERY_TEST)]
         waiting += [(each, _EVERY_TEST) for each in conftests]
@@ -53,6 +54,11 @@ class Tree:
             waiting += names
             waiting += [(each, fixture) for each in (path, *conftests) for fixture in fixtures]
         return found
+
+    def _plugins(self, conftest):
+        """Yield a conftest.py's plugins. Their fixtures also count only for tests that use them."""
+        for statement in self._module(conftest).get(_EVERY_TEST, ()):
+            yield from filter(None, map(self._path_of, _listed_plugins(conftest, statement)))
 
     def _parse(self, path):
         """Return the top-level statements of a module by the names that they define."""
@@ -94,7 +100,8 @@ class Tree:
         contents, names, fixtures = set(), [(path, _EVERY_TEST)], set()
         for statement in module.get(name, ()):
             contents.add((where, ast.dump(statement)))
-            names += self._names_in(path, statement)
+            if not _listed_plugins(path, statement):
+                names += self._names_in(path, statement)
             for node in ast.walk(statement):
                 if isinstance(node, ast.arg):
                     fixtures.add(node.arg)
@@ -167,6 +174,15 @@ class Tree:
 
 def _is_text(node):
     return isinstance(node, ast.Constant) and isinstance(node.value, str)
+
+
+def _listed_plugins(path, statement):
+    """Return the module names in a conftest.py's ``pytest_plugins``, if they are all literal."""
+    match statement:
+        case ast.Assign(targets=[ast.Name(id="pytest_plugins")], value=ast.List(elts=names)):
+            if path.name == "conftest.py" and all(map(_is_text, names)):
+                return [each.value for each in names]
+    return []
 
 
 def _operands(node):
