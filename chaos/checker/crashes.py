@@ -6,6 +6,8 @@ explained:
 - an exit at a failpoint, and a guard's exit on the harness's SIGKILL;
 - a process that gives up its start during or soon after a fault, because the store or the server is
   away, or because the fault has given the store an unsafe setting;
+- the known crash of a Sentinel (chaos/sentinel_crash.py), during or soon after a fault of a data
+  node. Without such a fault, ddq's guards must prevent that crash;
 - the error of a handler that fails on purpose;
 - gRPC's late report to the event loop of a worker that has stopped (ddq/client/rpc/channel.py).
 """
@@ -16,12 +18,14 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from chaos.checker.facts.timeline import Timeline
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
 from chaos.history.logs import LogLine, Logs, printable
 from chaos.log_notes import NO_GUARD
+from chaos.sentinel_crash import is_known_crash
 
 ID = "CRASH"
 NAME = "no crash"
@@ -46,6 +50,8 @@ ON_PURPOSE = re.compile(r"^\w+Error: (.* fails on purpose|asked to stop)$")
 _LOOP_CLOSED = "RuntimeError: Event loop is closed"
 _OF_GRPC = "handle: <Handle PollerCompletionQueue._handle_events("
 _NO_STORE = re.compile(r"the store at .* (cannot be used|could lose confirmed writes)")
+_OF_DATA_NODES = re.compile(r"(master|replica)(-host)?|all-hosts")
+_COORDINATED = "failover"
 _UNAVAILABLE_STATUS = "5"
 _MARGIN = " |+"
 """An exception group draws these characters in front of its tracebacks."""
@@ -69,11 +75,28 @@ def crashes_in(logs: Logs, timeline: Timeline, recovery_ms: int = 0) -> Iterator
     for lines in logs.values():
         crashes: dict[str, list[LogLine]] = {}
         for line, what in (*_tracebacks(lines), *_exits(lines, timeline, recovery_ms)):
-            crashes.setdefault(printable(what[:_TEXT_MAX_LENGTH]), []).append(line)
+            if not _has_lost_old_master(lines, line, timeline, recovery_ms):
+                crashes.setdefault(printable(what[:_TEXT_MAX_LENGTH]), []).append(line)
         for what, (first, *others) in crashes.items():
             again = f", {len(others) + 1} times" if others else ""
             summary = f"{first.process} {what} ({first.file}, line {first.number}){again}"
             yield Anomaly(ID, summary, at_ns=first.at_ns or 0)
+
+
+def _has_lost_old_master(
+    lines: Sequence[LogLine], line: LogLine, timeline: Timeline, recovery_ms: int
+) -> bool:
+    """Return whether a line reports a Sentinel's known crash, and a fault explains that crash."""
+    if line.at_ns is None or "crashed by signal" not in line.text:
+        return False
+    faults = [
+        window
+        for window in timeline.windows
+        if window.kind != _COORDINATED and _OF_DATA_NODES.fullmatch(window.target)
+    ]
+    near_faults = replace(timeline, windows=faults).quiet(recovery_ms * MS)
+    report = (each.text for each in lines if each.number > line.number)
+    return near_faults.troubled(line.at_ns, line.at_ns) and is_known_crash(report)
 
 
 def _tracebacks(lines: Sequence[LogLine]) -> Iterator[tuple[LogLine, str]]:

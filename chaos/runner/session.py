@@ -54,6 +54,7 @@ from chaos.runner.monitors.faults import PROBE_TOPIC, FaultRecorder
 from chaos.runner.monitors.logs import timing_logs
 from chaos.runner.monitors.processor_waits import processor_waits
 from chaos.runner.monitors.rollback import lasting_rollback
+from chaos.runner.monitors.sentinels import restarting_sentinels
 from chaos.runner.monitors.store import watching
 from chaos.runner.monitors.usable import is_usable
 from chaos.runner.progress import Progress, shown
@@ -261,6 +262,7 @@ class RecordedSession:
                 self.plan.mode,
                 shards=self._pool.shards,
             ),
+            restarting_sentinels(self.deployment.cluster),
             self._pool.at_work(),
             self.staying,
         ):

@@ -21,12 +21,12 @@ GUARD = "ERROR keeper: the guard of this data node exited with status {}, and is
 CHILD = "ERROR ddq.processes: process 1 {}; starting a replacement in 0.1 s\n"
 
 
-def crashes(folder, file, text, *, status=None, fault=None, at_s=1):
+def crashes(folder, file, text, *, status=None, fault=None, at_s=1, of=("some", "master")):
     history = SyntheticHistory()
     history.enqueue("a", delay_ms=3_600_000)
     if fault:
-        history.note("nemesis", "fault", FaultNote("some", "master", "inject"))
-        history.note("nemesis", "fault", FaultNote("some", "master", "heal", detail=fault))
+        history.note("nemesis", "fault", FaultNote(*of, "inject"))
+        history.note("nemesis", "fault", FaultNote(*of, "heal", detail=fault))
     history.wait(100)
     history.get("a")
     run = write_run(folder, history, drained=False)
@@ -165,3 +165,35 @@ def test_only_a_failpoint_or_a_missing_store_explains_an_exit(tmp_path, text, op
 )
 def test_each_kill_of_a_guard_explains_one_exit(tmp_path, text, fault, is_crash):
     assert bool(crashes(tmp_path, "store/d1.log", text, fault=fault)) == is_crash
+
+
+def crash_report(function):
+    return (
+        "=== VALKEY BUG REPORT START: Cut & paste starting from here ===\n"
+        "# valkey 9.0.3 crashed by signal: 11, si_code: 1\n"
+        f"valkey-sentinel 127.0.0.1:26379 [sentinel]({function}+0x4b) [0x56213665a24b]\n"
+        "------ STACK TRACE DONE ------\n"
+    )
+
+
+KNOWN, OTHER = crash_report("sentinelKillClients"), crash_report("sentinelTimer")
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "is_crash"),
+    [
+        (KNOWN, {"of": ("kill", "master-host")}, False),
+        (2 * KNOWN, {"of": ("partition-any", "all-hosts")}, False),
+        (KNOWN, {"fault": None}, True),
+        (KNOWN, {"at_s": 60}, True),
+        (KNOWN, {"of": ("failover", "master")}, True),
+        (KNOWN, {"of": ("kill", "api")}, True),
+        (OTHER, {}, True),
+        (OTHER + KNOWN, {}, True),
+        (KNOWN + OTHER, {}, True),
+        (OTHER.partition("------")[0] + KNOWN, {}, True),
+    ],
+)
+def test_only_a_fault_of_a_data_node_explains_the_known_crash(tmp_path, text, options, is_crash):
+    found = crashes(tmp_path, "store/s1.log", text, **{"fault": "any"} | options)
+    assert bool(found) == is_crash
