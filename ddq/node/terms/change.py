@@ -54,7 +54,16 @@ def seal(replication_user: str) -> Command:
 
 def detach(address: str) -> Command:
     """Return the command that ends a node's replication, but still allows a partial resync."""
-    return ("REPLICAOF", split_address(address)[0], 0)
+    return ("REPLICAOF", loopback_of(address), 0)
+
+
+def loopback_of(address: str) -> str:
+    """Return the host whose port 0 rejects a node's connections at once.
+
+    The announced host can drop them, as a Kubernetes Service does. A server that has just
+    reconnected to its master would then block for up to 5 s.
+    """
+    return "::1" if ":" in split_address(address)[0] else "127.0.0.1"
 
 
 def promise_settings(term: int, password: str | None) -> dict[str, str]:

@@ -21,10 +21,10 @@ from ddq.node.local.config import Directives, quoted
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.terms.access import Access, RejectedError
-from ddq.node.terms.change import detach, promise_settings, seal
+from ddq.node.terms.change import detach, loopback_of, promise_settings, seal
 from ddq.node.terms.first_sync import watch_first_sync
 from ddq.node.terms.guard import Guard
-from ddq.node.terms.link import Link, LinkError, split_address
+from ddq.node.terms.link import Link, LinkError
 from ddq.node.terms.observer import Observer, guard_name
 from ddq.node.terms.plan import ELECTION_S
 from ddq.node.terms.self_check import SelfCheck
@@ -87,7 +87,7 @@ class Joining:
         if not self.forced:
             await self._until_replaced()
         self.promise = self.promise or 0
-        return Follow(f"{split_address(self.own)[0]}:0")
+        return Follow(f"{loopback_of(self.own)}:0")
 
     async def _until_replaced(self) -> None:
         """Give the Sentinels time to replace this node, if they name it and the others can go on.

@@ -93,7 +93,7 @@ class FakeNode:
             "replica-priority": "100",
         }
         self.users = {"default": {"on", _PASSWORD_RULE, *(["+psync"] if user == "default" else [])}}
-        self.source = f"{address.split(':')[0]}:0"
+        self.source = "127.0.0.1:0"
         self.upstream, self.streams = None, []
         self.clients, self.waiting = [], []
         self.is_failing_over = self.has_write_error = False

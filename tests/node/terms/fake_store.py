@@ -187,7 +187,8 @@ class FakeStore:
         """Let these nodes connect, and receive at most ``limit`` versions of the data."""
         for host in self.nodes if hosts is None else hosts:
             node = self.nodes[host]
-            if not node.source or not self.reaches(host, node.source[0]):
+            is_detached = not node.source or node.source.endswith(":0")
+            if is_detached or not self.reaches(host, node.source[0]):
                 node.drop_upstream()
                 continue
             stream, master = node.upstream, self.nodes[node.source[0]]
