@@ -11,6 +11,21 @@ from collections.abc import Iterable
 from itertools import takewhile
 
 REPORT_START = "BUG REPORT START"
+TAKES_A_NODE_AWAY = frozenset(
+    {
+        *("kill", "kill-in-rewrite", "power-loss", "power-loss-everywhere", "sentinel-crash"),
+        *("pause", "pause-until-replaced", "pause-then-isolate", "pause-then-pause", "silent-host"),
+        *("partition-host", "partition-short", "partition-node", "partition-through", "strand"),
+        *("partition-ring", "partition-any", "packet-loss", "cable", "failover-lagging"),
+        *("empty-disk", "truncated-log", "spoilt-log", "full-disk", "returning-master"),
+        *("restart-then-isolate", "disk-image", "cold-start", "data-loss", "replace-host"),
+        "client-kill",
+    }
+)
+"""The kinds of fault that can end a Sentinel's connection to a data node without warning.
+
+A rolling restart is not among them, because its procedure must prevent the crash.
+"""
 _STACK_END = "STACK TRACE DONE"
 _FRAME = "(sentinelKillClients+"
 

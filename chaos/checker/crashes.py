@@ -6,8 +6,8 @@ explained:
 - an exit at a failpoint, and a guard's exit on the harness's SIGKILL;
 - a process that gives up its start during or soon after a fault, because the store or the server is
   away, or because the fault has given the store an unsafe setting;
-- the known crash of a Sentinel (chaos/sentinel_crash.py), during or soon after a fault of a data
-  node. Without such a fault, ddq's guards must prevent that crash;
+- the known crash of a Sentinel (chaos/sentinel_crash.py), during or soon after a fault that takes
+  a data node away. Without such a fault, ddq's guards and procedures must prevent that crash;
 - the error of a handler that fails on purpose;
 - gRPC's late report to the event loop of a worker that has stopped (ddq/client/rpc/channel.py).
 """
@@ -25,7 +25,7 @@ from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
 from chaos.history.logs import LogLine, Logs, printable
 from chaos.log_notes import NO_GUARD
-from chaos.sentinel_crash import is_known_crash
+from chaos.sentinel_crash import TAKES_A_NODE_AWAY, is_known_crash
 
 ID = "CRASH"
 NAME = "no crash"
@@ -51,7 +51,6 @@ _LOOP_CLOSED = "RuntimeError: Event loop is closed"
 _OF_GRPC = "handle: <Handle PollerCompletionQueue._handle_events("
 _NO_STORE = re.compile(r"the store at .* (cannot be used|could lose confirmed writes)")
 _OF_DATA_NODES = re.compile(r"(master|replica)(-host)?|all-hosts")
-_COORDINATED = "failover"
 _UNAVAILABLE_STATUS = "5"
 _MARGIN = " |+"
 """An exception group draws these characters in front of its tracebacks."""
@@ -92,7 +91,7 @@ def _has_lost_old_master(
     faults = [
         window
         for window in timeline.windows
-        if window.kind != _COORDINATED and _OF_DATA_NODES.fullmatch(window.target)
+        if window.kind in TAKES_A_NODE_AWAY and _OF_DATA_NODES.fullmatch(window.target)
     ]
     near_faults = replace(timeline, windows=faults).quiet(recovery_ms * MS)
     report = (each.text for each in lines if each.number > line.number)

@@ -8,11 +8,13 @@ import pytest
 
 from chaos.checker.judge import judge
 from chaos.clusters.process import SentinelCluster
+from chaos.faults.catalogue import KINDS
 from chaos.faults.guards import note_missing_guards
 from chaos.history.notes import FaultNote
 from chaos.history.run_folder import Run
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
 from chaos.log_notes import NO_GUARD, note_exit
+from chaos.sentinel_crash import TAKES_A_NODE_AWAY
 from ddq.telemetry.logs import within_one_event
 
 GAVE_UP = "ddq: the store at sentinel://s1/mymaster cannot be used, after 60 s: no leader\n"
@@ -188,12 +190,23 @@ KNOWN, OTHER = crash_report("sentinelKillClients"), crash_report("sentinelTimer"
         (KNOWN, {"at_s": 60}, True),
         (KNOWN, {"of": ("failover", "master")}, True),
         (KNOWN, {"of": ("kill", "api")}, True),
+        (KNOWN, {"of": ("client-kill", "master")}, False),
+        (KNOWN, {"of": ("rolling-restart", "all-hosts")}, True),
+        (KNOWN, {"of": ("script-flush", "master")}, True),
+        (KNOWN, {"of": ("partition-clients", "master")}, True),
+        (KNOWN, {"of": ("priorities", "replica")}, True),
+        (KNOWN, {"of": ("slow-disk", "replica")}, True),
         (OTHER, {}, True),
         (OTHER + KNOWN, {}, True),
         (KNOWN + OTHER, {}, True),
         (OTHER.partition("------")[0] + KNOWN, {}, True),
     ],
 )
-def test_only_a_fault_of_a_data_node_explains_the_known_crash(tmp_path, text, options, is_crash):
-    found = crashes(tmp_path, "store/s1.log", text, **{"fault": "any"} | options)
+def test_only_a_lost_data_node_explains_the_known_crash(tmp_path, text, options, is_crash):
+    loss = {"fault": "any", "of": ("kill", "master")}
+    found = crashes(tmp_path, "store/s1.log", text, **loss | options)
     assert bool(found) == is_crash
+
+
+def test_each_fault_that_explains_the_known_crash_exists():
+    assert TAKES_A_NODE_AWAY.issubset(kind.name for kind in KINDS)
