@@ -37,7 +37,9 @@ def seen_in_console(deployment: Composed, scope: str) -> str:
         return deployment.compose("logs", "server").count("reloaded the access file")
 
     # A new token works within a second, and the console may ask any of the servers.
-    expected_count = reloads_count() + len(deployment.compose("ps", "--quiet", "server").split())
+    # Each server reloads the file twice: for its metrics and for its API.
+    servers = deployment.compose("ps", "--quiet", "server").split()
+    expected_count = reloads_count() + 2 * len(servers)
     token = deployment.create_token("viewer", scope).read_text().strip()
     wait_until(lambda: reloads_count() >= expected_count)
     _, _, port = deployment.compose("port", "console", "50080").strip().rpartition(":")
