@@ -35,6 +35,12 @@ from ddq.store.term import COPY_STAMP, Stamp, is_majority
 
 FORCED_STEP = 1_000_000
 """A forced term is the next multiple of this, so that it exceeds the terms of the missing nodes."""
+NOWHERE = "127.0.0.1:0"
+"""The master of a detached node. Connections to this address must fail at once.
+
+A server that has just reconnected to its master otherwise blocks for up to 5 s. The announced host
+can drop connections, as a Kubernetes Service does, and so can ``::1`` on a host that lacks it.
+"""
 CALLS = files("ddq.node.terms").joinpath("calls.lua").read_text(encoding="utf-8")
 # DEL comes first, because a script that has begun to write may continue on a full store.
 STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))" + COPY_STAMP
@@ -52,18 +58,9 @@ def seal(replication_user: str) -> Command:
     return ("ACL", "SETUSER", replication_user, "-psync", "-sync")
 
 
-def detach(address: str) -> Command:
+def detach(address: str) -> Command:  # noqa: ARG001 - earlier releases offered the argument
     """Return the command that ends a node's replication, but still allows a partial resync."""
-    return ("REPLICAOF", loopback_of(address), 0)
-
-
-def loopback_of(address: str) -> str:
-    """Return the host whose port 0 rejects a node's connections at once.
-
-    The announced host can drop them, as a Kubernetes Service does. A server that has just
-    reconnected to its master would then block for up to 5 s.
-    """
-    return "::1" if ":" in split_address(address)[0] else "127.0.0.1"
+    return ("REPLICAOF", *split_address(NOWHERE))
 
 
 def promise_settings(term: int, password: str | None) -> dict[str, str]:

@@ -21,7 +21,7 @@ from ddq.node.local.config import Directives, quoted
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.terms.access import Access, RejectedError
-from ddq.node.terms.change import detach, loopback_of, promise_settings, seal
+from ddq.node.terms.change import NOWHERE, detach, promise_settings, seal
 from ddq.node.terms.first_sync import watch_first_sync
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.link import Link, LinkError
@@ -87,7 +87,7 @@ class Joining:
         if not self.forced:
             await self._until_replaced()
         self.promise = self.promise or 0
-        return Follow(f"{loopback_of(self.own)}:0")
+        return Follow(NOWHERE)
 
     async def _until_replaced(self) -> None:
         """Give the Sentinels time to replace this node, if they name it and the others can go on.

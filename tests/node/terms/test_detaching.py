@@ -29,6 +29,9 @@ def _own_network():
             "address add 198.18.0.1/24 dev near",
             "address add 2001:db8::1/64 dev near nodad",
             *(f"neighbour add {ip} lladdr 02:00:00:00:00:05 dev near" for ip in SILENT.values()),
+            # Without this address, a connection to ::1 takes the default route.
+            "address delete ::1/128 dev lo",
+            f"route add ::/0 via {SILENT['IPv6']}",
         ]
         subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
         yield
