@@ -100,7 +100,7 @@ async def test_a_leader_rejects_writes_before_a_planned_term_closes_connections(
         with site.writing():
             await site.restart(replica)
             await site.assert_whole()
-        assert f"REPLICAOF {leader.ip}:0 enabled" in site.log(leader).read_text()[len(before) :]
+        assert "REPLICAOF 127.0.0.1:0 enabled" in site.log(leader).read_text()[len(before) :]
         assert await site.master() == leader
 
 
