@@ -137,7 +137,7 @@ class Gate:
                     password=self.directives.password,
                     handle=startup.handle,
                     hear=startup.hear if startup.is_listening else None,
-                    problem=startup.problem,
+                    problem=(self.terms.problem if self.terms else None) or startup.problem,
                 )
 
         context = self.tls.server_context() if self.tls else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeAlias
 
 import redis.asyncio
@@ -24,7 +24,7 @@ _SCAN_COUNT = 1_000
 _TIMEOUT_S = 5.0
 
 
-def databases(info: dict[str, Any]) -> list[int]:
+def databases(info: Mapping[str, Any]) -> list[int]:
     """Return the numbers of the databases that hold a key."""
     return [int(name[2:]) for name in info if name.startswith("db") and name[2:].isdecimal()]
 

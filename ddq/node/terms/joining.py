@@ -11,8 +11,9 @@ import contextlib
 import logging
 import secrets
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NoReturn
 
 import redis.exceptions
 
@@ -25,13 +26,13 @@ from ddq.node.terms.change import NOWHERE, detach, promise_settings, seal
 from ddq.node.terms.first_sync import watch_first_sync
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.link import Link, LinkError
-from ddq.node.terms.observer import Observer, guard_name
+from ddq.node.terms.observer import FOREIGN, Observer, guard_name
 from ddq.node.terms.plan import ELECTION_S
 from ddq.node.terms.self_check import SelfCheck
 from ddq.node.terms.settings import obstacles
 from ddq.node.terms.state import read_state, term_of
 from ddq.store.schema.keys import TERM
-from ddq.store.term import Stamp
+from ddq.store.term import Stamp, is_majority
 
 _LOAD_POLL_S = 0.02
 
@@ -47,6 +48,7 @@ class Joining:
         promise: None until the store is known to use terms.
         for_new_store: whether a store that this node bootstraps gets terms.
         forced: see Guard.
+        problem: why this node cannot start without an operator.
     """
 
     own: str
@@ -57,6 +59,7 @@ class Joining:
     promise: int | None
     for_new_store: bool = True
     forced: bool = False
+    problem: str | None = field(default=None, init=False)
 
     @property
     def config_lines(self) -> list[str]:
@@ -76,20 +79,20 @@ class Joining:
         """
         while not await server.info():  # noqa: ASYNC110 - no event reports it
             await asyncio.sleep(_LOAD_POLL_S)
+        has_stamp = False
+        # The server may have begun to load a master's data.
+        with contextlib.suppress(redis.exceptions.RedisError):
+            has_stamp = bool(await server.call("HGET", TERM, "members"))
         if self.promise is None:
-            has_stamp = False
-            # The server may have begun to load a master's data.
-            with contextlib.suppress(redis.exceptions.RedisError):
-                has_stamp = bool(await server.call("HGET", TERM, "members"))
             with contextlib.closing(Observer(self.access, self.peers)) as others:
                 while not ((has_stamp or may_discard()) and (await others.observe())[0].has_terms):  # noqa: ASYNC110
                     await asyncio.sleep(ASK_INTERVAL_S)
         if not self.forced:
-            await self._until_replaced()
+            await self._until_replaced(has_stamp=has_stamp)
         self.promise = self.promise or 0
         return Follow(NOWHERE)
 
-    async def _until_replaced(self) -> None:
+    async def _until_replaced(self, *, has_stamp: bool) -> None:
         """Give the Sentinels time to replace this node, if they name it and the others can go on.
 
         Clients that follow the Sentinels would otherwise wait for this node's full synchronization.
@@ -99,11 +102,22 @@ class Joining:
         with contextlib.closing(Observer(self.access, self.peers)) as others:
             while True:
                 group, choice = await others.observe()
+                older = [at for at, node in group.nodes.items() if node.has_data_without_terms]
+                if has_stamp and not group.stamp.store and is_majority(older, self.peers):
+                    await self._stay_closed()
                 is_late = loop.time() > began_s + choice.down_after_s + ELECTION_S
                 if choice.named != self.own or group.awaited or is_late:
                     return
                 log.waiting("the Sentinels still name this node as master")
                 await asyncio.sleep(ASK_INTERVAL_S)
+
+    async def _stay_closed(self) -> NoReturn:
+        """Wait for an operator, since servers would take this node's stamp for their store's."""
+        self.problem = f"most data nodes have no terms, so this node {FOREIGN}"
+        log = WaitLog()
+        while True:
+            log.waiting(self.problem)
+            await asyncio.sleep(ASK_INTERVAL_S)
 
     async def prepare(self, server: HiddenServer) -> None:
         """Make a server with a promise safe to open, whatever its configuration files say."""

@@ -168,10 +168,21 @@ def group_of(
 
 
 def _store_id(nodes: Collection[NodeState]) -> str:
-    """Return the id of the store that most nodes belong to. An intact node wins a tie."""
+    """Return the id of the store that most nodes belong to. An intact node wins a tie.
+
+    The id is empty for a store that never had terms.
+    """
     counts = Counter(node.stamp.store for node in nodes if node.stamp.store)
     running = {node.stamp.store for node in nodes if node.is_intact}
-    return max(counts, key=lambda store: (counts[store], store in running, store), default="")
+    store = max(counts, key=lambda store: (counts[store], store in running, store), default="")
+    stamped = [node for node in nodes if node.stamp.store == store]
+    # A request for terms spreads from one node. And an intact node shows that the store has terms,
+    # so data without terms is then from an old disk.
+    has_restarted = store not in running and any(n.promise and n.stamp.term for n in stamped)
+    others = [node for node in nodes if node.has_data_without_terms]
+    # A node makes the promise 0 if its data looks obsolete, so such a node wins no tie.
+    rank = len(others), any(node.promise is None for node in others)
+    return "" if has_restarted and rank > (len(stamped), False) else store
 
 
 def _has_moved(nodes: Mapping[str, NodeState], proposed: Mapping[str, str]) -> bool:

@@ -18,6 +18,7 @@ from ddq.node.terms.poller import Poller
 from ddq.node.terms.roster import Roster
 from ddq.node.terms.state import NodeState, read_state
 
+FOREIGN = "has the data of another store; give it the right data folder, or an empty one"
 _GUARD = re.compile(rb" name=(ddq-guard/\S+)")
 
 
@@ -103,7 +104,7 @@ class Observer:
     def cause(self, address: str, group: Group) -> str:
         """Return why a member is missing from the group, as the rest of a sentence about it."""
         if address in group.foreign:
-            return "has the data of another store; give it the right data folder, or an empty one"
+            return FOREIGN
         return self.nodes.failures.get(address, "did not respond")
 
     def close(self) -> None:

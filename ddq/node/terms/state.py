@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from ddq.node.local.contents import databases
 from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
@@ -88,6 +89,11 @@ class NodeState:
         return self.promise is not None and self.stamp.lists(self.run_id)
 
     @property
+    def has_data_without_terms(self) -> bool:
+        """Return whether the node has data, but has taken part in no term and has no store id."""
+        return not self.promise and not self.stamp.store and bool(databases(self.info))
+
+    @property
     def leads(self) -> bool:
         """Return whether other nodes can copy this node, in the term of its stamp."""
         has_user = "on" in self.users.get(user_of(self.stamp.term), ())
@@ -166,7 +172,7 @@ async def read_state(
     """
     *replies, may_sync = await link.send(
         *first,
-        ("INFO", "server", "clients", "replication", "persistence"),
+        ("INFO", "server", "clients", "replication", "persistence", "keyspace"),
         ("CONFIG", "GET", *_SETTINGS),
         ("ACL", "LIST"),
         ("HGETALL", TERM),

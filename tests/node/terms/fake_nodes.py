@@ -178,6 +178,8 @@ class FakeNode:
             f"master_failover_state:{failover}",
             f"aof_last_write_status:{'err' if self.has_write_error else 'ok'}",
         ]
+        if self.data.offset and "keyspace" in sections:
+            lines.append(f"db0:keys={self.data.offset}")
         for index, stream in enumerate(self.streams):
             host, port = stream.replica.split(":")
             offset = stream.acknowledged + 1

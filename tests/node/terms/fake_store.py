@@ -103,6 +103,11 @@ class FakeStore:
         self._start(host, old.history[:kept_count], user_of(0) if empty else old.saved_user)
         self.nodes[host].disk = old.disk
 
+    def restart_with(self, host, data, user):
+        """Restart a node with another disk."""
+        self.stop(host)
+        self._start(host, [data], user)
+
     def set_disk(self, host, disk=HEALTHY):
         node = self.nodes[host]
         node.disk = disk
