@@ -27,7 +27,7 @@ from ddq.node.decision import Follow, Lead
 from ddq.node.local.config import Directives
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.local.tls import Tls
-from ddq.node.position import Position
+from ddq.node.position import Position, Report, State
 from ddq.node.reasons import ASK_INTERVAL_S
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.joining import Joining
@@ -128,6 +128,11 @@ class Gate:
             forced=self.forced,
         )
 
+        async def handle(verb: bytes) -> Report:
+            # A node that stays closed is as good as lost, and nobody should wait for its data.
+            is_closed = self.terms and self.terms.problem
+            return State.UNREACHABLE if is_closed else await startup.handle(verb)
+
         async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             # Python 3.11 logs a traceback for a handler that the end of the loop cancels.
             with contextlib.suppress(asyncio.CancelledError):
@@ -135,7 +140,7 @@ class Gate:
                     reader,
                     writer,
                     password=self.directives.password,
-                    handle=startup.handle,
+                    handle=handle,
                     hear=startup.hear if startup.is_listening else None,
                     problem=(self.terms.problem if self.terms else None) or startup.problem,
                 )

@@ -102,8 +102,12 @@ class Joining:
         with contextlib.closing(Observer(self.access, self.peers)) as others:
             while True:
                 group, choice = await others.observe()
-                older = [at for at, node in group.nodes.items() if node.has_data_without_terms]
-                if has_stamp and not group.stamp.store and is_majority(older, self.peers):
+                running = [
+                    at
+                    for at, node in group.nodes.items()
+                    if node.has_data_without_terms and node.promise is None
+                ]
+                if has_stamp and not group.stamp.store and is_majority(running, self.peers):
                     await self._stay_closed()
                 is_late = loop.time() > began_s + choice.down_after_s + ELECTION_S
                 if choice.named != self.own or group.awaited or is_late:

@@ -176,13 +176,22 @@ def _store_id(nodes: Collection[NodeState]) -> str:
     running = {node.stamp.store for node in nodes if node.is_intact}
     store = max(counts, key=lambda store: (counts[store], store in running, store), default="")
     stamped = [node for node in nodes if node.stamp.store == store]
-    # A request for terms spreads from one node. And an intact node shows that the store has terms,
-    # so data without terms is then from an old disk.
-    has_restarted = store not in running and any(n.promise and n.stamp.term for n in stamped)
-    others = [node for node in nodes if node.has_data_without_terms]
-    # A node makes the promise 0 if its data looks obsolete, so such a node wins no tie.
-    rank = len(others), any(node.promise is None for node in others)
-    return "" if has_restarted and rank > (len(stamped), False) else store
+    return "" if _is_outvoted(stamped, nodes) else store
+
+
+def _is_outvoted(stamped: Collection[NodeState], nodes: Collection[NodeState]) -> bool:
+    """Return whether these nodes have restarted with foreign disks, in a store without terms."""
+    # A request for terms spreads from one node, and an intact node shows that the store has terms.
+    has_restarted = any(node.promise and node.stamp.term for node in stamped)
+    has_restarted &= not any(node.is_intact for node in stamped)
+    members = {at for node in stamped for at in node.stamp.members}
+    # A member with the promise 0 has found at its start that its disk is from before the terms.
+    others = [
+        node
+        for node in nodes
+        if node.has_data_without_terms and (node.promise is None or node.address not in members)
+    ]
+    return has_restarted and len(others) >= len(stamped)
 
 
 def _has_moved(nodes: Mapping[str, NodeState], proposed: Mapping[str, str]) -> bool:

@@ -47,12 +47,13 @@ def test_no_guard_replaces_the_data_of_a_store_without_terms(data, members):
     foreign_count = data.draw(st.integers(1, len(members) // 2))
     empty_count = data.draw(st.integers(0, len(members) - 2 * foreign_count))
     foreign, own = order[:foreign_count], order[foreign_count + empty_count :]
-    # A node that restarts beside the foreign node alone makes the promise 0.
-    is_tied = len(own) == len(foreign)
-    promising = data.draw(st.sets(st.sampled_from(own), max_size=len(own) - is_tied))
+    foreign_hosts = data.draw(st.sampled_from([members, "PQR"]))
+    # A restarted node makes the promise 0 if the foreign data looks like a later state of its own.
+    # If the addresses are the same too, nothing tells the stores apart.
+    promising = data.draw(st.sets(st.sampled_from(own))) if foreign_hosts != members else ()
     disks = dict.fromkeys(members, Data())
     disks |= dict.fromkeys(own, OWN_DISK)
-    disks |= dict.fromkeys(foreign, foreign_disk(data.draw(st.sampled_from([members, "PQR"]))))
+    disks |= dict.fromkeys(foreign, foreign_disk(foreign_hosts))
     with contextlib.closing(FakeStore(members)) as store:
         for host, disk in disks.items():
             is_running = host in own and host not in promising
@@ -70,8 +71,7 @@ def test_no_guard_replaces_the_data_of_a_store_without_terms(data, members):
 def test_disks_from_before_the_terms_are_brought_up_to_date(data, members):
     order = data.draw(st.permutations(members))
     is_cold = data.draw(st.booleans())
-    # Without an intact node, only a majority shows which store is the right one.
-    old = order[: data.draw(st.integers(1, len(members) // 2 if is_cold else len(members) - 1))]
+    old = order[: data.draw(st.integers(1, len(members) - 1))]
     with contextlib.closing(FakeStore(members)) as store:
         store.write("A")
         store.replicate()
@@ -104,7 +104,9 @@ async def test_a_store_without_terms_goes_on_beside_a_foreign_disk(tmp_path, rol
 
         await eventually(is_explained, PATIENCE_S, "the node's log does not name the cause")
         await site.until_written(3)
-        assert FOREIGN in (await site.ddq("cold-start", "status"))[1]
+        _, status = await site.ddq("cold-start", "status")
+        assert FOREIGN in status
+        assert "loading" not in status
         assert "elect" not in (await site.ddq("terms", "status"))[1]
 
         await site.kill(node)
