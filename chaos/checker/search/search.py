@@ -77,6 +77,21 @@ class _Node(NamedTuple):
     refunded: bool = False
 
 
+def _without_numbers(node: _Node) -> _Node:
+    """Return the node without the specification's sequence numbers, which only count its steps.
+
+    On a shard with a single task, each of these numbers is below the number of any later step. So
+    nodes that differ only in them have the same continuations.
+    """
+    task = node.task
+    if task is None:
+        return node
+    successor = task.successor and task.successor._replace(revision=0)
+    return node._replace(
+        task=task._replace(revision=0, incarnation=0, origin=0, successor=successor)
+    )
+
+
 Asked = tuple[int, int, Op]
 """(begin_ns, end_ns, operation) for an operation that may have changed a task."""
 
@@ -280,9 +295,9 @@ class Search:
             node, steps = stack.pop()
             # The clock never goes back, so no order continues once it has passed a required step.
             is_too_late = any(node.mark_ms > ms and not node.done & bit for bit, ms in limits_ms)
-            if is_too_late or node in seen:
+            if is_too_late or (state := _without_numbers(node)) in seen:
                 continue
-            seen.add(node)
+            seen.add(state)
             if len(seen) > self._view.bounds.search_nodes:
                 raise TooLargeError
             left = [

@@ -40,6 +40,12 @@ def test_histories_with_retries_within_a_call_are_valid(tmp_path: Path, seed: in
     assert not false_alarm(tmp_path, seed, **with_retries(seed))
 
 
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_task_with_many_incarnations_does_not_exhaust_the_search(tmp_path: Path) -> None:
+    assert not false_alarm(tmp_path, 8313080, **with_retries(8313080))
+
+
 @pytest.mark.parametrize("seed", [*MISSED, *UNTIMELY, *UNSENT])
 def test_wrong_histories_that_were_missed_are_named(tmp_path: Path, seed: int) -> None:
     assert judge_wrong(tmp_path, seed).outcome is Outcome.NAMED
