@@ -7,6 +7,7 @@ import concurrent.futures
 import contextlib
 import getpass
 import hashlib
+import logging
 import os
 import platform
 import secrets
@@ -39,6 +40,8 @@ _UNREACHABLE = (
     "Docker Engine on this machine"
 )
 _INSTALL = "install Debian's docker.io and iptables and start dockerd as root"
+
+_log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -174,7 +177,8 @@ async def remove(engine: Engine, labels: Mapping[str, str]) -> list[str]:
     await asyncio.gather(*(engine.call(_force, each) for each in containers))
     networks = await engine.call(client.networks.list, filters=having)
     volumes = await engine.call(client.volumes.list, filters=having)
-    for each in (*networks, *volumes):
+    networks = [each for each in networks if await engine.call(_remove_network, each)]
+    for each in volumes:
         await engine.call(_remove, each)
     return [
         *(f"container {each.name}" for each in containers),
@@ -187,6 +191,28 @@ def _remove(thing: Any) -> None:
     # Another run may sweep at the same time.
     with contextlib.suppress(docker.errors.NotFound):
         thing.remove()
+
+
+def _remove_network(network: Any) -> bool:
+    """Remove a network. Return False if the engine counts endpoints that the network does not have.
+
+    Docker can miscount them (moby#42119). The leftover harms no run: each takes a free subnet.
+    """
+    try:
+        _remove(network)
+    except docker.errors.APIError as error:
+        if "has active endpoints" not in str(error.explanation):
+            raise
+        network.reload()
+        if network.attrs.get("Containers"):
+            raise
+        _log.warning(
+            "Docker has miscounted the endpoints of the empty network %(name)s, and cannot remove "
+            "it. Restart the Docker engine, and the next run removes the network",
+            {"name": network.name},
+        )
+        return False
+    return True
 
 
 def _force(container: Any) -> None:
