@@ -52,6 +52,9 @@ class FakeClock:
             # The monotonic clock stays true, as on a machine whose wall clock jumps.
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             "DONT_FAKE_MONOTONIC": "1",
+            # This workaround of libfaketime ends each timed wait on the monotonic clock at once,
+            # so a thread that waits for Python's GIL would spin.
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
             # The clock reads the offset again after so many seconds; with the default of ten
             # seconds it would not jump.
             "FAKETIME_CACHE_DURATION": "1",

@@ -37,6 +37,7 @@ from chaos.systems.ddq.process import DdqProcess
 from chaos.systems.ddq.processes import ProcessSystem
 from ddq.client import Backoff, Client
 from ddq.errors import ClockUnsafe, DdqError
+from tests.chaos.clusters import timed_wait
 
 
 async def test_a_killed_master_is_replaced_and_a_failover_can_be_asked_for(tmp_path: Path) -> None:
@@ -314,6 +315,19 @@ def test_only_the_wall_clock_is_wrong(tmp_path: Path) -> None:
     wall_s, monotonic_s = map(float, said.stdout.split())
     assert 3_500 < wall_s - time.time() < 3_700
     assert abs(monotonic_s - time.monotonic()) < 100
+
+
+@pytest.mark.parametrize("offset_ms", [-3_600_000, 0, 3_600_000])
+def test_a_wait_on_the_monotonic_clock_lasts_its_time(tmp_path, offset_ms):
+    """If such a wait ends at once, each thread that waits for the GIL spins."""
+    library = fakeclock.library()
+    if library is None:
+        pytest.skip(str(fakeclock.why_unavailable()))
+    clock = FakeClock(tmp_path / "api1.clock", library)
+    clock.shift(offset_ms)
+    command = [sys.executable, "-I", "-S", timed_wait.__file__]
+    said = subprocess.check_output(command, env={**os.environ, **clock.environment()}, timeout=60)
+    assert float(said) >= timed_wait.WAIT_S
 
 
 @pytest.mark.parametrize("off_ms", [3_600_000, 500, 0, -500, -60_000])
