@@ -146,10 +146,14 @@ class Rounds:
         finally:
             session.inspect_while(bool)
         is_judged = await self._end_round(clock, lasting, hit)
-        waits = Run(session.deployment.folder).waits
-        if is_judged and await in_background(was_starved, waits, now_ns() - clock.started_ns):
+        if is_judged and await self._was_starved(clock):
             self.starved, is_judged = lasting, False
         return is_judged
+
+    async def _was_starved(self, clock: RecoveryClock) -> bool:
+        waits = Run(self._session.deployment.folder).waits
+        length_ns = self._session.writer.now_ns() - clock.started_ns
+        return await in_background(was_starved, waits, length_ns)
 
     async def _let_nodes_rejoin(self) -> None:
         """Give restarted nodes the recovery limit to catch up; until then they count as lost.
@@ -187,6 +191,12 @@ class Rounds:
                 await asyncio.wait_for(self._session.faults.probe(), CALM_MS / 1_000)
             except TimeoutError:
                 self._session.has_stalled = True
+                # The checker names a starved round only if it had a lasting fault.
+                if lasting is None and await self._was_starved(clock):
+                    self._session.problems.append(
+                        "the storm ended early, because ddq confirmed no write and mostly waited "
+                        "for a CPU in the last round; the machine is overloaded, or a process spins"
+                    )
         name = _described(lasting) if lasting else ""
         note = RoundNote(self._began_ns, clock.started_ns, name, hit, dict(clock.postponed_ms))
         writer.note("harness", "round", note)

@@ -189,3 +189,18 @@ async def test_the_clock_ignores_only_a_node_that_is_taken_away(kind, target, is
     ):
         await rounds._recover(Step(kind, target, stays=True))
     assert clock.call_args.kwargs["lost"] == ({node} if is_lost else set())
+
+
+@pytest.mark.parametrize("is_starved", [True, False])
+@pytest.mark.parametrize("stalls", [True, False])
+@pytest.mark.parametrize("lasting", [None, Step("kill", "api", stays=True)])
+async def test_a_starved_round_that_ends_the_storm_is_named(lasting, stalls, is_starved):
+    """The checker names a starved lasting fault, and reports a stall that had enough CPU."""
+    session = mock.Mock(problems=[], has_stalled=False, writer=mock.Mock(now_ns=lambda: 9))
+    session.deployment.folder = Path()
+    session.faults.probe = mock.AsyncMock(side_effect=TimeoutError if stalls else None)
+    clock = mock.Mock(started_ns=0, deadline_ns=1, postponed_ms={})
+    with mock.patch("chaos.runner.rounds.was_starved", return_value=is_starved):
+        await Rounds(session)._end_round(clock, lasting, [])
+    named = [problem for problem in session.problems if "waited for a CPU" in problem]
+    assert (session.has_stalled, len(named)) == (stalls, stalls and is_starved and not lasting)
