@@ -22,6 +22,7 @@ from types import MappingProxyType
 from chaos.checker.excuses.writes import SLOW_NS
 from chaos.checker.facts.cases import MOVED, Case
 from chaos.checker.facts.store_clock import NEAR_NS
+from chaos.checker.inference.causes import in_time
 from chaos.checker.inference.resolve import SLACK_NS
 from chaos.checker.inference.states import (
     are_known,
@@ -335,11 +336,6 @@ def changed_at_another_revision(view: RunView) -> Iterator[Anomaly]:
             )
             if op.op == "enqueue" and not op.reply.created:
                 continue
-            # A delete of a task that was purged before the request succeeds, and changes nothing.
-            if op.op == "delete_dead" and position:
-                age_ms = op.reply.store_ms - case.entries[position][1].at_ms
-                if (age_ms - 1) * MS > op.end_ns - op.begin_ns:
-                    continue
             # Skip entries of the same call, such as the entry that ends a replaced task.
             before = [
                 entry
@@ -347,12 +343,34 @@ def changed_at_another_revision(view: RunView) -> Iterator[Anomaly]:
                 if entry.lineage != case.entries[position][1].lineage
             ]
             if before and before[-1].revision != expected:
+                entry = case.entries[position][1]
+                if op.op == "delete_dead" and _found_it_purged(view, case, op, before[-1], entry):
+                    continue
                 summary = (
                     f"was changed at {view.at(op)} with expected revision {expected}, but had "
                     f"revision {before[-1].revision}"
                 )
                 yield view.anomaly("G8", summary, case, op)
                 break
+
+
+def _found_it_purged(view: RunView, case: Case, op: Op, before: Entry, entry: Entry) -> bool:
+    """Return whether something else may have purged a task, before or during a delete of it.
+
+    That delete succeeds at any expected revision, reports the purge's entry, and changes nothing.
+    """
+    if (op.reply.store_ms - entry.at_ms - 1) * MS > op.end_ns - op.begin_ns:
+        return True
+    rivals = [
+        other
+        for other in case.deletes
+        if other.may_have_happened and other.request.expected_revision in (None, before.revision)
+    ]
+    return (
+        is_past_retention(view, case, entry)
+        or may_be_purged(view, case, entry.incarnation, op.end_ns)
+        or bool(in_time(view, (*rivals, *view.grouped.dead_deletions_of(case)), entry))
+    )
 
 
 __all__ = [

@@ -55,11 +55,11 @@ class OperatedHistory(SyntheticHistory):
             lambda result: Counted(result[0]), request_id=self._request_id(),
         )  # fmt: skip
 
-    def delete_dead(self, task_id: str, expected: int | None = None) -> None:
+    def delete_dead(self, task_id: str, expected: int | None = None, **how: Any) -> None:
         self.op(
             "o", "delete_dead", DeleteDead(self.topic, task_id, expected),
             spec.DeleteDead(task_id, expected),
-            lambda result: Stamp(**self._stamp(result[1])), request_id=self._request_id(),
+            lambda result: Stamp(**self._stamp(result[1])), request_id=self._request_id(), **how,
         )  # fmt: skip
 
     def list(self, state: spec.State) -> None:
