@@ -152,8 +152,10 @@ class Rounds:
 
     async def _was_starved(self, clock: RecoveryClock) -> bool:
         waits = Run(self._session.deployment.folder).waits
-        length_ns = self._session.writer.now_ns() - clock.started_ns
-        return await in_background(was_starved, waits, length_ns)
+        for begin_ns in clock.deadline_ns, clock.started_ns:
+            if await in_background(was_starved, waits, self._session.writer.now_ns() - begin_ns):
+                return True
+        return False
 
     async def _let_nodes_rejoin(self) -> None:
         """Give restarted nodes the recovery limit to catch up; until then they count as lost.

@@ -208,3 +208,16 @@ def test_a_recovered_round_shows_no_time_beyond_its_limit(tmp_path, begin_s):
     added_s = sum(each["seconds"] for each in row["postponed"])
     assert row["limit_s"] == pytest.approx(LIMIT_S + added_s)
     assert bool(added_s) == (begin_s < LIMIT_S)
+
+
+@pytest.mark.parametrize(("share", "outcome"), [(0.7, "late"), (0.9, "not judged")])
+def test_a_stall_is_not_blamed_on_ddq_if_only_the_calm_seconds_are_starved(
+    tmp_path, share, outcome
+):
+    """The servers are idle during an election, which lowers the share of the whole recovery."""
+    history = SyntheticHistory()
+    play_round(history, stall_s=LIMIT_S + CALM_S)
+    run, deadline_s = write_run(tmp_path, history, drained=False), FAULTS_S + LIMIT_S
+    results = judge(with_waits(run, deadline_s - 1, deadline_s + CALM_S + 1, share)).results
+    assert (results.rounds[0]["outcome"], bool(results.late)) == (outcome, outcome == "late")
+    assert results.verdict != "VALID"

@@ -204,3 +204,12 @@ async def test_a_starved_round_that_ends_the_storm_is_named(lasting, stalls, is_
         await Rounds(session)._end_round(clock, lasting, [])
     named = [problem for problem in session.problems if "waited for a CPU" in problem]
     assert (session.has_stalled, len(named)) == (stalls, stalls and is_starved and not lasting)
+
+
+@pytest.mark.parametrize(("starved_ns", "is_starved"), [(11, True), (3, True), (None, False)])
+async def test_the_runner_measures_the_recovery_and_its_calm_seconds(starved_ns, is_starved):
+    session = mock.Mock(writer=mock.Mock(now_ns=lambda: 12))
+    session.deployment.folder = Path()
+    with mock.patch("chaos.runner.rounds.was_starved", lambda _, ns: ns == starved_ns):
+        found = await Rounds(session)._was_starved(mock.Mock(started_ns=1, deadline_ns=9))
+    assert found == is_starved
