@@ -19,8 +19,12 @@ CLUSTER_STRETCH = 2.0
 """The least stretch of a store with more than three data nodes: a Cluster, or five hosts."""
 GENERATED_DEMAND = 1.5
 """A generated application has about ten topics, and its calm phase also stops processes."""
-_STRETCHES = ((1.5, 1.0), (0.9, 2.0), (0.0, 3.0))
-"""The least number of cores that are available to the run, and the stretch that it gets."""
+_STRETCHES = ((2.25, 1.0), (0.9, 2.0), (0.0, 3.0))
+"""The least number of cores that are available to the run, and the stretch that it gets.
+
+The usual calm needs up to 1.5 cores. On a shared host, the same traffic can cost half as much again
+while the probe's loop hardly slows down, so two cores are too few for it.
+"""
 _MEASURED_MS = 4_000
 _WHOLE_CORE_STEP_NS = 55
 """A step of the probe's loop on an unshared Xeon core of 2.0 GHz, with Debian's Python 3.11."""

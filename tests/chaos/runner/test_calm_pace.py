@@ -9,7 +9,7 @@ from chaos.runner.calm_pace import needed_stretch
 
 @pytest.mark.parametrize("ddq_waits", [False, True])
 @pytest.mark.parametrize(
-    ("earlier", "recent", "stretch"), [(0.2, 1.9, 1), (2, 1.2, 2), (2, 0.5, 3), (None, None, 1)]
+    ("earlier", "recent", "stretch"), [(0.2, 2.9, 1), (3, 1.2, 2), (3, 0.5, 3), (None, None, 1)]
 )
 def test_only_the_recent_outside_load_stretches_the_calm(
     earlier, recent, stretch, ddq_waits, tmp_path
@@ -27,10 +27,11 @@ def test_only_the_recent_outside_load_stretches_the_calm(
 @pytest.mark.parametrize(
     ("spare", "steps_ns", "stretch"),
     [
-        pytest.param(2, [55] * 20, 1, id="whole cores"),
-        pytest.param(2, [110] * 20, 2, id="shared cores"),
-        pytest.param(2, [110] * 10 + [55] * 10, 2, id="shared until a moment ago"),
-        pytest.param(2, [55] * 18 + [900] * 2, 1, id="outliers"),
+        pytest.param(3, [55] * 20, 1, id="whole cores"),
+        pytest.param(2, [55] * 20, 2, id="two whole cores have no reserve"),
+        pytest.param(3, [110] * 20, 2, id="shared cores"),
+        pytest.param(3, [110] * 10 + [55] * 10, 2, id="shared until a moment ago"),
+        pytest.param(3, [55] * 18 + [900] * 2, 1, id="outliers"),
         pytest.param(8, [110] * 20, 1, id="many shared cores"),
         pytest.param(1, [20] * 20, 2, id="a fast core still runs one process at a time"),
     ],
