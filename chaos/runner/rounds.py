@@ -40,6 +40,7 @@ class Rounds:
         verified: the steps that have had their effect; a lasting fault must also be judged.
         unjudged: the names of the lasting faults that were injected, but never judged.
         starved: the lasting fault of the last round, if that round lacked CPU.
+        needs_a_round: whether a round has lacked CPU, and no later round was judged.
     """
 
     def __init__(self, session: RecordedSession, slow_copies: SlowCopies | None = None) -> None:
@@ -52,6 +53,7 @@ class Rounds:
         self.verified: list[Step] = []
         self.unjudged: set[str] = set()
         self.starved: Step | None = None
+        self.needs_a_round = False
 
     async def play(self, schedule: Schedule) -> Schedule:
         """Play one round with its first stranding and lasting fault; return the played steps."""
@@ -145,15 +147,13 @@ class Rounds:
             await clock.run()
         finally:
             session.inspect_while(bool)
-        is_judged = await self._end_round(clock, lasting, hit)
-        if is_judged and await self._was_starved(clock):
-            self.starved, is_judged = lasting, False
-        return is_judged
+        return await self._end_round(clock, lasting, hit)
 
     async def _was_starved(self, clock: RecoveryClock) -> bool:
         waits = Run(self._session.deployment.folder).waits
         for begin_ns in clock.deadline_ns, clock.started_ns:
-            if await in_background(was_starved, waits, self._session.writer.now_ns() - begin_ns):
+            length_ns = self._session.writer.now_ns() - begin_ns
+            if length_ns > 0 and await in_background(was_starved, waits, length_ns):
                 return True
         return False
 
@@ -186,23 +186,22 @@ class Rounds:
         return False
 
     async def _end_round(self, clock: RecoveryClock, lasting: Step | None, hit: list[str]) -> bool:
-        """Record the round, and return whether it has reached its deadline."""
+        """Record the round, and return whether it has reached its deadline with enough CPU."""
         writer = self._session.writer
         if is_judged := writer.now_ns() > clock.deadline_ns:
             try:
                 await asyncio.wait_for(self._session.faults.probe(), CALM_MS / 1_000)
             except TimeoutError:
                 self._session.has_stalled = True
-                # The checker names a starved round only if it had a lasting fault.
-                if lasting is None and await self._was_starved(clock):
-                    self._session.problems.append(
-                        "the storm ended early, because ddq confirmed no write and mostly waited "
-                        "for a CPU in the last round; the machine is overloaded, or a process spins"
-                    )
         name = _described(lasting) if lasting else ""
         note = RoundNote(self._began_ns, clock.started_ns, name, hit, dict(clock.postponed_ms))
         writer.note("harness", "round", note)
         self._began_ns = writer.now_ns()
+        if await self._was_starved(clock):
+            self.starved, self.needs_a_round = lasting or self.starved, True
+            return False
+        if is_judged:
+            self.needs_a_round = False
         return is_judged
 
 

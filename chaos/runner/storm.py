@@ -73,7 +73,8 @@ async def _play_rounds(
         for step in missed.only(lambda step: not step.tries).steps:
             session.leave_out(f"{step.kind} {step.target}", "it never had its effect")
         took_s = time.monotonic() - began_s
-        is_complete = not owed.steps and _has_counts(session, rounds, schedule)
+        is_owing = bool(owed.steps) or rounds.needs_a_round
+        is_complete = not is_owing and _has_counts(session, rounds, schedule)
         if took_s >= plan.duration_s and (is_complete or took_s > longest_s):
             break
     if schedule.seed is not None:

@@ -50,18 +50,21 @@ def missed_deadlines(view: RunView, found: Found) -> None:
 def starved_faults(view: RunView) -> Iterator[str]:
     """Yield a problem for each lasting fault whose last recovery was starved of CPU.
 
-    A busy loop can cause those CPU waits itself, and must not excuse its own stall.
+    A busy loop can cause those CPU waits itself, and must not excuse its own stall. Any judged
+    round makes up for a round without a lasting fault.
     """
     starved: dict[str, int] = {}
     for number, each in enumerate(view.excuses.rounds, 1):
         if each.is_judged:
             starved.pop(each.note.lasting, None)
-        elif each.is_starved and each.note.lasting:
+            starved.pop("", None)
+        elif each.is_starved:
             starved[each.note.lasting] = number
     for lasting, number in starved.items():
         yield (
-            f"ddq mostly waited for a CPU in round {number} ({lasting}), and no later round was "
-            "judged with that fault; the machine is overloaded, or a process spins"
+            f"ddq mostly waited for a CPU in round {number} ({lasting or 'no lasting fault'}), and "
+            f"no later round was judged{' with that fault' if lasting else ''}; the machine is "
+            "overloaded, or a process spins"
         )
 
 

@@ -42,6 +42,7 @@ async def played(
         lasting = [step for step in schedule.steps if step.stays]
         rounds.unjudged |= {step.target for step in lasting}
         rounds.starved = lasting[0] if lasting and rounds.judged_count in starves else None
+        rounds.needs_a_round = rounds.judged_count in starves
         rounds.verified += lasting if starves and not rounds.starved else []
         return schedule.only(lambda step: step not in lasting[1:])
 
@@ -84,6 +85,11 @@ async def test_a_card_without_effect_is_dealt_again_and_then_reported():
 async def test_a_starved_round_is_dealt_again_with_its_lasting_fault(starves, numbers):
     steps, _ = await played((Step("kill", "api", stays=True, round=6), *STEPS), starves=starves)
     assert [step.round for step in steps if step.stays] == numbers
+
+
+async def test_a_storm_does_not_end_with_a_starved_round():
+    steps, _ = await played(starves={6, 7})
+    assert steps == list(STEPS[:8])
 
 
 @pytest.mark.parametrize(("strand", "count"), [(2, 6), (1, 20)])
@@ -133,7 +139,9 @@ async def test_a_replica_of_a_whole_store_restarts_before_the_leader_is_lost(
     session = mock.AsyncMock(plan=planned(), has_stalled=False, writer=mock.Mock(now_ns=int))
     session.sentinel.nodes, session.deployment.folder = [], Path()
     session.inspect_while = mock.Mock()
-    clock = mock.Mock(run=mock.AsyncMock(return_value=has_rejoined), deadline_ns=1, postponed_ms={})
+    clock = mock.Mock(
+        run=mock.AsyncMock(return_value=has_rejoined), started_ns=0, deadline_ns=1, postponed_ms={}
+    )
     with (
         mock.patch("chaos.runner.rounds.RecoveryClock", return_value=clock),
         mock.patch("chaos.runner.rounds.have_joined", return_value=has_rejoined),
@@ -161,7 +169,7 @@ async def test_copies_are_slow_in_the_faults_of_the_first_rounds(number, is_slow
     session.sentinel.nodes, session.inspect_while = [], mock.Mock()
     slow_copies, seen = mock.Mock(), []
     run = mock.AsyncMock(side_effect=lambda *_: seen.append(slow_copies.is_on) or True)
-    clock = mock.Mock(run=run, deadline_ns=1, postponed_ms={})
+    clock = mock.Mock(run=run, started_ns=0, deadline_ns=1, postponed_ms={})
     session.deployment.folder = Path()
     schedule = Schedule(((Step("kill", "master-host", stays=True, round=number),),), 2_000)
     with (
@@ -189,21 +197,6 @@ async def test_the_clock_ignores_only_a_node_that_is_taken_away(kind, target, is
     ):
         await rounds._recover(Step(kind, target, stays=True))
     assert clock.call_args.kwargs["lost"] == ({node} if is_lost else set())
-
-
-@pytest.mark.parametrize("is_starved", [True, False])
-@pytest.mark.parametrize("stalls", [True, False])
-@pytest.mark.parametrize("lasting", [None, Step("kill", "api", stays=True)])
-async def test_a_starved_round_that_ends_the_storm_is_named(lasting, stalls, is_starved):
-    """The checker names a starved lasting fault, and reports a stall that had enough CPU."""
-    session = mock.Mock(problems=[], has_stalled=False, writer=mock.Mock(now_ns=lambda: 9))
-    session.deployment.folder = Path()
-    session.faults.probe = mock.AsyncMock(side_effect=TimeoutError if stalls else None)
-    clock = mock.Mock(started_ns=0, deadline_ns=1, postponed_ms={})
-    with mock.patch("chaos.runner.rounds.was_starved", return_value=is_starved):
-        await Rounds(session)._end_round(clock, lasting, [])
-    named = [problem for problem in session.problems if "waited for a CPU" in problem]
-    assert (session.has_stalled, len(named)) == (stalls, stalls and is_starved and not lasting)
 
 
 @pytest.mark.parametrize(("starved_ns", "is_starved"), [(11, True), (3, True), (None, False)])
