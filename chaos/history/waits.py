@@ -57,12 +57,17 @@ def read_waits(path: Path) -> list[WaitSample]:
 
 
 def read_recent_waits(path: Path, since_ms: int) -> list[WaitSample]:
-    """Read the samples since a recent time from a file that is still being written."""
+    """Read the samples since a recent time from a file that is still being written.
+
+    The last earlier sample of each process is included, however old: a stall leaves no samples.
+    """
     with path.open("rb") as file:
         file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
         # The first and the last line may be incomplete.
         lines = file.read().split(b"\n")[1:-1]
-    return [each for each in map(_SAMPLE.decode, lines) if each.at_ms >= since_ms - PERIOD_MS]
+    samples = list(map(_SAMPLE.decode, lines))
+    earlier = {(each.kind, each.process): each for each in samples if each.at_ms <= since_ms}
+    return [*earlier.values(), *(each for each in samples if each.at_ms > since_ms)]
 
 
 __all__ = ["WaitSample", "read_recent_waits", "read_waits"]

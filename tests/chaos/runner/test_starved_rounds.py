@@ -7,11 +7,12 @@ from unittest import mock
 import msgspec
 import pytest
 
+from chaos.checker.excuses.waits import ProcessorWaits
 from chaos.checker.judge import judge
 from chaos.faults.nemesis import Step
 from chaos.history.notes import RoundNote
 from chaos.history.synthetic import WALL_MS, SyntheticHistory, write_run
-from chaos.history.waits import WaitSample
+from chaos.history.waits import WaitSample, read_recent_waits
 from chaos.runner.rounds import Rounds
 from tests.chaos.checker.test_rounds import CALM_S, LIMIT_S, write_for
 from tests.profiles import seeds
@@ -72,3 +73,21 @@ async def test_the_runner_needs_a_round_until_one_is_judged_after_a_starved_one(
         )
         if step and is_starved:
             assert runner.starved is step
+
+
+@pytest.mark.parametrize("seed", seeds(20))
+def test_the_runner_sees_the_same_waits_as_the_checker(tmp_path, seed):
+    """A stall of the machine leaves no samples, and can begin before the measured interval."""
+    rng, samples, at_ms, late_ms = random.Random(seed), [], 0, 0
+    while at_ms < 30_000:
+        stall_ms = rng.randint(100, 3_000) if rng.random() < 0.1 else 0
+        at_ms, late_ms = at_ms + 50 + stall_ms, late_ms + stall_ms
+        samples.append(WaitSample(at_ms, "timer", "probe", late_ms))
+        samples.append(WaitSample(at_ms, "server", "1", at_ms // 10))
+    (path := tmp_path / "waits").write_bytes(msgspec.json.Encoder().encode_lines(samples))
+    since_ms = rng.randint(10_000, 27_000)
+    recent, whole = (
+        ProcessorWaits(each, since_ms).delivery_ms(0, 3 * S)
+        for each in (read_recent_waits(path, since_ms), samples)
+    )
+    assert recent == whole
