@@ -366,9 +366,10 @@ def _found_it_purged(view: RunView, case: Case, op: Op, before: Entry, entry: En
         for other in case.deletes
         if other.may_have_happened and other.request.expected_revision in (None, before.revision)
     ]
+    until_ns = min(op.end_ns, moment_ns(view, entry.at_ms, SLACK_NS)[1])
     return (
         is_past_retention(view, case, entry)
-        or may_be_purged(view, case, entry.incarnation, op.end_ns)
+        or may_be_purged(view, case, entry.incarnation, until_ns)
         or bool(in_time(view, (*rivals, *view.grouped.dead_deletions_of(case)), entry))
     )
 

@@ -13,6 +13,10 @@ from tests.chaos.random_histories.mutations import mutated
 from tests.profiles import seeds
 
 
+def at_any_revision(shard, op, context):
+    return queue.delete_dead(shard, spec.DeleteDead(op.id), context)
+
+
 def raced(seed, *, gap_s, dead_retention_ms, lost_share):
     """Tasks die, some twice, and then meet deletions, the retention and purges in any order."""
     rng, history = random.Random(seed), OperatedHistory(seed=seed)
@@ -60,9 +64,31 @@ def test_each_deletion_at_another_revision_is_named(tmp_path, seed):
     def ignores_the_revision(shard, op, context):
         if queue.delete_dead(shard, op, context)[1][0] == "REVISION":
             wrong.add(op.id)
-        return queue.delete_dead(shard, spec.DeleteDead(op.id), context)
+        return at_any_revision(shard, op, context)
 
     with mutated(spec.DeleteDead, ignores_the_revision, lambda _: None):
         history = raced(seed, gap_s=2, dead_retention_ms=seed % 2 * 60_000, lost_share=0)
     (fenced,) = (each for each in judged(tmp_path, history).promises if each.id == "G8")
     assert {anomaly["task"] for anomaly in fenced.anomalies} == wrong
+
+
+@pytest.mark.parametrize("is_purged_first", [True, False])
+def test_only_a_purge_before_the_entry_explains_a_slow_deletion(tmp_path, is_purged_first):
+    history = OperatedHistory()
+    history.enqueue("a")
+    history.promote()
+    history.nack(history.lease(), dead=True)
+    steps = [history.purge, lambda: history.delete_dead("a", 1_000_000)]
+    with mutated(spec.DeleteDead, at_any_revision, lambda _: None):
+        for step in steps if is_purged_first else reversed(steps):
+            step()
+            history.wait(5)
+    invoked, answered = (each for each in history.events if each["op"] == "delete_dead")
+    first_ns, last_ns = history.events[-4]["time_ns"], history.events[-1]["time_ns"]
+    invoked["time_ns"], answered["time_ns"] = first_ns - 1, last_ns + 1
+    invoked["process"] = answered["process"] = "o2"
+    history.events.sort(key=lambda event: event["time_ns"])
+    for index, event in enumerate(history.events):
+        event["index"] = index
+    results = judged(tmp_path, history)
+    assert broken(results) == (set() if is_purged_first else {"G8"}), explanation(results)
