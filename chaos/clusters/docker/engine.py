@@ -203,7 +203,10 @@ def _remove_network(network: Any) -> bool:
     except docker.errors.APIError as error:
         if "has active endpoints" not in str(error.explanation):
             raise
-        network.reload()
+        try:
+            network.reload()
+        except docker.errors.NotFound:
+            return True  # Another run has removed it.
         if network.attrs.get("Containers"):
             raise
         _log.warning(
