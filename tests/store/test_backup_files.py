@@ -11,11 +11,14 @@ import tracemalloc
 from pathlib import Path
 
 import pytest
+import typer
 
 from ddq.cli import main
+from ddq.cli.common.interrupt import interruptible
 from ddq.errors import InvalidArgument
 from ddq.store.runtime.backup import files
 from ddq.store.runtime.backup.archive import open_backup
+from ddq.store.runtime.backup.save import save
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId
 from tests.cli.conftest import PROGRAM
 from tests.store.test_restore import (  # noqa: F401 - fixtures
@@ -197,6 +200,33 @@ async def test_a_signal_stops_a_backup_to_a_stalled_pipe(queue):
         assert process.stdout.read(2) == b"PK"
         process.terminate()
         assert process.wait(30) == 128 + signal.SIGTERM
+
+
+async def save_until_a_signal(queue, path, progress):
+    work = save(queue.store, [await queue.topic()], path, progress, overwrite=True)
+    with pytest.raises(typer.Exit):
+        await asyncio.create_task(interruptible(work))
+
+
+def terminate(*_):
+    signal.raise_signal(signal.SIGTERM)
+
+
+async def test_a_stopped_backup_writes_no_directory_to_a_pipe(full, file):
+    """The pipe's reader may be slow, paused or gone."""
+    os.mkfifo(file)
+    with os.fdopen(os.open(file, os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+        await save_until_a_signal(full, file, terminate)
+        content = pipe.read()
+    assert (content.startswith(b"PK\x03\x04"), b"PK\x01\x02" in content) == (True, False)
+
+
+async def test_a_signal_during_the_sync_keeps_the_earlier_file(full, ddq, file, monkeypatch):
+    await ddq("backup")
+    earlier = file.read_bytes()
+    monkeypatch.setattr(os, "fsync", terminate)
+    await save_until_a_signal(full, file, lambda *_: None)
+    assert (file.read_bytes(), list(file.parent.glob("*.partial"))) == (earlier, [])
 
 
 def test_a_terminal_is_rejected(monkeypatch):

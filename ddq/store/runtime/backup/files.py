@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import io
 import os
@@ -47,6 +48,25 @@ def output(path: Path, *, overwrite: bool) -> Iterator[IO[bytes]]:
             os.fsync(stream.fileno())
 
 
+@contextlib.contextmanager
+def cut_off_if_cancelled(file: IO[bytes]) -> Iterator[None]:
+    """Write nothing more to a stream after a cancellation: its reader may be stalled or gone."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        if isinstance(file, _Stream):
+            file.cut_off()
+        raise
+
+
+async def last_chance_to_cancel(file: IO[bytes]) -> None:
+    """Sync a file, and let a cancellation arrive before the file replaces an earlier backup."""
+    if not isinstance(file, _Stream):
+        file.flush()
+        os.fsync(file.fileno())
+        await asyncio.sleep(0)
+
+
 def _open_stream(path: Path) -> int:
     if not is_stdout(path):
         return os.open(path, os.O_WRONLY)
@@ -64,6 +84,9 @@ class _Stream(io.FileIO):
     """Writes front to back, and discards everything after a failed or interrupted write."""
 
     _has_failed = False
+
+    def cut_off(self) -> None:
+        self._has_failed = True
 
     def seek(self, *_: int) -> int:
         # In a file opened with `>>`, zipfile's corrections of its headers would land at the end.

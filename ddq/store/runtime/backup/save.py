@@ -12,7 +12,12 @@ from ddq.errors import FailedPrecondition, StoreMalformed, TopicNotFound
 from ddq.store.runtime.all_shards import operator_call
 from ddq.store.runtime.backup.archive import ArchiveWriter, Dumps, Sizes
 from ddq.store.runtime.backup.commands import Send, sender
-from ddq.store.runtime.backup.files import is_stream, output
+from ddq.store.runtime.backup.files import (
+    cut_off_if_cancelled,
+    is_stream,
+    last_chance_to_cancel,
+    output,
+)
 from ddq.store.runtime.backup.identity import Entry, read_entries, store_id
 from ddq.store.runtime.backup.offload import snapshot_in_use
 from ddq.store.runtime.backup.predecessor import reasons_to_keep, saved_topics
@@ -85,8 +90,7 @@ async def save(
         send: Send, writer: ArchiveWriter, topic: Topic, index: int
     ) -> Snapshot | None:
         """Write a shard, and return its snapshot without the dumps."""
-        snapshot = await snapshot_in_use(store, send, topic, index, report.warnings)
-        if snapshot is None:
+        if (snapshot := await snapshot_in_use(store, send, topic, index, report.warnings)) is None:
             return None
         writer.add_shard(ShardId(topic.name, index), snapshot.dumps)
         return replace(snapshot, dumps={})
@@ -118,7 +122,11 @@ async def save(
             report.tasks[topic.name] = sum(each.sizes.get("payloads", 0) for each in saved)
             doubts.extend(each.doubt for each in saved if each.doubt)
 
-    with output(path, overwrite=overwrite) as file, zipfile.ZipFile(file, "w") as archive:
+    with (
+        output(path, overwrite=overwrite) as file,
+        zipfile.ZipFile(file, "w") as archive,
+        cut_off_if_cancelled(file),
+    ):
         async with sender(store) as send:
             source = await store_id(send, proposed=store.entropy.token(ID_BYTES) if topics else b"")
             writer = ArchiveWriter(archive, store.entropy.token(ID_BYTES).hex(), source)
@@ -135,6 +143,8 @@ async def save(
             doubts.insert(0, LOSS_DETECTED)
         require_no_better_copy(path, doubts)
         writer.finish()
+        archive.close()
+        await last_chance_to_cancel(file)
     if doubts and is_stream(path):
         # Only the exit status keeps the reader of a pipe from replacing its last good copy.
         raise FailedPrecondition(
