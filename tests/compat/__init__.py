@@ -1,1 +1,1 @@
-"""Compatibility with every released commit: `make compat`. Needs the git history."""
+"""The promises to users: stored data opens whole, and documented programs keep working."""

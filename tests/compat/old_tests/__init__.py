@@ -1,1 +1,0 @@
-"""Runs the previous release's own tests of the libraries and the CLI against this checkout."""
