@@ -14,7 +14,6 @@ from typing import Generic, Protocol, TypeVar
 from ddq.batching import Batcher, BatchPolicy, Entry
 from ddq.config import LIMITS
 from ddq.errors import DdqError, RequestExpired
-from ddq.store.legacy import old_names
 from ddq.store.pipeline.runner import Call
 from ddq.task import Outcome
 
@@ -50,7 +49,6 @@ class Operation(Protocol[I_contra, V]):
     ) -> list[Outcome[V]]: ...
 
 
-@old_names(run="submit")
 class Merging(Generic[I, V]):
     """Merges the requests for one method of JobStore.
 

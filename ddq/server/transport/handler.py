@@ -23,7 +23,6 @@ from ddq.server import validation as check
 from ddq.server.status import HandlerFailedError, abort
 from ddq.server.throttled_log import ThrottledLog
 from ddq.server.validation import Problems
-from ddq.store.legacy import old_names
 from ddq.store.pipeline.runner import Call
 from ddq.telemetry import logs, tracing
 from ddq.telemetry.metrics import Metrics, null_metrics
@@ -171,7 +170,6 @@ def servicer(
     return made
 
 
-@old_names(run="handle")
 class RpcHandler:
     """Runs and measures the handler of the method SERVICE/NAME."""
 
