@@ -10,7 +10,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from ddq.client import Lease, convert
+from ddq.client import Lease
+from ddq.client.codec import tasks as convert
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from ddq.client import Client, Lease, LeaseStream, streaming, subscription
+from ddq.client import Client, Lease, LeaseStream
+from ddq.client.stream import lease_stream, subscription
 from ddq.errors import (
     InvalidArgument,
     NotConnected,
@@ -406,7 +407,7 @@ async def test_few_tasks_are_leased_by_asking_for_lost_replies_at_the_end() -> N
     await call.closed.wait()
     source.recalled = {f"{call.stem}/{number}": [lease(str(number))] for number in range(1, 100)}
     call.end(TransportError("UNAVAILABLE: the connection was reset"))
-    assert len(await closing) == streaming.RECALLS_AT_END_MAX_COUNT
+    assert len(await closing) == lease_stream.RECALLS_AT_END_MAX_COUNT
 
 
 async def test_a_retrieve_that_is_under_way_at_the_end_is_asked_what_it_leased() -> None:
