@@ -11,7 +11,6 @@ __all__ = [
     "AccessControl",
     "Caller",
     "CertificateFiles",
-    "Guard",  # an old name; see _compat.py
     "Rule",
     "Waiting",
     "check_exposure",

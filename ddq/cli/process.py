@@ -17,7 +17,7 @@ import typer
 
 from ddq.cli.running import LogFormat, LogLevel, run_until_stopped
 from ddq.config import Settings
-from ddq.processes import membership
+from ddq.processes.child_agent import membership
 from ddq.scheduler.process import SchedulerOptions, run_scheduler
 from ddq.server import ServerOptions, run_server
 from ddq.telemetry.health import Health

@@ -33,7 +33,7 @@ from ddq.server.status import to_status
 from ddq.store.schema.records import pack_headers
 from ddq.task import NO_OVERRIDES, NewTask, OnConflict, Schedule, TaskState
 from ddq.task_options import OPTIONS, Kind
-from ddq.telemetry.tracing import TRACE_HEADERS
+from ddq.tracing import TRACE_HEADERS
 from ddq.v1.task_pb2 import RetryPolicy, TaskSpec
 
 cdef extern from "Python.h":

@@ -5,13 +5,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+from ddq import tracing
 from ddq.client import NewTask, OnConflict
 from ddq.client.codec.batch import full_item
 from ddq.client.codec.tasks import retry_policy, span
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.task_options import OPTIONS
 from ddq.task_options import Kind as OptionKind
-from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -12,6 +12,7 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from ddq import tracing
 from ddq.access import AccessControl, CertificateFiles, check_exposure, metrics_protection
 from ddq.config import MS_PER_SECOND, Settings, StartupError, split_address
 from ddq.scheduler import Scheduler
@@ -38,7 +39,6 @@ from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.lifecycle import check_options, working_store
 from ddq.store.runtime.open import Store
 from ddq.store.topology import StoreUrl
-from ddq.telemetry import tracing
 from ddq.telemetry.health import Health
 from ddq.telemetry.http import served_metrics
 from ddq.telemetry.metrics import Metrics

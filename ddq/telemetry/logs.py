@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, TextIO
 
-from ddq.telemetry import tracing
+from ddq import tracing
 
 MASK = "********"
 _SECRETS = (

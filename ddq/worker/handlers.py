@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeAlias
 
+from ddq import tracing
 from ddq.client.codec.arguments import wrong_type
 from ddq.client.rpc.coalesce import urgent_until_s
 from ddq.spawning import start_soon
-from ddq.telemetry import tracing
 from ddq.worker.bridge import Mailbox, Outbox, call_in
 from ddq.worker.execution import (
     CANCELLED,

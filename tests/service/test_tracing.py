@@ -19,11 +19,11 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
+from ddq import tracing
 from ddq.client import Client, NewTask
 from ddq.config import Settings, StartupError
 from ddq.errors import TaskNotFound
 from ddq.task import OnConflict
-from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.worker import Job, Retry, Snooze, Worker
 from tests.support.rpc import DEADLINE_S

@@ -358,7 +358,7 @@ async def _release(real: RealShard, items: Sequence[ops.Release], call: Call) ->
 async def _snooze(real: RealShard, items: Sequence[ops.Snooze], call: Call) -> Handled:
     real.store.jobs.snoozes_max_count = items[0].limit
     postponed = [
-        job_values.Postponement(item.id, item.token, item.delay_ms, item.reason) for item in items
+        job_values.SnoozeItem(item.id, item.token, item.delay_ms, item.reason) for item in items
     ]
     outcomes = await real.store.jobs.snooze(TOPIC, postponed, call)
     return _results(outcomes, lambda value: ("OK", value.revision, value.at_ms))
@@ -373,7 +373,7 @@ async def _extend(real: RealShard, items: Sequence[ops.Extend], call: Call) -> H
 async def _nack(real: RealShard, items: Sequence[ops.Nack], call: Call) -> Handled:
     real.entropy.numbers = deque(item.random for item in items)
     rejections = [
-        job_values.Rejection(item.id, item.token, item.delay_ms, item.dead, item.error)
+        job_values.NackItem(item.id, item.token, item.delay_ms, item.dead, item.error)
         for item in items
     ]
     outcomes = await real.store.jobs.nack(TOPIC, rejections, call)
@@ -384,7 +384,7 @@ async def _nack(real: RealShard, items: Sequence[ops.Nack], call: Call) -> Handl
 
 
 async def _cancel(real: RealShard, items: Sequence[ops.Cancel], call: Call) -> Handled:
-    removals = [job_values.Removal(item.id, item.revoke) for item in items]
+    removals = [job_values.CancelItem(item.id, item.revoke) for item in items]
     outcomes = await real.store.jobs.remove(TOPIC, removals, call)
     return _results(
         outcomes,

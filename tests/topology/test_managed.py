@@ -13,7 +13,7 @@ import redis
 from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable, Unavailable, WriteOutcomeUnknown
 from ddq.store.barrier import DurabilityLevel
-from ddq.store.pipeline import replica_guard
+from ddq.store.pipeline import single_node
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.lifecycle import check_options, examine_store, working_store
@@ -140,7 +140,7 @@ async def test_confirmations_resume_once_a_new_process_would_accept_the_store(
         await examine_store(store)
         with pytest.raises(StoreUnreachable, match="--data-nodes"):
             await write(store)
-        monkeypatch.setattr(replica_guard, "RESUME_AFTER_S", 0.0)
+        monkeypatch.setattr(single_node, "RESUME_AFTER_S", 0.0)
         await examine_store(store)
         with nullcontext() if resumes else pytest.raises(StoreUnreachable, match="--data-nodes"):
             assert await write(store) == 0

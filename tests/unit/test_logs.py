@@ -17,7 +17,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.trace import use_span
 
 import ddq
-from ddq.telemetry import logs, tracing
+from ddq import tracing
+from ddq.telemetry import logs
 from ddq.telemetry.logs import MASK, masked
 from ddq.v1 import delay_queue_service_pb2 as pb
 

@@ -22,12 +22,12 @@ from ddq.processes import (
     ChildFailedError,
     ChildKilledError,
     Supervised,
-    Supervisor,
     reserved_port,
     supervisor,
 )
 from ddq.processes.child_handle import Child
 from ddq.processes.metrics import Snapshot, merge, metrics_of, snapshot, without_gauges
+from ddq.processes.monitoring import MonitoredSupervisor
 from ddq.telemetry.health import Readiness
 from tests.support.pidfd import pidfd_open
 
@@ -70,7 +70,7 @@ class Running:
         infos: what it gave to on_ready.
     """
 
-    supervisor: Supervisor
+    supervisor: MonitoredSupervisor
     folder: Path
     task: asyncio.Task[None]
     stop: asyncio.Event
@@ -105,7 +105,7 @@ async def running(
     folder: Path, *, count: int = 2, plan: str = "", stop_s: float = STOP_S
 ) -> AsyncIterator[Running]:
     command = (sys.executable, "-S", "-c", CHILD, str(folder))
-    made = Supervisor(Supervised(command, b"options", count, stop_s))
+    made = MonitoredSupervisor(Supervised(command, b"options", count, stop_s))
     stop, ready, infos = asyncio.Event(), asyncio.Event(), list[dict[str, object]]()
 
     def on_ready(info: dict[str, object]) -> None:

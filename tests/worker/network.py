@@ -93,11 +93,11 @@ class Call:
         request = None
         try:
             if method.client_streaming:
-                await handler.run(requests(), None, write=write)
+                await handler.handle(requests(), None, write=write)
                 self._replies.send(None)
             else:
                 request = request_type.FromString(await self._requests.arrived.get())
-                await write(await handler.run(request, max(timeout_s - LATENCY_S, 0.001)))
+                await write(await handler.handle(request, max(timeout_s - LATENCY_S, 0.001)))
         except DdqError as error:
             self._replies.send(AttemptFailedError(failure_of_status(to_status(error))))
 

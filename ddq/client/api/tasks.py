@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from datetime import datetime, timedelta
 from typing import Any, Unpack
 
+from ddq import tracing
 from ddq.client.codec import batch as new_tasks
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import listed
@@ -32,7 +33,6 @@ from ddq.client.types import (
 from ddq.errors import InvalidArgument, Unimplemented
 from ddq.task import OnConflict, TaskState
 from ddq.task_options import TaskOptions, check_option_names
-from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 

@@ -15,6 +15,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
+from ddq import tracing
 from ddq.client.access import Access, Certificates, Metadata
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.arguments import listed, seconds
@@ -34,7 +35,6 @@ from ddq.client.types import ItemResult
 from ddq.config import LIMITS
 from ddq.entropy import Entropy, SystemEntropy, uuid7
 from ddq.errors import DdqError, PayloadTooLarge
-from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 Q = TypeVar("Q", bound=Message)

@@ -17,12 +17,12 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from ddq import tracing
 from ddq.client.access import Metadata
 from ddq.client.rpc.call_stream import CallStream
 from ddq.client.rpc.status import AttemptFailedError, Failure, unreadable_reply
 from ddq.config import MIB
 from ddq.serialized import serialize
-from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 BUSY_S = 0.1

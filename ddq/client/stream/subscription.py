@@ -7,13 +7,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+from ddq import tracing
 from ddq.client.codec.batch import leases_of_reply
 from ddq.client.types import Lease
 from ddq.config import LIMITS
 from ddq.entropy import Entropy
 from ddq.errors import DdqError
 from ddq.spawning import start_soon
-from ddq.telemetry import tracing
 from ddq.v1 import delay_queue_service_pb2 as pb
 
 log = logging.getLogger("ddq.client")

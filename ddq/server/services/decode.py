@@ -34,7 +34,7 @@ from ddq.store.schema.types import (
 )
 from ddq.task import NO_OVERRIDES, NewTask, OnConflict, Schedule, drop_cause_of
 from ddq.task_options import OPTION_NAMES
-from ddq.telemetry.tracing import TRACE_HEADERS
+from ddq.tracing import TRACE_HEADERS
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 

@@ -15,6 +15,7 @@ import grpc
 import grpc.aio
 from prometheus_client import Counter, Histogram
 
+from ddq import tracing
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.durations import exact_span_text, moment_text
 from ddq.entropy import Clock
@@ -24,7 +25,7 @@ from ddq.server.status import HandlerFailedError, abort
 from ddq.server.throttled_log import ThrottledLog
 from ddq.server.validation import Problems
 from ddq.store.pipeline.runner import Call
-from ddq.telemetry import logs, tracing
+from ddq.telemetry import logs
 from ddq.telemetry.metrics import Metrics, null_metrics
 
 log = logging.getLogger("ddq.server.rpc")

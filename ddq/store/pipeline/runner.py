@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ddq import errors
+from ddq import errors, tracing
 from ddq.config import Settings
 from ddq.durations import moment_text
 from ddq.entropy import Clock, Entropy
@@ -26,7 +26,6 @@ from ddq.store.schema.errors import malformed_text
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId, shard_keys
 from ddq.store.schema.scripts import Script
 from ddq.task import Durability, Receipt, Topic
-from ddq.telemetry import tracing
 from ddq.telemetry.metrics import Metrics, counted_store_request
 
 LINEAGE_BYTES = 8
