@@ -82,7 +82,7 @@ async def _enable(observer: Observer) -> None:
 async def _disable(observer: Observer) -> None:
     """Switch a running store back to the timing rule, which can lose writes in some failovers.
 
-    All data nodes must be in sync. Run this before you return a data node to ddq 0.6.0 or older.
+    All data nodes must be in sync.
     """
     from ddq.node.terms.requests import set_enabled  # noqa: PLC0415 - loaded when used
 

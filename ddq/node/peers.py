@@ -167,17 +167,15 @@ def _encode(report: Report, problem: str | None = None) -> bytes:
 def _decode(document: Any) -> Report:
     if "state" in document:
         return State[document["state"]]
-    # Nodes of 0.4.0 send only the first four fields.
-    starts = document.get("starts")
     return Position(
         shards={name: (int(at[0]), int(at[1])) for name, at in document["shards"].items()},
         empty=document["empty"],
         followed=document["followed"],
         master_since_ms=document["master_since_ms"],
-        starts=None if starts is None else decode_starts(starts),
-        ran_here=document.get("ran_here", False),
-        peers=tuple(document.get("peers", ())),
-        heard=tuple(document.get("heard", ())),
-        min_replicas_count=int(document.get("min_replicas_count", 0)),
-        problem=document.get("problem"),
+        starts=decode_starts(document["starts"]),
+        ran_here=document["ran_here"],
+        peers=tuple(document["peers"]),
+        heard=tuple(document["heard"]),
+        min_replicas_count=int(document["min_replicas_count"]),
+        problem=document["problem"],
     )

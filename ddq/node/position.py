@@ -68,9 +68,7 @@ class Start:
         if any(each.includes(reach) for each in self.compared):
             return True
         return (
-            self.by_operator
-            and self.at_ms >= reach.last_write_ms
-            and self not in (position.starts or ())
+            self.by_operator and self.at_ms >= reach.last_write_ms and self not in position.starts
         )
 
 
@@ -85,8 +83,7 @@ class Position:
         followed: the master that the node last replicated from, if it was a replica.
         master_since_ms: when the node became master, if it was a master. If neither this nor
             ``followed`` is set, the data folder does not show the node's last role.
-        starts: the starts that led to this data, oldest first; None if the node runs a release that
-            does not report them.
+        starts: the starts that led to this data, oldest first.
         ran_here: whether the data folder was last used at this node's address, and so is not a
             restored copy of another node's folder.
         peers: the node's ``--peers``.
@@ -100,7 +97,7 @@ class Position:
     empty: bool = False
     followed: str | None = None
     master_since_ms: int | None = None
-    starts: tuple[Start, ...] | None = ()
+    starts: tuple[Start, ...] = ()
     ran_here: bool = False
     peers: tuple[str, ...] = ()
     heard: tuple[str, ...] = ()
@@ -120,7 +117,7 @@ class Position:
     @property
     def written_starts(self) -> Sequence[Start]:
         """Return the starts before the last write. Later starts did not change the data."""
-        starts, now = list(self.starts or ()), (self.calls_count, self.last_write_ms)
+        starts, now = list(self.starts), (self.calls_count, self.last_write_ms)
         while starts and (starts[-1].base.calls_count, starts[-1].base.last_write_ms) == now:
             starts.pop()
         return starts
@@ -148,7 +145,7 @@ class Position:
         # Never date the start before the last write, even if the clock has been set back.
         at_ms = max([at_ms, *(reach.last_write_ms for reach in reaches)])
         start = Start(start_id, at_ms, self.reach, tuple(reaches), by_operator)
-        return (*(self.starts or ()), start)[-STARTS_MAX_COUNT:]
+        return (*self.starts, start)[-STARTS_MAX_COUNT:]
 
 
 class State(Enum):
@@ -163,7 +160,7 @@ class State(Enum):
 Report: TypeAlias = Position | State
 
 
-def last_id(starts: Sequence[Start] | None) -> str:
+def last_id(starts: Sequence[Start]) -> str:
     """Return the id of the latest start; empty if there is none."""
     return starts[-1].id if starts else ""
 

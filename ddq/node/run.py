@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import NoReturn
 
 from ddq.errors import DdqError
-from ddq.node import reasons
 from ddq.node.decision import Follow, Lead, Refuse, Wait, decide, named_master
 from ddq.node.gate import Gate, listen
 from ddq.node.local.config import (
@@ -30,7 +29,7 @@ from ddq.node.local.file_modes import protect_files, warn_of_exposure
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.local.repair import repair_log
 from ddq.node.local.tls import Tls
-from ddq.node.reasons import WaitLog
+from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.access import Access
 from ddq.node.terms.joining import Joining
@@ -38,8 +37,6 @@ from ddq.node.terms.settings import stored_promise
 from ddq.store.runtime.append_only import AllZerosError
 from ddq.text import read_text
 
-ASK_INTERVAL_S = reasons.ASK_INTERVAL_S
-REMIND_INTERVAL_S = reasons.REMIND_INTERVAL_S
 _NO_TLS = re.compile(rb"Bad directive|Missing implement")
 
 

@@ -104,7 +104,7 @@ def test_no_included_file_sets_the_role(tmp_path) -> None:
     values = [Directives(written).value(name) for name in ("slaveof", "maxmemory", "requirepass")]
     assert values == [None, "1gb", "hidden"]
     assert "hidden" not in written
-    # A master's file from 0.5.0 still has the include.
+    # A master's stored file may still have the include.
     write(template)
     assert keep_origin(tmp_path, "::1:7").master_since_ms
 

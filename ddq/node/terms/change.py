@@ -41,6 +41,8 @@ NOWHERE = "127.0.0.1:0"
 A server that has just reconnected to its master otherwise blocks for up to 5 s. The announced host
 can drop connections, as a Kubernetes Service does, and so can ``::1`` on a host that lacks it.
 """
+DETACH = ("REPLICAOF", *split_address(NOWHERE))
+"""Ends a node's replication, but still allows a partial resync."""
 CALLS = files("ddq.node.terms").joinpath("calls.lua").read_text(encoding="utf-8")
 # DEL comes first, because a script that has begun to write may continue on a full store.
 STAMP = "redis.call('DEL', KEYS[1]) redis.call('HSET', KEYS[1], unpack(ARGV))" + COPY_STAMP
@@ -56,11 +58,6 @@ class ChangeError(Exception):
 def seal(replication_user: str) -> Command:
     """Return the command that denies replication to nodes without a promise."""
     return ("ACL", "SETUSER", replication_user, "-psync", "-sync")
-
-
-def detach(address: str) -> Command:  # noqa: ARG001 - earlier releases offered the argument
-    """Return the command that ends a node's replication, but still allows a partial resync."""
-    return ("REPLICAOF", *split_address(NOWHERE))
 
 
 def promise_settings(term: int, password: str | None) -> dict[str, str]:
@@ -179,7 +176,7 @@ class TermChange:
             ("CLIENT", "KILL", "TYPE", "replica"),
             *([] if node.address in self.sick else [STORE_PROMISE]),
         )
-        ending: list[Command] = [detach(node.address)] if node.source else []
+        ending: list[Command] = [DETACH] if node.source else []
         if node.is_failing_over:
             ending = [("FAILOVER", "ABORT")]
         replies = await node.link.send(*ending, ("CLIENT", "UNPAUSE"), ("EVAL", CALLS, 0))
@@ -252,7 +249,7 @@ class TermChange:
         replies = await node.link.send(*transaction)
         if any(isinstance(reply, redis.exceptions.OutOfMemoryError) for reply in replies):
             # A full master of Redis 7.0 accepts no transaction, but a replica ignores maxmemory.
-            replies = await node.link.send(detach(node.address), *transaction)
+            replies = await node.link.send(DETACH, *transaction)
         checked(checked(replies)[-1])
 
     async def _run(self, node: NodeState, *commands: Command) -> NodeState:

@@ -22,7 +22,7 @@ from ddq.node.local.config import Directives, quoted
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.terms.access import Access, RejectedError
-from ddq.node.terms.change import NOWHERE, detach, promise_settings, seal
+from ddq.node.terms.change import DETACH, NOWHERE, promise_settings, seal
 from ddq.node.terms.first_sync import watch_first_sync
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.link import Link, LinkError
@@ -126,7 +126,7 @@ class Joining:
     async def prepare(self, server: HiddenServer) -> None:
         """Make a server with a promise safe to open, whatever its configuration files say."""
         await server.call("CONFIG", "SET", *(w for pair in self._settings().items() for w in pair))
-        await server.call(*detach(self.own))
+        await server.call(*DETACH)
         await server.call(*seal(self.access.replication_user))
         # ACL SAVE may have stored a term's user, which must end with the leader's process.
         for name in await server.call("ACL", "USERS"):

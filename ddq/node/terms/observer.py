@@ -58,7 +58,7 @@ class Observer:
         )
         self._roster = Roster(
             (f"{host}:{port}" for host, port in access.sentinels.addresses),
-            getattr(access, "roster_memory", None) if own else None,
+            access.roster_memory if own else None,
         )
 
     async def observe(self) -> tuple[Group, Choice]:

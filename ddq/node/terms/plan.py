@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from ddq.node.terms.change import detach, seal
+from ddq.node.terms.change import DETACH, seal
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.copies import (
     SILENT_COPY_S,
@@ -335,7 +335,7 @@ def _links(group: Group, leader: NodeState, replicas: Mapping[str, NodeState]) -
         is_slow = blockers.issubset(group.slow_receivers)
         yield Repair(why, at, [_DROP_REPLICAS], SILENT_COPY_S if is_slow else HANDSHAKE_S)
     for name, node in replicas.items():
-        renew = [detach(name), follow]
+        renew = [DETACH, follow]
         if node.source != at:
             yield Repair(f"{name} does not copy {at}", name, [follow])
         elif name in silent:

@@ -86,8 +86,8 @@ async def obstacle(
         causes = "; ".join(f"{at} {observer.cause(at, group)}" for at in missing)
         if group.has_terms:
             causes += (
-                ". Until terms are disabled, each node needs this release of `ddq node`. For hosts "
-                'that are gone, see the runbooks "Replace a host" and "Lose two of five hosts"'
+                '. For hosts that are gone, see the runbooks "Replace a host" and '
+                '"Lose two of five hosts"'
             )
         return f"every data node must be running: {causes}"
     if needs_guards and group.has_terms and group.stamp.enabled is False:
@@ -110,7 +110,7 @@ async def _first_term_obstacle(group: Group) -> str | None:
     if nodes := await unguarded(group):
         return (
             f"no guard with these --peers runs on {', '.join(nodes)}, or it cannot log in to every "
-            "node. Restart each such node with this release of `ddq node` and the same --peers; "
+            "node. Restart each such node with `ddq node` and the same --peers; "
             "its log names any setting that rules terms out"
         )
     return None

@@ -30,7 +30,7 @@ def stored_promise(data: Path) -> int | None:
             lines = directives.every("masteruser", "primaryuser")
             terms = (term_of(words[0]) for words in lines if words)
             promise = max((term for term in terms if term is not None), default=None)
-            # An older release writes the file without the promise, and then cannot open the port.
+            # A file of a start that never opened the port may lack the promise.
             if promise is not None or directives.has_open_port:
                 return promise
     return None

@@ -57,7 +57,7 @@ class NodeState:
         info, config: the fields of INFO, and some settings.
         users: the ACL rules of each term's user that the node has, by name.
         is_sealed: whether the replication user of the configuration file is denied replication.
-            A node of an older release uses that user, and would acknowledge without a promise.
+            A node without terms uses that user, and would acknowledge without a promise.
     """
 
     address: str

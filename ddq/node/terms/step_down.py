@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import replace
 
-from ddq.node.terms.change import detach
+from ddq.node.terms.change import DETACH
 from ddq.node.terms.link import Link, LinkError, checked
 from ddq.node.terms.state import NodeState
 from ddq.store.topology.info import info_fields
@@ -34,7 +34,7 @@ async def step_down(master: NodeState) -> None:
         await _until_no_client(link, _WAITING, polls_count=10)
         if master.is_failing_over:
             await _abort_failover(master)
-        await link.send(detach(master.address), ("CLIENT", "UNPAUSE"))
+        await link.send(DETACH, ("CLIENT", "UNPAUSE"))
         # A busy server closes its connection after a rejection. An idle server keeps it.
         await _until_no_client(link, _WRITING, polls_count=2)
 
@@ -65,7 +65,7 @@ async def detach_for_failover(nodes: Iterable[NodeState], sentinel: Link, master
 
     async def stop(replica: NodeState) -> None:
         with contextlib.suppress(LinkError):
-            await replica.link.send(detach(replica.address))
+            await replica.link.send(DETACH)
 
     checked(await sentinel.send(("SENTINEL", "FAILOVER", master_name)))
     await asyncio.gather(*(stop(node) for node in nodes if node.is_connected))

@@ -90,10 +90,9 @@ def newest(positions: Mapping[str, Position], *, master: str, elected: bool = Tr
         elected: whether the Sentinels remember electing that master. If not, they may only be
             repeating their initial configuration, which says nothing about the data.
     """
-    if all(position.starts is not None for position in positions.values()):
-        positions = _without_superseded(positions)
-        if len({each.reach.history for each in positions.values() if not each.empty}) > 1:
-            return None
+    positions = _without_superseded(positions)
+    if len({each.reach.history for each in positions.values() if not each.empty}) > 1:
+        return None
     return (_newest_by_sentinels if elected else _newest_by_folders)(positions, master)
 
 

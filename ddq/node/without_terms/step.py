@@ -56,7 +56,7 @@ def objection_to_master(own: Position, master: Position, name: str, *, elected: 
         # Sentinels elected it.
         if elected or master.covers(own):
             return None
-    elif any(start.supersedes(own) for start in master.starts or ()):
+    elif any(start.supersedes(own) for start in master.starts):
         return None
     return (
         f"this node keeps its data, because the master {name} lacks writes that this node has, and "

@@ -26,6 +26,7 @@ class FakeAccess:
     """
 
     replication_user = "default"
+    roster_memory = None
     sentinels = Sentinels([(host, 2) for host in "XYZ"], "ddq")
 
     def __init__(self, store, host, name):

@@ -31,7 +31,8 @@ def running_store(engine, order, copy_s=0.5, *, checks_disks=True):
 
     Args:
         order: the hosts by their run ids, which break a Sentinel's tie between replicas.
-        checks_disks: whether guards report their own disks, unlike the guards of 0.7.0.
+        checks_disks: whether guards report their own disks; if not, only its peers and
+            INFO can show that a node is sick.
     """
     run_id = World.run_id
 

@@ -9,7 +9,7 @@ import pytest
 from chaos.eventually import eventually
 from ddq.config import Settings
 from ddq.node.local.config import NAME, PREVIOUS_NAME
-from ddq.node.terms.change import CALLS, TermChange, detach, seal
+from ddq.node.terms.change import CALLS, DETACH, TermChange, seal
 from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.settings import stored_promise
 from ddq.node.terms.state import read_state, user_of
@@ -116,7 +116,7 @@ async def test_a_sealed_user_cannot_replicate(start):
 
 async def test_detaching_ends_the_link_and_allows_a_partial_resync(start):
     leader, replica = await new_store(start, 2)
-    await replica(*detach(replica.address))
+    await replica(*DETACH)
     assert await leader.write("late", 1, 100) == 0
     assert not await replica("EXISTS", "late")
     await replica.follow(leader)
@@ -132,7 +132,7 @@ async def test_detaching_ends_a_handshake(start):
         reader, writer = await accepted.get()
         with contextlib.closing(writer):
             await reader.readuntil(b"PING\r\n")
-            await replica(*detach(replica.address))
+            await replica(*DETACH)
             assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b""
 
 
@@ -147,7 +147,7 @@ async def test_detaching_ends_a_transfer_and_a_term_repeats_it(start, channels):
     await eventually(
         lambda: any(file.stat().st_size for file in replica.folder.glob("temp-*")), PATIENCE_S
     )
-    await replica(*detach(replica.address))
+    await replica(*DETACH)
     await master.until("connected_slaves", 0)
     assert await replica("KEYS", "*") == [b"own"]
     await master.send(("CONFIG", "SET", "rdb-key-save-delay", 0), ("FLUSHALL",))

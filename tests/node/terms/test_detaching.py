@@ -1,4 +1,4 @@
-"""Detaching a node whose announced address drops connections, as a Kubernetes Service does."""
+"""Detaching a node on a host that lacks ``::1``, and drops connections to that address."""
 
 import asyncio
 import contextlib
@@ -8,17 +8,17 @@ import subprocess
 import pytest
 
 from chaos.eventually import eventually
-from ddq.node.terms.change import detach
+from ddq.node.terms.change import DETACH
 from ddq.store.runtime.binary import wheel_server
 from tests.node.terms.bare import PATIENCE_S, PORT, servers
 
 pytestmark = pytest.mark.root
-SILENT = {"IPv4": "198.18.0.5", "IPv6": "2001:db8::5"}
+SILENT = "2001:db8::5"
 
 
 @pytest.fixture
 def _own_network():
-    """Move this thread into a network in which packets to the silent addresses vanish."""
+    """Move this thread into a network in which packets to the silent address vanish."""
     before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
         os.unshare(os.CLONE_NEWNET)
@@ -26,12 +26,11 @@ def _own_network():
             "link set lo up",
             "link add near up type veth peer name far",
             "link set far up",
-            "address add 198.18.0.1/24 dev near",
             "address add 2001:db8::1/64 dev near nodad",
-            *(f"neighbour add {ip} lladdr 02:00:00:00:00:05 dev near" for ip in SILENT.values()),
+            f"neighbour add {SILENT} lladdr 02:00:00:00:00:05 dev near",
             # Without this address, a connection to ::1 takes the default route.
             "address delete ::1/128 dev lo",
-            f"route add ::/0 via {SILENT['IPv6']}",
+            f"route add ::/0 via {SILENT}",
         ]
         subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
         yield
@@ -41,8 +40,7 @@ def _own_network():
 
 
 @pytest.mark.usefixtures("_own_network")
-@pytest.mark.parametrize("announced", SILENT.values(), ids=SILENT)
-async def test_detaching_a_node_that_has_just_reconnected_does_not_block_it(announced):
+async def test_detaching_a_node_that_has_just_reconnected_does_not_block_it():
     async with servers(str(wheel_server())) as start:
         master = await start()
         replica = await start("enable-debug-command yes", 'bind-source-addr ""')
@@ -56,7 +54,7 @@ async def test_detaching_a_node_that_has_just_reconnected_does_not_block_it(anno
             await reader.readline()
             writer.write(f"REPLICAOF {master.ip} {PORT}\r\nDEBUG SLEEP 1\r\n".encode())
             await eventually(lambda: "REPLICAOF" in log.read_text(), PATIENCE_S, poll_s=0.01)
-            writer.write(f"{' '.join(map(str, detach(f'{announced}:{PORT}')))}\r\n".encode())
+            writer.write(f"{' '.join(map(str, DETACH))}\r\n".encode())
             assert [await reader.readline() for _ in range(3)] == [b"+OK\r\n"] * 3
         assert await replica.info("master_port") == "0"
         assert "timed out" not in log.read_text()

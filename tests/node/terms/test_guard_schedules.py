@@ -159,7 +159,7 @@ BUGS = {
     "no calls tie-break": (stale_choice, (TermChange, "_furthest", _furthest_without_calls)),
     "restarted nodes count": (lost_tail, (NodeState, "is_intact", True)),
     "an intact minority is preferred": (two_restarts, (change, "is_majority", lambda *_: True)),
-    "the link stays": (old_link, (change, "detach", lambda _: ("CLIENT", "UNPAUSE"))),
+    "the link stays": (old_link, (change, "DETACH", ("CLIENT", "UNPAUSE"))),
     "the old user stays": (fenced_leader, ignored("ACL", "DELUSER")),
     "the promise is not saved": (restart_after_promise, ignored("CONFIG", "REWRITE")),
 }

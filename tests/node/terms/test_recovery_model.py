@@ -37,11 +37,9 @@ class RecoveryMachine(RuleBasedStateMachine):
     @initialize(
         order=st.sampled_from(["ABC", "ABCDE"]).flatmap(st.permutations),
         copy_s=st.sampled_from([0.5, 40]),
-        checks_disks=st.booleans(),
     )
-    def start(self, order, copy_s, checks_disks):
-        started = running_store(self.engine, order, copy_s, checks_disks=checks_disks)
-        self.store, self.checks_disks = self.stack.enter_context(started), checks_disks
+    def start(self, order, copy_s):
+        self.store = self.stack.enter_context(running_store(self.engine, order, copy_s))
 
     @rule(host=HOST, disk=st.sampled_from([*SICK_DISKS, None]), gap_s=GAP_S)
     def change_disk(self, host, disk, gap_s):
@@ -87,12 +85,7 @@ class RecoveryMachine(RuleBasedStateMachine):
             promise_s = 0 if is_majority(intact, hosts) else PROMISE_SYNCS_COUNT * slowest_s
             has_resumed = store.resumes(RECOVERY_S + copies_s + promise_s)
             timeline = "\n".join(map(str, store.world.timeline))
-            assert has_resumed or self.has_unreported_block(), timeline
-
-    def has_unreported_block(self):
-        """Guards of 0.7.0 cannot tell that a disk blocks the leader; see docs/OPERATIONS.md."""
-        leader = self.store.world.leader
-        return not self.checks_disks and leader and leader.config["appendfsync"] == "always"
+            assert has_resumed, timeline
 
     def teardown(self):
         with self.stack:
@@ -107,19 +100,18 @@ def test_writes_resume(engine):
     run_state_machine_as_test(lambda: RecoveryMachine(engine), settings=share)
 
 
-@pytest.mark.parametrize("checks_disks", [True, False])
-def test_only_guards_that_check_disks_must_replace_a_blocked_leader(engine, checks_disks):
+def test_a_blocked_leader_is_replaced(engine):
     machine = RecoveryMachine(engine)
-    machine.start("ACB", 0.5, checks_disks)
+    machine.start("ACB", 0.5)
     with machine.stack:
         machine.change_disk(0, "blocking", 3)
         machine.writes_resume()
-        assert bool(machine.store.pause_s) != checks_disks
+        assert not machine.store.pause_s
 
 
 def test_a_copy_outlasts_a_sentinels_command_to_its_slow_receiver(engine):
     machine = RecoveryMachine(engine)
-    machine.start("ACBED", 40, checks_disks=True)
+    machine.start("ACBED", 40)
     with machine.stack:
         machine.stop(1, 3)
         machine.change_disk(4, "very slow", 0.25)
@@ -132,7 +124,7 @@ def test_a_copy_outlasts_a_sentinels_command_to_its_slow_receiver(engine):
 
 def test_a_cold_start_waits_for_the_promise_of_a_slow_node(engine):
     machine = RecoveryMachine(engine)
-    machine.start("BCA", 40, checks_disks=True)
+    machine.start("BCA", 40)
     with machine.stack:
         machine.lose_power(0)
         machine.fail_over(3)
