@@ -569,7 +569,7 @@ changelog-preview: $(READY) #+ write VERSION's changelog section to artifacts/ i
 	@$(BIN)/python -m tools.changelog "$(VERSION)" --preview | tee artifacts/changelog-preview.md
 
 .PHONY: release-readiness
-release-readiness: $(READY) #+ check that a release branch is ready, such as BRANCH=release/v0.2.0
+release-readiness: $(READY) #+ check that a release branch is ready, such as BRANCH=release/v1.2.0
 	@$(BIN)/python -m tools.release_readiness --branch "$(BRANCH)"
 
 .PHONY: release-notes

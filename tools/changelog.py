@@ -1,9 +1,9 @@
-"""Write a version's section of CHANGELOG.md: `make changelog VERSION=v0.2.0`.
+"""Write a version's section of CHANGELOG.md: `make changelog VERSION=v1.2.0`.
 
 git-chglog turns the commits since the last release into Keep a Changelog's sections (.chglog/).
 This puts them between two markers under the version's heading and leaves everything else alone:
 
-    ## [0.2.0] - 2026-12-01
+    ## [1.2.0] - 2026-12-01
 
     What users should know, written by hand. It survives every run.
 
@@ -128,7 +128,7 @@ def find_chglog() -> str:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="changelog", description=__doc__.splitlines()[0])
-    parser.add_argument("version", help="the version, such as v0.2.0")
+    parser.add_argument("version", help="the version, such as v1.2.0")
     parser.add_argument("--check", action="store_true", help="write nothing, fail on a difference")
     parser.add_argument("--preview", action="store_true", help="print the generated part only")
     parser.add_argument("--root", type=Path, default=ROOT, help=argparse.SUPPRESS)
@@ -144,7 +144,7 @@ def run(repo: Repo, options: argparse.Namespace) -> int:
     version = Version.parse_tag(options.version)
     if version is None:
         raise ToolError(
-            f"invalid version {options.version!r}; expected vX.Y.Z, such as VERSION=v0.2.0"
+            f"invalid version {options.version!r}; expected vX.Y.Z, such as VERSION=v1.2.0"
         )
     generated = commits_of(repo, version, find_chglog())
     if options.preview:

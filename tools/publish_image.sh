@@ -8,7 +8,7 @@
 set -euo pipefail
 
 if [ "$#" -ne 2 ] || [ -z "$1" ] || ! [[ $2 =~ ^v?[0-9]+\.[0-9]+\.[0-9]+ ]]; then
-    echo "publish-image: give REGISTRY/OWNER/NAME and a version, as in: make image-publish IMAGE=… VERSION=v0.2.0" >&2
+    echo "publish-image: give REGISTRY/OWNER/NAME and a version, as in: make image-publish IMAGE=… VERSION=v1.2.0" >&2
     exit 1
 fi
 # Names of images have no capitals; those of repositories may.

@@ -52,14 +52,14 @@ def link(base_url: str, adr: Adr) -> str:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="release-notes", description=__doc__.splitlines()[0])
-    parser.add_argument("version", help="the version, such as v0.2.0")
+    parser.add_argument("version", help="the version, such as v1.2.0")
     parser.add_argument("--base-url", default="", help="put before every link into the repository")
     parser.add_argument("--root", type=Path, default=ROOT, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
     try:
         version = Version.parse_tag(options.version)
         if version is None:
-            raise ToolError(f"invalid version {options.version!r}; expected vX.Y.Z, such as v0.2.0")
+            raise ToolError(f"invalid version {options.version!r}; expected vX.Y.Z, such as v1.2.0")
         sys.stdout.write(notes(Repo(options.root), version, options.base_url))
     except ToolError as error:
         print(f"release-notes: {error}", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""The gate before a release: `make release-readiness BRANCH=release/v0.2.0`.
+"""The gate before a release: `make release-readiness BRANCH=release/v1.2.0`.
 
 Judges the checked-out files as if they were that branch's, and the commits since the last release.
 Every check that fails says in one line what to do. `--documents` runs only those checks that hold
@@ -319,7 +319,7 @@ def main(arguments: list[str] | None = None) -> int:
         prog="release-readiness", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     what = parser.add_mutually_exclusive_group(required=True)
-    what.add_argument("--branch", help="the branch that would be released, such as release/v0.2.0")
+    what.add_argument("--branch", help="the branch that would be released, such as release/v1.2.0")
     what.add_argument("--documents", action="store_true", help="only the ADRs and their index")
     parser.add_argument("--root", type=Path, default=ROOT, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)

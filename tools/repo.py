@@ -107,5 +107,5 @@ class Repo:
             r'^__version__ = "([^"]+)"', self.read("ddq/__init__.py"), flags=re.MULTILINE
         )
         if found is None:
-            raise ToolError('ddq/__init__.py has no line like: __version__ = "0.1.0"; add it')
+            raise ToolError('ddq/__init__.py has no line like: __version__ = "1.2.0"; add it')
         return found.group(1)

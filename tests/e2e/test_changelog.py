@@ -29,7 +29,7 @@ HISTORY = (
 )
 
 EXPECTED = """\
-## [0.2.0] - 2026-02-02
+## [7.2.0] - 2026-02-02
 
 By hand.
 
@@ -96,39 +96,39 @@ def make(project: Project, *arguments: str, zone: str = "UTC") -> subprocess.Com
 
 
 def test_twice_gives_identical_bytes_in_every_time_zone(git_chglog: str, project: Project) -> None:
-    assert make(project, "v0.2.0").returncode == 0
+    assert make(project, "v7.2.0").returncode == 0
     first = project.read("CHANGELOG.md")
     assert EXPECTED in first
     for zone in ("UTC", "Pacific/Kiritimati", "America/Los_Angeles"):
-        assert make(project, "v0.2.0", zone=zone).returncode == 0
+        assert make(project, "v7.2.0", zone=zone).returncode == 0
         assert project.read("CHANGELOG.md") == first
     # Its own commit changes nothing, so the gate can ask for it on the branch that holds it.
-    project.commit("docs: describe release 0.2.0")
-    assert make(project, "v0.2.0", "--check").returncode == 0
+    project.commit("docs: describe release 7.2.0")
+    assert make(project, "v7.2.0", "--check").returncode == 0
 
 
 def test_once_tagged_it_is_still_the_same(git_chglog: str, project: Project) -> None:
-    assert make(project, "v0.2.0").returncode == 0
+    assert make(project, "v7.2.0").returncode == 0
     first = project.read("CHANGELOG.md")
-    project.git("tag", "--annotate", "v0.2.0", "--message", "ddq 0.2.0")
+    project.git("tag", "--annotate", "v7.2.0", "--message", "ddq 7.2.0")
     project.commit("feat: for the next one")
-    assert make(project, "v0.2.0").returncode == 0
+    assert make(project, "v7.2.0").returncode == 0
     assert project.read("CHANGELOG.md") == first
 
-    assert make(project, "v0.3.0").returncode == 0
+    assert make(project, "v7.3.0").returncode == 0
     both = project.read("CHANGELOG.md")
-    assert "### Added\n\n- for the next one\n<!-- /commits -->\n\n## [0.2.0]" in both
+    assert "### Added\n\n- for the next one\n<!-- /commits -->\n\n## [7.2.0]" in both
     assert EXPECTED in both
 
 
 def test_new_commits_come_in_and_the_prose_stays(git_chglog: str, project: Project) -> None:
-    assert make(project, "v0.2.0").returncode == 0
+    assert make(project, "v7.2.0").returncode == 0
     project.replace("CHANGELOG.md", "By hand.", "By hand, and longer.")
     project.commit("fix: in the last minute")
-    done = make(project, "v0.2.0", "--check")
+    done = make(project, "v7.2.0", "--check")
     assert done.returncode == 1
-    assert "run: make changelog VERSION=v0.2.0" in done.stderr
-    assert make(project, "v0.2.0").returncode == 0
+    assert "run: make changelog VERSION=v7.2.0" in done.stderr
+    assert make(project, "v7.2.0").returncode == 0
     text = project.read("CHANGELOG.md")
     assert "By hand, and longer." in text
     assert "### Fixed\n\n- in the last minute\n- **store:** lose nothing\n" in text
@@ -137,9 +137,9 @@ def test_new_commits_come_in_and_the_prose_stays(git_chglog: str, project: Proje
 def test_a_release_that_changes_nothing_for_users_has_an_empty_list(
     git_chglog: str, project: Project
 ) -> None:
-    project.git("tag", "--annotate", "v0.2.0", "--message", "ddq 0.2.0")
+    project.git("tag", "--annotate", "v7.2.0", "--message", "ddq 7.2.0")
     project.commit("docs: say more")
-    assert make(project, "v0.2.1").returncode == 0
+    assert make(project, "v7.2.1").returncode == 0
     assert "<!-- commits -->\n\n<!-- /commits -->" in project.read("CHANGELOG.md")
 
 

@@ -17,7 +17,7 @@ What users notice.
 
 ## [Unreleased]
 
-## [0.2.0] - 2026-02-02
+## [7.2.0] - 2026-02-02
 
 Upgrade one server at a time.
 
@@ -27,7 +27,7 @@ Upgrade one server at a time.
 - **queue:** wait longer
 <!-- /commits -->
 
-## [0.1.0] - 2026-01-01
+## [7.1.0] - 2026-01-01
 
 The first one, see [ADR 001](docs/adr/001-one-store.md).
 """
@@ -47,19 +47,19 @@ To wait.
 
 | ADR | Decision | Status | Since |
 |---|---|---|---|
-| [001](docs/adr/001-one-store.md) | One store | Superseded | v0.1.0 |
-| [002](docs/adr/002-many-stores.md) | Many stores | Accepted | v0.2.0 |
-| [003](docs/adr/003-no-store.md) | No store | Draft | v0.3.0 |
+| [001](docs/adr/001-one-store.md) | One store | Superseded | v7.1.0 |
+| [002](docs/adr/002-many-stores.md) | Many stores | Accepted | v7.2.0 |
+| [003](docs/adr/003-no-store.md) | No store | Draft | v7.3.0 |
 
 ## Milestones
 
-- [x] **M0, v0.1.0**: the queue.
-- [x] **M1, v0.2.0**: more than one store.
-- [ ] **M2, v0.3.0**: no store at all, [ADR 003](docs/adr/003-no-store.md).
+- [x] **M0, v7.1.0**: the queue.
+- [x] **M1, v7.2.0**: more than one store.
+- [ ] **M2, v7.3.0**: no store at all, [ADR 003](docs/adr/003-no-store.md).
 
 ## Change Journal
 
-### 2026-02-02 · v0.2.0: more stores
+### 2026-02-02 · v7.2.0: more stores
 
 As [ADR 002](docs/adr/002-many-stores.md) says.
 
@@ -67,7 +67,7 @@ As [ADR 002](docs/adr/002-many-stores.md) says.
 
 ADR 003 came out of it.
 
-### 2026-01-01 · v0.1.0: the first
+### 2026-01-01 · v7.1.0: the first
 
 It waits.
 """
@@ -171,24 +171,24 @@ def environment() -> dict[str, str]:
 
 
 def build(root: Path) -> Project:
-    """0.1.0 is released; release/v0.2.0 is checked out and ready."""
+    """7.1.0 is released; release/v7.2.0 is checked out and ready."""
     project = Project(root)
     root.mkdir()
     project.git("init", "--quiet", "--initial-branch=main")
-    project.write("ddq/__init__.py", '__version__ = "0.1.0"\n')
+    project.write("ddq/__init__.py", '__version__ = "7.1.0"\n')
     project.commit("feat: wait")
-    project.git("tag", "--annotate", "v0.1.0", "--message", "ddq 0.1.0")
+    project.git("tag", "--annotate", "v7.1.0", "--message", "ddq 7.1.0")
     project.git("switch", "--quiet", "--create", "develop")
     project.commit("feat(queue): wait longer")
-    project.git("switch", "--quiet", "--create", "release/v0.2.0")
-    project.write("ddq/__init__.py", '__version__ = "0.2.0"\n')
+    project.git("switch", "--quiet", "--create", "release/v7.2.0")
+    project.write("ddq/__init__.py", '__version__ = "7.2.0"\n')
     project.write("CHANGELOG.md", CHANGELOG)
     project.write("DEVELOPMENT_LOG.md", LOG)
     project.write("docs/adr/000-template.md", "# ADR NNN\n\n- Status: whatever\n")
     project.write("docs/adr/001-one-store.md", ADR_001)
     project.write("docs/adr/002-many-stores.md", ADR_002)
     project.write("docs/adr/003-no-store.md", ADR_003)
-    project.commit("docs: describe release 0.2.0, as ADR 002 says")
+    project.commit("docs: describe release 7.2.0, as ADR 002 says")
     return project
 
 

@@ -13,7 +13,7 @@ from tools import changelog
 from tools.changelog import BEGIN, END, splice
 from tools.repo import ToolError, Version
 
-V2, V3 = Version(0, 2, 0), Version(0, 3, 0)
+V2, V3 = Version(7, 2, 0), Version(7, 3, 0)
 DATE = "2026-03-03"
 
 START = """\
@@ -25,7 +25,7 @@ What users notice.
 
 Two words to those who upgrade.
 
-## [0.1.0] - 2026-01-01
+## [7.1.0] - 2026-01-01
 
 The first.
 """
@@ -37,7 +37,7 @@ What users notice.
 
 ## [Unreleased]
 
-## [0.2.0] - 2026-03-03
+## [7.2.0] - 2026-03-03
 
 Two words to those who upgrade.
 
@@ -47,7 +47,7 @@ Two words to those who upgrade.
 - a
 {END}
 
-## [0.1.0] - 2026-01-01
+## [7.1.0] - 2026-01-01
 
 The first.
 """
@@ -74,24 +74,24 @@ def test_a_heading_without_a_date_gets_one() -> None:
 
 
 def test_a_heading_written_by_hand_keeps_its_prose() -> None:
-    by_hand = START.replace("## [0.1.0]", "## [0.2.0]\n\nBy hand.\n\n## [0.1.0]")
+    by_hand = START.replace("## [7.1.0]", "## [7.2.0]\n\nBy hand.\n\n## [7.1.0]")
     after = splice(by_hand, V2, "### Added\n\n- a", DATE)
-    assert f"## [0.2.0] - {DATE}\n\nBy hand.\n\n{BEGIN}\n### Added\n\n- a\n{END}\n" in after
+    assert f"## [7.2.0] - {DATE}\n\nBy hand.\n\n{BEGIN}\n### Added\n\n- a\n{END}\n" in after
     assert "## [Unreleased]\n\nTwo words" in after
 
 
 def test_a_changelog_without_unreleased_gets_that_heading() -> None:
-    text = "# Changelog\n\n## [0.1.0] - 2026-01-01\n\nx\n"
+    text = "# Changelog\n\n## [7.1.0] - 2026-01-01\n\nx\n"
     assert splice(text, V2, "- a", DATE) == (
-        f"# Changelog\n\n## [Unreleased]\n\n## [0.2.0] - {DATE}\n\n{BEGIN}\n- a\n{END}\n\n"
-        "## [0.1.0] - 2026-01-01\n\nx\n"
+        f"# Changelog\n\n## [Unreleased]\n\n## [7.2.0] - {DATE}\n\n{BEGIN}\n- a\n{END}\n\n"
+        "## [7.1.0] - 2026-01-01\n\nx\n"
     )
 
 
 def test_an_older_version_is_written_in_its_own_place() -> None:
     both = splice(FIRST, V3, "### Added\n\n- c", "2026-04-04")
     assert splice(both, V2, "### Added\n\n- a", DATE) == both
-    assert both.index("[0.3.0]") < both.index("[0.2.0]") < both.index("[0.1.0]")
+    assert both.index("[7.3.0]") < both.index("[7.2.0]") < both.index("[7.1.0]")
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_broken_markers_lose_nothing(broken: str) -> None:
 def chglog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Answers with the arguments that it was given, in the form of a section."""
     program = tmp_path / "git-chglog"
-    program.write_text('#!/bin/sh\nprintf "\\n## [0.2.0] - x\\n\\n- $TZ $*\\n"\n')
+    program.write_text('#!/bin/sh\nprintf "\\n## [7.2.0] - x\\n\\n- $TZ $*\\n"\n')
     program.chmod(program.stat().st_mode | stat.S_IXUSR)
     monkeypatch.setattr(changelog, "find_chglog", lambda: str(program))
     return program
@@ -130,48 +130,48 @@ def run(project: Project, *arguments: str) -> int:
 def test_the_command_asks_for_the_next_version_and_writes_its_section(
     project: Project, chglog: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(project, "v0.2.0", "--check") == 1
-    assert "run: make changelog VERSION=v0.2.0" in capsys.readouterr().err
-    assert run(project, "v0.2.0") == 0
-    line = "- UTC --config .chglog/config.yml --next-tag v0.2.0 v0.2.0\n"
+    assert run(project, "v7.2.0", "--check") == 1
+    assert "run: make changelog VERSION=v7.2.0" in capsys.readouterr().err
+    assert run(project, "v7.2.0") == 0
+    line = "- UTC --config .chglog/config.yml --next-tag v7.2.0 v7.2.0\n"
     first = project.read("CHANGELOG.md")
-    assert f"## [0.2.0] - 2026-02-02\n\nUpgrade one server at a time.\n\n{BEGIN}\n{line}" in first
+    assert f"## [7.2.0] - 2026-02-02\n\nUpgrade one server at a time.\n\n{BEGIN}\n{line}" in first
 
-    assert run(project, "v0.2.0", "--check") == 0
-    assert run(project, "v0.2.0") == 0
+    assert run(project, "v7.2.0", "--check") == 0
+    assert run(project, "v7.2.0") == 0
     assert project.read("CHANGELOG.md") == first
 
 
 def test_the_date_is_the_last_commit_s(project: Project, chglog: Path) -> None:
     text = project.read("CHANGELOG.md")
-    project.write("CHANGELOG.md", text.replace("[0.2.0] - 2026-02-02", "[0.2.0]"))
-    assert run(project, "v0.2.0") == 0
-    assert "## [0.2.0] - 2026-02-02\n" in project.read("CHANGELOG.md")
+    project.write("CHANGELOG.md", text.replace("[7.2.0] - 2026-02-02", "[7.2.0]"))
+    assert run(project, "v7.2.0") == 0
+    assert "## [7.2.0] - 2026-02-02\n" in project.read("CHANGELOG.md")
 
 
 def test_a_released_version_is_asked_for_by_its_tag(project: Project, chglog: Path) -> None:
-    project.git("tag", "--annotate", "v0.2.0", "--message", "v0.2.0")
-    assert run(project, "v0.2.0") == 0
-    assert "- UTC --config .chglog/config.yml v0.2.0\n" in project.read("CHANGELOG.md")
+    project.git("tag", "--annotate", "v7.2.0", "--message", "v7.2.0")
+    assert run(project, "v7.2.0") == 0
+    assert "- UTC --config .chglog/config.yml v7.2.0\n" in project.read("CHANGELOG.md")
 
 
 def test_the_preview_prints_and_writes_nothing(
     project: Project, chglog: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = project.read("CHANGELOG.md")
-    assert run(project, "v0.2.0", "--preview") == 0
-    assert "--next-tag v0.2.0" in capsys.readouterr().out
+    assert run(project, "v7.2.0", "--preview") == 0
+    assert "--next-tag v7.2.0" in capsys.readouterr().out
     assert project.read("CHANGELOG.md") == before
 
 
 @pytest.mark.parametrize(
     ("version", "remedy"),
     [
-        ("0.2.0", "expected vX.Y.Z"),
+        ("7.2.0", "expected vX.Y.Z"),
         ("", "expected vX.Y.Z"),
-        ("v0.2", "expected vX.Y.Z"),
-        ("v0.0.9", "older than the last release v0.1.0"),
-        ("v0.3.0", "instead of the section for 0.3.0"),
+        ("v7.2", "expected vX.Y.Z"),
+        ("v7.0.9", "older than the last release v7.1.0"),
+        ("v7.3.0", "instead of the section for 7.3.0"),
     ],
 )
 def test_bad_input_is_one_line_and_changes_nothing(
@@ -194,12 +194,12 @@ def test_errors_of_git_chglog_are_passed_on(
 ) -> None:
     chglog.write_text("#!/bin/sh\necho noise >&2\necho ' ERROR  no luck' >&2\nexit 1\n")
     os.utime(chglog)
-    assert run(project, "v0.2.0") == 1
+    assert run(project, "v7.2.0") == 1
     assert capsys.readouterr().err == "changelog: git-chglog failed: ERROR  no luck\n"
 
 
 def test_a_summary_counts_its_commits_instead_of_listing_them():
-    text = "# Log\n\n## [Unreleased]\n\n## [0.3.0] - 2026-01-01\n\n<!-- summary of 1 commits -->\n"
-    version = Version(0, 3, 0)
+    text = "# Log\n\n## [Unreleased]\n\n## [7.3.0] - 2026-01-01\n\n<!-- summary of 1 commits -->\n"
+    version = Version(7, 3, 0)
     assert splice(text, version, "### Added\n\n- a", "") == text
     assert splice(text, version, "### Added\n\n- a\n- b", "") == text.replace("of 1", "of 2")

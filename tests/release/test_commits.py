@@ -77,7 +77,7 @@ def test_only_what_the_next_release_brings_is_looked_at(
     assert "('oops')" in capsys.readouterr().err
     assert check_commits.main([*root, "--range", "HEAD~2..HEAD~1"]) == 0
 
-    project.git("tag", "--annotate", "v0.2.0", "--message", "v0.2.0")
+    project.git("tag", "--annotate", "v7.2.0", "--message", "v7.2.0")
     assert check_commits.main(root) == 0
 
 

@@ -29,26 +29,26 @@ Upgrade one server at a time.
 
 
 def test_notes_are_the_changelog_and_the_decisions_since(project: Project) -> None:
-    assert release_notes.notes(Repo(project.root), Version(0, 2, 0), "") == NOTES
+    assert release_notes.notes(Repo(project.root), Version(7, 2, 0), "") == NOTES
 
 
 def test_notes_name_only_the_decisions_that_changed(project: Project) -> None:
-    project.git("tag", "--annotate", "v0.2.0", "--message", "v0.2.0")
+    project.git("tag", "--annotate", "v7.2.0", "--message", "v7.2.0")
     project.replace("docs/adr/003-no-store.md", "Draft", "Rejected")
-    project.replace("CHANGELOG.md", "## [0.2.0]", "## [0.3.0] - 2026-03-03\n\nx\n\n## [0.2.0]")
+    project.replace("CHANGELOG.md", "## [7.2.0]", "## [7.3.0] - 2026-03-03\n\nx\n\n## [7.2.0]")
     project.commit("docs: reject it")
-    notes = release_notes.notes(Repo(project.root), Version(0, 3, 0), "")
+    notes = release_notes.notes(Repo(project.root), Version(7, 3, 0), "")
     assert notes == "x\n\n### Decisions\n\n- [ADR 003: no store](docs/adr/003-no-store.md)\n"
     # The notes of a version that is out do not grow by what came after it.
     project.write("docs/adr/004-later.md", "# ADR 004: later\n\n- Status: Draft\n")
     project.commit("docs: think of something later")
-    assert release_notes.notes(Repo(project.root), Version(0, 2, 0), "") == NOTES
+    assert release_notes.notes(Repo(project.root), Version(7, 2, 0), "") == NOTES
 
 
 def test_notes_of_the_first_release_name_all_decisions_and_link_to_the_given_base(
     project: Project,
 ) -> None:
-    notes = release_notes.notes(Repo(project.root), Version(0, 1, 0), "https://example.org/x/")
+    notes = release_notes.notes(Repo(project.root), Version(7, 1, 0), "https://example.org/x/")
     assert notes.startswith(
         "The first one, see [ADR 001](https://example.org/x/docs/adr/001-one-store.md).\n"
     )
@@ -56,7 +56,7 @@ def test_notes_of_the_first_release_name_all_decisions_and_link_to_the_given_bas
 
 
 @pytest.mark.parametrize(
-    ("version", "remedy"), [("v0.9.0", "run make changelog VERSION=v0.9.0"), ("9", "such as v0.")]
+    ("version", "remedy"), [("v7.9.0", "run make changelog VERSION=v7.9.0"), ("9", "such as v1.")]
 )
 def test_notes_of_what_is_not_there_are_refused(
     version: str, remedy: str, project: Project, capsys: pytest.CaptureFixture[str]
@@ -72,8 +72,8 @@ def test_notes_of_what_is_not_there_are_refused(
 def tagged(project: Project, *options: str) -> None:
     """The release is merged to main and tagged there."""
     project.git("switch", "--quiet", "main")
-    project.git("merge", "--quiet", "--no-ff", "--message", "Merge", "release/v0.2.0")
-    project.git("tag", *options, "v0.2.0")
+    project.git("merge", "--quiet", "--no-ff", "--message", "Merge", "release/v7.2.0")
+    project.git("tag", *options, "v7.2.0")
 
 
 def faults(project: Project, tag: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
@@ -84,45 +84,45 @@ def faults(project: Project, tag: str, capsys: pytest.CaptureFixture[str]) -> li
 
 
 def test_a_good_tag_passes(project: Project, capsys: pytest.CaptureFixture[str]) -> None:
-    tagged(project, "--annotate", "--message", "ddq 0.2.0")
-    assert faults(project, "v0.2.0", capsys) == []
+    tagged(project, "--annotate", "--message", "ddq 7.2.0")
+    assert faults(project, "v7.2.0", capsys) == []
 
 
 def test_a_lightweight_tag_is_refused(project: Project, capsys: pytest.CaptureFixture[str]) -> None:
     tagged(project)
-    (line,) = faults(project, "v0.2.0", capsys)
+    (line,) = faults(project, "v7.2.0", capsys)
     assert "is not annotated" in line
-    assert "git tag --annotate v0.2.0" in line
+    assert "git tag --annotate v7.2.0" in line
 
 
 def test_a_tag_beside_main_is_refused(project: Project, capsys: pytest.CaptureFixture[str]) -> None:
-    project.git("tag", "--annotate", "v0.2.0", "--message", "ddq 0.2.0")
-    (line,) = faults(project, "v0.2.0", capsys)
-    assert "v0.2.0 is not on main: merge" in line
+    project.git("tag", "--annotate", "v7.2.0", "--message", "ddq 7.2.0")
+    (line,) = faults(project, "v7.2.0", capsys)
+    assert "v7.2.0 is not on main: merge" in line
 
 
 def test_a_tag_without_main_is_refused(
     project: Project, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tagged(project, "--annotate", "--message", "ddq 0.2.0")
+    tagged(project, "--annotate", "--message", "ddq 7.2.0")
     project.git("switch", "--quiet", "develop")
     project.git("branch", "--quiet", "--delete", "--force", "main")
-    project.git("checkout", "--quiet", "v0.2.0")
-    (line,) = faults(project, "v0.2.0", capsys)
+    project.git("checkout", "--quiet", "v7.2.0")
+    (line,) = faults(project, "v7.2.0", capsys)
     assert "no branch main here: fetch it" in line
 
 
 def test_a_tag_on_another_version_is_refused(
     project: Project, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tagged(project, "--annotate", "--message", "ddq 0.2.0")
-    project.git("tag", "--annotate", "v0.3.0", "--message", "ddq 0.3.0")
-    (line,) = faults(project, "v0.3.0", capsys)
-    assert "package version is 0.2.0" in line
+    tagged(project, "--annotate", "--message", "ddq 7.2.0")
+    project.git("tag", "--annotate", "v7.3.0", "--message", "ddq 7.3.0")
+    (line,) = faults(project, "v7.3.0", capsys)
+    assert "package version is 7.2.0" in line
 
 
 @pytest.mark.parametrize(
-    ("tag", "remedy"), [("0.2.0", "expected vX.Y.Z"), ("v0.9.0", "there is no tag v0.9.0")]
+    ("tag", "remedy"), [("7.2.0", "expected vX.Y.Z"), ("v7.9.0", "there is no tag v7.9.0")]
 )
 def test_an_invalid_tag_is_refused(
     tag: str, remedy: str, project: Project, capsys: pytest.CaptureFixture[str]

@@ -11,7 +11,7 @@ from tests.release.conftest import ADR_003, Project
 from tools import release_readiness
 from tools.repo import Repo
 
-BRANCH = "release/v0.2.0"
+BRANCH = "release/v7.2.0"
 
 
 def gate(project: Project, branch: str = BRANCH) -> int:
@@ -28,18 +28,18 @@ def test_a_good_release_is_ready(project: Project, capsys: pytest.CaptureFixture
 
 
 def test_the_first_release_is_ready(project: Project) -> None:
-    project.git("tag", "--delete", "v0.1.0")
+    project.git("tag", "--delete", "v7.1.0")
     assert gate(project) == 0
 
 
 def test_a_good_hotfix_is_ready(project: Project) -> None:
-    project.git("switch", "--quiet", "--create", "hotfix/v0.1.1", "v0.1.0")
+    project.git("switch", "--quiet", "--create", "hotfix/v7.1.1", "v7.1.0")
     project.git("checkout", "--quiet", BRANCH, "--", ".")
-    project.write("ddq/__init__.py", '__version__ = "0.1.1"\n')
+    project.write("ddq/__init__.py", '__version__ = "7.1.1"\n')
     for page in ("CHANGELOG.md", "DEVELOPMENT_LOG.md"):
-        project.write(page, project.read(page).replace("0.2.0", "0.1.1"))
+        project.write(page, project.read(page).replace("7.2.0", "7.1.1"))
     project.commit("fix: wait at all")
-    assert gate(project, "hotfix/v0.1.1") == 0
+    assert gate(project, "hotfix/v7.1.1") == 0
 
 
 Fault = Callable[[Project], None]
@@ -81,7 +81,7 @@ def second_adr_with_number_two(project: Project) -> None:
     project.replace(
         "DEVELOPMENT_LOG.md",
         "| [003]",
-        "| [002](docs/adr/002-twice.md) | Twice | Rejected | v0.3.0 |\n| [003]",
+        "| [002](docs/adr/002-twice.md) | Twice | Rejected | v7.3.0 |\n| [003]",
     )
 
 
@@ -96,13 +96,13 @@ def all_of_the_index(project: Project) -> None:
 
 FAULTS: dict[str, tuple[Fault, str]] = {
     # the version
-    "behind the last tag": (tag("v0.3.0"), "0.2.0 is not newer than the last tag v0.3.0"),
-    "the last tag again": (tag("v0.2.0"), "0.2.0 is not newer than the last tag v0.2.0"),
-    "numbers are not compared as text": (tag("v0.10.0"), "not newer than the last tag v0.10.0"),
-    "hotfix not merged back": (tag_elsewhere("v0.1.1"), "does not contain v0.1.1"),
+    "behind the last tag": (tag("v7.3.0"), "7.2.0 is not newer than the last tag v7.3.0"),
+    "the last tag again": (tag("v7.2.0"), "7.2.0 is not newer than the last tag v7.2.0"),
+    "numbers are not compared as text": (tag("v7.10.0"), "not newer than the last tag v7.10.0"),
+    "hotfix not merged back": (tag_elsewhere("v7.1.1"), "does not contain v7.1.1"),
     "package has another": (
-        replace("ddq/__init__.py", "0.2.0", "0.1.0"),
-        'set __version__ = "0.2.0" in ddq/__init__.py',
+        replace("ddq/__init__.py", "7.2.0", "7.1.0"),
+        'set __version__ = "7.2.0" in ddq/__init__.py',
     ),
     "package has none": (
         replace("ddq/__init__.py", "__version__", "version"),
@@ -110,16 +110,16 @@ FAULTS: dict[str, tuple[Fault, str]] = {
     ),
     # the changelog
     "changelog without the release": (
-        replace("CHANGELOG.md", "## [0.2.0] - 2026-02-02", "### More"),
-        "run make changelog VERSION=v0.2.0",
+        replace("CHANGELOG.md", "## [7.2.0] - 2026-02-02", "### More"),
+        "run make changelog VERSION=v7.2.0",
     ),
     "changelog without a date": (
-        replace("CHANGELOG.md", "[0.2.0] - 2026-02-02", "[0.2.0]"),
-        "write it as '## [0.2.0] - YYYY-MM-DD'",
+        replace("CHANGELOG.md", "[7.2.0] - 2026-02-02", "[7.2.0]"),
+        "write it as '## [7.2.0] - YYYY-MM-DD'",
     ),
     "changelog with no day of the calendar": (
         replace("CHANGELOG.md", "2026-02-02", "2026-02-30"),
-        "write it as '## [0.2.0] - YYYY-MM-DD'",
+        "write it as '## [7.2.0] - YYYY-MM-DD'",
     ),
     "changelog says nothing": (
         replace(
@@ -131,18 +131,18 @@ FAULTS: dict[str, tuple[Fault, str]] = {
         "say there what users will notice",
     ),
     "changelog out of order": (
-        replace("CHANGELOG.md", "## [0.1.0]", "## [0.3.0] - 2026-03-03\n\nx\n\n## [0.1.0]"),
+        replace("CHANGELOG.md", "## [7.1.0]", "## [7.3.0] - 2026-03-03\n\nx\n\n## [7.1.0]"),
         "not newest first",
     ),
     "changelog is missing": (lambda p: p.remove("CHANGELOG.md"), "CHANGELOG.md is missing"),
     # the log
     "log without the release": (
-        replace("DEVELOPMENT_LOG.md", "### 2026-02-02 · v0.2.0: more", "### 2026-02-02: more"),
-        "no entry of the Change Journal names v0.2.0",
+        replace("DEVELOPMENT_LOG.md", "### 2026-02-02 · v7.2.0: more", "### 2026-02-02: more"),
+        "no entry of the Change Journal names v7.2.0",
     ),
     "log names a longer version": (
-        replace("DEVELOPMENT_LOG.md", "· v0.2.0: more", "· v0.2.01: more"),
-        "no entry of the Change Journal names v0.2.0",
+        replace("DEVELOPMENT_LOG.md", "· v7.2.0: more", "· v7.2.01: more"),
+        "no entry of the Change Journal names v7.2.0",
     ),
     "milestone not reached": (
         replace("DEVELOPMENT_LOG.md", "- [x] **M1", "- [ ] **M1"),
@@ -239,16 +239,16 @@ def test_an_index_row_without_its_adr_is_named(
 @pytest.mark.parametrize(
     "branch",
     [
-        "v0.2.0",
-        "release/0.2.0",
-        "release/v0.2",
-        "release/v0.2.0.1",
-        "release/v0.02.0",
-        "release/v0.2.0-rc.1",
-        "feature/v0.2.0",
-        "releases/v0.2.0",
-        "release/v0.2.0/more",
-        "release/v0.2.0 ",
+        "v7.2.0",
+        "release/7.2.0",
+        "release/v7.2",
+        "release/v7.2.0.1",
+        "release/v7.02.0",
+        "release/v7.2.0-rc.1",
+        "feature/v7.2.0",
+        "releases/v7.2.0",
+        "release/v7.2.0/more",
+        "release/v7.2.0 ",
         "release/v1\u0660.2.0",
         "",
     ],
@@ -264,42 +264,42 @@ def test_a_branch_that_names_no_release_is_refused(
 def test_a_hotfix_changes_only_the_last_number(
     project: Project, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    project.git("switch", "--quiet", "--create", "hotfix/v0.2.0")
+    project.git("switch", "--quiet", "--create", "hotfix/v7.2.0")
     project.git("branch", "--force", "main", "develop")
-    assert gate(project, "hotfix/v0.2.0") == 1
+    assert gate(project, "hotfix/v7.2.0") == 1
     (line,) = faults(capsys)
-    assert "rename the branch to hotfix/v0.1.1" in line
+    assert "rename the branch to hotfix/v7.1.1" in line
 
 
 def test_a_hotfix_behind_the_last_tag_has_only_that_fault(
     project: Project, capsys: pytest.CaptureFixture[str]
 ) -> None:
     project.git("branch", "--force", "main", "develop")
-    project.replace("ddq/__init__.py", "0.2.0", "0.0.9")
+    project.replace("ddq/__init__.py", "7.2.0", "7.0.9")
     for page in ("CHANGELOG.md", "DEVELOPMENT_LOG.md"):
-        project.write(page, project.read(page).replace("0.2.0", "0.0.9"))
-    project.replace("CHANGELOG.md", "## [0.1.0] - 2026-01-01", "")
-    assert gate(project, "hotfix/v0.0.9") == 1
+        project.write(page, project.read(page).replace("7.2.0", "7.0.9"))
+    project.replace("CHANGELOG.md", "## [7.1.0] - 2026-01-01", "")
+    assert gate(project, "hotfix/v7.0.9") == 1
     (line,) = faults(capsys)
-    assert "0.0.9 is not newer than the last tag v0.1.0" in line
+    assert "7.0.9 is not newer than the last tag v7.1.0" in line
 
 
 def test_the_last_tag_is_the_highest_and_not_the_last_in_the_alphabet(project: Project) -> None:
-    project.git("tag", "v0.10.0")
-    project.git("tag", "v0.9.0")
-    project.git("tag", "v0.11.0-rc.1")
+    project.git("tag", "v7.10.0")
+    project.git("tag", "v7.9.0")
+    project.git("tag", "v7.11.0-rc.1")
     project.git("tag", "nightly")
     assert [str(version) for version in Repo(project.root).released()] == [
-        "0.1.0",
-        "0.9.0",
-        "0.10.0",
+        "7.1.0",
+        "7.9.0",
+        "7.10.0",
     ]
 
 
 def test_a_hotfix_needs_a_release(project: Project, capsys: pytest.CaptureFixture[str]) -> None:
-    project.git("tag", "--delete", "v0.1.0")
+    project.git("tag", "--delete", "v7.1.0")
     project.git("branch", "--force", "main", "develop")
-    assert gate(project, "hotfix/v0.2.0") == 1
+    assert gate(project, "hotfix/v7.2.0") == 1
     (line,) = faults(capsys)
     assert "there is no tag: use release/vX.Y.Z" in line
 
