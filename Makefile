@@ -109,7 +109,7 @@ test-docs: $(READY) #+ check the links of the manual, and run its examples
 	@$(BIN)/python -m pytest -n $(JOBS) tests/docs $(ARGS)
 
 .PHONY: check-levels
-check-levels: $(READY) #+ check that .ci/run full runs every test
+check-levels: $(READY) #+ check that .ci/run full and .ci/run rest together run every test
 	@$(BIN)/python -m tests.levels
 
 # Only pytest runs under sudo, and writes no caches, so that the checkout stays its owner's.
@@ -208,12 +208,8 @@ test-wagtail: $(READY) $(WAGTAIL_ENV)/bin/python ## run Wagtail with the first s
 	@PYTHONPATH="$(CURDIR)" $(WAGTAIL_ENV)/bin/python -m pytest --confcutdir tests/wagtail tests/wagtail $(ARGS)
 
 .PHONY: compat
-compat: $(READY) ## test against the API, tests and stored data of earlier versions (needs the git history, Go and Node)
+compat: $(READY) ## test recorded data, the public API and the upgrade from the last release (needs the git history)
 	@$(BIN)/python -m pytest tests/compat $(if $(LENGTH),-m '$(BY_LENGTH)') $(ARGS)
-
-.PHONY: compat-tests
-compat-tests: $(READY) ## run only the previous release's tests of the libraries; ARGS='tests/app go' selects some
-	@$(BIN)/python -m tests.compat.old_tests $(ARGS)
 
 # Another server than the wheel's, for make test-store.
 SERVER ?=
@@ -260,6 +256,10 @@ e2e: $(READY) e2e-tools ## run the end-to-end tests, which need Go, Node, Postgr
 	@$(BIN)/python -c 'import kubernetes_validate' 2>/dev/null || $(ADD) 'kubernetes-validate>=1.37'
 	@$(BIN)/python -m pytest tests/e2e $(if $(CHART_TOOLS),,--ignore tests/e2e/test_helm.py) $(ARGS)
 
+.PHONY: test-browser
+test-browser: $(READY) #+ run only the console's main tests of make e2e (needs Chromium with its driver)
+	@$(BIN)/python -m pytest tests/e2e/test_console.py $(ARGS)
+
 .PHONY: conformance
 conformance: $(READY) ## check the Python, Go and TypeScript clients, or DRIVER='command', under faults
 	@$(BIN)/python -m tests.conformance $(if $(DRIVER),--client "$$DRIVER") $(ARGS)
@@ -282,9 +282,17 @@ $(COMPOSE): | $(READY)
 	@$(CONDA_INSTALL) .tools/compose 'docker-compose=5.5'
 	@$@ version
 
-.PHONY: test-docker
-test-docker: $(READY) image ## test the cluster and the deployments in containers (needs Docker)
+.PHONY: compose
+compose: $(READY)
 	@docker compose version >/dev/null 2>&1 || $(MAKE) --no-print-directory --silent $(COMPOSE)
+
+.PHONY: test-deployments
+test-deployments: $(READY) compose #+ test only one Compose deployment of each topology (needs Docker)
+	@tools/image.sh ddq=ddq:local
+	@$(BIN)/python -m pytest tests/docker/test_compose.py $(ARGS)
+
+.PHONY: test-docker
+test-docker: $(READY) image compose ## test the cluster and the deployments in containers (needs Docker)
 	@$(if $(CHART_TOOLS),tools/gotool.sh helm >/dev/null)
 	@$(BIN)/python -m pytest tests/docker $(if $(CHART_TOOLS),,--ignore tests/docker/test_chart.py) $(ARGS)
 
@@ -300,11 +308,6 @@ bugs: $(READY) ## insert each known bug into the code and check that a test catc
 .PHONY: counterexamples
 counterexamples: $(READY) #+ print the shortest simulated runs that break a guarantee without the replication barrier
 	@$(BIN)/python -m tests.stateful.counterexamples $(ARGS)
-
-.PHONY: stories
-stories:
-	@echo "make stories is an alias of make counterexamples" >&2
-	@$(MAKE) --no-print-directory counterexamples
 
 .PHONY: terms-model
 terms-model: $(READY) #+ search an untimed model of terms for a lost write; ARGS=--help lists the options
@@ -405,13 +408,14 @@ endif
 
 .PHONY: chaos-tools
 chaos-tools:
-	@for tool in server linearizability; do tools/gotool.sh $$tool >/dev/null; done
+	@tools/gotool.sh server >/dev/null
 
 .PHONY: simulate
 simulate: $(READY) ## run the whole system under faults in virtual time (a minute; SEED= replays one run)
 	@$(CHAOS) simulate $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) \
 		$(if $(DURABILITY),--durability $(DURABILITY)) $(ARGS)
 
+# The rule for chaos-% would build an image, and pass CLUSTER.
 chaos-simulate: simulate ;
 
 .PHONY: chaos
@@ -443,17 +447,14 @@ chaos-compare: $(READY) ## run ddq, asynq, BullMQ, Celery and Docket through the
 	@$(CHAOS) compare $(if $(SYSTEM),--system "$$SYSTEM") $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) \
 		$(if $(RATE),--rate $(RATE)) $(ARGS)
 
-.PHONY: chaos-mutants
-chaos-mutants: chaos-mutations
-
 # Every command takes SEED and CLUSTER. A saved run has its own seed, and a matrix draws nothing.
-CHAOS_UNSEEDED := replay shrink matrix durability-matrix sweep
+CHAOS_UNSEEDED := replay shrink matrix durability-matrix
 $(CHAOS_UNSEEDED:%=chaos-%): CHAOS_SEED =
 CHAOS_COMMAND = $(CHAOS) $* $(RUN) $(if $(SCENARIO),$(if $(filter run,$*),,--scenario) $(SCENARIO)) \
 	$(CHAOS_FLAGS)
 
 # These always use local processes, and need neither an image nor Toxiproxy.
-CHAOS_LOCAL := outbox rolling upgrade migrate latency failures durability-matrix sweep
+CHAOS_LOCAL := outbox rolling upgrade migrate latency failures durability-matrix
 $(CHAOS_LOCAL:%=chaos-%): chaos-%: $(READY)
 	@$(CHAOS_COMMAND)
 
@@ -473,16 +474,6 @@ failover: $(READY) ## test failovers of the store, servers and schedulers under 
 .PHONY: durability-matrix
 durability-matrix: $(READY) ## measure the writes lost at each durability level under each fault (hours; resumable)
 	@$(CHAOS) durability-matrix $(ARGS)
-
-# Earlier names stay as aliases.
-.PHONY: sweep
-sweep:
-	@echo "make sweep is an alias of make durability-matrix" >&2
-	@$(MAKE) --no-print-directory durability-matrix
-
-failover-%:
-	@echo "make $@ is an alias of make chaos-$*" >&2
-	@$(MAKE) --no-print-directory chaos-$*
 
 .PHONY: fmt
 fmt: $(READY) ## format the code and sort its imports
@@ -539,9 +530,10 @@ types: $(READY) ## check the types of the source (mypy --strict)
 	@$(BIN)/mypy $(SOURCES)
 
 .PHONY: gen
-gen: $(READY) ## regenerate the protobuf code and the reference pages
+gen: $(READY) ## regenerate the protobuf code, the reference pages and the snapshot of the API
 	@$(BIN)/python -m tools.gen
 	@$(BIN)/python -m tools.docs
+	@$(BIN)/python -m tests.compat.public_api
 
 .PHONY: lock
 lock: $(READY) #+ resolve the dependencies and write requirements.lock

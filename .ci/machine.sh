@@ -173,5 +173,3 @@ stop_engine() {
         engine_pid=
     fi
 }
-
-has_engine() { docker version >/dev/null 2>&1; }

@@ -1,31 +1,40 @@
-# The suites that `.ci/run since REV` adds to the gate. A suite is a step of steps.sh, or one of these
-# parts of a step: long_library, long_store, long_node, long_harness, conformance_LANGUAGE and chart.
+# The suites of each level. A suite is a step of steps.sh, or one of these parts of a step: long_library,
+# long_store, long_node, long_harness, conformance_LANGUAGE, conformance_prefetch and chart.
 
-# Print the suites of a path, `gate` if the gate is enough, and nothing if no rule knows the path.
-# Every rule that matches counts, and `*` also matches a slash.
+# `.ci/run full` must end within 80 minutes on two cores of 2 GHz.
+FULL_SUITES='long_library long_store long_node random_histories conformance_python conformance_go conformance_ts
+    simulation deployment_tests newest_celery_tests install_tests root_tests django_tests upgrade_tests browser_tests'
+REST_SUITES='long_harness long_searches random_histories conformance_prefetch container_smoke storm failover_tests
+    kubernetes_tests container_tests end_to_end_tests chart celery_tests celery_apps_tests pure_tests wagtail_tests'
+
+# Print the suites that `.ci/run since` adds for a path: `none` if it needs none, and nothing if no rule
+# knows the path. Every rule that matches counts, and `*` also matches a slash.
 suites_of() {
     local conformance='conformance_python conformance_go conformance_ts'
-    local long='long_library long_store long_node long_harness'
+    local long='long_library long_store long_node long_harness long_searches'
     case $1 in
         # The package
         ddq/store/* | ddq/node/* | ddq/scheduler/*) echo simulation storm root_tests ;;&
-        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config*.py) echo upgrade_tests ;;&
+        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config*.py | \
+            ddq/client/* | ddq/worker/* | ddq/v1/* | proto/*)
+            echo upgrade_tests ;;&
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/* | \
             ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/diagnosis/*)
-            echo "$long" long_version_tests end_to_end_tests ;;&
+            echo "$long" end_to_end_tests ;;&
         ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/*) echo "$conformance" ;;&
         ddq/client/* | ddq/worker/*) echo conformance_python ;;&
+        ddq/native/*) echo pure_tests ;;&
         ddq/app/* | ddq/outbox/* | ddq/deferred/* | ddq/django_tasks/* | ddq/testing/*)
-            echo long_library long_harness long_version_tests end_to_end_tests django_tests wagtail_tests ;;&
+            echo long_library long_harness long_searches end_to_end_tests django_tests wagtail_tests ;;&
         ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/*) echo django_tests ;;&
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
         ddq/console/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
-        ddq/celery/*) echo long_library celery_tests ;;&
+        ddq/celery/*) echo long_library celery_tests celery_apps_tests ;;&
         ddq/native/* | ddq/outbox/* | ddq/worker/integrations/lost_writes.py) echo install_tests ;;&
 
         # Other languages and examples
-        clients/go/*) echo conformance_go long_version_tests end_to_end_tests ;;&
-        clients/typescript/*) echo conformance_ts long_version_tests end_to_end_tests ;;&
+        clients/go/*) echo conformance_go end_to_end_tests ;;&
+        clients/typescript/*) echo conformance_ts end_to_end_tests ;;&
         examples/*) echo end_to_end_tests ;;&
 
         # Deployments. The chaos clusters and the runbooks read their settings.
@@ -50,7 +59,6 @@ suites_of() {
         docs/CLIENTS.md | docs/PYTHON.md | docs/DJANGO.md) echo end_to_end_tests ;;&
         docs/CELERY.md) echo long_library ;;&
         docs/DJANGO.md) echo django_tests wagtail_tests ;;&
-        CHANGELOG.md) if releases_differ; then echo upgrade_tests container_tests chart kubernetes_tests; fi ;;&
 
         # Tests. A module of tests/ or tools/ counts as changed if it imports a changed module of these.
         tests/access/* | tests/app/* | tests/cli/* | tests/client/* | tests/console/* | tests/outbox/* | \
@@ -59,10 +67,11 @@ suites_of() {
         tests/bugs/* | tests/models/* | tests/scheduler/* | tests/stateful/* | tests/store/* | tests/topology/*)
             echo long_store ;;&
         tests/node/*) echo long_node root_tests ;;&
+        tests/app/* | tests/node/* | tests/outbox/* | tests/stateful/*) echo long_searches ;;&
         tests/app/test_frozen_worker.py) echo root_tests ;;&
         tests/chaos/*) echo long_harness root_tests random_histories ;;&
         tests/release/*) echo long_harness ;;&
-        tests/compat/* | chaos/systems/ddq/previous_release.py) echo long_version_tests upgrade_tests ;;&
+        tests/compat/*) echo upgrade_tests ;;&
         tests/celery_broker/* | tests/celery_ecosystem/*) echo long_library celery_tests ;;&
         tests/celery_apps/*) echo celery_apps_tests ;;&
         tests/conformance/*) echo "$conformance" ;;&
@@ -79,21 +88,14 @@ suites_of() {
         # The release tools
         .chglog/* | tools/changelog.py | tools/release_*.py) echo end_to_end_tests ;;&
         tools/alerts.py | tools/audit.py | tools/check_*.py | tools/dashboard.py | tools/doc*.py | tools/nightly*.py | \
-            tools/python_api.py | tools/report_failure.py | .github/* | .editorconfig | .gitleaks.toml | \
+            tools/report_failure.py | .github/* | .editorconfig | .gitleaks.toml | \
             docs/* | CHANGELOG.md | CONTRIBUTING.md | DEVELOPMENT_LOG.md | README.md | LICENSE | tests/docs/*)
-            echo gate ;;&
+            echo none ;;&
     esac
     # The modules at the top of the package, such as the settings and the errors, serve all its parts.
     if [[ $1 =~ ^ddq/[^/]+\.pyi?$ ]]; then
-        echo "$long" long_version_tests end_to_end_tests django_tests conformance_python
+        echo "$long" end_to_end_tests django_tests conformance_python
     fi
-}
-
-# Tests follow the upgrade steps of the releases in the changelog, and none reads [Unreleased].
-releases_differ() {
-    local releases='/^## \[[0-9]/,$p'
-    ! cmp --silent <(git show "$base:CHANGELOG.md" 2>/dev/null | sed -n "$releases") \
-        <(sed -n "$releases" CHANGELOG.md 2>/dev/null)
 }
 
 # Print the modules of tests/ and tools/ that have changed, or import a changed one, directly or not.
@@ -111,6 +113,12 @@ importers() {
     tr '\n' '\0' <"$found"
 }
 
+# Select suites, and note the first reason for each: REASON SUITE...
+add_suites() {
+    local suite
+    for suite in "${@:2}"; do selected[$suite]=${selected[$suite]:-$1}; done
+}
+
 # Select the suites of the files that differ from a commit, whether or not the change is committed.
 select_suites() {
     local base=$1 path suites suite
@@ -121,13 +129,12 @@ select_suites() {
     while IFS= read -r -d '' path; do
         suites=$(suites_of "$path")
         if [ -z "$suites" ]; then
-            say "no rule of .ci/paths.sh knows $path, so every check runs"
-            full=true
-            return
+            say "no rule of .ci/paths.sh knows $path, so it selects the suites of a full run"
+            suites=$FULL_SUITES
         fi
-        for suite in $suites; do selected[$suite]=${selected[$suite]:-$path}; done
+        add_suites "$path" $suites
     done < <(cat "$scratch/changed" "$scratch/importers")
-    unset 'selected[gate]'
+    unset 'selected[none]'
     for suite in "${!selected[@]}"; do echo "ci: ${selected[$suite]} selects $suite"; done | sort >&2
-    [ "${#selected[@]}" -gt 0 ] || say "the changes since $base need only the gate"
+    [ "${#selected[@]}" -gt 0 ] || say "the changes since $base select no suite"
 }

@@ -25,11 +25,6 @@ install_packages() {
     once test_packages
 }
 
-system_packages() {
-    install_packages
-    once browser_packages
-}
-
 # Run a stage that needs .venv and the system's packages.
 check() {
     environment
@@ -54,20 +49,15 @@ check_in_containers() {
 
 # The first checks -----------------------------------------------------------------------------------
 
-client_lints() {
+# The smoke run needs it. It compiles while the other checks wait for .venv.
+toxiproxy() {
     once client_packages
-    stage make lint-clients
+    stage make chaos-tools
 }
 
 lints() {
     environment
     stage make --keep-going lint check-commits --assume-old=lint-workflows --assume-old=lint-secrets
-}
-
-# On a bare machine, these two linters compile for minutes. The other checks do not wait for them.
-go_tool_lints() {
-    once client_packages
-    stage make --keep-going lint-workflows lint-secrets
 }
 
 types() {
@@ -84,41 +74,44 @@ docs_tests() {
 
 quick_tests() { check_as_user make test JOBS=2 ARGS=--durations=10; }
 
-short_tests() { check_as_user make test-slow JOBS=2 LENGTH=short ARGS='--ignore tests/docs --durations=25'; }
+# The gate has the slow tests of these folders, unless they are long.
+CORE_FOLDERS='tests/models tests/scheduler tests/stateful tests/store tests/topology'
+
+core_tests() { check_as_user make test-slow JOBS=2 LENGTH=short ARGS="--durations=10 $CORE_FOLDERS"; }
 
 short_searches() { check_as_user make test-searches JOBS=0 ARGS=--durations=5; }
 
-# These have no timeouts, so they can live on the CPU time that the slow tests leave.
-untimed_gate() (
-    $listing || renice -n 19 -p "$BASHPID" >/dev/null
-    check make check-levels
-    # Builds Toxiproxy and Porcupine for the smoke run.
-    check make chaos-tools
-)
+stored_data_tests() { check make compat LENGTH=short ARGS=--durations=5; }
 
-short_version_tests() { check make compat LENGTH=short ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
+# These two play the same seeds each time, so that only a change makes a difference.
+fixed_simulation() { check make simulate SEED=1 ARGS='--seeds 10'; }
 
-# Run the previous release's tests of the suites that an expression for `pytest -k` selects.
-old_suites() {
-    local which=changed
-    if $full; then which=all; fi
-    check make compat OLD_TESTS=$which ARGS="-k 'test_the_old_tests_pass and $1'"
+process_smoke() { check make chaos-smoke CLUSTER=process SEED=1; }
+
+# The common checks ----------------------------------------------------------------------------------
+
+other_short_tests() {
+    local folder ignored=''
+    for folder in tests/docs $CORE_FOLDERS; do ignored+=" --ignore $folder"; done
+    check_as_user make test-slow JOBS=2 LENGTH=short ARGS="--durations=25$ignored"
 }
 
-# The other two suites need more packages, and run in django_tests and celery_tests.
-old_tests() { old_suites 'not django and not celery'; }
+# Steps without timeouts can live on the CPU time that the tests beside them leave.
+yield_processor() { $listing || renice -n 19 -p "$BASHPID" >/dev/null; }
+
+# On a bare machine, the linters compile for minutes.
+untimed_checks() (
+    yield_processor
+    check make check-levels
+    check make --keep-going lint-clients lint-workflows lint-secrets
+)
 
 client_tests() { check make test-clients; }
 
-pure_tests() {
-    if $full; then check_as_user make test-pure JOBS=0; else check_as_user make test-pure-codecs JOBS=0; fi
-}
+pure_codec_tests() { check_as_user make test-pure-codecs JOBS=0; }
 
-# The same schedule each time, so that only a change makes a difference; nightly runs draw new ones.
-process_smoke() {
-    check make chaos-smoke CLUSTER=process SEED=1
-    check make chaos-second-opinion
-}
+# Porcupine judges the smoke run.
+second_opinion() { check make chaos-second-opinion; }
 
 # The suites that paths.sh selects -------------------------------------------------------------------
 
@@ -137,13 +130,15 @@ long_tests() {
         done
     done
     if wants long_library; then chosen=$ignored; fi
-    check_as_user make test-slow JOBS=2 LENGTH=long ARGS="--durations=25$chosen"
+    check_as_user make test-slow JOBS=2 ARGS="-m 'long and not search and not root' --durations=25$chosen"
 }
+
+long_searches() { check_as_user make test-slow JOBS=2 ARGS='-m search --durations=5'; }
 
 # A new rule of the checker can be wrong about one history in a hundred; the tests draw only 25.
 random_histories() {
     local count=200
-    if $full; then count=2000; fi
+    if [ "$level" = rest ]; then count=2000; fi
     check make random-histories SEED=7100 ARGS="--count $count --jobs 2"
 }
 
@@ -153,7 +148,7 @@ chart_tests() { if wants chart; then echo CHART_TESTS=yes; else echo CHART_TESTS
 go_tools() { check make e2e-tools "$(chart_tests)"; }
 
 untimed_suites() (
-    $listing || renice -n 19 -p "$BASHPID" >/dev/null
+    yield_processor
     if wants random_histories; then random_histories; fi
     if wants end_to_end_tests; then go_tools; fi
 )
@@ -163,7 +158,7 @@ conformance() {
     for language in python go ts; do
         if wants "conformance_$language"; then arguments+=(--client "ddq-$language"); fi
     done
-    if $full; then arguments=(--prefetch); fi
+    if wants conformance_prefetch; then arguments=(--prefetch); fi
     check make conformance ARGS="${arguments[*]}"
 }
 
@@ -173,6 +168,16 @@ simulation() { check make simulate; }
 end_to_end_tests() {
     once browser_packages
     check make e2e "$(chart_tests)" ARGS=--durations=10
+}
+
+browser_tests() {
+    once browser_packages
+    check make test-browser ARGS=--durations=5
+}
+
+deployment_tests() {
+    once browser_packages
+    check_in_containers make test-deployments ARGS=--durations=5
 }
 
 container_tests() {
@@ -190,57 +195,22 @@ failover_tests() { check make failover; }
 
 root_tests() { check make test-root JOBS=0; }
 
-# The tests that upgrade a running deployment from an older release.
-UPGRADES='chaos_upgrade or data_nodes or format_upgrade or release_upgrade or mixed_guards or test_terms'
+pure_tests() { check_as_user make test-pure JOBS=0; }
 
-upgrade_tests() { check make compat LENGTH=long ARGS="--durations=10 -k '$UPGRADES'"; }
+upgrade_tests() { check make compat LENGTH=long; }
 
-long_version_tests() { check make compat LENGTH=long ARGS="--durations=10 -k 'not ($UPGRADES)'"; }
-
-django_tests() {
-    check make test-django
-    old_suites django
-}
+django_tests() { check make test-django; }
 
 wagtail_tests() { check make test-wagtail; }
 
+newest_celery_tests() { check make test-celery JOBS=2; }
+
 celery_tests() {
     local version
-    for version in 5.5 5.6 5; do check make test-celery CELERY=$version JOBS=2; done
-    old_suites celery
+    for version in 5.5 5.6; do check make test-celery CELERY=$version JOBS=2; done
+    newest_celery_tests
 }
 
 celery_apps_tests() { check make test-celery-apps; }
 
 install_tests() { check make test-install; }
-
-# Steps that no level uses ---------------------------------------------------------------------------
-
-slow_tests() { check_as_user make test-slow JOBS=2 ARGS=--durations=25; }
-
-version_tests() { check make compat ARGS="--durations=10 -k 'not test_the_old_tests_pass'"; }
-
-chaos_smoke() {
-    if has_engine; then
-        container_smoke
-        check make chaos-second-opinion
-    else
-        process_smoke
-    fi
-}
-
-static_checks() { two_at_a_time client_lints lints types go_tool_lints; }
-
-untimed_checks() {
-    static_checks
-    random_histories
-    go_tools
-}
-
-images() { check_in_containers make image; }
-
-builds() { if has_engine; then images; else environment; fi; }
-
-first_tests() { quick_tests; }
-
-install_what_is_missing() { system_packages; }

@@ -1,4 +1,4 @@
-"""Check that some level of `.ci/run` runs every test: `make check-levels`.
+"""Check that `.ci/run full` and `.ci/run rest` together run every test: `make check-levels`.
 
 The commands come from `.ci/run list` and `make --dry-run`, and pytest itself selects their tests.
 """
@@ -11,6 +11,8 @@ from pathlib import Path
 
 from tools.repo import ROOT
 
+LEVELS = ("full", "rest")
+"""Each night runs both."""
 OTHER_ENVIRONMENTS = ("tests/django_tasks/", "tests/wagtail/")
 """These tests cannot be imported in .venv, so each of their files counts as one test."""
 TEST_FILE = re.compile(r"(.*/)?(test_[^/]*\.py|[^/]*_test\.(py|go)|[^/]*\.test\.[cm]?[jt]s)")
@@ -31,10 +33,11 @@ def output(root, *command, allowed=(0,)):
 
 
 def commands(root):
-    """Return the shell commands that the Make targets of a full run would run."""
+    """Return the shell commands that the Make targets of the levels would run."""
     # A caller's `make check-levels ARGS=...` must not reach these targets.
     make = ("env", "-u", "MAKEFLAGS", "-u", "ARGS", "make", "--dry-run", "READY=")
-    stages = map(shlex.split, output(root, ".ci/run", "list", "full").splitlines())
+    listed = "".join(output(root, ".ci/run", "list", level) for level in LEVELS)
+    stages = map(shlex.split, dict.fromkeys(listed.splitlines()))
     recipes = "".join(output(root, *make, *words[1:]) for words in stages if words[0] == "make")
     return recipes.replace("\\\n", " ").splitlines()
 
@@ -82,13 +85,13 @@ def main(root=ROOT):
     every = collect(root, f"-o addopts= {shlex.join(sorted(python))}")
     # A file that skips itself as a whole has no tests to collect.
     every |= files - {test.partition("::")[0] for test in every}
-    full = tests_of(root, files, commands(root))
-    print(f"{len(every):,} tests, of which `.ci/run full` runs {len(every & full):,}")
-    if missing := sorted(every - full):
+    run = tests_of(root, files, commands(root))
+    print(f"{len(every):,} tests, of which the levels run {len(every & run):,}")
+    if missing := sorted(every - run):
         print(*missing, sep="\n")
         return (
             "levels: no level runs the tests above; move them to a folder that a step of "
-            ".ci/steps.sh tests, or add a step"
+            ".ci/steps.sh tests, or add a step and list it in .ci/paths.sh"
         )
     return 0
 

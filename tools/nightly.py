@@ -55,7 +55,7 @@ _OWN_VARIABLES = (
     *("MAKEFLAGS", "MAKELEVEL", "ARGS", "CLUSTER", "MINUTES", "SEED"),
     *("STORE", "KUBERNETES", "AS_ROOT", "NIGHTLY_SCALE", "NIGHTLY_ARTIFACT"),
 )
-_FULL_CI = ("env", *(f"--unset={name}" for name in _OWN_VARIABLES), ".ci/run", "full")
+_CI = ("env", *(f"--unset={name}" for name in _OWN_VARIABLES), ".ci/run")
 """The Make targets of CI must not inherit the variables of `make nightly-jobs`."""
 _TERMS_SIZES = (
     "--terms=3 --writes=3",
@@ -254,12 +254,17 @@ def _compare(budget: Budget) -> Iterator[Step]:
 
 
 def _celery(budget: Budget) -> Iterator[Step]:
-    """Run Celery's own tests, real applications, and then the differential test with new seeds."""
+    """Run Celery's own tests, and then the differential test with new seeds."""
     yield Step((*_MAKE, "test-celery-upstream"), "^DIFFERENT ")
-    yield Step((*_MAKE, "test-celery-apps"), "^FAILED tests/")
     for seed in itertools.count(_SEEDS_OF_A_NIGHT_COUNT * budget.seed):
         # The runs mostly wait, so all five pools can play at once.
         yield Step((*_MAKE, "test-celery-differential", f"SEED={seed}", "JOBS=5"), "^FAULT ")
+
+
+def _level(name: str) -> Callable[[Budget], Iterable[Step]]:
+    """Return a job that runs a level of .ci/run."""
+    broken = r"^((FAILED|ERROR) tests/|FAIL\s|not ok |✖ |INVALID )"
+    return lambda _: [Step((*_CI, name), broken)]
 
 
 JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
@@ -274,10 +279,8 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "wagtail": (2, lambda _: [Step((*_MAKE, "test-wagtail"), "^FAILED tests/")]),
     "celery": (8, _celery),
     "kubernetes": (8, lambda _: [Step((*_MAKE, "test-kubernetes"), "^(FAILED|ERROR) tests/")]),
-    "full": (
-        60,
-        lambda _: [Step(_FULL_CI, r"^((FAILED|ERROR) tests/|FAIL\s|not ok |✖ |INVALID )")],
-    ),
+    "full": (40, _level("full")),
+    "rest": (60, _level("rest")),
     "tests": (8, _tests),
     "terms": (3, _terms),
     "barrier": (3, _barrier),
@@ -302,9 +305,10 @@ _ON_REQUEST = (
     "wagtail",
     "kubernetes",
     "full",
+    "rest",
     "chaos-full",
 )
-"""These jobs need the internet, a cluster or much time, or `full` or another workflow runs them.
+"""These jobs need the internet, a cluster or much time, or `rest` or another workflow runs them.
 
 They run only when they are named.
 """

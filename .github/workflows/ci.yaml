@@ -23,7 +23,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
-          fetch-depth: 0 # protos, commits, API and stored data are compared with earlier versions
+          fetch-depth: 0 # the protos, the commits and the rolling upgrade need the last release
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
@@ -38,7 +38,7 @@ jobs:
       - run: make lint
       - run: make types
       - run: make check-commits
-      - run: make compat OLD_TESTS=changed
+      - run: make compat
 
   pull-request:
     name: the pull request names its ADR

@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,280 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,340 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -43,7 +43,7 @@ jobs:
     name: ${{ matrix.job }} ${{ matrix.store || matrix.python }}
     runs-on: ubuntu-24.04
     # The largest budget, the time after which a step is taken to hang, and the set-up.
-    timeout-minutes: 180
+    timeout-minutes: 170
     strategy:
       fail-fast: false
       matrix:
@@ -56,7 +56,8 @@ jobs:
           - { job: outbox, minutes: 15 }
           - { job: outbox-control, minutes: 5 }
           - { job: celery, minutes: 40 }
-          - { job: full, minutes: 140 }
+          - { job: full, minutes: 80 }
+          - { job: rest, minutes: 120 }
           - { job: tests, minutes: 120, python: "3.12" }
           - { job: tests, minutes: 120, python: "3.15" }
           - { job: terms, minutes: 40 }
@@ -106,17 +107,17 @@ jobs:
           go-version-file: clients/go/go.mod
           cache: false
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        if: matrix.job == 'full'
+        if: matrix.job == 'full' || matrix.job == 'rest'
         with:
           go-version-file: tools/go/helm/go.mod
           cache-dependency-path: tools/go/helm/go.sum
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
-        if: matrix.job == 'compare' || matrix.job == 'full'
+        if: matrix.job == 'compare' || matrix.job == 'full' || matrix.job == 'rest'
         with:
           node-version: "26"
       - id: run
         # Below the job's timeout, so that there is time for the uploads.
-        timeout-minutes: 173
+        timeout-minutes: 160
         run: make nightly-jobs ARGS="$JOB" MINUTES="$MINUTES" SEED="$SEED" CLUSTER=docker
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: always()

@@ -31,9 +31,9 @@ jobs:
           if-no-files-found: error
 
   full:
-    name: all checks
+    name: the full level of CI
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 110
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 import yaml
 
+from tests import levels
 from tests.support.make_targets import make_targets
 from tools import nightly
 from tools.repo import ROOT
@@ -24,8 +25,11 @@ PROGRAMS = {
     "docker": '[ "$BROKEN" != docker ]',
     "go": "echo go version go1.27.0",
 }
-FIRST_CHECKS = ("lint", "lint-clients", "lint-workflows", "types", "test-docs")
-CHANGELOG = "## [Unreleased]\n\n## [0.8.0]\n\nRun this.\n"
+FIRST_CHECKS = ("chaos-tools", "lint", "types", "test-docs")
+COMMON_STEPS = (
+    *("other_short_tests", "untimed_checks"),
+    *("client_tests", "pure_codec_tests", "second_opinion"),
+)
 
 
 def git(folder, *words):
@@ -43,7 +47,6 @@ def checkout(tmp_path):
     folder = tmp_path / "a checkout"
     shutil.copytree(ROOT / ".ci", folder / ".ci")
     write(folder, ".python-version", "3.99\n")
-    write(folder, "CHANGELOG.md", CHANGELOG)
     write(folder, "clients/go/worker.go", "package ddq")
     write(folder, "tests/__init__.py")
     write(folder, "tools/__init__.py")
@@ -83,21 +86,23 @@ def targets(done):
 
 
 def added(ci):
-    """Return the commands that `since` adds to the gate."""
-    gate, since = ci("list").stdout, ci("list", "since", "HEAD").stdout
-    assert since.startswith(gate)
-    return since.removeprefix(gate)
+    """Return the commands that `since` adds to the gate and the common checks."""
+    always = ci("list").stdout + ci("list", *COMMON_STEPS).stdout
+    since = ci("list", "since", "HEAD").stdout
+    assert since.startswith(always)
+    return since.removeprefix(always)
 
 
 def test_the_gate_passes_and_the_log_ends_with_the_times(ci):
     done = ci()
     assert done.returncode == 0, done.stderr
-    kept = {"lint", "types", "test-docs", "test", "test-slow", "compat", "test-clients"}
-    assert {*kept, "chaos-smoke", "check-levels"} <= set(targets(done))
+    kept = {"lint", "types", "test-docs", "test", "test-slow", "compat", "test-searches"}
+    assert {*kept, "chaos-smoke", "simulate"} <= set(targets(done))
+    assert [each for each in table(done) if "simulate" in each and "SEED=" not in each] == []
     assert re.fullmatch(r" +\d+:\d\d +passed  the whole run", done.stdout.splitlines()[-1])
 
 
-@pytest.mark.parametrize("level", [(), ("since", "HEAD"), ("full",)], ids=str)
+@pytest.mark.parametrize("level", [(), ("since", "HEAD"), ("full",), ("rest",)], ids=str)
 def test_a_level_runs_the_targets_that_it_lists(level, ci, checkout):
     write(checkout, "ddq/store/jobstore.py")
     listed = ci("list", *level).stdout.replace("--keep-going ", "").splitlines()
@@ -106,19 +111,23 @@ def test_a_level_runs_the_targets_that_it_lists(level, ci, checkout):
     assert set(targets(done)) <= make_targets()
 
 
-def test_a_full_run_leaves_nothing_out(ci):
-    done = ci("full")
-    assert set(targets(ci())) - set(targets(done)) == {"test-pure-codecs"}
-    stages = " ".join(table(done))
-    for part in ("--count 2000", "OLD_TESTS=all", "test-pure ", "test-install", "--prefetch"):
+def test_the_two_levels_of_the_night_leave_nothing_out(ci, checkout):
+    assert ci("list", "full").stdout.startswith(ci("list").stdout)
+    stages = ci("list", "full").stdout + ci("list", "rest").stdout
+    for part in ("--count 2000", "test-pure ", "--prefetch", "CELERY=5.5", "CELERY=5.6"):
         assert part in stages
     assert "CHART_TESTS=no" not in stages
+    steps = (checkout / ".ci/steps.sh").read_text()
+    called = set(re.findall(r"(?m)^[^#]*?\bmake (?:--keep-going )?([a-z][\w-]+)", steps))
+    assert "test-kubernetes" in called
+    assert called == set(re.findall(r"make (?:--keep-going )?([\w-]+)", stages))
 
 
-def test_no_stage_is_left_out_for_lack_of_an_engine(ci):
-    done = ci("full", broken="docker")
+@pytest.mark.parametrize("level", ["full", "rest"])
+def test_no_stage_is_left_out_for_lack_of_an_engine(level, ci):
+    done = ci(level, broken="docker")
     assert "the stages that need containers will fail" in done.stderr
-    assert table(done).keys() == table(ci("full")).keys()
+    assert table(done).keys() == table(ci(level)).keys()
 
 
 def test_a_step_that_cannot_start_fails_the_run(ci, tmp_path):
@@ -135,7 +144,7 @@ def test_a_failure_of_the_first_checks_ends_all_but_a_full_run(broken, ci):
         done = ci(*level, broken=broken)
         assert done.returncode == 1
         assert set(targets(done)) == set(FIRST_CHECKS)
-    assert "e2e" in targets(ci("full", broken=broken))
+    assert "test-browser" in targets(ci("full", broken=broken))
 
 
 @pytest.mark.parametrize("broken", ["test", "test-searches", "e2e"])
@@ -173,8 +182,7 @@ def test_a_mistake_is_rejected_before_any_stage_runs(arguments, complaint, ci):
 
 
 def test_a_single_step_runs_alone(ci):
-    assert targets(ci("full", "pure_tests")) == ["test-pure"]
-    assert "LENGTH" not in "".join(table(ci("first_tests", "slow_tests", "version_tests")))
+    assert targets(ci("pure_tests")) == ["test-pure"]
 
 
 @pytest.mark.parametrize(
@@ -184,11 +192,14 @@ def test_a_single_step_runs_alone(ci):
         ("clients/typescript/src/a.ts", ['conformance ARGS="--client ddq-ts"'], "test-slow"),
         ("proto/ddq/v1/task.proto", ["ddq-python --client ddq-go --client ddq-ts"], "test-docker"),
         ("ddq/worker/a.py", ['conformance ARGS="--client ddq-python"'], "test-docker"),
-        ("ddq/store/lua/a.lua", ["make chaos ", "compat LENGTH=long"], "--ignore tests/node"),
-        ("ddq/node/a.py", ["make chaos ", "test-slow JOBS=2 LENGTH=long"], "--ignore tests/node"),
+        ("ddq/store/migration/a.py", ["make chaos ", "compat LENGTH=long"], "--ignore tests/node"),
+        ("ddq/node/a.py", ["make chaos ", "long and not search"], "--ignore tests/node"),
         ("ddq/console/a.css", ["make e2e CHART_TESTS=no"], "conformance"),
-        ("ddq/outbox/a.py", ["test-django", "LENGTH=long"], "conformance"),
-        ("ddq/config.py", ["LENGTH=long", "make e2e "], "test-kubernetes"),
+        ("ddq/outbox/a.py", ["test-django", "test-wagtail", "-m search"], "conformance"),
+        ("ddq/config.py", ["long and not search", "make e2e "], "test-kubernetes"),
+        ("ddq/tracing.py", ["long and not search", "test-django"], "test-kubernetes"),
+        ("ddq/celery/a.py", ["CELERY=5.5", "test-celery JOBS", "test-celery-apps"], "e2e"),
+        ("tests/compat/data/a.rdb", ["compat LENGTH=long"], "test-slow"),
         ("deploy/helm/ddq/a.yaml", ["test-docker CHART_TESTS=yes", "test-kubernetes"], "django"),
         ("Dockerfile", ["test-docker", "CLUSTER=docker"], "django"),
         ("chaos/checker/a.py", ["test-root", "random-histories", "make chaos "], "test-docker"),
@@ -215,12 +226,21 @@ def test_since_plays_fresh_seeds_if_the_simulated_code_has_changed(path, ci, che
 @pytest.mark.parametrize(
     "path", ["Makefile", "requirements.lock", "ddq/new/a.py", "tests/support/a.py", "new.txt"]
 )
-def test_a_path_without_a_rule_selects_everything(path, ci, checkout):
+def test_a_path_without_a_rule_selects_the_suites_of_a_full_run(path, ci, checkout):
     write(checkout, "README.md")
     write(checkout, path)
     done = ci("list", "since", "HEAD")
     assert done.stdout == ci("list", "full").stdout
-    assert f"knows {path}, so every check runs" in done.stderr
+    assert f"knows {path}, so it selects the suites of a full run" in done.stderr
+
+
+def test_a_path_without_a_rule_hides_no_suite_of_another_path(ci, checkout):
+    write(checkout, "Makefile")
+    write(checkout, "tests/docker/test_a.py")
+    commands = added(ci)
+    assert "test-install" in commands
+    assert "test-docker" in commands
+    assert "test-deployments" not in commands
 
 
 def test_since_sees_committed_deleted_and_moved_files_but_no_ignored_file(ci, checkout):
@@ -246,26 +266,25 @@ def test_since_follows_the_imports_of_a_changed_helper(ci, checkout):
     assert [line.split()[1] for line in added(ci).splitlines()] == ["test-slow", "failover"]
 
 
-def test_only_the_released_part_of_the_changelog_selects_the_upgrades(ci, checkout):
-    write(checkout, "CHANGELOG.md", CHANGELOG.replace("\n\n", "\n\nNew.\n\n", 1))
-    assert added(ci) == ""
-    write(checkout, "CHANGELOG.md", CHANGELOG.replace("this", "that"))
-    assert "compat LENGTH=long" in added(ci)
-
-
 def test_the_rules_name_only_suites_that_a_run_asks_for():
     rules, *users = ((ROOT / ".ci" / name).read_text() for name in ("paths.sh", "run", "steps.sh"))
-    lists = re.findall(r"(?:echo |local \w+=')([a-z][a-z_ ]+)", rules)
-    named = {suite for each in lists for suite in each.split()} - {"gate"}
+    lists = re.findall(r'echo (?:"\$\w+" )?([a-z_ ]+)', rules)
+    lists += re.findall(r"\w+='([a-z_\s]+)'", rules)
+    named = {suite for each in lists for suite in each.split()} - {"none"}
     assert "storm" in named
     assert named - set(re.findall(r"\w+", "".join(users))) == set()
 
 
-def test_each_night_and_each_release_has_a_full_run():
-    (step,) = nightly.JOBS["full"][1](None)
-    assert step.command[-2:] == (".ci/run", "full")
+@pytest.mark.parametrize("level", levels.LEVELS)
+def test_each_night_runs_the_levels_that_have_every_test(level):
+    (step,) = nightly.JOBS[level][1](None)
+    assert step.command[-2:] == (".ci/run", level)
     for line in ("FAILED tests/a.py", "FAIL\tpackage", "not ok 1 - a"):
         assert re.search(step.defect, line)
+    assert f"{{ job: {level}, " in (ROOT / ".github/workflows/nightly.yaml").read_text()
+
+
+def test_each_release_has_a_full_run():
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
     assert jobs["full"]["steps"][-1] == {"run": ".ci/run full"}
     assert "full" in jobs["build"]["needs"]

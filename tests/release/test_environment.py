@@ -1,4 +1,4 @@
-"""No test sees the variables of a CI runner or a terminal, in this release or an old one."""
+"""No test sees the variables of a CI runner or a terminal."""
 
 import os
 import subprocess
@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from tests.compat.old_tests import runners
 from tools.repo import ROOT
 
 NAMES = (
@@ -23,15 +22,3 @@ def test_the_variables_are_gone_before_a_conftest_is_imported(tmp_path):
     command = [sys.executable, "-m", "pytest", "-pno:cacheprovider", "-c", "pyproject.toml"]
     env = os.environ | dict.fromkeys((*NAMES, "CITY"), "1")
     subprocess.run([*command, f"--confcutdir={tmp_path}", tmp_path], cwd=ROOT, env=env, check=True)
-
-
-def test_the_tests_of_an_old_release_do_not_get_them(tmp_path, monkeypatch):
-    (tmp_path / "clients/go").mkdir(parents=True)
-    (tmp_path / "go").write_text("#!/bin/sh\nenv >seen\n")
-    (tmp_path / "go").chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    for name in NAMES:
-        monkeypatch.setenv(name, "1")
-    runners.run(tmp_path, ["go"])
-    seen = (tmp_path / "clients/go/seen").read_text().splitlines()
-    assert [name for name in NAMES if f"{name}=1" in seen] == []

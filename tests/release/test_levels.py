@@ -6,7 +6,7 @@ from tests import levels
 
 SLOW = "import pytest\n@pytest.mark.slow\n"
 FILES = {
-    ".ci/run": "#!/bin/sh\necho make quick\necho 'make slow ARGS=\"-k one\"'",
+    ".ci/run": "#!/bin/sh\n[ $2 = full ] && echo make quick || echo 'make slow ARGS=\"-k one\"'",
     "Makefile": "quick:\n\t@python -m pytest -n 2 -m 'not slow'\n"
     "slow:\n\t@python -m pytest -m slow $(ARGS)\n\t@cd clients/go && go test ./...\n",
     "pytest.ini": "[pytest]\ntestpaths = tests\nnorecursedirs = bench\nmarkers = slow",
@@ -35,7 +35,7 @@ def check(files, folder):
 
 def test_the_check_passes_if_every_test_runs(tmp_path, capsys):
     assert check(FILES, tmp_path) == 0
-    assert capsys.readouterr().out == "3 tests, of which `.ci/run full` runs 3\n"
+    assert capsys.readouterr().out == "3 tests, of which the levels run 3\n"
 
 
 def test_each_test_outside_the_levels_is_named(tmp_path, capsys):

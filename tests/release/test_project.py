@@ -62,8 +62,7 @@ def test_make_alone_lists_the_targets() -> None:
 
 @pytest.mark.parametrize("path", ["tests/slow.txt", "tests/long.txt", "tests/stalls/steady.txt"])
 def test_a_list_of_tests_names_tests_that_exist(path):
-    current = (ROOT / path).read_text().partition("in the previous release")[0]
-    for line in current.splitlines():
+    for line in (ROOT / path).read_text().splitlines():
         if line.startswith("tests/"):
             file, *names = line.split("::")
             source = "" if (ROOT / file).is_dir() else (ROOT / file).read_text()
