@@ -32,28 +32,35 @@ OTHERS = [
 ]
 ALL = [*PAGES, *ADRS, *OTHERS, ROOT / "docs/adr/README.md"]
 
+
 def named(page: Path) -> str:
     return str(page.relative_to(ROOT))
 
+
 # Generated parts ---------------------------------------------------------------------------
+
 
 @pytest.mark.parametrize("page", PAGES, ids=named)
 def test_generated_parts_are_up_to_date(page: Path) -> None:
     text = page.read_text()
     assert docs.render(named(page), text) == text, "run: make gen"
 
+
 def test_the_python_reference_has_no_memory_address():
     assert not re.findall(r" at 0x\w+", docs.python_api())
+
 
 def test_every_part_is_shown() -> None:
     shown = [name for page in PAGES for name in docs.names_in(page.read_text())]
     assert sorted(shown) == sorted(docs.PARTS)
+
 
 def test_a_change_in_the_code_is_seen_in_the_page() -> None:
     text = "before\n<!-- generated: a -->\nold\n<!-- end -->\nafter\n"
     new = docs.render("page", text, {"a": lambda: "new\n"})
     assert new == "before\n<!-- generated: a -->\n\nnew\n\n<!-- end -->\nafter\n"
     assert docs.render("page", new, {"a": lambda: "new\n"}) == new
+
 
 @pytest.mark.parametrize(
     ("text", "complaint"),
@@ -66,6 +73,7 @@ def test_a_change_in_the_code_is_seen_in_the_page() -> None:
 def test_a_part_that_cannot_be_made_is_named(text: str, complaint: str) -> None:
     with pytest.raises(ToolError, match=complaint):
         docs.render("page", text, {"a": lambda: "new\n"})
+
 
 def test_amounts_are_as_people_say_them() -> None:
     said = [
@@ -80,20 +88,25 @@ def test_amounts_are_as_people_say_them() -> None:
         "1,048,576 (1 MiB)", "16", "20,000", "0.1", "on",
     ]  # fmt: skip
 
+
 def test_a_bar_does_not_end_a_cell() -> None:
     assert table(["a"], [["x | y"]]) == "| a |\n| --- |\n| x \\| y |\n"
 
+
 # What is written by hand -------------------------------------------------------------------
+
 
 @pytest.mark.parametrize("page", ALL, ids=named)
 def test_links_live(page: Path) -> None:
     for target in links(page.read_text()):
         assert (page.parent / target).exists(), target
 
+
 def anchors(page: Path) -> set[str]:
     """The fragments that headings of a page give, as GitHub makes them."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), flags=re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
 
 @pytest.mark.parametrize("page", ALL, ids=named)
 def test_links_to_headings_live(page: Path) -> None:
@@ -101,6 +114,7 @@ def test_links_to_headings_live(page: Path) -> None:
         other = (page.parent / target) if target else page
         if other.suffix == ".md":
             assert fragment in anchors(other), f"{target}#{fragment}"
+
 
 def test_pages_that_code_and_alerts_name_exist():
     for folder in ("chaos", "ddq", "deploy", "examples", "models", "proto", "tools"):
@@ -111,6 +125,7 @@ def test_pages_that_code_and_alerts_name_exist():
             for page, anchor in re.findall(r"(docs/[\w/]+\.md)(?:#([\w-]+))?", file.read_text()):
                 assert (ROOT / page).exists(), f"{named(file)}: {page}"
                 assert not anchor or anchor in anchors(ROOT / page), f"{named(file)}: #{anchor}"
+
 
 def named_tests(text: str) -> set[tuple[str, str]]:
     """(file, test) as in `tests/x/test_y.py::test_z`, and for `test_z` behind the file's name."""
@@ -124,6 +139,7 @@ def named_tests(text: str) -> set[tuple[str, str]]:
             found.add((page, separate or own))
     return found
 
+
 @pytest.mark.parametrize("page", [*PAGES, *ADRS], ids=named)
 def test_tests_that_are_named_exist(page: Path) -> None:
     text = page.read_text()
@@ -131,6 +147,7 @@ def test_tests_that_are_named_exist(page: Path) -> None:
         assert (ROOT / path).exists(), path
     for path, name in named_tests(text):
         assert re.search(rf"def {name}\(", (ROOT / path).read_text()), f"{path}::{name}"
+
 
 def named_paths(text: str) -> list[str]:
     """The files and folders of the repository in backticks, except placeholders of names."""
@@ -140,12 +157,15 @@ def named_paths(text: str) -> list[str]:
         if path.partition("/")[0] in TOP and "NNN" not in path
     ]
 
+
 TOP = {"chaos", "ddq", "deploy", "docs", "examples", "models", "proto", "tests", "tools"}
+
 
 @pytest.mark.parametrize("name", ["CONTRIBUTING.md", *docs.PAGES])
 def test_files_and_folders_that_are_named_exist(name: str) -> None:
     paths = [path for path in named_paths((ROOT / name).read_text()) if "/" in path]
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
 
 def test_names_behind_a_file_are_in_that_file() -> None:
     """In ARCHITECTURE's tables: `path.py`, `Class.method`."""
@@ -159,9 +179,11 @@ def test_names_behind_a_file_are_in_that_file() -> None:
         assert re.search(rf"(?:class|def) {name}\b", source), f"{path}: {name}"
         assert not member or re.search(rf"def {member}\b", source), f"{path}: {name}.{member}"
 
+
 def test_contributing_maps_every_test_folder() -> None:
     folders = {f"{named(file.parent)}/" for file in ROOT.glob("tests/*/__init__.py")}
     assert folders - set(named_paths((ROOT / "docs/reference/development.md").read_text())) == set()
+
 
 def test_verification_lists_every_state_machine() -> None:
     machines = {
@@ -172,16 +194,19 @@ def test_verification_lists_every_state_machine() -> None:
     assert machines
     assert machines - set(named_paths((ROOT / "docs/VERIFICATION.md").read_text())) == set()
 
+
 def test_the_manual_imports_only_public_modules() -> None:
     text = "".join(page.read_text() for page in PAGES)
     imported = set(re.findall(r"^from (ddq[\w.]*) import", text, flags=re.MULTILINE))
     assert imported
     assert imported - {*PACKAGES, *DESCRIBED_ELSEWHERE} == set()
 
+
 @pytest.mark.parametrize("page", [page for page in ADRS if page.name[:3] != "002"], ids=named)
 def test_each_decision_names_a_test_that_confirms_it(page: Path) -> None:
     _, _, confirmation = page.read_text().partition("### Confirmation\n")
     assert named_tests(confirmation)
+
 
 def test_the_keys_in_the_page_are_those_of_the_code() -> None:
     page = (ROOT / "docs/reference/store.md").read_text()
@@ -191,6 +216,7 @@ def test_the_keys_in_the_page_are_those_of_the_code() -> None:
     declared = re.search(r"local KEY_TYPES = \{(.*?)\}", prelude, flags=re.DOTALL)
     assert declared is not None
     assert [kind for _, kind in rows] == re.findall(r"'(\w+)'", declared[1])
+
 
 def test_every_make_target_that_is_named_exists() -> None:
     targets = make_targets()
@@ -202,6 +228,7 @@ def test_every_make_target_that_is_named_exists() -> None:
         for line in re.findall(r"(?:`|\$ )make ([a-z0-9-]+)", text):
             assert line in targets, f"{named(page)}: make {line}"
 
+
 def _test_commands() -> list[tuple[str, str]]:
     """The arguments of each `make test` in the documents, with the page."""
     return sorted(
@@ -211,6 +238,7 @@ def _test_commands() -> list[tuple[str, str]]:
             for arguments in re.findall(r"make test ARGS='([^']*)'", page.read_text())
         }
     )
+
 
 @pytest.mark.parametrize(("arguments", "page"), _test_commands())
 def test_a_command_of_the_documents_selects_tests(arguments: str, page: str) -> None:
@@ -228,6 +256,7 @@ def test_a_command_of_the_documents_selects_tests(arguments: str, page: str) -> 
     expression = words[words.index("-k") + 1] if "-k" in words else ""
     for name in re.findall(r"[\w-]+", expression):
         assert name in {"and", "or", "not"} or name.lower() in text, f"{page}: {arguments}: {name}"
+
 
 def test_every_limit_in_the_protos_is_that_of_the_code() -> None:
     """A few that a reader of a proto will rely on."""
@@ -251,6 +280,7 @@ def test_every_limit_in_the_protos_is_that_of_the_code() -> None:
         f"{UNLIMITED_ATTEMPTS:,} (2^32 - 1): unlimited",
     ]:
         assert words in said, words
+
 
 @pytest.mark.parametrize("page", ALL, ids=named)
 def test_no_page_names_a_machine(page: Path) -> None:
