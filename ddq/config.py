@@ -69,9 +69,8 @@ def described(
 UNLIMITED_ATTEMPTS = 2**32 - 1
 """A ``max_attempts`` without limit.
 
-The greatest number that the field and the record hold, so that the comparison "attempt >=
-max_attempts" of every version is right for it: 0.1 and 0.2 serve such a task as this one does. A
-server of 0.1 or 0.2 refuses to take one, instead of applying another limit.
+It is the greatest number that the field and the record hold, so the comparison "attempt >=
+max_attempts" needs no special case.
 """
 
 

@@ -30,8 +30,8 @@ def expand_path(text: str) -> str:
 def data_folder(text: str) -> str:
     """Return the folder of a store, with its leading ``~`` expanded.
 
-    Up to 0.3.0 such a path made a folder named ``~``. A store in that folder stays in use, with a
-    warning, because the home folder would show an empty queue.
+    An existing store in a folder that is named ``~`` stays in use, with a warning, because the home
+    folder would show an empty queue.
 
     Raises:
         ValueError: the path names the home folder of an unknown user.

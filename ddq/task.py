@@ -43,9 +43,6 @@ class TaskState(IntEnum):
 STATES = {int(state): state for state in TaskState}
 """A state by its number: a call of an Enum is several times slower."""
 
-HELD = frozenset({TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED, TaskState.DEAD})
-"""States in which the store holds the payload."""
-
 
 class ResultStatus(IntEnum):
     """Whether a result was stored with the ack of a task.

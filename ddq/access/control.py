@@ -27,7 +27,7 @@ from ddq.access.tokens import UNKNOWN, split_token
 from ddq.config import Settings, StartupError
 from ddq.errors import DdqError, PermissionDenied, Unauthenticated
 
-log = logging.getLogger("ddq.access.guard")
+log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_S = 0.25
 """How often the access file is looked at: a revocation is effective within a second."""

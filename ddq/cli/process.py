@@ -43,7 +43,7 @@ def main(arguments: Sequence[str]) -> int:
                 await run_scheduler(_scheduler(given, metrics, health), stop=stop, on_ready=ready)
 
     try:
-        log_format = LogFormat(given.get("log_format", LogFormat.CONSOLE))
+        log_format = LogFormat(given["log_format"])
         run_until_stopped(work, LogLevel(given["log_level"]), log_format, process=int(number))
     except typer.Exit as end:
         return end.exit_code

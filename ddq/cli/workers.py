@@ -40,9 +40,7 @@ async def workers(
         try:
             lists, missing = await _read(client, topic)
         except Unimplemented:
-            raise Unimplemented(
-                "the server does not list workers; upgrade it, and leave its admin API enabled"
-            ) from None
+            raise Unimplemented("the server does not list workers; enable its admin API") from None
         except DdqError as error:
             if (why := await diagnose_failure(client, error)) is None:
                 raise

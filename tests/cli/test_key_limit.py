@@ -44,7 +44,7 @@ def test_a_bad_limit_is_a_usage_error(live, topic, flags, message):
     assert message in ran.err
 
 
-def test_the_total_includes_tasks_whose_limit_an_older_server_ignored(capsys):
+def test_the_total_includes_tasks_whose_limit_a_server_ignored(capsys):
     report = Report("mail", as_json=False, single=False)
     for error in (OptionIgnored("no key_limit"), OutcomeUnknown("no reply")):
         report.done(Source("row", b"x"), NewTask(), ItemResult("id", error=error))

@@ -14,12 +14,9 @@ from typing import Any
 from unittest import mock
 
 import pytest
-import redis
 
 from chaos.clusters.process import fakeclock
 from ddq.store.runtime.checks import Examination
-from ddq.store.schema.keys import TOPICS_CONFIRMED
-from ddq.store.schema.records import FORMAT
 from ddq.worker.options import WorkerOptions
 from tests.cli.conftest import TIMEOUT_S, Cli, serving, spawn
 from tests.support.store import StoreServer
@@ -69,19 +66,6 @@ def alive(pid: int) -> bool:
 def summary(documents: list[dict[str, Any]]) -> dict[str, Any]:
     (found,) = [document for document in documents if document["event"] == "summary"]
     return {name: value for name, value in found.items() if value and name != "event"}
-
-
-def test_an_upgrade_of_the_store_is_confirmed_before_and_after(cli: Cli, tmp_path: Path) -> None:
-    with serving(tmp_path / "data"):
-        store = f"unix://{tmp_path}/data/valkey.sock"
-        unconfirmed = cli("store", "upgrade", "--store", store)
-        assert unconfirmed.status != 0
-        assert "Are all of them upgraded?" in unconfirmed.err
-        client = redis.Redis(unix_socket_path=f"{tmp_path}/data/valkey.sock")
-        assert client.hget(TOPICS_CONFIRMED, "format") is None
-        assert "Upgrade enabled" in cli.ok("store", "upgrade", "--store", store, "--yes").out
-        assert client.hget(TOPICS_CONFIRMED, "format") == str(FORMAT).encode()
-        client.close()
 
 
 def test_a_task_goes_in_and_comes_out(live: Cli, topic: str) -> None:

@@ -203,7 +203,7 @@ def test_a_declared_retry_waits_for_its_leases_until_another_task_is_ready(maste
     play(scenario)
 
 
-def test_an_older_client_that_recovers_a_streamed_reply_leases_nothing_beside_a_silent_shard():
+def test_an_undeclared_recovery_of_a_streamed_reply_leases_nothing_beside_a_silent_shard():
     async def scenario(store):
         store.shards[A0].ready = ["x"]
         await store.take("a", request_id="stream/2", attempt=FIRST)

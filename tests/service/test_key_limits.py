@@ -52,9 +52,9 @@ async def test_an_invalid_limit_is_rejected(client, enqueue, mode):
 @pytest.mark.parametrize("enqueue", [singly, in_batch])
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_server_that_does_not_know_limits_is_noticed(client, monkeypatch, enqueue, mode):
-    older = pb.BatchEnqueueResponse(known_options=["expire_after", "key"])
-    monkeypatch.setattr(queue, "OPTION_NAMES", older.known_options)
-    monkeypatch.setattr(encode, "KNOWN_OPTIONS", older.SerializeToString())
+    reply = pb.BatchEnqueueResponse(known_options=["expire_after", "key"])
+    monkeypatch.setattr(queue, "OPTION_NAMES", reply.known_options)
+    monkeypatch.setattr(encode, "KNOWN_OPTIONS", reply.SerializeToString())
     with pytest.raises(OptionIgnored, match="jobs/a was enqueued without its key_limit"):
         await enqueue(client, on_conflict=mode, **ONE)
     assert (await client.enqueue("jobs", key="k")).created

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import math
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from ddq.native import TWINS
 from ddq.server.services import decode
 from ddq.server.services.decode import TaskReader
 from ddq.server.validation import Problems
+from ddq.store.schema.records import pack_headers
 from ddq.task import NewTask
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -48,6 +50,14 @@ def plain(topic: str, item: pb.BatchEnqueueItem) -> NewTask | None:
         python, native = TWINS["plain_spec"]
         assert python(item.task, part, NOW_MS) == native(item.task, part, NOW_MS)
     return task
+
+
+def test_a_task_matches_a_stored_digest_that_includes_its_trace_headers():
+    headers = {"traceparent": "p"}
+    parts = [b"mail", b"x", pack_headers(headers), b"", b"", b""]
+    stored = hashlib.sha256(b"".join(len(part).to_bytes(8, "big") + part for part in parts))
+    task, _ = full("mail", pb.BatchEnqueueItem(task={"payload": b"x", "headers": headers}))
+    assert task.digest[16:] == stored.digest()[:16]
 
 
 NANOS = [-1_000_000_000, -1, 0, 1, 999_999, 1_000_000, 999_999_999, 1_000_000_000]

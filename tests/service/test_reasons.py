@@ -13,7 +13,7 @@ import pytest
 
 from ddq.config import LIMITS, Settings
 from ddq.errors import BY_REASON
-from ddq.store.schema.keys import TOPICS_CONFIRMED, ShardId
+from ddq.store.schema.keys import ShardId
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2, topic_pb2
@@ -39,6 +39,7 @@ NOT_FROM_THIS_SERVER = {
     "TRANSPORT_ERROR",
     "NOT_CONNECTED",
     "OPTION_IGNORED",
+    "UPGRADE_REQUIRED",
     "ROLLBACK_DETECTED",
     "UNAUTHENTICATED",
     "PERMISSION_DENIED",
@@ -95,13 +96,6 @@ def replace(**values: Any) -> pb.EnqueueRequest:
         request_id="r",
         **values,
     )
-
-
-@plain
-async def upgrade_required(server: RunningServer) -> Failure:
-    server.store.sync.hset(TOPICS_CONFIRMED, "format", 2)
-    request = pb.EnqueueRequest(topic="jobs", task=task_pb2.TaskSpec(key="k"))
-    return await failure_of(server.queue.Enqueue(request))
 
 
 @plain

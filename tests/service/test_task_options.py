@@ -10,12 +10,10 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from chaos.eventually import eventually
-from ddq.cli import main
 from ddq.client import Client, NewTask, RetryPolicy, TaskEvents, TaskState, TopicSettings
 from ddq.config import Settings
-from ddq.errors import InvalidArgument, TaskIdConflict, TaskNotDead, UpgradeRequired
+from ddq.errors import InvalidArgument, TaskIdConflict, TaskNotDead
 from ddq.server.services.decode import task_digest
-from ddq.store.schema.keys import TOPICS_CONFIRMED, ShardId
 from ddq.task_options import OPTION_NAMES, TaskOptions
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
@@ -120,30 +118,6 @@ async def test_an_invalid_value_is_rejected_with_its_field_and_limit(client):
         with pytest.raises(TypeError, match=message):
             await client.enqueue("jobs", **options)
     assert (await client.stats("jobs")).counts.enqueued == 0
-
-
-@pytest.mark.parametrize("old_format", [1, 2])
-async def test_an_older_store_rejects_options_until_it_is_upgraded(store_server, old_format):
-    store_server.sync.hset(TOPICS_CONFIRMED, "format", old_format)
-    async with serving(store_server, scheduler=False) as server, Client(server.address) as client:
-        await client.create_topic("jobs", shards=2)
-        tasks = [NewTask(id="plain"), NewTask(id="a", key="k")]
-        plain, keyed = await client.enqueue_batch("jobs", tasks)
-        assert (plain.error, type(keyed.error)) == (None, UpgradeRequired)
-        for request in (
-            client.enqueue("jobs", expire_after=HOUR),
-            client.cancel_by_key("jobs", "k"),
-            client.tasks_page("jobs", key="k"),
-        ):
-            with pytest.raises(UpgradeRequired, match="`ddq store upgrade`"):
-                await request
-        control = ShardId("jobs", 0).key("control")
-        assert store_server.sync.hget(control, "format") == b"%d" % old_format
-        command = ["store", "upgrade", "--store", store_server.url, "--yes"]
-        assert await asyncio.to_thread(main, command) == 0
-        await client.enqueue("jobs", task_id="a", key="k")
-        assert (await client.cancel_by_key("jobs", "k")).cancelled == 1
-        assert (await client.get_task("jobs", "plain")).state is TaskState.SCHEDULED
 
 
 async def test_tasks_expire_without_workers_and_without_a_sweep_while_paused(store_server):

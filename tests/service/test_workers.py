@@ -325,7 +325,7 @@ async def test_a_full_store_takes_the_write_and_reports_its_memory(own_store):
         assert status.masters[0].used_memory_bytes > status.masters[0].max_memory_bytes == 1_000
 
 
-@pytest.mark.parametrize("without", [(), ("-pexpire",)], ids=["documented", "of older releases"])
+@pytest.mark.parametrize("without", [(), ("-pexpire",)], ids=["documented", "without pexpire"])
 async def test_the_permissions_are_enough(own_store, without):
     own_store.read("ACL", "SETUSER", "admin", "on", ">pw", "~*", "+@all")
     own_store.read("ACL", "SETUSER", "default", *documented()[0], *without)

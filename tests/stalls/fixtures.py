@@ -1,4 +1,4 @@
-"""Fixtures that apply by themselves. `make compat` loads them into the old tests as a plugin."""
+"""Fixtures that apply by themselves."""
 
 import gc
 import threading

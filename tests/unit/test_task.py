@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ddq.errors import TaskNotFound
-from ddq.task import HELD, OnConflict, Outcome, RetryOverrides, RetryPolicy, TaskState
+from ddq.task import OnConflict, Outcome, RetryOverrides, RetryPolicy, TaskState
 from ddq.v1 import delay_queue_service_pb2, task_pb2
 from models import operations
 from tools.repo import ROOT
@@ -36,8 +36,8 @@ def test_held_is_the_same_everywhere() -> None:
     found = re.search(r"local HELD = \{ ([a-z, ]+) \}", PRELUDE)
     assert found is not None
     flags = found[1].split(", ")
-    assert {TaskState(n) for n, flag in enumerate(flags, 1) if flag == "true"} == HELD
-    assert {state.name for state in operations.HELD} == {state.name for state in HELD}
+    held = {TaskState(n).name for n, flag in enumerate(flags, 1) if flag == "true"}
+    assert held == {state.name for state in operations.HELD}
 
 
 def test_conflicts_have_the_numbers_of_the_api() -> None:

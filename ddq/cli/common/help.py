@@ -31,7 +31,6 @@ COMMON = {
     "store check": ("durability", "fsync", "data_nodes"),
     "store restore": ("data_nodes",),
     "store reset-clock": ("max_clock_skew_ms",),
-    "store upgrade": ("data_nodes",),
 }
 """Command -> the settings that its short help shows."""
 _NAME_MAX_CHARS = 31

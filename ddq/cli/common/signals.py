@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 
 from ddq.stop_signals import StopSignals
 
-log = logging.getLogger("ddq.cli.signals")
+log = logging.getLogger(__name__)
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 

@@ -32,7 +32,7 @@ _DEFAULT_ACL = "system.posix_acl_default"
 _ACL_VERSION = 2
 _OWNER, _GROUP, _OTHERS = 0x01, 0x04, 0x20
 
-_log = logging.getLogger("ddq.node.file_modes")
+_log = logging.getLogger(__name__)
 
 
 def protect_files(data: Path, directives: Directives) -> None:

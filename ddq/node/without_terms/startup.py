@@ -55,7 +55,7 @@ LISTEN_S = 3.0
 A running replica contacts its master every second, and a Sentinel its peers every two seconds.
 """
 
-_log = logging.getLogger("ddq.node.startup")
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)

@@ -14,7 +14,7 @@ from ddq.errors import DdqError, Overloaded, StoreMalformed, StoreUnreachable, U
 from ddq.server.delivery.shard_query import SHARE_S, cancel_all
 from ddq.spawning import start_soon
 
-log = logging.getLogger("ddq.server.absence")
+log = logging.getLogger(__name__)
 
 PROBE_INTERVAL_S = 0.25
 

@@ -20,7 +20,7 @@ from ddq.server.overload.slow_clients import Transfers, this_task
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics
 
-log = logging.getLogger("ddq.server.admission")
+log = logging.getLogger(__name__)
 
 FINISHING = frozenset(
     f"{form}{name}"

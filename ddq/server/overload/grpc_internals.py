@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-log = logging.getLogger("ddq.server.shedding")
+log = logging.getLogger(__name__)
 
 TESTED_PARAMETERS = {
     "AioServer._request_registered_call": "self method",

@@ -17,7 +17,7 @@ from ddq.config import MS_PER_SECOND, Settings
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics
 
-log = logging.getLogger("ddq.server.transfers")
+log = logging.getLogger(__name__)
 
 STALL_CHECK_S = 1.0
 

@@ -513,7 +513,7 @@ def _accepted_digests(topic_part: bytes, spec: task_pb2.TaskSpec, options: bytes
             other.delay.SetInParent()
         digest += _digest(topic_part, other, _digested_headers(spec.headers), options)
     elif "traceparent" in spec.headers:
-        # Early 0.2, which had no options, hashed the trace headers too.
+        # A digest that was stored in format 1 may include the trace headers.
         digest += _digest(topic_part, spec, pack_headers(spec.headers), options)
     return digest
 
@@ -527,7 +527,7 @@ def _digest(topic_part: bytes, spec: task_pb2.TaskSpec, headers: bytes, options:
         kind.encode(),
         when,
         spec.retry_policy.SerializeToString(deterministic=True),
-        # Not an empty part: a task without options keeps the digest of earlier releases.
+        # Not an empty part: stored digests of tasks without options have no such part.
         *([options] if options else []),
     )
     return hashlib.sha256(b"".join([topic_part, *map(digest_part, parts)])).digest()[:DIGEST_BYTES]

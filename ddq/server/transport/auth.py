@@ -13,7 +13,7 @@ from ddq.errors import DdqError
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics
 
-log = logging.getLogger("ddq.server.guarding")
+log = logging.getLogger(__name__)
 
 
 class MethodAccess:

@@ -32,7 +32,7 @@ from ddq.server.transport.multiplex import Multiplexer
 from ddq.server.workers.tracker import current_peer
 from ddq.telemetry.metrics import Metrics, null_metrics
 
-log = logging.getLogger("ddq.server.methods")
+log = logging.getLogger(__name__)
 
 PUBLIC_REQUEST_MAX_S = 5.0
 """Timeout for reading a request that needs no token. It limits how long an anonymous client can

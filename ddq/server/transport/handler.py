@@ -28,7 +28,7 @@ from ddq.store.pipeline.runner import Call
 from ddq.telemetry import logs
 from ddq.telemetry.metrics import Metrics, null_metrics
 
-log = logging.getLogger("ddq.server.rpc")
+log = logging.getLogger(__name__)
 throttled = ThrottledLog(log)
 
 REPLY_MARGIN_S = 0.1

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from ddq.config import LIMITS, Settings
 from ddq.server.overload.admission import HARD_LIMIT_FACTOR
 
-log = logging.getLogger("ddq.server.listening")
+log = logging.getLogger(__name__)
 
 HANDSHAKE_MAX_MS = 10_000
 """A connection that has not said by then that it speaks HTTP/2 is closed; gRPC's own are 120 s."""

@@ -83,7 +83,7 @@ def typescript_library_worker(name: str, checkout: Path) -> list[str]:
 def _copy_library(checkout: Path, language: str, name: str) -> Path:
     source, copy = checkout / "clients" / language, BUILT / f"{name}-source"
     if not source.is_dir():
-        raise MissingError(f"{source} does not exist", "give a checkout of 0.4.0 or newer")
+        raise MissingError(f"{source} does not exist", "give a checkout that has this library")
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(source, copy, ignore=shutil.ignore_patterns("node_modules", "dist", "build"))
     return copy
