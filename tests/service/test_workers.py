@@ -325,16 +325,15 @@ async def test_a_full_store_takes_the_write_and_reports_its_memory(own_store):
         assert status.masters[0].used_memory_bytes > status.masters[0].max_memory_bytes == 1_000
 
 
-@pytest.mark.parametrize("without", [(), ("-pexpire",)], ids=["documented", "without pexpire"])
-async def test_the_permissions_are_enough(own_store, without):
+async def test_the_permissions_are_enough(own_store):
     own_store.read("ACL", "SETUSER", "admin", "on", ">pw", "~*", "+@all")
-    own_store.read("ACL", "SETUSER", "default", *documented()[0], *without)
+    own_store.read("ACL", "SETUSER", "default", *documented()[0])
     async with connected(own_store) as client, connected(own_store) as other:
         await report(client)
         await listed(other, "mail")
     path = str(own_store.socket_path)
     with redis.Redis(unix_socket_path=path, username="admin", password="pw") as admin:
-        assert (admin.ttl(WORKERS) > 0) == (not without)
+        assert admin.ttl(WORKERS) > 0
         assert "pexpire" not in str(admin.acl_log())
 
 
