@@ -139,7 +139,7 @@ class ListTopicsRequest(_message.Message):
     page_token: _builtins.str
     """The next_page_token of the previous response. Empty for the first page."""
     with_awaited_topics: _builtins.bool
-    """Also return awaited_topics. An older server ignores this field."""
+    """Also return awaited_topics."""
     def __init__(
         self,
         *,
@@ -483,7 +483,7 @@ class ListDeadTasksRequest(_message.Message):
     view: _task_pb2.TaskView.ValueType
     key: _builtins.str
     """List only the dead tasks with this key: shard by shard and by id, unless
-    `newest_first` is set. An older server ignores this field, so check Task.key.
+    `newest_first` is set.
     """
     newest_first: _builtins.bool
     """List the tasks that became dead most recently first. Use the same value for
@@ -901,9 +901,7 @@ Global___TaskCounts: _TypeAlias = TaskCounts  # noqa: Y015
 
 @_typing.final
 class TaskEvents(_message.Message):
-    """Counters of events since the topic was created. They never decrease, and omit
-    events handled by older releases that lacked the counter.
-    """
+    """Counters of events since the topic was created. They never decrease."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -240,8 +240,8 @@ class DelayQueueAdminServiceServicer(object):
 
     def ListWorkers(self, request, context):
         """Lists the workers of a topic, across all servers. The list is for
-        operators: it can be 10 s old, and lacks workers that are connected to
-        older servers. The topic need not exist, because a worker may wait for it.
+        operators: it can be 10 s old. The topic need not exist, because a worker
+        may wait for it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -89,8 +89,8 @@ class DelayQueueAdminServiceStub:
     """
     ListWorkers: _grpc.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.ListWorkersRequest, _delay_queue_admin_service_pb2.ListWorkersResponse]
     """Lists the workers of a topic, across all servers. The list is for
-    operators: it can be 10 s old, and lacks workers that are connected to
-    older servers. The topic need not exist, because a worker may wait for it.
+    operators: it can be 10 s old. The topic need not exist, because a worker
+    may wait for it.
     """
     GetStoreStatus: _grpc.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.GetStoreStatusRequest, _delay_queue_admin_service_pb2.GetStoreStatusResponse]
     """Returns the store's masters and replicas, and the connections to them, as
@@ -156,8 +156,8 @@ class DelayQueueAdminServiceAsyncStub(DelayQueueAdminServiceStub):
     """
     ListWorkers: _aio.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.ListWorkersRequest, _delay_queue_admin_service_pb2.ListWorkersResponse]  # type: ignore[assignment]
     """Lists the workers of a topic, across all servers. The list is for
-    operators: it can be 10 s old, and lacks workers that are connected to
-    older servers. The topic need not exist, because a worker may wait for it.
+    operators: it can be 10 s old. The topic need not exist, because a worker
+    may wait for it.
     """
     GetStoreStatus: _aio.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.GetStoreStatusRequest, _delay_queue_admin_service_pb2.GetStoreStatusResponse]  # type: ignore[assignment]
     """Returns the store's masters and replicas, and the connections to them, as
@@ -310,8 +310,8 @@ class DelayQueueAdminServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_delay_queue_admin_service_pb2.ListWorkersResponse, _abc.Awaitable[_delay_queue_admin_service_pb2.ListWorkersResponse]]:
         """Lists the workers of a topic, across all servers. The list is for
-        operators: it can be 10 s old, and lacks workers that are connected to
-        older servers. The topic need not exist, because a worker may wait for it.
+        operators: it can be 10 s old. The topic need not exist, because a worker
+        may wait for it.
         """
 
     @_abc_1.abstractmethod

@@ -14,7 +14,6 @@ to the deadline of the call. Keep it the same in retries.
 The store recognizes a request_id until `not_after`. If the request_id begins
 with "keep:", the store recognizes it for the topic's tombstone_retention, so
 that a replacing enqueue or a cancel can be replayed with a new `not_after`.
-Servers up to 0.5.0 ignore this prefix.
 
 Errors carry a google.rpc.ErrorInfo with a reason (listed in
 docs/reference/api.md), and a google.rpc.BadRequest that names invalid
@@ -79,8 +78,7 @@ class _OnConflictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OnConflict
     one successor, in place of any earlier successor. The running attempt is
     not disturbed. When the lease ends in any way, the successor replaces the
     task, including its retry, dead letter or next occurrence. The successor's
-    delay counts from the enqueue. Keeping a successor fails with
-    UPGRADE_REQUIRED unless the store has format 4 or later.
+    delay counts from the enqueue.
     """
 
 class OnConflict(_OnConflict, metaclass=_OnConflictEnumTypeWrapper):
@@ -113,8 +111,7 @@ ON_CONFLICT_DEBOUNCE_OR_FOLLOW: OnConflict.ValueType  # 6
 one successor, in place of any earlier successor. The running attempt is
 not disturbed. When the lease ends in any way, the successor replaces the
 task, including its retry, dead letter or next occurrence. The successor's
-delay counts from the enqueue. Keeping a successor fails with
-UPGRADE_REQUIRED unless the store has format 4 or later.
+delay counts from the enqueue.
 """
 Global___OnConflict: _TypeAlias = OnConflict  # noqa: Y015
 
@@ -191,8 +188,7 @@ class EnqueueRequest(_message.Message):
     def requested_delay(self) -> _duration_pb2.Duration:
         """The delay from which the sender computed task.due_time; 0 to 10 years.
         Allowed only with due_time. To tell a duplicate from a conflict, the server
-        compares this delay instead of the due time. It has no other effect, and an
-        older server ignores it.
+        compares this delay instead of the due time. It has no other effect.
         """
 
     def __init__(
@@ -466,22 +462,19 @@ class RetrieveRequest(_message.Message):
     worker_id: _builtins.str
     """The worker_id of the caller's reports, if it calls ReportWorker. Set it in
     every Retrieve, also in one that recovers a lost response. A caller without
-    it is listed as a worker by its address. An older server ignores this
-    field.
+    it is listed as a worker by its address.
     """
     attempt: Global___RetrieveAttempt.ValueType
     """Whether this request_id was sent before. With several shards or topics,
     this saves the server a query of every shard. Set it in every attempt of a
     request or in none. A proxy may repeat a first attempt: the copy gets the
-    same leases if the store answers promptly, except from servers of 0.6.0.
-    Servers up to 0.5.0 ignore this field.
+    same leases if the store answers promptly.
     """
     prefetch: _builtins.bool
     """Set this if the tasks may have to wait for a free slot, so that a crash
     cannot use the last attempt of a task that never started. The response
     then ends before the first task that has only one attempt left, even if
-    that leaves it empty. Ask without `prefetch` to get that task. Servers up
-    to 0.5.0 ignore this field.
+    that leaves it empty. Ask without `prefetch` to get that task.
     """
     extra_tasks: _builtins.int
     """How many tasks may follow the first `max_tasks`, to wait in the worker for
@@ -502,7 +495,6 @@ class RetrieveRequest(_message.Message):
     The server never waits for extra tasks, and adds them only if one shard
     supplies the whole response. They count towards `max_bytes` and the limit
     of 1,000 tasks per response. A retry returns them again, in the same order.
-    Servers up to 0.7.0 ignore this field.
     """
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -591,7 +583,7 @@ class LeasedTask(_message.Message):
     has_delivery_limits: _builtins.bool
     """Whether the topic has max_leased or max_leases_per_second. Those limits
     count leases, so a worker should then lease only tasks that it can start at
-    once. Unset if the server is too old to say.
+    once.
     """
     @_builtins.property
     def task(self) -> _task_pb2.Task: ...
@@ -663,8 +655,7 @@ class StreamRetrieveRequest(_message.Message):
     prefetch: _builtins.bool
     """Whether the unused task credit now exceeds the client's free slots. Read in
     each message that adds task credit. Instead of leasing a task that has only
-    one attempt left, the server then sends `prefetch_refused`. Servers up to
-    0.5.0 ignore this field.
+    one attempt left, the server then sends `prefetch_refused`.
     """
     @_builtins.property
     def subscribe(self) -> Global___Subscription:
@@ -931,8 +922,7 @@ class AckRequest(_message.Message):
     """With result_dropped, the cause for readers."""
     short_result: _builtins.bytes
     """A shorter form of `result`, without its optional parts. It is stored instead
-    if `result` would leave less than half of the shard's budget. Servers up to
-    0.8.0 ignore it.
+    if `result` would leave less than half of the shard's budget.
     """
     @_builtins.property
     def not_after(self) -> _timestamp_pb2.Timestamp:
@@ -1002,7 +992,7 @@ class AckResult(_message.Message):
     result_status: _task_pb2.ResultStatus.ValueType
     """What became of the task's result. NONE if an earlier ack carried no result,
     or a successor has replaced the task. UNSPECIFIED if this ack has neither
-    `result` nor `result_dropped`, or an older server ignored them.
+    `result` nor `result_dropped`.
     """
     def __init__(
         self,
@@ -2551,8 +2541,8 @@ class GetTaskRequest(_message.Message):
         """If the task is scheduled, ready or leased, the server may hold the response
         for this long, but at most for 1 s and for half of the call's timeout. If
         the task ends meanwhile, the server reads it again and responds. Otherwise
-        the response shows the task as it was before the wait. A busy or older
-        server responds at once.
+        the response shows the task as it was before the wait. A busy server
+        responds at once.
         """
 
     def __init__(
@@ -2619,13 +2609,11 @@ class ListTasksRequest(_message.Message):
     key: _builtins.str
     """List only the tasks with this key: shard by shard and by id, unless
     `newest_first` is set. Without `state`, this lists scheduled, ready, leased
-    and dead tasks; finished tasks have no key. An older server ignores this
-    field, so check Task.key.
+    and dead tasks; finished tasks have no key.
     """
     newest_first: _builtins.bool
     """List the latest time first. Requires `state`; with `key`, the pages search
-    all tasks in that state. Use the same value for every page. An older server
-    ignores this field; its next_page_token does not begin with "desc.".
+    all tasks in that state. Use the same value for every page.
     """
     def __init__(
         self,

@@ -199,7 +199,7 @@ class DelayQueueServiceServicer(object):
         every 5 s until it has stopped, also while it is idle, full or draining.
         After 20 s without a report it is listed as gone. Send each report as a
         call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-        every error and keep the schedule; an older server answers UNIMPLEMENTED.
+        every error and keep the schedule.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

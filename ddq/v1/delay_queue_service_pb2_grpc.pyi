@@ -14,7 +14,6 @@ to the deadline of the call. Keep it the same in retries.
 The store recognizes a request_id until `not_after`. If the request_id begins
 with "keep:", the store recognizes it for the topic's tombstone_retention, so
 that a replacing enqueue or a cancel can be replayed with a new `not_after`.
-Servers up to 0.5.0 ignore this prefix.
 
 Errors carry a google.rpc.ErrorInfo with a reason (listed in
 docs/reference/api.md), and a google.rpc.BadRequest that names invalid
@@ -76,7 +75,7 @@ class DelayQueueServiceStub:
     every 5 s until it has stopped, also while it is idle, full or draining.
     After 20 s without a report it is listed as gone. Send each report as a
     call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-    every error and keep the schedule; an older server answers UNIMPLEMENTED.
+    every error and keep the schedule.
     """
     Ack: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.AckRequest, _delay_queue_service_pb2.AckResponse]
     """Reports that a leased task succeeded. Safe to retry with the same lease
@@ -176,7 +175,7 @@ class DelayQueueServiceAsyncStub(DelayQueueServiceStub):
     every 5 s until it has stopped, also while it is idle, full or draining.
     After 20 s without a report it is listed as gone. Send each report as a
     call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-    every error and keep the schedule; an older server answers UNIMPLEMENTED.
+    every error and keep the schedule.
     """
     Ack: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.AckRequest, _delay_queue_service_pb2.AckResponse]  # type: ignore[assignment]
     """Reports that a leased task succeeded. Safe to retry with the same lease
@@ -303,7 +302,7 @@ class DelayQueueServiceServicer(metaclass=_abc_1.ABCMeta):
         every 5 s until it has stopped, also while it is idle, full or draining.
         After 20 s without a report it is listed as gone. Send each report as a
         call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-        every error and keep the schedule; an older server answers UNIMPLEMENTED.
+        every error and keep the schedule.
         """
 
     @_abc_1.abstractmethod

@@ -93,7 +93,7 @@ class _ResultStatus:
 class _ResultStatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResultStatus.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     RESULT_STATUS_UNSPECIFIED: _ResultStatus.ValueType  # 0
-    """Same as NONE. Servers up to 0.7.0 ignore results and report no other value."""
+    """Same as NONE."""
     RESULT_STATUS_NONE: _ResultStatus.ValueType  # 1
     """The task has not succeeded, or its ack carried no result."""
     RESULT_STATUS_KEPT: _ResultStatus.ValueType  # 2
@@ -107,7 +107,7 @@ class ResultStatus(_ResultStatus, metaclass=_ResultStatusEnumTypeWrapper):
     """Whether a result was stored with the ack of a task."""
 
 RESULT_STATUS_UNSPECIFIED: ResultStatus.ValueType  # 0
-"""Same as NONE. Servers up to 0.7.0 ignore results and report no other value."""
+"""Same as NONE."""
 RESULT_STATUS_NONE: ResultStatus.ValueType  # 1
 """The task has not succeeded, or its ack carried no result."""
 RESULT_STATUS_KEPT: ResultStatus.ValueType  # 2
@@ -361,7 +361,7 @@ class TaskSpec(_message.Message):
     """How many tasks with this key may be leased at once; 1 to 1,000. Tasks
     without a key_limit do not count. A due task stays READY, and uses no
     attempt, until fewer of its key's slots are taken than its limit. Requires
-    `key`, a topic with one shard, and a store with format 5 or later.
+    `key` and a topic with one shard.
     """
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -387,9 +387,8 @@ class TaskSpec(_message.Message):
 
     @_builtins.property
     def expire_after(self) -> _duration_pb2.Duration:
-        """The fields below are task options. They fail with UPGRADE_REQUIRED unless
-        the store has format 3 or later. An older server ignores them; check
-        known_options in the response.
+        """The fields below are task options. A server ignores an option that it does
+        not know; check known_options in the response.
 
         How long after the requested due time the task may still start; 1 ms to 10
         years. After this deadline the task is not delivered, and if it is

@@ -248,7 +248,7 @@ type ListTopicsRequest struct {
 	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous response. Empty for the first page.
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Also return awaited_topics. An older server ignores this field.
+	// Also return awaited_topics.
 	WithAwaitedTopics bool `protobuf:"varint,3,opt,name=with_awaited_topics,json=withAwaitedTopics,proto3" json:"with_awaited_topics,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -944,7 +944,7 @@ type ListDeadTasksRequest struct {
 	PageToken string   `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	View      TaskView `protobuf:"varint,4,opt,name=view,proto3,enum=ddq.v1.TaskView" json:"view,omitempty"`
 	// List only the dead tasks with this key: shard by shard and by id, unless
-	// `newest_first` is set. An older server ignores this field, so check Task.key.
+	// `newest_first` is set.
 	Key *string `protobuf:"bytes,5,opt,name=key,proto3,oneof" json:"key,omitempty"`
 	// List the tasks that became dead most recently first. Use the same value for
 	// every page. See ListTasksRequest.newest_first.
@@ -1824,8 +1824,7 @@ func (x *TaskCounts) GetSetAside() uint64 {
 	return 0
 }
 
-// Counters of events since the topic was created. They never decrease, and omit
-// events handled by older releases that lacked the counter.
+// Counters of events since the topic was created. They never decrease.
 type TaskEvents struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Attempts that failed with a nack or an expired lease.

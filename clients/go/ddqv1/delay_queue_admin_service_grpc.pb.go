@@ -89,8 +89,8 @@ type DelayQueueAdminServiceClient interface {
 	// the journal, so an empty page is not necessarily the last.
 	ListTransitions(ctx context.Context, in *ListTransitionsRequest, opts ...grpc.CallOption) (*ListTransitionsResponse, error)
 	// Lists the workers of a topic, across all servers. The list is for
-	// operators: it can be 10 s old, and lacks workers that are connected to
-	// older servers. The topic need not exist, because a worker may wait for it.
+	// operators: it can be 10 s old. The topic need not exist, because a worker
+	// may wait for it.
 	ListWorkers(ctx context.Context, in *ListWorkersRequest, opts ...grpc.CallOption) (*ListWorkersResponse, error)
 	// Returns the store's masters and replicas, and the connections to them, as
 	// seen by the server process that handles the call.
@@ -314,8 +314,8 @@ type DelayQueueAdminServiceServer interface {
 	// the journal, so an empty page is not necessarily the last.
 	ListTransitions(context.Context, *ListTransitionsRequest) (*ListTransitionsResponse, error)
 	// Lists the workers of a topic, across all servers. The list is for
-	// operators: it can be 10 s old, and lacks workers that are connected to
-	// older servers. The topic need not exist, because a worker may wait for it.
+	// operators: it can be 10 s old. The topic need not exist, because a worker
+	// may wait for it.
 	ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error)
 	// Returns the store's masters and replicas, and the connections to them, as
 	// seen by the server process that handles the call.

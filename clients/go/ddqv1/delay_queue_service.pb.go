@@ -11,7 +11,6 @@
 // The store recognizes a request_id until `not_after`. If the request_id begins
 // with "keep:", the store recognizes it for the topic's tombstone_retention, so
 // that a replacing enqueue or a cancel can be replayed with a new `not_after`.
-// Servers up to 0.5.0 ignore this prefix.
 //
 // Errors carry a google.rpc.ErrorInfo with a reason (listed in
 // docs/reference/api.md), and a google.rpc.BadRequest that names invalid
@@ -74,8 +73,7 @@ const (
 	// one successor, in place of any earlier successor. The running attempt is
 	// not disturbed. When the lease ends in any way, the successor replaces the
 	// task, including its retry, dead letter or next occurrence. The successor's
-	// delay counts from the enqueue. Keeping a successor fails with
-	// UPGRADE_REQUIRED unless the store has format 4 or later.
+	// delay counts from the enqueue.
 	OnConflict_ON_CONFLICT_DEBOUNCE_OR_FOLLOW OnConflict = 6
 )
 
@@ -205,8 +203,7 @@ type EnqueueRequest struct {
 	DebounceLimit *durationpb.Duration `protobuf:"bytes,7,opt,name=debounce_limit,json=debounceLimit,proto3" json:"debounce_limit,omitempty"`
 	// The delay from which the sender computed task.due_time; 0 to 10 years.
 	// Allowed only with due_time. To tell a duplicate from a conflict, the server
-	// compares this delay instead of the due time. It has no other effect, and an
-	// older server ignores it.
+	// compares this delay instead of the due time. It has no other effect.
 	RequestedDelay *durationpb.Duration `protobuf:"bytes,8,opt,name=requested_delay,json=requestedDelay,proto3" json:"requested_delay,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -751,20 +748,17 @@ type RetrieveRequest struct {
 	NotAfter *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
 	// The worker_id of the caller's reports, if it calls ReportWorker. Set it in
 	// every Retrieve, also in one that recovers a lost response. A caller without
-	// it is listed as a worker by its address. An older server ignores this
-	// field.
+	// it is listed as a worker by its address.
 	WorkerId string `protobuf:"bytes,8,opt,name=worker_id,json=workerId,proto3" json:"worker_id,omitempty"`
 	// Whether this request_id was sent before. With several shards or topics,
 	// this saves the server a query of every shard. Set it in every attempt of a
 	// request or in none. A proxy may repeat a first attempt: the copy gets the
-	// same leases if the store answers promptly, except from servers of 0.6.0.
-	// Servers up to 0.5.0 ignore this field.
+	// same leases if the store answers promptly.
 	Attempt RetrieveAttempt `protobuf:"varint,9,opt,name=attempt,proto3,enum=ddq.v1.RetrieveAttempt" json:"attempt,omitempty"`
 	// Set this if the tasks may have to wait for a free slot, so that a crash
 	// cannot use the last attempt of a task that never started. The response
 	// then ends before the first task that has only one attempt left, even if
-	// that leaves it empty. Ask without `prefetch` to get that task. Servers up
-	// to 0.5.0 ignore this field.
+	// that leaves it empty. Ask without `prefetch` to get that task.
 	Prefetch bool `protobuf:"varint,10,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
 	// How many tasks may follow the first `max_tasks`, to wait in the worker for
 	// a slot; 0 to 1,000. This speeds up short tasks. Set `max_tasks` to the free
@@ -784,7 +778,6 @@ type RetrieveRequest struct {
 	// The server never waits for extra tasks, and adds them only if one shard
 	// supplies the whole response. They count towards `max_bytes` and the limit
 	// of 1,000 tasks per response. A retry returns them again, in the same order.
-	// Servers up to 0.7.0 ignore this field.
 	ExtraTasks    uint32 `protobuf:"varint,11,opt,name=extra_tasks,json=extraTasks,proto3" json:"extra_tasks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -963,7 +956,7 @@ type LeasedTask struct {
 	MaxRun *durationpb.Duration `protobuf:"bytes,6,opt,name=max_run,json=maxRun,proto3" json:"max_run,omitempty"`
 	// Whether the topic has max_leased or max_leases_per_second. Those limits
 	// count leases, so a worker should then lease only tasks that it can start at
-	// once. Unset if the server is too old to say.
+	// once.
 	HasDeliveryLimits *bool `protobuf:"varint,7,opt,name=has_delivery_limits,json=hasDeliveryLimits,proto3,oneof" json:"has_delivery_limits,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1065,8 +1058,7 @@ type StreamRetrieveRequest struct {
 	AddCreditBytes uint64 `protobuf:"varint,3,opt,name=add_credit_bytes,json=addCreditBytes,proto3" json:"add_credit_bytes,omitempty"`
 	// Whether the unused task credit now exceeds the client's free slots. Read in
 	// each message that adds task credit. Instead of leasing a task that has only
-	// one attempt left, the server then sends `prefetch_refused`. Servers up to
-	// 0.5.0 ignore this field.
+	// one attempt left, the server then sends `prefetch_refused`.
 	Prefetch      bool `protobuf:"varint,4,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1547,8 +1539,7 @@ type AckRequest struct {
 	// With result_dropped, the cause for readers.
 	DropCause DropCause `protobuf:"varint,7,opt,name=drop_cause,json=dropCause,proto3,enum=ddq.v1.DropCause" json:"drop_cause,omitempty"`
 	// A shorter form of `result`, without its optional parts. It is stored instead
-	// if `result` would leave less than half of the shard's budget. Servers up to
-	// 0.8.0 ignore it.
+	// if `result` would leave less than half of the shard's budget.
 	ShortResult   []byte `protobuf:"bytes,8,opt,name=short_result,json=shortResult,proto3,oneof" json:"short_result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1698,7 +1689,7 @@ type AckResult struct {
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// What became of the task's result. NONE if an earlier ack carried no result,
 	// or a successor has replaced the task. UNSPECIFIED if this ack has neither
-	// `result` nor `result_dropped`, or an older server ignored them.
+	// `result` nor `result_dropped`.
 	ResultStatus  ResultStatus `protobuf:"varint,2,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus" json:"result_status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4862,8 +4853,8 @@ type GetTaskRequest struct {
 	// If the task is scheduled, ready or leased, the server may hold the response
 	// for this long, but at most for 1 s and for half of the call's timeout. If
 	// the task ends meanwhile, the server reads it again and responds. Otherwise
-	// the response shows the task as it was before the wait. A busy or older
-	// server responds at once.
+	// the response shows the task as it was before the wait. A busy server
+	// responds at once.
 	Wait          *durationpb.Duration `protobuf:"bytes,4,opt,name=wait,proto3" json:"wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4992,12 +4983,10 @@ type ListTasksRequest struct {
 	View      TaskView `protobuf:"varint,5,opt,name=view,proto3,enum=ddq.v1.TaskView" json:"view,omitempty"`
 	// List only the tasks with this key: shard by shard and by id, unless
 	// `newest_first` is set. Without `state`, this lists scheduled, ready, leased
-	// and dead tasks; finished tasks have no key. An older server ignores this
-	// field, so check Task.key.
+	// and dead tasks; finished tasks have no key.
 	Key *string `protobuf:"bytes,6,opt,name=key,proto3,oneof" json:"key,omitempty"`
 	// List the latest time first. Requires `state`; with `key`, the pages search
-	// all tasks in that state. Use the same value for every page. An older server
-	// ignores this field; its next_page_token does not begin with "desc.".
+	// all tasks in that state. Use the same value for every page.
 	NewestFirst   bool `protobuf:"varint,7,opt,name=newest_first,json=newestFirst,proto3" json:"newest_first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

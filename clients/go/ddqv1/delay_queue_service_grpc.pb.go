@@ -11,7 +11,6 @@
 // The store recognizes a request_id until `not_after`. If the request_id begins
 // with "keep:", the store recognizes it for the topic's tombstone_retention, so
 // that a replacing enqueue or a cancel can be replayed with a new `not_after`.
-// Servers up to 0.5.0 ignore this prefix.
 //
 // Errors carry a google.rpc.ErrorInfo with a reason (listed in
 // docs/reference/api.md), and a google.rpc.BadRequest that names invalid
@@ -91,7 +90,7 @@ type DelayQueueServiceClient interface {
 	// every 5 s until it has stopped, also while it is idle, full or draining.
 	// After 20 s without a report it is listed as gone. Send each report as a
 	// call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-	// every error and keep the schedule; an older server answers UNIMPLEMENTED.
+	// every error and keep the schedule.
 	ReportWorker(ctx context.Context, in *ReportWorkerRequest, opts ...grpc.CallOption) (*ReportWorkerResponse, error)
 	// Reports that a leased task succeeded. Safe to retry with the same lease
 	// token.
@@ -422,7 +421,7 @@ type DelayQueueServiceServer interface {
 	// every 5 s until it has stopped, also while it is idle, full or draining.
 	// After 20 s without a report it is listed as gone. Send each report as a
 	// call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-	// every error and keep the schedule; an older server answers UNIMPLEMENTED.
+	// every error and keep the schedule.
 	ReportWorker(context.Context, *ReportWorkerRequest) (*ReportWorkerResponse, error)
 	// Reports that a leased task succeeded. Safe to retry with the same lease
 	// token.

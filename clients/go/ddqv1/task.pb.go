@@ -114,7 +114,7 @@ func (TaskState) EnumDescriptor() ([]byte, []int) {
 type ResultStatus int32
 
 const (
-	// Same as NONE. Servers up to 0.7.0 ignore results and report no other value.
+	// Same as NONE.
 	ResultStatus_RESULT_STATUS_UNSPECIFIED ResultStatus = 0
 	// The task has not succeeded, or its ack carried no result.
 	ResultStatus_RESULT_STATUS_NONE ResultStatus = 1
@@ -545,7 +545,7 @@ type TaskSpec struct {
 	// How many tasks with this key may be leased at once; 1 to 1,000. Tasks
 	// without a key_limit do not count. A due task stays READY, and uses no
 	// attempt, until fewer of its key's slots are taken than its limit. Requires
-	// `key`, a topic with one shard, and a store with format 5 or later.
+	// `key` and a topic with one shard.
 	KeyLimit      *uint32 `protobuf:"varint,9,opt,name=key_limit,json=keyLimit,proto3,oneof" json:"key_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -140,7 +140,7 @@ export type ListTopicsRequest = Message<"ddq.v1.ListTopicsRequest"> & {
   pageToken: string;
 
   /**
-   * Also return awaited_topics. An older server ignores this field.
+   * Also return awaited_topics.
    *
    * @generated from field: bool with_awaited_topics = 3;
    */
@@ -489,7 +489,7 @@ export type ListDeadTasksRequest = Message<"ddq.v1.ListDeadTasksRequest"> & {
 
   /**
    * List only the dead tasks with this key: shard by shard and by id, unless
-   * `newest_first` is set. An older server ignores this field, so check Task.key.
+   * `newest_first` is set.
    *
    * @generated from field: optional string key = 5;
    */
@@ -930,8 +930,7 @@ export const TaskCountsSchema: GenMessage<TaskCounts> = /*@__PURE__*/
   messageDesc(file_ddq_v1_delay_queue_admin_service, 28);
 
 /**
- * Counters of events since the topic was created. They never decrease, and omit
- * events handled by older releases that lacked the counter.
+ * Counters of events since the topic was created. They never decrease.
  *
  * @generated from message ddq.v1.TaskEvents
  */
@@ -1885,8 +1884,8 @@ export const DelayQueueAdminService: GenService<{
   },
   /**
    * Lists the workers of a topic, across all servers. The list is for
-   * operators: it can be 10 s old, and lacks workers that are connected to
-   * older servers. The topic need not exist, because a worker may wait for it.
+   * operators: it can be 10 s old. The topic need not exist, because a worker
+   * may wait for it.
    *
    * @generated from rpc ddq.v1.DelayQueueAdminService.ListWorkers
    */

@@ -11,7 +11,6 @@
 // The store recognizes a request_id until `not_after`. If the request_id begins
 // with "keep:", the store recognizes it for the topic's tombstone_retention, so
 // that a replacing enqueue or a cancel can be replayed with a new `not_after`.
-// Servers up to 0.5.0 ignore this prefix.
 //
 // Errors carry a google.rpc.ErrorInfo with a reason (listed in
 // docs/reference/api.md), and a google.rpc.BadRequest that names invalid
@@ -100,8 +99,7 @@ export type EnqueueRequest = Message<"ddq.v1.EnqueueRequest"> & {
   /**
    * The delay from which the sender computed task.due_time; 0 to 10 years.
    * Allowed only with due_time. To tell a duplicate from a conflict, the server
-   * compares this delay instead of the due time. It has no other effect, and an
-   * older server ignores it.
+   * compares this delay instead of the due time. It has no other effect.
    *
    * @generated from field: google.protobuf.Duration requested_delay = 8;
    */
@@ -401,8 +399,7 @@ export type RetrieveRequest = Message<"ddq.v1.RetrieveRequest"> & {
   /**
    * The worker_id of the caller's reports, if it calls ReportWorker. Set it in
    * every Retrieve, also in one that recovers a lost response. A caller without
-   * it is listed as a worker by its address. An older server ignores this
-   * field.
+   * it is listed as a worker by its address.
    *
    * @generated from field: string worker_id = 8;
    */
@@ -412,8 +409,7 @@ export type RetrieveRequest = Message<"ddq.v1.RetrieveRequest"> & {
    * Whether this request_id was sent before. With several shards or topics,
    * this saves the server a query of every shard. Set it in every attempt of a
    * request or in none. A proxy may repeat a first attempt: the copy gets the
-   * same leases if the store answers promptly, except from servers of 0.6.0.
-   * Servers up to 0.5.0 ignore this field.
+   * same leases if the store answers promptly.
    *
    * @generated from field: ddq.v1.RetrieveAttempt attempt = 9;
    */
@@ -423,8 +419,7 @@ export type RetrieveRequest = Message<"ddq.v1.RetrieveRequest"> & {
    * Set this if the tasks may have to wait for a free slot, so that a crash
    * cannot use the last attempt of a task that never started. The response
    * then ends before the first task that has only one attempt left, even if
-   * that leaves it empty. Ask without `prefetch` to get that task. Servers up
-   * to 0.5.0 ignore this field.
+   * that leaves it empty. Ask without `prefetch` to get that task.
    *
    * @generated from field: bool prefetch = 10;
    */
@@ -449,7 +444,6 @@ export type RetrieveRequest = Message<"ddq.v1.RetrieveRequest"> & {
    * The server never waits for extra tasks, and adds them only if one shard
    * supplies the whole response. They count towards `max_bytes` and the limit
    * of 1,000 tasks per response. A retry returns them again, in the same order.
-   * Servers up to 0.7.0 ignore this field.
    *
    * @generated from field: uint32 extra_tasks = 11;
    */
@@ -535,7 +529,7 @@ export type LeasedTask = Message<"ddq.v1.LeasedTask"> & {
   /**
    * Whether the topic has max_leased or max_leases_per_second. Those limits
    * count leases, so a worker should then lease only tasks that it can start at
-   * once. Unset if the server is too old to say.
+   * once.
    *
    * @generated from field: optional bool has_delivery_limits = 7;
    */
@@ -585,8 +579,7 @@ export type StreamRetrieveRequest = Message<"ddq.v1.StreamRetrieveRequest"> & {
   /**
    * Whether the unused task credit now exceeds the client's free slots. Read in
    * each message that adds task credit. Instead of leasing a task that has only
-   * one attempt left, the server then sends `prefetch_refused`. Servers up to
-   * 0.5.0 ignore this field.
+   * one attempt left, the server then sends `prefetch_refused`.
    *
    * @generated from field: bool prefetch = 4;
    */
@@ -891,8 +884,7 @@ export type AckRequest = Message<"ddq.v1.AckRequest"> & {
 
   /**
    * A shorter form of `result`, without its optional parts. It is stored instead
-   * if `result` would leave less than half of the shard's budget. Servers up to
-   * 0.8.0 ignore it.
+   * if `result` would leave less than half of the shard's budget.
    *
    * @generated from field: optional bytes short_result = 8;
    */
@@ -942,7 +934,7 @@ export type AckResult = Message<"ddq.v1.AckResult"> & {
   /**
    * What became of the task's result. NONE if an earlier ack carried no result,
    * or a successor has replaced the task. UNSPECIFIED if this ack has neither
-   * `result` nor `result_dropped`, or an older server ignored them.
+   * `result` nor `result_dropped`.
    *
    * @generated from field: ddq.v1.ResultStatus result_status = 2;
    */
@@ -2495,8 +2487,8 @@ export type GetTaskRequest = Message<"ddq.v1.GetTaskRequest"> & {
    * If the task is scheduled, ready or leased, the server may hold the response
    * for this long, but at most for 1 s and for half of the call's timeout. If
    * the task ends meanwhile, the server reads it again and responds. Otherwise
-   * the response shows the task as it was before the wait. A busy or older
-   * server responds at once.
+   * the response shows the task as it was before the wait. A busy server
+   * responds at once.
    *
    * @generated from field: google.protobuf.Duration wait = 4;
    */
@@ -2571,8 +2563,7 @@ export type ListTasksRequest = Message<"ddq.v1.ListTasksRequest"> & {
   /**
    * List only the tasks with this key: shard by shard and by id, unless
    * `newest_first` is set. Without `state`, this lists scheduled, ready, leased
-   * and dead tasks; finished tasks have no key. An older server ignores this
-   * field, so check Task.key.
+   * and dead tasks; finished tasks have no key.
    *
    * @generated from field: optional string key = 6;
    */
@@ -2580,8 +2571,7 @@ export type ListTasksRequest = Message<"ddq.v1.ListTasksRequest"> & {
 
   /**
    * List the latest time first. Requires `state`; with `key`, the pages search
-   * all tasks in that state. Use the same value for every page. An older server
-   * ignores this field; its next_page_token does not begin with "desc.".
+   * all tasks in that state. Use the same value for every page.
    *
    * @generated from field: bool newest_first = 7;
    */
@@ -2773,8 +2763,7 @@ export enum OnConflict {
    * one successor, in place of any earlier successor. The running attempt is
    * not disturbed. When the lease ends in any way, the successor replaces the
    * task, including its retry, dead letter or next occurrence. The successor's
-   * delay counts from the enqueue. Keeping a successor fails with
-   * UPGRADE_REQUIRED unless the store has format 4 or later.
+   * delay counts from the enqueue.
    *
    * @generated from enum value: ON_CONFLICT_DEBOUNCE_OR_FOLLOW = 6;
    */
@@ -2879,7 +2868,7 @@ export const DelayQueueService: GenService<{
    * every 5 s until it has stopped, also while it is idle, full or draining.
    * After 20 s without a report it is listed as gone. Send each report as a
    * call of its own, not on StreamCalls, with a timeout of at most 5 s. Ignore
-   * every error and keep the schedule; an older server answers UNIMPLEMENTED.
+   * every error and keep the schedule.
    *
    * @generated from rpc ddq.v1.DelayQueueService.ReportWorker
    */

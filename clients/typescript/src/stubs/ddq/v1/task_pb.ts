@@ -211,7 +211,7 @@ export type TaskSpec = Message<"ddq.v1.TaskSpec"> & {
    * How many tasks with this key may be leased at once; 1 to 1,000. Tasks
    * without a key_limit do not count. A due task stays READY, and uses no
    * attempt, until fewer of its key's slots are taken than its limit. Requires
-   * `key`, a topic with one shard, and a store with format 5 or later.
+   * `key` and a topic with one shard.
    *
    * @generated from field: optional uint32 key_limit = 9;
    */
@@ -521,7 +521,7 @@ export const TaskStateSchema: GenEnum<TaskState> = /*@__PURE__*/
  */
 export enum ResultStatus {
   /**
-   * Same as NONE. Servers up to 0.7.0 ignore results and report no other value.
+   * Same as NONE.
    *
    * @generated from enum value: RESULT_STATUS_UNSPECIFIED = 0;
    */
