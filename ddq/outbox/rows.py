@@ -16,16 +16,10 @@ from ddq.v1 import delay_queue_service_pb2 as pb
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-RESERVED = 1 << 52
-"""A bit of ``claimed_until_ms`` that keeps a row waiting under a relay of 0.7.0 or older.
-
-Such a relay would send a task without its ``key_limit``. It takes the bit for an endless claim.
-"""
-_GUARD = b"\0"
-"""Precedes the task of a reserved row, because ``ddq outbox retry`` of 0.7.0 clears the bit.
-
-No message begins with this byte, so an old relay then rejects the row and keeps it.
-"""
+CLAIM_MARK = 1 << 52
+"""A stored row with a ``key_limit`` may have this bit in ``claimed_until_ms``. It is no claim."""
+_TASK_MARK = b"\0"
+"""The task of such a row may follow this byte, with which no message begins."""
 
 
 class RowState(enum.StrEnum):
@@ -108,15 +102,13 @@ class Claimed(NamedTuple):
 
 def columns_of(request: Request) -> dict[str, object]:
     """Return the values of a new row, except ``created_ms``, which the database sets."""
-    task, claim = None, {}
+    task = None
     if request.task is not None:
         item = full_item(request.task, request.task_id or "")
         if tracing.current is not None:
             # The task belongs to the caller's trace, and not to the relay's.
             tracing.current.create(request.topic, item.task.id, item.task.headers)
         task = item.SerializeToString()
-        if request.task.key_limit is not None:
-            task, claim = _GUARD + task, {"claimed_until_ms": RESERVED}
     return {
         "topic": request.topic,
         "state": RowState.WAITING.value,
@@ -124,7 +116,6 @@ def columns_of(request: Request) -> dict[str, object]:
         "task_id": request.task_id,
         "task_key": request.key,
         "task": task,
-        **claim,
     }
 
 
@@ -138,7 +129,7 @@ def request_of(topic: str, row: Waiting, claimed: Claimed) -> Request:
 
 def task_of(stored: bytes, created_ms: int) -> NewTask:
     """Decode a task. Its delay becomes a due time, so that a slow relay does not lengthen it."""
-    item = pb.BatchEnqueueItem.FromString(bytes(stored).removeprefix(_GUARD))
+    item = pb.BatchEnqueueItem.FromString(bytes(stored).removeprefix(_TASK_MARK))
     spec = item.task
     if not spec.id:
         raise ValueError("the task has no id")

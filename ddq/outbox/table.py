@@ -9,7 +9,7 @@ from typing import Any, Self, TypeAlias
 from google.protobuf.message import DecodeError
 
 from ddq.outbox.database import TABLE, Database, Execute, now_ms_sql
-from ddq.outbox.rows import RESERVED, Claimed, OutboxRow, OutboxStatus, RowState, Waiting, task_of
+from ddq.outbox.rows import CLAIM_MARK, Claimed, OutboxRow, OutboxStatus, RowState, Waiting, task_of
 
 _Statement: TypeAlias = tuple[str, Mapping[str, object]]
 
@@ -27,8 +27,7 @@ _ENQUEUES = "'enqueue', 'debounce', 'replace'"
 _KEY_CANCELS = "'cancel_key', 'revoke_key'"
 # `|| ''` keeps the planner from an index by which it would read the whole backlog.
 _IS_WAITING = "state || '' = 'waiting'"
-_CLAIM_END_MS = f"(COALESCE(claimed_until_ms, 0) & {RESERVED - 1})"
-_RESERVED_BIT = f"(COALESCE(claimed_until_ms, 0) & {RESERVED})"
+_CLAIM_END_MS = f"(COALESCE(claimed_until_ms, 0) & {CLAIM_MARK - 1})"
 
 
 def _has_later(dialect: str, column: str, kinds: str) -> str:
@@ -157,7 +156,7 @@ class OutboxTable(_Table):
     def retry(self, ids: Iterable[int] | None = None) -> list[int]:
         """Make these rejected rows, or all, wait again. Return the ids of the rows that changed."""
         sql = f"""UPDATE {TABLE}
-            SET state = 'waiting', claimed_until_ms = NULLIF({_RESERVED_BIT}, 0)
+            SET state = 'waiting', claimed_until_ms = NULL
             WHERE topic = :topic AND state = 'rejected' AND {_has_id(ids)} RETURNING id"""
         return sorted(row[0] for row in self._run(self._supersede, (sql, {})))
 
@@ -223,7 +222,7 @@ class RelayTable(_Table):
     def claim(self, ids: Sequence[int], request_id: str, duration_ms: int) -> dict[int, Claimed]:
         """Claim the rows that no relay holds. A row keeps the request id of its first claim."""
         sql = f"""UPDATE {TABLE}
-            SET claimed_until_ms = {_RESERVED_BIT} + {self._now_ms} + {duration_ms:d},
+            SET claimed_until_ms = {self._now_ms} + {duration_ms:d},
                 request_id = COALESCE(request_id, :request_id)
             WHERE {_has_id(ids)} AND {_IS_WAITING}
                 AND {_CLAIM_END_MS} <= {self._now_ms}
