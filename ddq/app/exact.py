@@ -47,7 +47,6 @@ class Details(TypedDict, total=False):
         zone, fold: the attributes of a datetime or time, whose JSON has only the offset.
         type: the value is a tuple that its annotation (Sequence, Any) decodes to a list, or a
             UUID, Decimal, date or time that it decodes to a str, or a dict with such ``keys``.
-            Releases up to 0.8.0 reject any value but "tuple".
         keys: the details of a dict's keys, by their text.
         parts: the details of the value's parts.
     """
@@ -119,7 +118,7 @@ def differences(sent: Any, received: Any, path: Path = (), *, strict: bool = Fal
         if strict or not may_reduce(sent, received):
             raise class_error(sent, received, path)
         if before is None:
-            return {}  # not even a zone, so that the bytes are those of 0.3.0
+            return {}  # not even a zone, because an equal call must keep its bytes
     if isinstance(sent, datetime | time):
         return _time_differences(sent, received, path)
     if isinstance(sent, set | frozenset) and not strict:

@@ -59,18 +59,6 @@ def key_cancel(topic: str, key: str, revoke_lease: bool, timeout_s: float | None
     return Request(topic, kind, key=key, timeout_s=timeout_s)
 
 
-def cancel_key_on_commit(
-    connect: Callable[[], Connection],
-    topic: str,
-    key: str,
-    revoke_lease: bool,
-    using: str | None,
-    timeout_s: float | None = None,
-) -> None:
-    """Cancel a key at Django's commit, without an App. Kept for programs of 0.5.0."""
-    Transactions(connect).add(key_cancel(topic, key, revoke_lease, timeout_s), using)
-
-
 def _check(request: Request) -> None:
     check_topic(request.topic)
     if request.timeout_s is not None:

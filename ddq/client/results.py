@@ -97,7 +97,5 @@ def result_of(task: Task) -> bytes:
         why = drop_text(task.drop_cause)
         raise ResultDropped(f"{name} succeeded, but its result was dropped: {why}", task=task)
     raise ResultMissing(
-        f"{name} succeeded without a result; check that its handler keeps one, and that all "
-        "workers and servers are newer than 0.7.0",
-        task=task,
+        f"{name} succeeded without a result; check that its handler keeps one", task=task
     )

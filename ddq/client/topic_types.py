@@ -107,7 +107,7 @@ class TaskCounts:
 
 @dataclass(frozen=True, slots=True)
 class TaskEvents:
-    """Counters of events since the topic was created. An older server reports all of them as 0.
+    """Counters of events since the topic was created.
 
     Attributes:
         failed_attempts: attempts that failed with a nack or an expired lease.

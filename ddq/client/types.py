@@ -313,8 +313,7 @@ class Acked:
 
     Attributes:
         result_status: what became of the task's result. NONE if an earlier ack carried no result,
-            or a successor has replaced the task. None if this ack carried no result, or an older
-            server ignored it.
+            or a successor has replaced the task. None if this ack carried no result.
     """
 
     revision: int

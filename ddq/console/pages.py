@@ -12,7 +12,7 @@ from starlette.responses import RedirectResponse, Response
 from ddq.client import Client, Page, ResultStatus, Task, TaskState, Topic
 from ddq.console.overview import Overview
 from ddq.console.presentation import payload
-from ddq.console.queries import dead_page, find_key, find_task, key_page
+from ddq.console.queries import find_key, find_task, key_page
 from ddq.console.series import Series
 from ddq.console.views import Views, path
 from ddq.diagnosis.diagnosis import diagnose, read_topic
@@ -108,14 +108,15 @@ class Pages:
         stats = reading.stats
         self._series.add(name, stats, reading.late)
         tasks: Page[Task] = Page((), "")
-        newest_first = False
         if key:
             tasks = await key_page(client, name, key, TASKS_PER_PAGE_COUNT, token)
-        elif state is TaskState.DEAD:
-            tasks, newest_first = await dead_page(client, name, TASKS_PER_PAGE_COUNT, token)
         elif state is not None:
             tasks = await client.tasks_page(
-                name, state, page_size=TASKS_PER_PAGE_COUNT, page_token=token
+                name,
+                state,
+                page_size=TASKS_PER_PAGE_COUNT,
+                page_token=token,
+                newest_first=state is TaskState.DEAD,
             )
         values = {
             "title": name,
@@ -133,7 +134,6 @@ class Pages:
             "first": not token,
             "next": tasks.next_page_token,
             "notice": _notice(request),
-            "newest_first": newest_first,
         }
         # The counts of an action are shown nowhere else, so updates keep its notice.
         query = request.query_params
@@ -161,7 +161,7 @@ class Pages:
                     name, task_id, page_size=TRANSITIONS_PER_PAGE_COUNT
                 )
             except DdqError as error:
-                # An older server has none to give; the task can be seen and changed all the same.
+                # The task can be seen and changed without its history.
                 no_history = error.message
         if incarnation != str(task.incarnation) and task.payload_size_bytes:
             full = await client.get_task(name, task_id)

@@ -5,18 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
 
-from ddq.client import Client, Page, Task, TaskState
-from ddq.client.codec.tasks import NEWEST_FIRST_PREFIX
+from ddq.client import Client, Page, Task
 from ddq.errors import (
     DdqError,
     InvalidArgument,
     NotFound,
     PermissionDenied,
     Unauthenticated,
-    Unimplemented,
-    UpgradeRequired,
 )
 
 _SEARCHES_MAX_COUNT = 25
@@ -37,8 +33,8 @@ async def find_key(client: Client, key: str, topic: str) -> tuple[list[Task], di
     """Return one task with this key from each topic that has any; otherwise like find_task."""
 
     async def first(name: str) -> Task | None:
-        # These errors mean that the server or the store has no keys, or that the text is no key.
-        with suppress(InvalidArgument, Unimplemented, UpgradeRequired):
+        # The text may be no valid key.
+        with suppress(InvalidArgument):
             page = await key_page(client, name, key, 1, "")
             return page.items[0] if page.items else None
         return None
@@ -84,16 +80,3 @@ async def key_page(
         if not (page_token := page.next_page_token):
             break
     return Page(tuple(tasks), page_token)
-
-
-async def dead_page(
-    client: Client, topic: str, page_size: int, page_token: str
-) -> tuple[Page[Task], bool]:
-    """Return a page of dead tasks, and whether it is newest first: older servers cannot do that."""
-    read = partial(
-        client.tasks_page, topic, TaskState.DEAD, page_size=page_size, page_token=page_token
-    )
-    if not page_token or page_token.startswith(NEWEST_FIRST_PREFIX):
-        with suppress(Unimplemented):
-            return await read(newest_first=True), True
-    return await read(), False

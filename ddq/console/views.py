@@ -27,7 +27,6 @@ _STATUSES: tuple[tuple[type[DdqError], int, str], ...] = (
     (errors.NotFound, 404, "Not found"),
     (errors.InvalidArgument, 400, "The server does not accept this request"),
     (errors.AlreadyExists, 409, "Nothing was done"),
-    (errors.UpgradeRequired, 409, "The store needs an upgrade"),
     (errors.FailedPrecondition, 409, "Nothing was done"),
     (errors.Aborted, 409, "Nothing was done"),
     (errors.OutcomeUnknown, 504, "The change may or may not have been made"),
@@ -109,7 +108,7 @@ class Views:
         again = request.method == "GET" and status >= 500
         message = error.message
         if isinstance(error, errors.Unimplemented) and "upgrade" not in message:
-            # gRPC's own message for an RPC that an older server lacks has no remedy.
+            # gRPC's own message for an RPC that the server lacks has no remedy.
             message += f" (upgrade the servers to ddq {__version__})"
         query = f"?{request.url.query}" if request.url.query else ""
         values = {

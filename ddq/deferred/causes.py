@@ -5,8 +5,7 @@ import enum
 from ddq import errors
 from ddq.client import OnConflict
 from ddq.client.rpc.route import is_route_lost
-from ddq.deferred.outcomes import is_unknown_mode
-from ddq.deferred.requests import Kind, Request
+from ddq.deferred.requests import Request
 from ddq.deferred.series import has_timed_out
 
 
@@ -16,7 +15,7 @@ class Cause(enum.Enum):
     OUTAGE = enum.auto()
     """The queue or the topic cannot take the request at the moment."""
     SETUP = enum.auto()
-    """An operator has to fix the credentials, or upgrade a server or the store."""
+    """An operator has to fix the credentials, or upgrade a server."""
     STATE = enum.auto()
     """The stored task is in a state that may change, or the error gives no reason."""
     TAKEN_ID = enum.auto()
@@ -64,12 +63,6 @@ def cause_of(request: Request, error: Exception) -> Cause:
     is_late = needs_scheduled and isinstance(error, errors.TaskReady)
     if is_late or (isinstance(error, errors.TopicFull) and errors.OVERSIZED in error.metadata):
         return Cause.REQUEST
-    # A server of 0.5.0 or older keeps no successor, so a DEBOUNCE waits for the end of the lease,
-    # and a DEBOUNCE_OR_FOLLOW for a newer server.
-    is_debounce = request.kind is Kind.DEBOUNCE
-    if is_debounce and is_unknown_mode(error):
-        return Cause.SETUP
-    must_follow = is_debounce and isinstance(error, errors.TaskLeased)
-    if must_follow or has_timed_out(error) or is_route_lost(error):
+    if has_timed_out(error) or is_route_lost(error):
         return Cause.OUTAGE
     return _CAUSES.get(type(error), Cause.REQUEST if error.definite else Cause.STATE)

@@ -5,19 +5,12 @@ from typing import TypeAlias
 
 from ddq.client import Cancelled, Enqueued, KeyCancelled, OnConflict, TaskState
 from ddq.deferred.requests import Request
-from ddq.errors import DdqError, InvalidArgument, NotFound, TaskFinished, TaskIdConflict, TaskLeased
+from ddq.errors import DdqError, NotFound, TaskFinished, TaskIdConflict, TaskLeased
 from ddq.worker.job import current_job
 
 Outcome: TypeAlias = Enqueued | Cancelled | KeyCancelled | DdqError
 
 _FINISHED = {TaskState.SUCCEEDED, TaskState.DEAD, TaskState.CANCELLED, TaskState.PURGED}
-
-
-def is_unknown_mode(error: DdqError) -> bool:
-    """Return whether the server is too old for a request's ``on_conflict``."""
-    return isinstance(error, InvalidArgument) and any(
-        each.field.endswith("on_conflict") for each in error.violations
-    )
 
 
 def failure(request: Request, outcome: Outcome) -> DdqError | None:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ddq.client import Client, NewTask, OnConflict
-from ddq.deferred.outcomes import Outcome, is_unknown_mode
+from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.errors import DdqError, InvalidArgument, TaskIdConflict
 
@@ -63,9 +63,6 @@ class _Sender:
         self, batch: list[Request], errors: list[InvalidArgument]
     ) -> Sequence[Outcome]:
         """Send the valid requests again: a server rejects a whole batch for one invalid item."""
-        if self.follows and is_unknown_mode(errors[0]):
-            # A server of 0.5.0 or older knows only DEBOUNCE.
-            return await dataclasses.replace(self, follows=False).send(batch)
         if half := len(batch) // 2:
             return await self.send(batch[:half]) + await self.send(batch[half:])
         return errors

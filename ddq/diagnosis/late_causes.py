@@ -18,7 +18,6 @@ from ddq.errors import (
     DdqError,
     NotEnoughReplicas,
     StoreUnreachable,
-    Unimplemented,
     WriteOutcomeUnknown,
 )
 
@@ -283,8 +282,6 @@ def _key_cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> tuple[
 
 def _delivery_cause(seen: _Evidence, workers: WorkerList | DdqError | None) -> tuple[Cause, str]:
     """Return why ready tasks are waiting."""
-    if isinstance(workers, Unimplemented):
-        return _facts(seen, "this server is too old to list workers")
     if not isinstance(workers, WorkerList):
         return _facts(seen, f"the workers could not be listed{_detail(workers)}")
     if all(worker.draining for worker in workers.live):
@@ -353,8 +350,7 @@ def _absent_workers(seen: _Evidence, workers: WorkerList) -> tuple[Cause, str]:
     held = sum(max(each.busy_slots or 0, len(each.tasks)) for each in workers.workers)
     if seen.is_moving or seen.latest.stats.counts.leased > held or workers.truncated:
         return Cause.UNKNOWN, (
-            "no worker is listed as running, but one may have just started or may use an older "
-            f"server{_leases(seen)}"
+            f"no worker is listed as running, but one may have just started{_leases(seen)}"
         )
     if workers.live:
         text = "no worker is taking tasks, as all are stopping; start a worker"

@@ -74,13 +74,12 @@ class Prefetch:
         if self._paused_count > 0:
             self._paused_count -= len(executions)
         lease = executions[0].job.lease
-        has_limits = lease.has_delivery_limits
-        if has_limits:
+        if lease.has_delivery_limits:
             self._limited.add(lease.topic)
         else:
             self._limited.discard(lease.topic)
         if self._sizing is not None:
-            self._sizing.delivered(executions, are_limits_known=has_limits is not None)
+            self._sizing.delivered(executions)
 
     def succeeded(self, executions: Sequence[Execution]) -> None:
         """Learn from handlers that have just returned."""

@@ -15,7 +15,6 @@ log = logging.getLogger("ddq.worker")
 WARNING_INTERVAL_S = 60.0
 """Each cause is logged at most this often for a topic."""
 
-_IGNORED = "the server does not support results; upgrade the servers"
 _UNENCODED = "it could not be encoded"
 _WRONG_TYPE = "the {error}"
 _TOO_LARGE = (
@@ -61,9 +60,7 @@ class ResultSender:
             acked = await self._client.ack(
                 job.lease, result_dropped=True, drop_cause=DropCause.REJECTED, timeout_s=timeout_s
             )
-        if acked.result_status is None:
-            self._warn(job, _IGNORED)
-        elif acked.result_status is ResultStatus.DROPPED:
+        if acked.result_status is ResultStatus.DROPPED:
             self._warn(job, cause, size=size_bytes, error=error)
 
     def _warn(self, job: Job, cause: str, **fields: object) -> None:

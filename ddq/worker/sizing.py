@@ -55,10 +55,10 @@ class Sizing:
         """Whether a recent task forbids prefetch."""
         return self._loop.time() < self._cautious_until_s
 
-    def delivered(self, executions: Sequence[Execution], *, are_limits_known: bool) -> None:
+    def delivered(self, executions: Sequence[Execution]) -> None:
         """Look for a backlog, and for tasks that must not wait, in the tasks of one script run."""
         now_s, last = self._loop.time(), executions[-1].job.lease
-        if not are_limits_known or _any_at_risk(executions):
+        if _any_at_risk(executions):
             self._cautious_until_s, self.is_on = now_s + CAUTION_S, False
         if now_s < self._cautious_until_s:
             return

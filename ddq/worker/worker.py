@@ -98,7 +98,7 @@ class Worker:
             limit too, the smaller one applies.
         grace: how long handlers may continue after ``stop``. Then they are asked to stop, and their
             tasks are released without using an attempt.
-        poll: the long-poll timeout, up to 60 s, for old servers that cannot stream tasks.
+        poll: the long-poll timeout, up to 60 s, behind a proxy that does not route StreamRetrieve.
         max_jobs: start this many handlers, let them finish, and stop. A task that is released
             before it starts does not count.
         stop_when_idle: stop when no task was due for this long. The token needs the read scope, or

@@ -178,7 +178,7 @@ def test_a_set_may_mix_a_class_with_its_subclass(app):
     assert delivered(app, set[date], days) == days
 
 
-def test_a_default_that_is_a_subclass_keeps_the_bytes_of_0_4(app):
+def test_a_default_that_is_a_subclass_keeps_its_bytes(app):
     assert echo(app, Payment).payload(Payment()) == (
         b'{"function":"function","arguments":{"value":{"status":"paid"}},"python_details":'
         b'{"parts":{"value":{"unset":["status"],"defaults":["status"]}}}}'
@@ -260,7 +260,7 @@ def test_stored_details_are_applied_as_far_as_they_fit(app):
         (Sequence[int], (1, 2), [1, 2], (2, 1)),
     ],
 )
-def test_a_call_that_0_3_stored_is_no_conflict(app, ddq_queue, annotation, value, stored, other):
+def test_a_plain_stored_call_is_no_conflict(app, ddq_queue, annotation, value, stored, other):
     call = {"function": "function", "arguments": {"value": stored}}
     ddq_queue.client.enqueue("shop", json.dumps(call, separators=(",", ":")).encode(), task_id="a")
     task = echo(app, annotation).options(task_id="a")

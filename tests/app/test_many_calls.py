@@ -9,8 +9,7 @@ import pytest
 from ddq.app import App
 from ddq.app.connection import Connection
 from ddq.client import Access, Client, OnConflict
-from ddq.deferred.step import send_step
-from ddq.errors import FieldViolation, InvalidArgument, TaskIdConflict, TaskLeased
+from ddq.errors import TaskIdConflict
 
 HOUR = timedelta(hours=1)
 
@@ -60,18 +59,6 @@ def test_a_wrong_call_fails_before_any_is_sent(app, note, ddq_queue):
     with pytest.raises(ValueError, match="belongs to the App other"):
         app.enqueue_many([note.prepare(1), App("other").task(note).prepare(2)])
     assert numbers(ddq_queue, note) == []
-
-
-async def test_a_debounce_falls_back_on_a_server_without_successors(note):
-    class OldServer:
-        async def enqueue(self, *_, on_conflict, **__):
-            if on_conflict is OnConflict.DEBOUNCE:
-                raise TaskLeased("")
-            raise InvalidArgument("", violations=(FieldViolation("on_conflict", ""),))
-
-    request = note.options(on_conflict=OnConflict.DEBOUNCE).prepare(1).request
-    (outcome,) = await send_step(OldServer(), [request], 1, follows=True)
-    assert isinstance(outcome, TaskLeased)
 
 
 async def test_a_blocking_call_does_not_overtake_an_async_call(note, ddq_queue):

@@ -96,7 +96,7 @@ def test_the_stored_form(app):
     )
 
 
-def test_defaults_keep_the_bytes_that_older_workers_run(app):
+def test_defaults_are_stored_without_their_types(app):
     @app.task
     def function(event: Event, day: Any = DAY):
         return event.at, day

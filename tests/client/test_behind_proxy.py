@@ -123,7 +123,7 @@ def after_a_success(message):
     return route.classify(transport_failure(grpc.StatusCode.UNIMPLEMENTED, message))
 
 
-def test_an_old_server_is_not_retried():
+def test_an_unknown_method_is_not_retried():
     assert not after_a_success("Method not found!").repeatable
 
 

@@ -118,7 +118,7 @@ async def test_a_busy_client_uses_one_stream(client: Client, server: Server) -> 
 async def test_calls_remain_calls_of_their_own_where_streams_are_refused(
     client: Client, server: Server, monkeypatch: pytest.MonkeyPatch, code: grpc.StatusCode
 ) -> None:
-    """An older server has none, and gRPC does not say so to a client that has written something."""
+    """gRPC does not report the rejection to a client that has written something."""
     monkeypatch.setattr("ddq.client.rpc.multiplex.REFUSED_S", 1_000.0)
     server.refuses = code
     await asyncio.gather(*(cancel_all(client) for _ in range(5)))

@@ -315,10 +315,10 @@ async def test_a_call_that_does_not_end_is_cut_off_and_asked_for(
     assert call.cancelled
 
 
-# Where there is no StreamRetrieve
+# Where StreamRetrieve has no route
 
 
-async def test_a_server_without_it_is_asked_by_retrieve() -> None:
+async def test_a_stream_without_a_route_polls() -> None:
     source = FakeSource()
     stream = make(source)
     stream.add_credit(3)
@@ -332,7 +332,7 @@ async def test_a_server_without_it_is_asked_by_retrieve() -> None:
     assert len(source.calls) == 1
 
 
-async def test_after_a_retrieve_that_failed_the_next_server_may_have_it() -> None:
+async def test_after_a_retrieve_that_failed_it_subscribes_again() -> None:
     source = FakeSource()
     stream = make(source)
     stream.add_credit(2)

@@ -170,11 +170,6 @@ CASES = {
         Cause.UNKNOWN,
         "are taking tasks",
     ),
-    "an older server": (
-        lambda: why(shard(), listed=errors.Unimplemented("")),
-        Cause.UNKNOWN,
-        "too old",
-    ),
     "workers not readable": (lambda: why(shard(), listed=DENIED), Cause.UNKNOWN, DENIED.message),
     "topic not readable": (
         lambda: explain(reading(shard()), topic=DENIED),

@@ -9,10 +9,8 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.client import Access, Client, OnConflict, TaskState
-from ddq.client.codec.tasks import NO_KEYS
 from ddq.diagnosis import summaries
-from ddq.errors import Unimplemented, UpgradeRequired
-from ddq.store.schema.errors import UPGRADE_ADVICE
+from ddq.errors import Unimplemented
 from tests.console.test_console import HOSTILE, words
 from tests.console.test_operations import bury
 from tests.support.access import AccessFile
@@ -134,29 +132,12 @@ async def test_all_dead_tasks_are_deleted_and_the_retention_is_set(client, visit
         assert (await visitor.post("/topic/retention", form | {"amount": amount})).status == 400
 
 
-@pytest.mark.parametrize(
-    ("error", "remedy"),
-    [
-        (UpgradeRequired(UPGRADE_ADVICE), "ddq store upgrade"),
-        (Unimplemented("Method not found!"), "upgrade the servers"),
-    ],
-)
-async def test_an_old_store_or_server_shows_its_remedy(visitor, monkeypatch, error, remedy):
+async def test_a_method_that_the_server_lacks_shows_its_remedy(visitor, monkeypatch):
     async def reject(*_, **__):
-        raise error
+        raise Unimplemented("Method not found!")
 
     monkeypatch.setattr(Client, "cancel_by_key", reject)
-    assert remedy in words(await visitor.post("/topic/cancel-key", KEY))
-
-
-async def test_a_server_without_keys_is_named_as_the_cause(client, visitor, monkeypatch):
-    async def reject(*_, **__):
-        raise Unimplemented(NO_KEYS)
-
-    await client.enqueue("jobs", task_id="a")
-    monkeypatch.setattr(Client, "tasks_page", reject)
-    assert "upgrade the servers" in words(await visitor.get("/topic?name=jobs&key=k"))
-    assert (await visitor.get("/search?id=a")).headers["location"] == "/task?topic=jobs&id=a"
+    assert "upgrade the servers" in words(await visitor.post("/topic/cancel-key", KEY))
 
 
 async def test_a_read_token_lists_a_key_and_changes_nothing(store_server, tmp_path):

@@ -17,7 +17,6 @@ from ddq.console.sampling import sample_topics
 from ddq.console.series import Series
 from ddq.diagnosis import late_causes
 from ddq.diagnosis.diagnosis import read_topic
-from ddq.errors import Unimplemented
 from ddq.v1.delay_queue_service_pb2 import ReportWorkerRequest
 from tests.console.test_console import HOSTILE, words
 from tests.console.test_late_causes import NOW, store, worker
@@ -148,14 +147,6 @@ async def test_a_worker_of_a_missing_topic_is_listed(server, client):
         shown = words(await visitor.get("/workers"))
     assert "typo topic does not exist" in shown
     assert "mailer" in shown
-
-
-async def test_an_older_server_costs_only_the_list_of_workers(server, client, monkeypatch):
-    monkeypatch.setattr(Client, "list_workers", returning(Unimplemented("Method not found")))
-    await make_late(client, "t00")
-    async with console(server.address) as visitor:
-        assert "upgrade the servers" in words(await visitor.get("/workers"))
-        assert "too old to list workers" in words(await visitor.get("/topic?name=t00"))
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,7 @@ import pytest
 
 from ddq.client import Access, Client, SyncClient, TaskState
 from ddq.console import triage_pages
-from ddq.errors import InvalidArgument, Unimplemented
-from ddq.store.jobstore import JobStore
+from ddq.errors import InvalidArgument
 from tests.console.test_console import words
 from tests.support.access import AccessFile
 from tests.support.console import console
@@ -60,25 +59,6 @@ async def test_dead_tasks_are_paged_newest_first(scene, monkeypatch):
     assert "Newest first." in words(first)
     with pytest.raises(InvalidArgument, match="give the state too"):
         await reader.tasks_page("jobs", key="k", newest_first=True)
-
-
-async def test_a_server_that_ignores_newest_first_is_noticed(scene, monkeypatch):
-    visitor, _, reader = scene
-    listing = JobStore.list_tasks
-
-    def older(*given, **named):
-        return listing(*given, **named | {"newest_first": False})
-
-    monkeypatch.setattr(JobStore, "list_tasks", older)
-    monkeypatch.setattr("ddq.console.pages.TASKS_PER_PAGE_COUNT", 4)
-    with pytest.raises(Unimplemented, match="upgrade the servers"):
-        await anext(reader.list_dead("jobs", page_size=1, newest_first=True))
-    times = [task.update_time async for task in reader.list_dead("jobs", newest_first=True)]
-    assert times == sorted(times, reverse=True)
-    first = await visitor.get("/topic?name=jobs&view=dead")
-    second = await visitor.get(link(first, "Next page"))
-    assert sorted(shown_ids(first) + shown_ids(second)) == list(DEAD)
-    assert all("Upgrade the servers" in words(page) for page in (first, second))
 
 
 @pytest.mark.parametrize(("action", "verb"), [("delete", "deleted"), ("redrive", "redriven")])

@@ -21,7 +21,6 @@ EFFECTS = {
         OptionIgnored""",
     ("acked", "rejected"): "TaskIdConflict",
 }
-UNKNOWN_MODE = errors.InvalidArgument("", violations=(errors.FieldViolation("on_conflict", ""),))
 
 
 def effects(error, mode=OnConflict.REPLACE_IF_FINISHED):
@@ -43,8 +42,6 @@ def test_every_error_class():
         (errors.TopicFull("", metadata={errors.OVERSIZED: "true"}), "FAIL", ("dead", "rejected")),
         (errors.Unimplemented("", metadata={"route_lost": "true"}), "FAIL", ("retried", "waiting")),
         (errors.TaskReady(""), "REPLACE_IF_SCHEDULED", ("dead", "rejected")),
-        (errors.TaskLeased(""), "DEBOUNCE", ("retried", "waiting")),
-        (UNKNOWN_MODE, "DEBOUNCE_OR_FOLLOW", ("dead", "waiting")),
     ],
 )
 def test_details_that_change_the_effect(error, mode, expected):

@@ -196,15 +196,6 @@ def test_a_cancel_that_waited_until_its_task_had_run_is_logged(shop, caplog):
     assert "shop/a was not cancelled, because it has finished" in caplog.text
 
 
-def test_a_mode_that_the_server_does_not_know_waits_for_its_upgrade(shop):
-    unknown = errors.FieldViolation("items[0].on_conflict", "is unknown")
-    shop.enqueue("a", delay=HOUR, on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW)
-    shop.relay(lambda *_: [errors.InvalidArgument("old", violations=[unknown])])
-    shop.expire_claims()
-    shop.relay()
-    assert shop.get("a").state is TaskState.SCHEDULED
-
-
 def test_a_wrong_clock_of_the_database_is_reported(shop, caplog):
     shop.enqueue("a")
     table = RelayTable(shop.table.database, "shop")

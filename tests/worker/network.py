@@ -182,7 +182,7 @@ class VirtualClient(Client):
 
     async def open_stream(self):
         if self._connection.loop.process.polls:
-            raise Unimplemented("this server cannot stream tasks")
+            raise Unimplemented("the proxy does not route StreamRetrieve")
         try:
             await self._connection.ready(self._timeout_s)
         except AttemptFailedError as failed:

@@ -1,11 +1,10 @@
 """The computed prefetch, in the model's world: when a default worker holds tasks, and how many."""
 
 import math
-from unittest import mock
 
 import pytest
 
-from ddq.client import Lease, TopicSettings
+from ddq.client import TopicSettings
 from tests.worker import invariants
 from tests.worker.machine import finish
 from tests.worker.world import World
@@ -104,14 +103,6 @@ def test_one_topic_with_limits_turns_prefetch_off(world, limit):
     backlog(world)
     start(world, "free", "limited")
     world.clock.run(2)
-    assert most_held(world) == SLOTS
-
-
-def test_nothing_is_prefetched_from_a_server_that_does_not_report_limits(world):
-    backlog(world)
-    with mock.patch.object(Lease, "has_delivery_limits", None):
-        start(world)
-        world.clock.run(2)
     assert most_held(world) == SLOTS
 
 

@@ -51,7 +51,7 @@ class StreamCalls(TaskCalls, LeaseCalls):
             topics: one topic, or up to 16.
             lease: the lease duration. Defaults to the topic's ``default_lease_duration``.
             max_bytes: the maximum size of the payloads and headers in flight, up to 64 MiB.
-            poll: how long each Retrieve call waits if the server does not support streaming, up to
+            poll: how long each Retrieve call waits if a proxy does not route StreamRetrieve, up to
                 60 s.
             on_change: called in the client's event loop when leases arrive or the stream closes.
 

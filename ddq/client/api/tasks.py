@@ -30,7 +30,6 @@ from ddq.client.types import (
     RetryPolicy,
     Task,
 )
-from ddq.errors import InvalidArgument, Unimplemented
 from ddq.task import OnConflict, TaskState
 from ddq.task_options import TaskOptions, check_option_names
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -87,8 +86,7 @@ class TaskCalls(Invoker):
             TaskReady, TaskLeased, TaskFinished: ``on_conflict`` cannot replace the existing task in
                 its current state.
             TopicFull, StoreFull: the topic or the store stayed full until the timeout.
-            UpgradeRequired: the task has options, and the store needs `ddq store upgrade`.
-            OptionIgnored: an older server enqueued the task without its options.
+            OptionIgnored: the server enqueued the task without an option that it does not know.
             InvalidArgument, TopicNotFound, RevisionMismatch, OutcomeUnknown
         """
         item = None
@@ -332,7 +330,6 @@ class TaskCalls(Invoker):
             timeout_s: the timeout of each request. Many tasks take several requests.
 
         Raises:
-            UpgradeRequired: the store needs `ddq store upgrade`.
             TopicNotFound, InvalidArgument, OutcomeUnknown
         """
         deadline = self._deadline(timeout_s)
@@ -505,17 +502,10 @@ class TaskCalls(Invoker):
             view=_view(with_payload=with_payload),
             newest_first=newest_first,
         )
-        try:
-            reply = await self._call(
-                methods.LIST_TASKS, topic, self._queue.ListTasks, request, self._deadline(timeout_s)
-            )
-        except InvalidArgument as error:
-            # A server of 0.3.0 ignores the key, and then misses the state.
-            if key and state is None and "a listing is of one state" in error.message:
-                raise Unimplemented(convert.NO_KEYS) from error
-            raise
-        tasks, token = convert.listed_tasks(reply.tasks, key), reply.next_page_token
-        return Page(convert.newest_first(tasks, token) if newest_first else tasks, token)
+        reply = await self._call(
+            methods.LIST_TASKS, topic, self._queue.ListTasks, request, self._deadline(timeout_s)
+        )
+        return Page(tuple(map(convert.task, reply.tasks)), reply.next_page_token)
 
 
 def _view(*, with_payload: bool) -> task_pb2.TaskView.ValueType:

@@ -50,7 +50,7 @@ class TopicCalls(Invoker):
 
         Raises:
             TopicExists: the topic exists with different settings.
-            OptionIgnored: an older server created the topic without ``dead_retention``.
+            OptionIgnored: the server created the topic without ``dead_retention``.
             InvalidArgument, OutcomeUnknown
         """
         request = pb.CreateTopicRequest(
@@ -277,10 +277,9 @@ class TopicCalls(Invoker):
                 request,
                 self._deadline(timeout_s),
             )
-            tasks, token = convert.listed_tasks(reply.tasks, key), reply.next_page_token
-            for task in convert.newest_first(tasks, token) if newest_first else tasks:
-                yield task
-            if not token:
+            for message in reply.tasks:
+                yield convert.task(message)
+            if not (token := reply.next_page_token):
                 return
             request.page_token = token
 

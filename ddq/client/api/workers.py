@@ -25,7 +25,6 @@ class WorkerCalls(Invoker):
         The call is neither retried nor traced, and its failure does not replace the connection.
 
         Raises:
-            Unimplemented: the server is too old to list workers.
             InvalidArgument, TransportError
         """
         connection, span_s = self._connection, self._span_s(timeout_s)
@@ -44,14 +43,12 @@ class WorkerCalls(Invoker):
     ) -> WorkerList:
         """Return the workers of a topic, across all servers.
 
-        The list can be 10 s old, and lacks workers that are connected to older servers. The topic
-        need not exist, because a worker may wait for it.
+        The list can be 10 s old. The topic need not exist, because a worker may wait for it.
 
         Args:
             limit: the maximum number of workers, up to 1,000. 0 means 1,000.
 
         Raises:
-            Unimplemented: the server is too old to list workers.
             InvalidArgument, TransportError
         """
         request = admin_pb.ListWorkersRequest(
@@ -66,7 +63,7 @@ class WorkerCalls(Invoker):
     async def awaited_topics(self, *, timeout_s: float | None = None) -> list[str]:
         """Return up to 1,000 names that have workers but no topic, in order.
 
-        Such a topic is misspelled, or has not been created yet. An older server returns no names.
+        Such a topic is misspelled, or has not been created yet.
 
         Raises:
             TransportError

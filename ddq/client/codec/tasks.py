@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from typing import Any, Protocol, TypeVar
@@ -368,23 +368,6 @@ def task(message: task_pb2.Task) -> values.Task:
     )
 
 
-NO_KEYS = "the server cannot list tasks by key; upgrade the servers"
-NEWEST_FIRST_PREFIX = "desc."
-"""The beginning of the page tokens of a listing with ``newest_first``."""
-
-
-def listed_tasks(messages: Iterable[task_pb2.Task], key: str | None) -> tuple[values.Task, ...]:
-    """Decode a page of a listing, which is limited to ``key`` unless that is None.
-
-    Raises:
-        Unimplemented: an older server has ignored the key.
-    """
-    tasks = tuple(map(task, messages))
-    if key is not None and any(each.key != key for each in tasks):
-        raise Unimplemented(NO_KEYS)
-    return tasks
-
-
 def listed_time_s(listed: values.Task) -> float:
     """Return the time by which a listing of the task's state is ordered, as a Unix time."""
     time = {
@@ -393,17 +376,6 @@ def listed_time_s(listed: values.Task) -> float:
         TaskState.LEASED: listed.lease_expire_time,
     }.get(listed.state, listed.update_time)
     return time.timestamp() if time else 0.0
-
-
-def newest_first(tasks: Iterable[values.Task], next_page_token: str) -> tuple[values.Task, ...]:
-    """Return a page of a listing with ``newest_first``, which an older server ignores.
-
-    Raises:
-        Unimplemented: the server has ignored it, and the listing has more than one page.
-    """
-    if next_page_token and not next_page_token.startswith(NEWEST_FIRST_PREFIX):
-        raise Unimplemented("the server cannot list the newest tasks first; upgrade the servers")
-    return tuple(sorted(tasks, key=listed_time_s, reverse=True))
 
 
 def lease(message: queue_pb.LeasedTask) -> values.Lease:

@@ -98,7 +98,7 @@ class EnqueueRpc(ItemRpc[Enqueued]):
     def verified(
         self, items: Sequence[Item[bytes]], reply: Any, outcomes: Sequence[Enqueued | Failure]
     ) -> Sequence[Enqueued | Failure]:
-        """Fail each task that an older server has accepted without one of its options."""
+        """Fail each task that the server has accepted without one of its options."""
         known = reply.known_options
         unknown = [name for name in OPTION_NAMES if name not in known]
         if not unknown:

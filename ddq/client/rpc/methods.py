@@ -14,8 +14,7 @@ have changed. What would go wrong otherwise, by RPC:
     RunAgain    LEASE_LOST: it took effect, and the store has forgotten the request since.
     Nack        LEASE_LOST: it took effect, and the next worker holds the task by now.
     Release     LEASE_LOST: the same.
-    Snooze      LEASE_LOST: the same. SNOOZE_LIMIT: the first attempt arrives when a server of 0.2
-                has extended the lease, and dropped the count with that.
+    Snooze      LEASE_LOST: the same.
     Cancel      TASK_LEASED: the first attempt arrives when the lease has ended.
                 TASK_NOT_FOUND: it was cancelled, and the topic deleted since.
     Reschedule  REVISION_MISMATCH: the first attempt made the revision. TASK_LEASED: it was made
@@ -30,7 +29,7 @@ never holds again, so whatever an earlier attempt added is void.
 
 The store records the rejections of Cancel and Reschedule, and gives the same rejection to a late
 attempt. Such an error stays true if its ``covers_ms`` reaches back to the first attempt, and a
-server has answered every attempt. Older servers send no ``covers_ms``.
+server has answered every attempt.
 
 A read changes nothing, so its errors are always what they say.
 """

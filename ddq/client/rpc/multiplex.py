@@ -1,8 +1,8 @@
 """Multiplexes the unary calls of a busy client over one StreamCalls stream.
 
 A stream message costs less than half as much as a unary call. The stream opens when two calls come
-close together, and closes when idle. Calls stay unary until the server accepts it, which an older
-server never does. Deadlines, errors and outcomes are the same either way.
+close together, and closes when idle. Calls stay unary until the server accepts it. Deadlines,
+errors and outcomes are the same either way.
 
 An old stream stays in use until its replacement is accepted: an overloaded server is slow to accept
 new calls, but serves open streams first.

@@ -1,7 +1,7 @@
-"""Tells a proxy that has lost its route to ddq from a wrong address and from an old server.
+"""Tells a proxy that has lost its route to ddq from a wrong address and from an unknown method.
 
-gRPC reports all three as UNIMPLEMENTED. An old server names the problem in its message, and a wrong
-address has never worked.
+gRPC reports all three as UNIMPLEMENTED. A server that lacks the method says so in its message, and
+a wrong address has never worked.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ calls to the same server. The last is the client's own timeout, which a large re
 UNROUTED_MAX_COUNT = 3
 """A proxy that rejects more streams in a row, but no Retrieve between them, never routes one."""
 POLL_S = 20.0
-"""How long one Retrieve waits where the server has no StreamRetrieve."""
+"""How long one Retrieve waits behind a proxy that does not route StreamRetrieve."""
 
 
 class StreamSource(Protocol):
@@ -91,8 +91,8 @@ class LeaseStream:
                     ...
                 stream.add_credit(len(leases))
 
-    After a failure, the stream recovers the leases of a lost response and subscribes again. If the
-    server does not support streaming, it polls with Retrieve. Leaving the block stops the leasing
+    After a failure, the stream recovers the leases of a lost response and subscribes again. If a
+    proxy does not route StreamRetrieve, it polls with Retrieve. Leaving the block stops the leasing
     and releases the leases that were not read.
 
     Args:
@@ -489,12 +489,12 @@ class LeaseStream:
         self._open_id = "" if is_last else self._next_id
 
     async def _retrieve(self) -> None:
-        """Poll once, for a server without StreamRetrieve."""
+        """Poll once, because StreamRetrieve has no route."""
         self._stem, self._open_id = "", self._new_id()
         try:
             await self._ask(self._poll)
         except OutcomeUnknown:
-            # The next server may have it.
+            # The next connection may route it.
             self._is_unary = False
             raise
         except DdqError:

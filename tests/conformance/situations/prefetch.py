@@ -147,18 +147,6 @@ async def prefetch_lost_reply(t: Trial) -> None:
     await backlog.runs_once()
 
 
-async def prefetch_old_server(t: Trial) -> None:
-    """A worker with prefetch runs all tasks of a server that ignores extra_tasks."""
-    backlog = await Backlog.set_up(t)
-    backlog.relay.on_request = lambda request: request.ClearField("extra_tasks")
-    await t.start("worker")
-    await backlog.feed_until(
-        lambda: any(poll.request.extra_tasks and poll.ids for poll in backlog.relay.polls),
-        "the worker did not ask for extra tasks",
-    )
-    await backlog.runs_once()
-
-
 def _started_with(t: Trial, text: str) -> list[Start]:
     return [line for line in t.lines(Start) if line.crc == zlib.crc32(text.encode())]
 

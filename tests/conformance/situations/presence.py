@@ -38,7 +38,7 @@ async def listed_while_full(t: Trial) -> None:
 
 
 async def rejected_reports(t: Trial) -> None:
-    """A worker keeps working and reporting although the server lacks ReportWorker."""
+    """A worker keeps working and reporting although its reports are rejected."""
     t.needs("report")
     await t.set_up()
     relay = await t.use_relay()
