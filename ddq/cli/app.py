@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import gc
-from typing import Annotated
+from collections.abc import Sequence
+from typing import Annotated, Any
 
 import typer
 
 from ddq import __version__
 from ddq.cli.command_line import is_ddq_program
-from ddq.cli.commands import LazyTyper
+from ddq.cli.commands import LazyTyper, get_command
 from ddq.cli.common.exits import MEANINGS
 from ddq.cli.common.help import HelpGroup
 
@@ -23,6 +24,11 @@ app = LazyTyper(
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=_EXITS,
 )
+
+
+def parser(arguments: Sequence[str] = ()) -> Any:
+    """Return a parser that has the command which the arguments name, or else all commands."""
+    return get_command(app.loaded_for(arguments))
 
 
 @app.callback(invoke_without_command=True)
