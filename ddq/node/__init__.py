@@ -4,20 +4,3 @@ A restarted server follows its configuration, so a former master comes back as m
 lost some or all of its data, and is back before the Sentinels notice, the replicas copy its state
 and their own data is lost too. So ``ddq node`` asks the Sentinels before it starts the server.
 """
-
-from __future__ import annotations
-
-from ddq.node.decision import Follow, Lead, Refuse, SentinelAnswer, Wait, decide
-from ddq.node.run import NodeOptions, NodeStartError, wait_for_role
-
-__all__ = [
-    "Follow",
-    "Lead",
-    "NodeOptions",
-    "NodeStartError",
-    "Refuse",
-    "SentinelAnswer",
-    "Wait",
-    "decide",
-    "wait_for_role",
-]

@@ -13,7 +13,8 @@ import pytest
 
 from chaos.clusters import Role
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
-from ddq.node import Follow, Lead, peers
+from ddq.node import peers
+from ddq.node.decision import Follow, Lead
 from ddq.node.gate import listen
 from ddq.node.local.config import Directives, keep_origin, write_config
 from ddq.node.sentinels import Sentinels

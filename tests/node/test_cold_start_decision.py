@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from ddq.node import Wait
+from ddq.node.decision import Wait
 from ddq.node.without_terms.cold_start import Elect, Position, State, decide_cold_start
 from ddq.node.without_terms.survey import Survey
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ddq.node import Follow, Lead, NodeOptions, Refuse, SentinelAnswer, Wait, decide, wait_for_role
+from ddq.node.decision import Follow, Lead, Refuse, SentinelAnswer, Wait, decide
 from ddq.node.local.config import DEFAULTS, write_config
-from ddq.node.run import NodeStartError
+from ddq.node.run import NodeOptions, NodeStartError, wait_for_role
 from ddq.node.sentinels import Sentinels
 from ddq.store.topology import Node
 from tests.support.fake_redis import FakeSentinel, running, until

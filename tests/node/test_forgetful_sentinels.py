@@ -11,7 +11,7 @@ from chaos.clusters import Role
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from chaos.clusters.process.sentinel import MASTER_NAME
 from chaos.clusters.resp import as_pairs
-from ddq.node import Lead
+from ddq.node.decision import Lead
 from ddq.node.local.config import write_config
 from ddq.node.without_terms.survey import COMPARE_HINT
 from tests.node.test_cold_start import CONTROL, assert_nothing_is_lost, cold_start

@@ -13,8 +13,8 @@ from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
 from ddq.errors import StoreUnreachable
-from ddq.node import Lead, peers
-from ddq.node.decision import SentinelAnswer
+from ddq.node import peers
+from ddq.node.decision import Lead, SentinelAnswer
 from ddq.node.local.config import (
     DEFAULTS,
     Directives,
