@@ -26,7 +26,7 @@ from chaos.runner.folders import new_folder
 from chaos.runner.procedures.migration import migration
 from chaos.runner.procedures.procedure import Procedure, ProcedurePlan, failed_lines
 from chaos.runner.procedures.rolling import ROLLING
-from chaos.runner.procedures.upgrade import UPGRADES
+from chaos.runner.procedures.upgrade import UPGRADE
 from chaos.runner.run import conclude, perform
 from ddq.errors import DdqError
 
@@ -40,7 +40,7 @@ def run_procedure(procedure: Procedure, plan: ProcedurePlan, console: Console) -
     Returns:
         The run's folder.
     """
-    if procedure.sharded or procedure.previous:
+    if procedure.sharded:
         plan = replace(plan, variant=(NO_TERMS,))
     folder = new_folder(plan)
     console.print(f"[bold]{plan.name}[/]  [dim]{folder}[/]", soft_wrap=True, highlight=False)
@@ -92,12 +92,10 @@ def rolling(
 
 
 def upgrade(rate: Rate = 60.0, *, seed: Seed = 1, _cluster: LocalCluster = None) -> None:
-    """Upgrade servers from each release since 0.3.0, and enable terms, under traffic."""
+    """Upgrade servers, schedulers and data nodes from the last release and back, under traffic."""
     arguments = f"upgrade --seed {seed} --rate {rate:g}"
-    for release, procedure in UPGRADES.items():
-        name = f"upgrade-{release}"
-        plan = ProcedurePlan(name, seed, Mode.QUORUM, rate=rate, arguments=arguments)
-        run_procedure(procedure, plan, Console())
+    plan = ProcedurePlan("upgrade", seed, Mode.QUORUM, rate=rate, arguments=arguments)
+    run_procedure(UPGRADE, plan, Console())
 
 
 def migrate(

@@ -15,7 +15,7 @@ class Needs:
         links: the connections that faults target, such as "api-store". If there is any, all of
             ddq's links go through Toxiproxy.
         sharded: use a Cluster instead of Sentinel.
-        previous: the earlier release of ddq to start, for an upgrade; empty for this version.
+        previous: start the last release of ddq instead of this version, for an upgrade.
         endpoint: ddq reaches the store through one address that follows the master, like the
             primary endpoint of a managed service, instead of asking the Sentinels.
         hosts_count: the hosts of a Sentinel deployment, each with a data node and a Sentinel.
@@ -24,6 +24,6 @@ class Needs:
     abilities: frozenset[Ability] = frozenset()
     links: frozenset[str] = frozenset()
     sharded: bool = False
-    previous: str = ""
+    previous: bool = False
     endpoint: bool = False
     hosts_count: int = 3

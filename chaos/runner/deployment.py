@@ -21,6 +21,7 @@ from chaos.plan.plan import RunPlan
 from chaos.plan.scenarios.catalogue import STORM
 from chaos.plan.variants import varied
 from chaos.systems.ddq.options import SystemOptions
+from chaos.systems.ddq.previous_release import released
 from chaos.systems.ddq.processes import ProcessSystem
 from chaos.systems.protocol import System
 
@@ -174,7 +175,7 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
         mutated_process=mutated_process,
         failpoints=Ability.FAILPOINT in needs.abilities and not mutation,
         loses_replies=Ability.REPLIES in needs.abilities,
-        previous=needs.previous,
+        program=released() if needs.previous else (),
         # Skip `ddq store check` where it may fail by design: it rejects some settings that an
         # operator's files can contain, and it rejects QUORUM behind a primary endpoint.
         store_check=not (plan.setup or needs.endpoint),
@@ -263,8 +264,10 @@ def _cluster(
     }
     if not needs.sharded:
         options |= {"data_nodes": needs.hosts_count, "sentinels": needs.hosts_count}
-        # A managed service has no terms, and an upgrade starts from a store without them.
-        options["terms"] = plan.has_terms and not (needs.endpoint or needs.previous)
+        # A managed service has no terms.
+        options["terms"] = plan.has_terms and not needs.endpoint
+        if needs.previous:
+            options["program"] = released()
         if plan.setup:
             options |= {"store_lines": plan.setup.store, "sentinel_settings": plan.setup.sentinel}
         return backend.cluster(

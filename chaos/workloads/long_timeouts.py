@@ -1,6 +1,6 @@
 """Callers that wait for half a minute, so that what fails for them fails for all.
 
-They ask only for what the earlier release knows too: an upgrade runs under them.
+They ask only for what the last release knows too: an upgrade runs under them.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ async def _treat(actor: Actor, lease: Lease) -> None:
 
 LONG_TIMEOUTS = Workload(
     "long-timeouts",
-    "every kind of request that the earlier release knows, each with 30 s to succeed",
+    "every kind of request that the last release knows, each with 30 s to succeed",
     produce,
     work,
 )

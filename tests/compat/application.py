@@ -1,4 +1,4 @@
-"""Runs shop.py with the library of an earlier release, as a producer and as a worker."""
+"""Runs shop.py as a producer and as a worker, with the library in a folder or a zip."""
 
 import shutil
 import sys
@@ -6,12 +6,9 @@ from pathlib import Path
 
 from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
-from tests.compat.version import CLI
 from tests.node.terms.site import PATIENCE_S
 
-
-def old_ddq(source):
-    return [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(source)!r}); {CLI}"]
+CLI = "import sys; from ddq.cli import main; sys.exit(main())"
 
 
 class Application:
@@ -26,7 +23,7 @@ class Application:
         shutil.copy(Path(__file__).with_name("shop.py"), self.folder)
         await spawn("producer", sys.executable, "shop.py")
         await eventually(lambda: self.noted("due"), PATIENCE_S, "the producer does not start")
-        await spawn("worker", *old_ddq(self.source), "work", "shop:app")
+        await spawn("worker", sys.executable, "-c", CLI, "work", "shop:app")
         await self.until_working()
         assert self.noted("libraries") == {str(self.source / "ddq" / "__init__.py")}
 

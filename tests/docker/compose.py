@@ -45,15 +45,14 @@ def with_compose(folder: Path) -> dict[str, str]:
     return {"DOCKER_CONFIG": str(folder / "docker")}
 
 
-def copied(folder: Path, networks: int, root: Path = ROOT, networks_count: int = 10) -> None:
+def copied(folder: Path, networks: int, networks_count: int = 10) -> None:
     """A copy of deploy/compose without secrets, in a network beside that of a deployment in use.
 
     Args:
         networks: the first of the networks of which it takes one, for tests that run beside others.
-        root: the checkout whose files replace those in the folder.
     """
     hidden = shutil.ignore_patterns("secrets", ".env")
-    shutil.copytree(root / "deploy/compose", folder, ignore=hidden, dirs_exist_ok=True)
+    shutil.copytree(ROOT / "deploy/compose", folder, ignore=hidden, dirs_exist_ok=True)
     number = networks + secrets.randbelow(networks_count)
     for page in folder.glob("*.yaml"):
         page.write_text(re.sub(r"198\.18\.20\d\.", f"198.18.{number}.", page.read_text()))

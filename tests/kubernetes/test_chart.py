@@ -7,7 +7,6 @@ import subprocess
 
 import pytest
 
-from tests.compat.upgrade_steps import read_commands
 from tests.kubernetes.release import (
     DATA,
     OWN,
@@ -63,13 +62,6 @@ def test_an_upgrade_replaces_every_pod(no_loss):
         for name in ("ddq-data", "ddq-sentinel"):
             kubectl("rollout", "status", f"statefulset/{name}", "--timeout", "8m")
         assert not before & uids()
-
-
-def test_the_changelogs_command_for_the_format_reaches_the_store(no_loss):
-    _, command = read_commands("0.8.0", "Helm")
-    words = command.removeprefix("kubectl --namespace queue").split()
-    with no_loss():
-        assert "Upgrade enabled" in kubectl(*words)
 
 
 def test_the_master_hands_over_when_its_pod_is_deleted(no_loss):

@@ -6,7 +6,6 @@ then needs every replica for the *settling time* (docs/adr/012), unless the stor
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby, pairwise, takewhile
@@ -24,8 +23,6 @@ TOLERANCE_NS = 250 * MS
 SAMPLES_MIN_COUNT = 4
 """How many successive answers show that a replica stayed attached, or stayed away."""
 CLOCK_FAULTS = ("clock-jump", "clock-drift")
-ENABLE_TERMS = "enable-terms"
-"""The step of a procedure that switches a running store to terms."""
 
 
 class Break(NamedTuple):
@@ -47,11 +44,7 @@ def early_confirmations(
     """Yield each write that began and ended within a settling time, and lacks a replica."""
     if view.run.terms:
         return
-    enabled = (each.begin_ns for each in view.timeline.windows if each.kind == ENABLE_TERMS)
-    terms_ns = min(enabled, default=math.inf)
-    by_majority = [
-        op for op in writes if op.reply.replicas_acked < view.run.replicas and op.end_ns < terms_ns
-    ]
+    by_majority = [op for op in writes if op.reply.replicas_acked < view.run.replicas]
     wrong_clocks = fault_spans(view.timeline, *CLOCK_FAULTS)
     for node in nodes:
         for event, earliest_ns, certain_ns in breaks(node, view.run.down_after_ms * MS):

@@ -52,6 +52,8 @@ class SentinelCluster(ProcessCluster):
             False starts the store without terms. None does neither.
         node_flags: further flags of ``ddq node``.
         mutation: arguments of Python that start ``ddq node`` with a seeded mutation.
+        program: the command of another ``ddq``, such as the last release; empty for this one.
+            A change of this attribute takes effect when a node restarts.
         unconfigured: one replica more than configured, attached to the first master.
         folder, server, clocks, disk_bytes, power: see ProcessCluster.
     """
@@ -73,6 +75,7 @@ class SentinelCluster(ProcessCluster):
         terms: bool | None = None,
         node_flags: Sequence[str] = (),
         mutation: Sequence[str] = (),
+        program: Sequence[str] = (),
         unconfigured: bool = False,
         folder: Path | None = None,
         server: Path | None = None,
@@ -95,6 +98,7 @@ class SentinelCluster(ProcessCluster):
         self._node_flags = [*node_flags, *(["--no-terms"] if terms is False else [])]
         self.has_terms = bool(terms)
         self._mutation = mutation
+        self.program = program
         self._appendfsync = appendfsync
         self._options = options or {}
         self.data = [self._data_node(n) for n in range(1, data_nodes + 1)]
@@ -210,7 +214,7 @@ class SentinelCluster(ProcessCluster):
         """Return the command in front of ddq's arguments."""
         if self._mutation:
             return [sys.executable, *self._mutation]
-        return [str(Path(sys.executable).parent / "ddq")]
+        return [*self.program] or [str(Path(sys.executable).parent / "ddq")]
 
     def _data_config(self, node: StoreNode) -> list[str]:
         if self._store_lines is not None:

@@ -44,7 +44,7 @@ class Procedure:
     Attributes:
         sharded: run on a Cluster instead of Sentinel.
         other_topics: the procedure's own single-shard topics, whose traffic is not recorded.
-        previous: the earlier release of ddq to start and then upgrade; empty for this version.
+        previous: start the last release of ddq instead of this version.
         fails_none: whether every request must be served. False if the procedure kills a master:
             the reply to a nack can be lost with the master, and if another worker has the task
             before the retry, the nack's outcome is unknown.
@@ -55,7 +55,7 @@ class Procedure:
     workload: str = LONG_TIMEOUTS.name
     sharded: bool = False
     other_topics: tuple[str, ...] = ()
-    previous: str = ""
+    previous: bool = False
     fails_none: bool = True
 
     @property

@@ -24,7 +24,7 @@ class SystemOptions:
         mutated_process: name of the one process that has the mutation; "" for all.
         failpoints: start each process so that it can be made to die at a point of its program.
         loses_replies: start each process so that it can be made to lose replies.
-        previous: the release that each process runs until it is upgraded; empty for this version.
+        program: the command of another ``ddq``, such as the last release; empty for this one.
         config: a configuration file, which the other options override.
         store_url, data_nodes: used instead of the cluster's own.
         store_check: whether the store is set up so that ``ddq store check`` must pass.
@@ -43,7 +43,7 @@ class SystemOptions:
     mutated_process: str = ""
     failpoints: bool = False
     loses_replies: bool = False
-    previous: str = ""
+    program: Sequence[str] = ()
     config: Path | None = None
     store_url: str = ""
     data_nodes: str = ""

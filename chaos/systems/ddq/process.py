@@ -39,7 +39,6 @@ class DdqProcess:
     Attributes:
         command: starts it, the same each time.
         says: words in its log that show that it is ready.
-        previous: starts it instead, until it is upgraded: the previous release.
         launcher: what starts it.
         clock: its own one, if it can be shifted.
         failpoint: a file that names the point at which it is to die; see failpoints.py.
@@ -52,7 +51,6 @@ class DdqProcess:
     folder: Path
     says: str
     launcher: Launcher = launch
-    previous: Sequence[str] = ()
     clock: FakeClock | None = None
     failpoint: Path | None = None
     ended_count: int = 0
@@ -76,7 +74,7 @@ class DdqProcess:
     async def _launch(self) -> Child:
         self._log_start = self.log.stat().st_size if self.log.exists() else 0
         self._child = await self.launcher(
-            self.previous or self.command,
+            self.command,
             log=self.log,
             cwd=self.folder,
             env={

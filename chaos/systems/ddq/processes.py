@@ -24,7 +24,6 @@ from chaos.systems.ddq.credentials import client_env, server_flags, write_creden
 from chaos.systems.ddq.http import ask_http
 from chaos.systems.ddq.journal import open_store, write_journal
 from chaos.systems.ddq.options import SystemOptions
-from chaos.systems.ddq.previous_release import released
 from chaos.systems.ddq.process import METRICS_PORT, DdqProcess, Launcher
 from chaos.systems.ddq.replicas import differing_keys
 from chaos.systems.protocol import FindTarget, Observation
@@ -62,6 +61,9 @@ class ProcessSystem:
         folder: where logs go.
         maps: by the name of a link (such as api1-store or client-api1): address → the address
             of the proxy in front of it.
+
+    Attributes:
+        program: see SystemOptions. A change takes effect with ``restart_gracefully``.
     """
 
     def __init__(
@@ -73,6 +75,7 @@ class ProcessSystem:
         maps: Mapping[str, Mapping[str, str]] | None = None,
     ) -> None:
         self.folder = folder
+        self.program = options.program
         self._cluster = cluster
         self._options = options
         self._maps = maps or {}
@@ -133,7 +136,7 @@ class ProcessSystem:
         """The command in front of ddq's arguments, for the process of this name."""
         if arguments := self._options.python(name, failpoint):
             return [sys.executable, *arguments]
-        return [str(Path(sys.executable).parent / "ddq")]
+        return [*self.program] or [str(Path(sys.executable).parent / "ddq")]
 
     def _launcher(self, name: str, ip: str) -> Launcher:  # noqa: ARG002
         """What starts the process of this name and address."""
@@ -212,9 +215,6 @@ class ProcessSystem:
             hosts = {each.rpartition(":")[0] for each in (*self.addresses, *self.reached_addresses)}
             write_credentials(self._options.credentials, hosts)
         starting = [*self._apis, *self._schedulers]
-        if self._options.previous:
-            for process in starting:
-                process.previous = released(process.command[1:], self._options.previous)
         try:
             # All at once: containers take their time, most of it waiting.
             restarts = [process.restart() for process in starting]
@@ -233,11 +233,6 @@ class ProcessSystem:
         """Ends every process; may be called at any time, and twice."""
         for process in (*self._apis, *self._schedulers):
             await process.kill()
-
-    async def upgrade(self, process: DdqProcess) -> None:
-        """Starts one that has ended again, as this version, whatever it was before."""
-        process.previous = ()
-        await process.restart()
 
     @property
     def process_names(self) -> tuple[list[str], list[str]]:

@@ -44,12 +44,10 @@ def test_a_procedure_uses_its_seed_and_prints_a_command_that_repeats_it(name, mo
     monkeypatch.setattr("chaos.cli.maintenance.run_procedure", lambda _, p, __: plans.append(p))
     assert main([name, "--seed=7", "--cluster=docker"]) == 0
     assert "does not run in containers" in capsys.readouterr().out
-    first = plans.copy()  # `upgrade` has a plan for each earlier release.
-    assert {(plan.seed, plan.cluster) for plan in first} == {(7, "process")}
-    for plan in first:
-        plans.clear()
-        assert main(arguments(plan.command)) == 0
-        assert plans == first
+    (plan,) = plans
+    assert (plan.seed, plan.cluster) == (7, "process")
+    assert main(arguments(plan.command)) == 0
+    assert plans == [plan, plan]
     assert main([name, "--cluster=podman"]) == 3
 
 
