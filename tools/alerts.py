@@ -322,14 +322,14 @@ ALERTS = (
     ),
     Alert(
         "DdqNoWorker", "warning", 3,
-        # A subtraction would fail for schedulers up to 0.7.0, which lack the second gauge. Under
-        # the label "other", it would also let one topic's waiting tasks hide another topic.
+        # With a subtraction, one topic's waiting tasks could hide another topic under the label
+        # "other".
         "max by (topic) (ddq_topic_ready_tasks_without_worker unless "
         '(ddq_topic_tasks_waiting_for_key == ignoring (state) ddq_topic_tasks{state="ready"})) > 0',
         "this topic has ready tasks and no live worker, and is not paused. Tasks that wait for "
         "their key do not count",
         "start a worker; `ddq workers` shows those that are gone, and the topic if the label is "
-        "`other`. Workers that are connected to servers of older releases are not counted",
+        "`other`",
         fires={
             'ddq_topic_ready_tasks_without_worker{topic="mail", instance="a"}': constant(1),
             'ddq_topic_tasks{topic="mail", instance="a", state="ready"}': constant(1),

@@ -79,7 +79,6 @@ order_failover() {
 }
 
 # The old master is replaced next, so the two other nodes must be in sync to form a majority.
-# The guards of 0.9.0 and older also make the old master take a full copy, which writes would wait for.
 hand_over() {
     wait_until_in_sync "move the master from $1"
     is_master "$1" || return 0
@@ -92,27 +91,11 @@ hand_over() {
     exit 1
 }
 
-has_terms() { compose exec --no-TTY "$1" valkey-cli -p 7000 config get masteruser 2>/dev/null | grep ddq-term- >/dev/null; }
-
-# An image that does not run at all is reported when the first service is replaced.
-image_lacks_terms() {
-    local commands
-    commands=$(compose run --rm --no-deps --no-TTY server --help 2>/dev/null) && ! grep --word-regexp terms <<<"$commands" >/dev/null
-}
-
 compose config --quiet || {
     echo "upgrade: nothing was replaced. In a new checkout, copy .env and secrets/ from the deployment to $PWD;" \
         "prepare.sh would make new ones that the deployment does not know" >&2
     exit 1
 }
-
-for node in data1 data2 data3; do
-    has_terms "$node" || continue
-    image_lacks_terms || break
-    echo "upgrade: nothing was replaced: the store uses terms, and the image in .env is too old to replicate from it. First run:" >&2
-    echo "  docker compose --file $(printf %q "$PWD/sentinel.yaml") exec $node ddq terms disable" >&2
-    exit 1
-done
 
 # No server is healthy while the store waits for a stopped data node. A node that cannot start is reported at its turn.
 compose up --detach --no-deps --no-recreate data1 data2 data3 2>/dev/null || true

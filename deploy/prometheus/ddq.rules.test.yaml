@@ -615,7 +615,7 @@ tests:
         summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for
           their key do not count.
         action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is
-          `other`. Workers that are connected to servers of older releases are not counted.
+          `other`.
         runbook: docs/OPERATIONS.md#what-to-alert-on
 - name: DdqNoWorker does not fire
   interval: 15s
@@ -1010,7 +1010,7 @@ tests:
         summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for
           their key do not count.
         action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is
-          `other`. Workers that are connected to servers of older releases are not counted.
+          `other`.
         runbook: docs/OPERATIONS.md#what-to-alert-on
 - name: DdqNoWorker fires beside another topic's full key under one label
   interval: 15s
@@ -1032,5 +1032,5 @@ tests:
         summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for
           their key do not count.
         action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is
-          `other`. Workers that are connected to servers of older releases are not counted.
+          `other`.
         runbook: docs/OPERATIONS.md#what-to-alert-on

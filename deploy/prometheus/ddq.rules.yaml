@@ -209,7 +209,6 @@ groups:
       summary: This topic has ready tasks and no live worker, and is not paused. Tasks that wait for their
         key do not count.
       action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is `other`.
-        Workers that are connected to servers of older releases are not counted.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTooFewWorkers
     expr: max by (topic) (ddq_topic_oldest_ready_age_seconds) > 60

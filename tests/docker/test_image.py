@@ -22,7 +22,7 @@ def test_it_runs_the_compiled_modules():
 
 
 def test_its_store_serves_the_files_of_the_wheels_store_over_tls():
-    """Earlier images ran the wheel's server. One key is in the snapshot, one in the log."""
+    """A volume can hold files of the wheel's server. One key is in the snapshot, one in the log."""
     certificate = trustme.CA().issue_cert("localhost").private_key_and_cert_chain_pem
     said = in_container(f"""
         wait_for() {{
