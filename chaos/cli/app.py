@@ -122,24 +122,6 @@ def _bounds(
     return bounds
 
 
-RETIRED_NAMES = {"sweep": "durability-matrix", "bugs": "mutations"}
-"""Commands of 0.2.0 that have another name; both names work."""
-
-
-def _current_names(arguments: Sequence[str]) -> list[str]:
-    """The arguments with retired names replaced; each one is reported."""
-    current = list(arguments)
-    if current and (name := RETIRED_NAMES.get(current[0])):
-        print(f"chaos: `{current[0]}` is called `{name}` now", file=sys.stderr)
-        current[0] = name
-    for n, argument in enumerate(current):
-        option, equals, value = argument.partition("=")
-        if option == "--bug":
-            print("chaos: `--bug` is called `--mutation` now", file=sys.stderr)
-            current[n] = f"--mutation{equals}{value}"
-    return current
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs a command and returns its exit status.
 
@@ -153,7 +135,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return int(
             name_values(get_command(app)).main(
-                _current_names(sys.argv[1:] if arguments is None else arguments),
+                list(sys.argv[1:] if arguments is None else arguments),
                 prog_name="chaos",
                 standalone_mode=False,
             )

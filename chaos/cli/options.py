@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from chaos.workloads import RETIRED_NAMES, WORKLOADS
+from chaos.workloads import WORKLOADS
 
 
 def known(kind: str, names: Callable[[], list[str]]) -> Callable[[str], str]:
@@ -111,7 +111,7 @@ WorkloadName = Annotated[
     str,
     typer.Option(
         "--workload",
-        callback=known("workload", lambda: [*WORKLOADS, *RETIRED_NAMES]),
+        callback=known("workload", lambda: list(WORKLOADS)),
         help="Traffic pattern to use instead of the scenario's own.",
     ),
 ]

@@ -101,14 +101,14 @@ class RunPlan:
 
 
 class _Saved(msgspec.Struct):
-    """The format of schedule.json. Releases before terms did not write ``terms``."""
+    """The format of schedule.json."""
 
     command: str
     run: dict[str, object]
     gates: dict[str, float]
     bounds: Bounds
     faults: list[dict[str, object]]
-    terms: bool = False
+    terms: bool
 
 
 def save_plan(
@@ -156,9 +156,9 @@ def read_plan(path: Path) -> RunPlan:
         saved = msgspec.json.decode(path.read_bytes(), type=_Saved)
         schedules = tuple(Schedule.from_json(json.dumps(one)) for one in saved.faults)
         run = {**saved.run, "mode": Mode(str(saved.run["mode"]))}
-        run["mutation"] = run.pop("bug", "")
-        run["setup"] = msgspec.convert(run.get("setup"), Setup | None)
-        run["variant"] = msgspec.convert(run.get("variant", ()), tuple[str, ...])
+        run["mutation"] = run.pop("bug")
+        run["setup"] = msgspec.convert(run["setup"], Setup | None)
+        run["variant"] = msgspec.convert(run["variant"], tuple[str, ...])
         return RunPlan(**run, schedules=schedules).with_terms(saved.terms)  # type: ignore[arg-type]
     except (OSError, KeyError, TypeError, ValueError) as error:
         raise BadHistoryError(f"{path}: no plan that can be replayed: {error}") from None

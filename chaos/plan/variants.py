@@ -14,7 +14,7 @@ from chaos.plan.features import FEATURES, ONE_SCHEDULER, REQUEST_AGE_MS, SLOW_CO
 from chaos.plan.plan import NO_TERMS, RunPlan
 from chaos.plan.scenarios.catalogue import scenario
 from chaos.systems.ddq.options import SystemOptions
-from chaos.workloads import LONG_TIMEOUTS, find_workload
+from chaos.workloads import LONG_TIMEOUTS
 
 PLAIN = "plain"
 FEATURE_SHARE = 1 / 3
@@ -71,7 +71,7 @@ def _conflicts(plan: RunPlan) -> dict[str, str]:
     has_small_disks = any(Ability.FULL_DISK in kind(step.kind).needs for step in steps)
     if has_small_disks and not chosen.ends_by_counts:
         found["large-payloads"] = "they would fill its small disks"
-    if find_workload(plan.workload or chosen.workload) is LONG_TIMEOUTS:
+    if (plan.workload or chosen.workload) == LONG_TIMEOUTS.name:
         found["short-retention"] = "its requests wait for longer than the retention"
     return found
 

@@ -10,13 +10,11 @@ import time
 from collections.abc import Iterable
 
 from chaos.checker.excuses import calm
-from chaos.checker.gates import INSPECTIONS, RECOVERIES, STRANDED
 from chaos.clusters import ClusterError
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.resp import ReplyError
 from chaos.faults import kind
 from chaos.faults.nemesis import Schedule, play
-from chaos.faults.stranding import STRAND
 from chaos.plan.features import FIVE_HOSTS
 from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import left_out
@@ -28,7 +26,7 @@ from chaos.runner.lifecycle import Driver, Timing
 from chaos.runner.sentinel_rest import rest_sentinels
 from chaos.runner.session import Experiment, RecordedSession
 from chaos.runner.storm import play_storm
-from chaos.workloads import find_workload
+from chaos.workloads import WORKLOADS
 
 TIMING = Timing(before_s=1.0, after_s=1.0)
 SERVED_SHARE = 0.95
@@ -50,7 +48,7 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
     return Experiment(
         title=f"{plan.name}: {chosen.guards}",
         driver=nemesis(plan, chosen),
-        workload=find_workload(plan.workload or chosen.workload),
+        workload=WORKLOADS[plan.workload or chosen.workload],
         gates=required_gates(plan, chosen),
         timing=TIMING,
         needs=chosen.needs(plan),
@@ -65,7 +63,7 @@ def scenario_experiment(plan: RunPlan) -> Experiment:
 def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
     """Return the minimum counts below which the run proves too little to be VALID."""
     length_s = max(plan.duration_s, chosen.duration_s)
-    gates = {
+    return {
         "operations": round(plan.rate * chosen.rate_share * length_s * OPERATIONS_SHARE),
         "faults verified": 1,
         "operations during faults": 10,
@@ -75,15 +73,6 @@ def required_gates(plan: RunPlan, chosen: Scenario) -> dict[str, float]:
         **application_gates(plan),
         **chosen.gates,
     }
-    steps = [step for schedule in plan.schedules for step in schedule.steps]
-    if RECOVERIES in gates and steps and not any(step.round for step in steps):
-        # The replay of a storm that release 0.7.0 has saved keeps the gates of that release.
-        gates |= {RECOVERIES: 0, INSPECTIONS: 0, "faults verified": 30}
-    is_replay = any(schedule.seed is None for schedule in plan.schedules)
-    if STRANDED in gates and is_replay and all(step.kind != STRAND for step in steps):
-        # Release 0.8.0 stranded no leader.
-        gates[STRANDED] = 0
-    return gates
 
 
 def nemesis(plan: RunPlan, chosen: Scenario) -> Driver[RecordedSession]:

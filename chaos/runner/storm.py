@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from chaos.checker.excuses.rounds import REPAIRED
 from chaos.checker.gates import DEPOSED, RECOVERIES, STRANDED
-from chaos.faults.nemesis import Schedule, play
+from chaos.faults.nemesis import Schedule
 from chaos.faults.slow_copies import COPY_MS, SlowCopies
 from chaos.faults.stranding import STRAND
 from chaos.plan.features import SLOW_COPIES
@@ -38,12 +38,8 @@ async def play_storm(session: RecordedSession, schedule: Schedule) -> None:
         slow_copies = SlowCopies(session.sentinel)
         async with slow_copies.running():
             played = await _play_rounds(session, schedule, slow_copies)
-    elif any(step.round for step in schedule.steps):
-        played = await _play_rounds(session, schedule)
     else:
-        # The replay of a storm that release 0.7.0 has saved.
-        context, record = session.deployment.context, session.faults.record
-        played = await play(schedule, context, record, is_over=lambda: session.has_lost_writes)
+        played = await _play_rounds(session, schedule)
     session.played.pop()
     # A schedule without a seed is played to its end.
     session.begin_schedule(replace(played, seed=None))

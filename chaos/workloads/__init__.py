@@ -37,20 +37,11 @@ WORKLOADS = {
         TENANTS,
     )
 }
-RETIRED_NAMES = {"patient": LONG_TIMEOUTS.name}
-"""Names of 0.2.0, in commands of users and in schedules on disk."""
-
-
-def find_workload(name: str) -> Workload:
-    """A workload by its name, or by the one that it had in 0.2.0; KeyError if there is none."""
-    return WORKLOADS[RETIRED_NAMES.get(name, name)]
-
 
 __all__ = [
     "LONG_TIMEOUTS",
     "OPERATORS",
     "REMINDERS",
-    "RETIRED_NAMES",
     "RETRIES",
     "STORM",
     "TENANTS",
@@ -58,5 +49,4 @@ __all__ = [
     "Actor",
     "Load",
     "Workload",
-    "find_workload",
 ]

@@ -54,23 +54,19 @@ def _two_owners(view: RunView) -> Iterator[Anomaly]:
     assert view.journal is not None
     owners: dict[tuple[str, int, int], tuple[int, Entry]] = {}
     terms: dict[tuple[str, int, str], tuple[int, Entry]] = {}
-    owned: set[tuple[str, int]] = set()
     named: set[tuple[str, int]] = set()
     for position, entry in enumerate(view.journal.entries):
         shard = (entry.topic, entry.shard)
         if shard in named:
             continue
         if not entry.owner:
-            # Older versions of ddq write no owner to the journal, so a missing owner is a violation
-            # only after an entry of this shard had one.
-            if shard in owned and (entry.op == "promote" or entry.reaps):
+            if entry.op == "promote" or entry.reaps:
                 named.add(shard)
                 summary = (
                     f"was {PAST[entry.op]} at {entry.at_ms} ms, but not by a leading scheduler"
                 )
                 yield view.of_entries("G12", summary, (position, entry))
             continue
-        owned.add(shard)
         # Each term of leadership has a new nonce, so an owner must appear in only one epoch.
         term = terms.setdefault((*shard, entry.owner), (position, entry))
         if term[1].epoch != entry.epoch:

@@ -195,10 +195,9 @@ def _has_rival(view: RunView, op: Op) -> bool:
 def _is_counted(change: Change) -> bool:
     """Return whether only an operator's request can have made a change, so its reply must count it.
 
-    A purge takes effect lazily: each task is removed by the first operation that touches it. If a
-    task is due, the scheduler may reach it before the purge request does. Servers up to 0.5.0,
-    which upgrade runs and saved runs include, omit that task from the reply. So a purge is only
-    required to count the tasks that are dead or not yet due.
+    A purge takes effect lazily: each task is removed by the first operation that touches it. If an
+    earlier purge was abandoned, the scheduler removes that purge's tasks as they become due, and no
+    reply counts them. So a purge is only required to count the tasks that are dead or not yet due.
     """
     entry, replaced = change
     waits = entry.before == "dead" or entry.due_ms > entry.at_ms

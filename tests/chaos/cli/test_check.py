@@ -106,22 +106,6 @@ def test_it_is_a_program(tmp_path: Path) -> None:
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
-def test_a_retired_name_works_and_reports_the_current_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    assert main(["sweep", "--help"]) == 0
-    captured = capsys.readouterr()
-    assert "chaos durability-matrix [OPTIONS]" in captured.out
-    assert captured.err == "chaos: `sweep` is called `durability-matrix` now\n"
-    assert main(["bugs", "--help"]) == 0
-    assert "called `mutations` now" in capsys.readouterr().err
-    assert main(["run", "master-killed", "--bug=none", "--cluster", "process"]) == 3
-    captured = capsys.readouterr()
-    assert "`--bug` is called `--mutation` now" in captured.err
-    assert "no mutation is called 'none'" in captured.err
-
-
 @pytest.mark.parametrize(
     ("arguments", "problem"),
     [

@@ -98,7 +98,7 @@ def test_a_cluster_that_does_not_start_is_no_defect_of_the_chart(output, outcome
 def test_the_workflow_runs_every_job_within_its_timeout_and_chaos_on_four_stores():
     check = yaml.safe_load((ROOT / ".github/workflows/nightly.yaml").read_text())["jobs"]["check"]
     rows = check["strategy"]["matrix"]["include"]
-    # `full` runs the first three, and barrier.yaml the last.
+    # `rest` runs the first three, and barrier.yaml the last.
     elsewhere = {"failover", "wagtail", "kubernetes", "barrier"}
     assert {row["job"] for row in rows} == set(nightly.JOBS) - elsewhere
     (step,) = (step for step in check["steps"] if step.get("id") == "run")

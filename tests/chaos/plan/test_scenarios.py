@@ -30,7 +30,6 @@ from chaos.plan.scenarios.decks import STRANDING
 from chaos.report.junit import write_junit
 from chaos.runner.campaign import WHOLE_GATES, RunOutcome, exit_code, run_all, whole_gates
 from chaos.systems.ddq.process import DdqProcess
-from chaos.workloads import find_workload
 from chaos.workloads.actor import Actor, Load
 from chaos.workloads.write_probe import TASKS, keep_writing
 from ddq.client import Client, NewTask
@@ -216,12 +215,6 @@ async def test_a_process_that_ends_by_itself_is_started_again_and_one_that_was_k
     assert not process.alive()
     assert not process.ready()
     assert not [task for task in asyncio.all_tasks() if "keeps api1" in task.get_name()]
-
-
-def test_a_workload_is_found_by_its_name_of_0_2_0() -> None:
-    assert find_workload("patient") is find_workload("long-timeouts")
-    with pytest.raises(KeyError):
-        find_workload("none")
 
 
 async def test_a_probe_writes_where_a_workload_pauses_and_leaves_nothing(

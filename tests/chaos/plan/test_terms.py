@@ -1,6 +1,5 @@
 """Which runs have terms, and what follows from that."""
 
-import json
 from dataclasses import replace
 
 import pytest
@@ -37,12 +36,10 @@ def test_only_generated_runs_with_sentinels_have_terms():
         assert plan.has_terms == {"cluster", "endpoint"}.isdisjoint(plan.variant)
 
 
-def test_a_plan_of_an_earlier_release_has_no_terms(tmp_path):
-    save_plan(path := tmp_path / "plan", PLAN, {}, [])
-    saved = json.loads(path.read_text())
-    assert saved.pop("terms")
-    path.write_text(json.dumps(saved))
-    assert not read_plan(path).has_terms
+@pytest.mark.parametrize("has_terms", [True, False])
+def test_a_saved_plan_keeps_its_terms(tmp_path, has_terms):
+    save_plan(path := tmp_path / "plan", PLAN.with_terms(has_terms), {}, [])
+    assert read_plan(path).has_terms == has_terms
     assert read_plan(path).with_terms(True) == PLAN
 
 

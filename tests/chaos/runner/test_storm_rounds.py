@@ -49,7 +49,6 @@ async def played(
     rounds.play = play_round
     with (
         mock.patch("chaos.runner.storm.Rounds", return_value=rounds),
-        mock.patch("chaos.faults.nemesis._play_step"),
         mock.patch("chaos.runner.storm.time", monotonic=lambda: ROUND_S * rounds.judged_count),
     ):
         await play_storm(session, Schedule((steps,), 2_000, seed))
@@ -108,13 +107,8 @@ def test_the_runner_sees_a_starved_round_in_the_samples_so_far(tmp_path, share, 
     assert was_starved(path, 11 * 10**9) == is_starved
 
 
-async def test_a_storm_without_rounds_replays_with_its_own_gates():
-    old = (Step("kill", "master"),) * 3
-    steps, _ = await played(old, seed=None)
-    assert steps == list(old)
+def test_a_storm_needs_six_recoveries():
     assert required_gates(planned(), STORM)[RECOVERIES] == 6
-    gates = required_gates(replace(planned(), schedules=(Schedule((old,), 2_000),)), STORM)
-    assert (gates[RECOVERIES], gates["faults verified"], gates[STRANDED]) == (0, 30, 0)
 
 
 def test_a_storm_without_partitions_keeps_the_gate_of_stranded_leaders():

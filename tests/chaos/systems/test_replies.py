@@ -19,7 +19,7 @@ from chaos.history.writer import HistoryWriter
 from chaos.systems.ddq.late_requests import EXPIRED_RPCS
 from chaos.systems.ddq.process import DdqProcess
 from chaos.systems.ddq.replies import UNCONFIRMED_S, Losses, breaking_connections, losing
-from chaos.workloads import find_workload
+from chaos.workloads import WORKLOADS
 from chaos.workloads.client_pool import NO_RETRY_EVERY, ClientPool
 from ddq.client import Client
 from ddq.errors import OutcomeUnknown
@@ -75,9 +75,7 @@ async def test_some_producers_show_a_lost_reply_instead_of_retrying(client, tmp_
     context = FaultContext(None, ddq=SimpleNamespace(folder=tmp_path))
     await kind("lost-replies").make(context, "api", {"share": 1.0}).inject()
     with HistoryWriter(tmp_path / "history.jsonl") as writer:
-        pool = ClientPool(
-            find_workload("mixed"), writer, [client], seed="", rate=1, all_retry=False
-        )
+        pool = ClientPool(WORKLOADS["mixed"], writer, [client], seed="", rate=1, all_retry=False)
         recorder = pool._producers[NO_RETRY_EVERY - 1].recorder
         with pytest.raises(OutcomeUnknown):  # noqa: PT012 - the server reads its control file late
             for n in range(3_000):

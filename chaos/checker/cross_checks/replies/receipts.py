@@ -57,10 +57,7 @@ STRENGTHS = ("", "fast", "quorum", "all")
 
 
 def _is_weak(stamp: Stamp, asked: str, replicas: int) -> bool:
-    """Return whether a reply's durability is below the requested level, or lacks replicas.
-
-    A higher level is accepted: an older server may wait for more than the topic requested.
-    """
+    """Return whether a reply's durability is below the requested level, or lacks replicas."""
     if STRENGTHS.index(stamp.durability) < STRENGTHS.index(asked):
         return True
     return stamp.replicas_acked < _replicas_needed(stamp.durability, replicas)
