@@ -1,7 +1,9 @@
 """The procedure of `make chaos-upgrade`, beside an application with the last release's library."""
 
+import re
 import subprocess
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 from rich.console import Console
@@ -36,8 +38,15 @@ async def upgrade_beside_an_application(session):
         assert (await session.client.get_task("shop", task_id)).state is TaskState.SCHEDULED
 
 
-def count_lines(log, start):
-    return sum(line.startswith(start) for line in log.read_text().splitlines())
+def list_starts(log):
+    """Return "old" or "new" for each start of a server, scheduler or data node."""
+    marks = re.findall(r"^running (\S+)|^ddq \d|starting as ", log.read_text(), re.MULTILINE)
+    # The last release names its zip before it logs the start.
+    return [
+        "old" if before.startswith(str(wheel())) else "new"
+        for before, mark in pairwise(["", *marks])
+        if not mark
+    ]
 
 
 @pytest.mark.timeout(900)
@@ -48,11 +57,9 @@ async def test_a_rolling_upgrade_and_the_way_back_lose_nothing_and_fail_no_reque
     results = conclude(plan, tmp_path, problems).results
     assert results.verdict == "VALID", explanation(results)
     assert failed_lines(tmp_path) == []
-    # Each process has started three times, and twice as the last release.
     for name in ("ddq/api", "ddq/scheduler", "store/d"):
         for log in (tmp_path / f"{name}{n}.log" for n in (1, 2, 3)):
-            assert count_lines(log, f"running {wheel()}") == 2, log
-            assert count_lines(log, "ddq ") == 3 or name == "store/d", log
+            assert list_starts(log) == ["old", "new", "old"], log
 
 
 def test_a_shallow_clone_runs_the_last_release_after_the_advised_command(tmp_path, monkeypatch):
