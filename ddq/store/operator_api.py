@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from ddq.config import Settings
 from ddq.errors import DdqError
 from ddq.store.fanout import one_by_one, run_batch
-from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, ScriptReply, Steps, text
 from ddq.store.registry.shard_scripts import ShardScripts, TopicGoneError
 from ddq.store.registry.topics import TopicRegistry
@@ -28,11 +27,8 @@ class KeyProgress:
     receipts: tuple[Receipt, ...]
 
 
-@old_constructor(lambda init, topics, settings: init(topics, topics.scripts, settings))
 class OperatorApi:
     """The operator API of the store."""
-
-    topics = alias("_topics")
 
     def __init__(self, topics: TopicRegistry, scripts: ShardScripts, settings: Settings) -> None:
         self._topics = topics

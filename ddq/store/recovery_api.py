@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ddq.entropy import Clock
-from ddq.store.legacy import old_constructor
 from ddq.store.pipeline.runner import Call
 from ddq.store.registry.directory import TopicDirectory
 from ddq.store.registry.shard_scripts import ShardScripts
@@ -23,7 +22,6 @@ class MarkReset:
     after_ms: int
 
 
-@old_constructor(lambda init, topics, clock: init(topics, topics.scripts, topics.directory, clock))
 class RecoveryApi:
     """Runs the scripts that no server runs by itself.
 

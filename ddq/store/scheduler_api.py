@@ -7,7 +7,6 @@ from typing import Any
 
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.entropy import Entropy
-from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, text
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.schema.keys import ShardId
@@ -97,8 +96,6 @@ class Survey:
     key_holders: tuple[bytes, ...] = ()
     keys_still_ms: int | None = None
 
-    outlook = alias("next_wake_up")
-
 
 @dataclass(frozen=True, slots=True)
 class Acquired:
@@ -107,8 +104,6 @@ class Acquired:
     leadership: Leadership | None
     remaining_ms: int
     next_wake_up: NextWakeUp
-
-    outlook = alias("next_wake_up")
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,18 +121,9 @@ class Moved:
     late_ms: int | None
     next_wake_up: NextWakeUp
 
-    outlook = alias("next_wake_up")
 
-
-@old_constructor(
-    lambda init, topics, entropy, settings: init(
-        getattr(topics, "scripts", topics), entropy, settings
-    )
-)
 class SchedulerApi:
     """Runs the scheduler's scripts. Each method is one atomic script call on one shard."""
-
-    topics = alias("_scripts._topics")
 
     def __init__(self, scripts: ShardScripts, entropy: Entropy, settings: Settings) -> None:
         self._scripts = scripts

@@ -30,7 +30,6 @@ from ddq.errors import (
     WriteOutcomeUnknown,
 )
 from ddq.spawning import start_soon
-from ddq.store.legacy import alias, group_commit_from_connection, old_constructor, old_names
 from ddq.store.pipeline.pending import (
     NUMBER_BYTES,
     Argument,
@@ -55,8 +54,6 @@ class ConnectionRetiredError(Exception):
     """The request was not sent because this connection is closed. Retry it on a new connection."""
 
 
-@old_names(held_count="unconfirmed_count", run="commit", heartbeat_key="sender.heartbeat_key")
-@old_constructor(group_commit_from_connection)
 class GroupCommit:
     """Runs scripts on one store node at one durability level, batching concurrent calls.
 
@@ -70,8 +67,6 @@ class GroupCommit:
         on_held: called for each reply that its own barrier did not confirm, with the seconds that
             it was held.
     """
-
-    broken_because = alias("sender.broken_because")
 
     def __init__(
         self,

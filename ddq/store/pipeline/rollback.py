@@ -14,9 +14,8 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from ddq.entropy import Clock, Entropy, SystemClock
+from ddq.entropy import Clock, Entropy
 from ddq.store.barrier import DurabilityLevel
-from ddq.store.legacy import old_constructor
 from ddq.store.pipeline.pending import Argument, AtSend
 from ddq.store.schema.keys import KNOWN_SHARDS_MAX_COUNT
 from ddq.task import Durability
@@ -134,7 +133,6 @@ NO_PROCESS: list[str | int] = ["", 0, 0]
 """The arguments that skip the rollback check, for schedulers and for FAST requests."""
 
 
-@old_constructor(lambda init, entropy: init(entropy, SystemClock()))
 class Ledgers:
     """Creates the ledger of a process at its first use."""
 

@@ -20,7 +20,6 @@ from ddq.errors import NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.spawning import start_soon
 from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import MeteredConnection
-from ddq.store.legacy import old_names
 from ddq.store.pipeline.group_commit import ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Argument, Committed
 from ddq.store.pipeline.sending import Sender
@@ -50,8 +49,6 @@ class SlotMovingError(StoreUnreachable):
     """
 
 
-@old_names(lanes="connections", run="route", guard="single_node")
-@old_names(timing="without_terms.timing", keep_time="without_terms.keep_time")
 class Router:
     """Runs each script on the master that has its keys.
 

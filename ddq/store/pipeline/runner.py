@@ -18,7 +18,6 @@ from ddq.durations import moment_text
 from ddq.entropy import Clock, Entropy
 from ddq.errors import DdqError, WriteOutcomeUnknown
 from ddq.store.barrier import FAST, DurabilityLevel, strength
-from ddq.store.legacy import old_names
 from ddq.store.pipeline.pending import Argument, NotAfter, SendTime
 from ddq.store.pipeline.rollback import NO_PROCESS, NOTHING, REGISTRY, Ledgers, shard_scope
 from ddq.store.pipeline.router import Router
@@ -111,7 +110,6 @@ _EXPLANATIONS = {
 }
 
 
-@old_names(run="run_checked")
 class ScriptRunner:
     """Runs scripts, adding the arguments that all scripts share.
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import Protocol
 
 from ddq.errors import RollbackDetected, TopicChanged, TopicNotFound
-from ddq.store.legacy import old_names
 from ddq.store.pipeline.runner import Call, ScriptReply, ScriptRunner, TopicStaleError
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
 from ddq.store.schema.keys import shard_id
@@ -35,7 +34,6 @@ class TopicCache(Protocol):
         """Advance a topic's revision past that of a shard which is ahead of the registry."""
 
 
-@old_names(run="run_on_shard")
 class ShardScripts:
     """Runs a script on one shard of a topic, using the topic's current settings.
 

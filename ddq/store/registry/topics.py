@@ -23,7 +23,6 @@ from ddq.errors import (
 )
 from ddq.store.barrier import FAST, DurabilityLevel, strength
 from ddq.store.hints import GoneHint, Hint
-from ddq.store.legacy import alias, old_constructor
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.registry.directory import TopicDirectory
 from ddq.store.registry.pages import READ_MAX_COUNT, RegistryPage, RegistryVersion
@@ -58,11 +57,6 @@ def deleting_message(name: str) -> str:
     )
 
 
-@old_constructor(
-    lambda init, runner, clock, entropy, *, auto_create: init(
-        runner, ShardSettings(runner), clock, entropy, auto_create=auto_create
-    )
-)
 class TopicRegistry:
     """Finds, creates and changes topics, and caches the last version that it read of each.
 
@@ -70,11 +64,6 @@ class TopicRegistry:
         shard_settings: copies each change to the topic's shards.
         auto_create: whether find_or_create may create topics.
     """
-
-    run = alias("scripts.run_on_shard")
-    load_all = alias("directory.load_all")
-    configure = alias("shard_settings.configure")
-    configure_all = alias("shard_settings.configure_all")
 
     def __init__(
         self,

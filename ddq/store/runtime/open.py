@@ -10,7 +10,6 @@ from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
 from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore
-from ddq.store.legacy import alias, old_constructor, store_from_old_parts
 from ddq.store.operator_api import OperatorApi
 from ddq.store.pipeline.router import Router
 from ddq.store.pipeline.runner import ScriptRunner
@@ -30,7 +29,6 @@ DOWN_AFTER_MS = 5 * SECOND_MS
 """Until the store's own failover was asked for its time."""
 
 
-@old_constructor(store_from_old_parts)
 @dataclass(frozen=True, slots=True)
 class Store:
     """The APIs and connections of one store."""
@@ -49,10 +47,6 @@ class Store:
     entropy: Entropy
     router: Router
     metrics: Metrics
-
-    upkeep = alias("scheduler_api")
-    operations = alias("operator_api")
-    repair = alias("recovery_api")
 
     async def close(self) -> None:
         """End the connections; requests that still wait get StoreUnreachable."""

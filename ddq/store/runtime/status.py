@@ -78,7 +78,9 @@ async def store_status(
         after: the last master of the previous page; empty: the first page.
     """
     connections = [
-        ConnectionStatus(node, level, connection.unconfirmed_count, connection.broken_because)
+        ConnectionStatus(
+            node, level, connection.unconfirmed_count, connection.sender.broken_because
+        )
         for (node, level), connection in router.connections().items()
     ]
     connections.sort(key=lambda each: (each.node, each.level.mode, each.level.fsync))
