@@ -229,7 +229,7 @@ class RequestExpired(FailedPrecondition):
 
 
 class UpgradeRequired(FailedPrecondition):
-    """The request needs a newer storage format; run `ddq store upgrade`."""
+    """A server of 0.10.0 rejected the request because of the store's format; upgrade the server."""
 
     reason = "UPGRADE_REQUIRED"
 

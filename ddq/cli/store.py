@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -33,7 +32,7 @@ NAMED_MAX_COUNT = 10
 """Failed shards that an error message names."""
 
 app = typer.Typer(
-    help="Check, back up, restore, repair and upgrade the Valkey or Redis store.",
+    help="Check, back up, restore and repair the Valkey or Redis store.",
 )
 app.command()(check)
 app.command()(backup)
@@ -152,27 +151,3 @@ def reset_clock(
             )
 
     guarded(run())
-
-
-@app.command()
-@configured
-def upgrade(settings: Settings, store: StoreLocation, yes: Yes = False) -> None:
-    """Upgrade the store's data format, after all servers and schedulers are upgraded.
-
-    Task options such as --expire-after need format 3, successors of leased tasks format 4, and
-    --key-limit format 5. Schedulers convert tasks of format 1 in the background. Afterwards, older
-    versions of ddq can no longer use the store. Running the command again is harmless. If the store
-    has replicas, use the same --data-nodes as the servers.
-    """
-    sure(
-        "Older servers and schedulers will be unable to use the store. Are all of them upgraded?",
-        yes=yes,
-    )
-
-    async def run() -> None:
-        async with opened_store(store, settings) as (opened, call):
-            # Confirmed like any change: an operator may rely on it having been made.
-            await opened.recovery_api.upgrade(replace(call, durable=True))
-
-    guarded(run())
-    say("Upgrade enabled. Schedulers start converting each shard within sweep_interval_ms.")

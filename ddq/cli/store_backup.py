@@ -151,8 +151,8 @@ def restore(
 
     The topics must not exist in the store. Servers may keep running. The file is verified before
     any topic changes. If the command is interrupted, run it again to resume. Use the same
-    --data-nodes as the servers, so that replicas confirm the restore. Files written by
-    deploy/backup_topic.py are accepted too.
+    --data-nodes as the servers, so that replicas confirm the restore. A topic's backup in JSON is
+    accepted too.
     """
 
     async def run() -> None:

@@ -139,7 +139,7 @@ class ShardGauges:
             0 if due_ms is None else max(0, survey.next_wake_up.store_ms - due_ms)
         )
         now_ms, before = survey.next_wake_up.store_ms, shard.held_since_ms
-        # A server of 0.8.0 passes slots on without recording the time, so the last scan is a limit.
+        # A slot can wait for a worker long before its lease begins, so the last scan is a limit.
         since_ms = max(survey.keys_still_ms or now_ms, shard.scanned_ms or now_ms)
         shard.held_since_ms = {each: before.get(each, since_ms) for each in survey.key_holders}
         shard.scanned_ms = now_ms

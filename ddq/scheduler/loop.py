@@ -252,7 +252,7 @@ class Scheduler:
             shard.scan_due_s = await self._visitor.scan(topic, shard)
             self._queue.at(shard, Kind.SCAN, shard.scan_due_s)
         elif kind is Kind.COLLECT:
-            await self._visitor.keep_house(topic, shard)
+            await self._visitor.collect(topic, shard)
         elif await self._visitor.move(topic, shard, first=kind is Kind.DUE):
             self._delay_takeovers()
         if kind is Kind.DUE and _now_s() > shard.scan_due_s + SCAN_DELAY_MAX_S:
@@ -261,7 +261,7 @@ class Scheduler:
             shard.scan_due_s = await self._visitor.scan(topic, shard)
         if kind in {Kind.SCAN, Kind.COLLECT}:
             self._queue.at(shard, Kind.DUE, shard.next_s())
-            if shard.collectable or shard.outdated:
+            if shard.collectable:
                 self._queue.at(shard, Kind.COLLECT, _now_s())
         elif shard.more and shard.leadership is not None:
             self._queue.at(shard, Kind.BACKLOG, _now_s())

@@ -28,7 +28,7 @@ class Kind(IntEnum):
     SCAN = 1
     """Read the shard's counters and next due time, in case a wake-up hint was lost."""
     COLLECT = 2
-    """Delete a batch of expired records, and convert a batch during a format upgrade."""
+    """Delete a batch of expired records."""
     BACKLOG = 3
     """Process another batch on a shard whose last visit left due work behind."""
 

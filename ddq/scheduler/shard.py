@@ -45,7 +45,6 @@ class Shard:
         offset: the estimated offset between the local clock and that of the shard's store node.
         next_wake_up: the times of the shard's next work, from the store's last reply.
         collectable: whether the shard has expired records to delete.
-        outdated: whether the shard still has to be upgraded to the store's format.
         spread: whether the next periodic scan comes after a shard-specific fraction of the
             interval, so that the shards are not all scanned at once.
         failures: the number of consecutive failed visits, which sets the backoff.
@@ -72,7 +71,6 @@ class Shard:
     offset: StoreOffset = field(default_factory=StoreOffset)
     next_wake_up: NextWakeUp | None = None
     collectable: bool = False
-    outdated: bool = False
     spread: bool = True
     failures: int = 0
     scan_due_s: float = NEVER_S

@@ -49,7 +49,6 @@ class Visitor:
         challenges: Callable[[], bool],
     ) -> None:
         self._scheduler_api = store.scheduler_api
-        self._topics = store.topics
         self._entropy = store.entropy
         self._settings = store.settings
         self._metrics = store.metrics
@@ -67,7 +66,6 @@ class Visitor:
         self._gauges.note(shard, survey)
         shard.paused = topic.paused
         shard.collectable = survey.next_wake_up.collectable
-        shard.outdated = survey.format < self._topics.store_format
         interval_s = self._scan_interval_s()
         in_s = interval_s * (1 - shard.rank / 256**RANK_BYTES if shard.spread else 1)
         if survey.key_holders and shard.key_stalled_ms < interval_s / 3 * MS_PER_SECOND:
@@ -176,16 +174,10 @@ class Visitor:
     def _prolong(self, shard: Shard) -> None:
         shard.led_until_s = _now_s() + self._settings.leader_lease_ms / MS_PER_SECOND
 
-    async def keep_house(self, topic: Topic, shard: Shard) -> None:
-        """Convert one batch to the store's format and delete one batch of expired records."""
-        if shard.outdated:
-            shard.outdated = not await self._scheduler_api.upgrade(
-                topic, shard.id, self._topics.store_format, self._call()
-            )
-        if shard.collectable:
-            await self._collect(topic, shard)
-
-    async def _collect(self, topic: Topic, shard: Shard) -> None:
+    async def collect(self, topic: Topic, shard: Shard) -> None:
+        """Delete one batch of expired records."""
+        if not shard.collectable:
+            return
         asked_s = _now_s()
         collected, next_wake_up = await self._scheduler_api.collect(topic, shard.id, self._call())
         shard.note(next_wake_up, asked_s, _now_s())

@@ -44,11 +44,9 @@ class OperatorApi:
             revoke: also cancel the leased ones.
 
         Raises:
-            UpgradeRequired: the format of the store has no keys.
             WriteOutcomeUnknown: a shard failed after some steps were taken.
             DdqError: as ShardScripts.run_on_shard.
         """
-        await self._topics.require_keys(call)
         steps = Steps(f"the cancel of key {key!r} in topic {topic.name!r}")
         replies: dict[int, ScriptReply] = {}
 

@@ -21,7 +21,7 @@ from ddq.store.schema.records import unpack_task
 from ddq.store.schema.types import ENVELOPE_BYTES, Cursor, Order
 from ddq.task import Task, TaskState, Topic
 
-log = logging.getLogger("ddq.store.listing")
+log = logging.getLogger(__name__)
 
 LIST_SCRIPTS_MAX_COUNT = 32
 """Scripts that may read tasks for a page, plus one per further shard. Each reads about 4 MiB."""
@@ -42,8 +42,7 @@ async def list_page(
 ) -> tuple[list[Task], Cursor | None]:
     """See JobStore.list_tasks."""
     if cursor == Cursor():
-        # With one shard both orders are the same, and older servers accept the tokens of BY_SHARD.
-        forward = Order.BY_SHARD if key or topic.shards == 1 else Order.ASCENDING
+        forward = Order.BY_SHARD if key else Order.ASCENDING
         cursor = Cursor(order=Order.DESCENDING if newest_first else forward)
     elif newest_first != (cursor.order is Order.DESCENDING) or (
         key and cursor.order is Order.ASCENDING

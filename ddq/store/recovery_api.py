@@ -1,4 +1,4 @@
-"""What an operator does to the store: accepting a loss, resetting a clock mark, an upgrade."""
+"""What an operator does to the store: accepting a loss, and resetting a clock mark."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from ddq.entropy import Clock
 from ddq.store.pipeline.runner import Call
-from ddq.store.registry.directory import TopicDirectory
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.schema.keys import ShardId
@@ -29,31 +28,10 @@ class RecoveryApi:
         clock: the operator's; a recovery is numbered by it.
     """
 
-    def __init__(
-        self,
-        topics: TopicRegistry,
-        scripts: ShardScripts,
-        directory: TopicDirectory,
-        clock: Clock,
-    ) -> None:
+    def __init__(self, topics: TopicRegistry, scripts: ShardScripts, clock: Clock) -> None:
         self._topics = topics
         self._scripts = scripts
-        self._directory = directory
         self._clock = clock
-
-    async def topics(self, names: list[str], call: Call) -> list[Topic]:
-        """Those with the names, all if there are none; also such as are being deleted.
-
-        Raises:
-            TopicNotFound: one does not exist.
-        """
-        if not names:
-            return (await self._directory.load_all(call))[0]
-        found = []
-        for name in names:
-            topic = await self._topics.load(name, call)
-            found.append(topic if topic is not None else await self._topics.require(name, call))
-        return found
 
     async def accept_rollback(self, topic: Topic, call: Call) -> None:
         """Lets a topic's shards continue although they lost confirmed writes."""
@@ -69,10 +47,6 @@ class RecoveryApi:
     async def accept_rollback_of_registry(self, call: Call) -> None:
         """The same for the table of topics, and so for each topic that the table has lost."""
         await self._topics.accept_rollback(self._clock.now_ms(), call)
-
-    async def upgrade(self, call: Call) -> None:
-        """Allows the latest format in the store; schedulers bring each shard to it."""
-        await self._topics.upgrade(call)
 
     async def reset_clock(self, topic: Topic, call: Call) -> list[MarkReset]:
         """Sets the mark of each of a topic's shards to the store's clock.

@@ -10,7 +10,7 @@ from ddq.entropy import Entropy
 from ddq.store.pipeline.runner import Call, text
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.schema.keys import ShardId
-from ddq.store.schema.records import pack_topic_policy, printable
+from ddq.store.schema.records import printable
 from ddq.task import FullKey, Receipt, Topic
 
 NONCE_BYTES = 16
@@ -65,7 +65,7 @@ class NextWakeUp:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """A shard's counters, the format of its keys and records, its next wake-up and its leader.
+    """A shard's counters, its next wake-up and its leader.
 
     Attributes:
         leader_id: the latest leader's id in the journal; empty if the shard never had a leader, or
@@ -84,7 +84,6 @@ class Survey:
     tombstones: int
     oldest_ready_due_ms: int | None
     epoch: int
-    format: int
     next_wake_up: NextWakeUp
     receipt: Receipt
     leader_id: str = ""
@@ -226,18 +225,10 @@ class SchedulerApi:
         tombstones, requests, dead, *times = reply.body[0]
         return tombstones + requests + dead, _next_wake_up(reply.store_ms, times)
 
-    async def upgrade(self, topic: Topic, shard: ShardId, store_format: int, call: Call) -> bool:
-        """Run one step of a shard's upgrade to a format. Return whether the upgrade is complete."""
-        policy = pack_topic_policy(topic.settings.retry_policy)
-        args: list[str | bytes | int] = [store_format, policy, self._settings.promote_batch_count]
-        reply = await self._scripts.run_on_shard(topic, shard.index, "upgrade", args, call)
-        (done,) = reply.body[0]
-        return bool(done)
-
     async def survey(self, topic: Topic, shard: ShardId, call: Call) -> Survey:
         """Return a shard's counters, leader and next wake-up."""
         reply = await self._scripts.run_on_shard(topic, shard.index, "survey", [], call)
-        counts, tombstones, oldest_ms, epoch, leader_id, until_ms, form, limited, events, *rest = (
+        counts, tombstones, oldest_ms, epoch, leader_id, until_ms, limited, events, *rest = (
             reply.body[0]
         )
         waiting_for_key, full_keys, still_ms, *times = rest
@@ -246,7 +237,6 @@ class SchedulerApi:
             tombstones,
             _time(oldest_ms),
             epoch,
-            form,
             _next_wake_up(reply.store_ms, times),
             reply.receipt,
             text(leader_id),

@@ -28,7 +28,6 @@ WRITE_COMMANDS_COUNT = 6
 
 # A script, because a full store rejects a plain HSET, and all workers would seem to be gone.
 # A field's name holds the time of its write, so old fields are found without reading any value.
-# The ACL of an older release lacks PEXPIRE. The key then stays, and later writes still prune it.
 _WRITE = """#!lua flags=allow-oom
 local process, kept_ms, most = ARGV[1], tonumber(ARGV[3]), tonumber(ARGV[4])
 local time = redis.call('TIME')
@@ -46,7 +45,7 @@ table.sort(others, function(a, b) return a[2] > b[2] end)
 while #others >= most do old[#old + 1] = table.remove(others)[1] end
 if #old > 0 then redis.call('HDEL', KEYS[1], unpack(old, 1, math.min(#old, 1000))) end
 redis.call('HSET', KEYS[1], string.format('%s %d', process, now_ms), ARGV[2])
-if redis.acl_check_cmd('PEXPIRE', KEYS[1], ARGV[3]) then redis.call('PEXPIRE', KEYS[1], ARGV[3]) end
+redis.call('PEXPIRE', KEYS[1], ARGV[3])
 return #others + 1
 """
 _READ = """#!lua flags=no-writes

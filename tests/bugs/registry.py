@@ -428,28 +428,16 @@ BUGS: tuple[Bug, ...] = (
         ),
     ),
     Bug(
-        "a task is not found by its old name while its shard is upgraded",
-        ANY,
-        "a format that is changed at once, and its keys one after the other",
-        (
-            (
-                "prelude/records",
-                "  if control.moving then\n    local bytes",
-                "  if false then\n    local bytes",
-            ),
-        ),
-    ),
-    Bug(
-        "an upgrade renames the records of a task and not its place in an index",
+        "a migration renames the records of a task and not its place in an index",
         ANY,
         "hash fields and index entries renamed by separate walks",
-        (("prelude/ids", "        rename_member(key, text, names[i])\n", ""),),
+        (("migrate", "  if name ~= member then\n", "  if false then\n"),),
     ),
     Bug(
-        "an upgrade is done before it has looked at every entry",
+        "a migration is done before it has looked at every index",
         ANY,
-        "one step for each index",
-        (("upgrade", "  if limit > 0 then place", "  if true then place"),),
+        "only the scheduled tasks are converted",
+        (("migrate", "{ K.tasks, K.ready, K.leases, K.dead,", "{ K.tasks, K.dead,"),),
     ),
     Bug(
         "a task takes the retry policy of its topic for its own",

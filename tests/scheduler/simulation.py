@@ -24,7 +24,6 @@ from ddq.store.pipeline.runner import Call
 from ddq.store.registry.pages import FIRST_PAGE, READ_MAX_COUNT, RegistryPage, RegistryVersion
 from ddq.store.scheduler_api import Acquired, Leadership, Moved, NextWakeUp, Survey
 from ddq.store.schema.keys import ShardId
-from ddq.store.schema.records import FORMAT
 from ddq.task import Durability, Receipt, Topic, TopicSettings
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import VirtualLoop
@@ -35,8 +34,6 @@ START_MS = 1_800_000_000_000
 SCRIPT_S = 0.000_15
 TASK_S = 0.000_04
 TOMBSTONE_S = 0.000_01
-UPGRADE_COUNT = 100
-"""Tasks of one step of an upgrade."""
 RECEIPT = Receipt(Durability.FAST, 0, b"", START_MS, 1, False)
 
 
@@ -49,7 +46,6 @@ class SimulatedShard:
         expiry_ms: expiries of its leases, a heap.
         tombstones: how many may be removed.
         moving: its slot is being moved to another master.
-        upgrade_steps: left until its records have the store's format.
     """
 
     node: str
@@ -57,7 +53,6 @@ class SimulatedShard:
     expiry_ms: list[int] = field(default_factory=list)
     tombstones: int = 0
     moving: bool = False
-    upgrade_steps: int = 0
 
 
 @dataclass(frozen=True)
@@ -83,7 +78,6 @@ class SimulatedStore:
         self.topics = self
         self.directory = self
         self.scheduler_api = self
-        self.store_format = FORMAT
         self.hints = NoHints()
         self.shards: dict[ShardId, SimulatedShard] = {}
         self._turns: dict[str, asyncio.Lock] = {}
@@ -201,11 +195,6 @@ class SimulatedStore:
             self._topic(name.decode()) if name.decode() in self._counts else None for name in names
         ]
 
-    async def load_all(self, call: Call) -> tuple[list[Topic], list[Any]]:
-        """What a scheduler of 0.2.0 asked for."""
-        await self._ask("all", call, len(self._names()))
-        return [self._topic(name) for name in self._names()], []
-
     async def require(self, name: str, call: Call) -> Topic:
         """See TopicRegistry.require; the topic is known."""
         return Topic(name, b"u" * 16, 1, 1, TopicSettings(), 0)
@@ -223,8 +212,7 @@ class SimulatedStore:
         async with self._shard_script(its, call):
             next_wake_up = self._next_wake_up(its)
         self._note("survey", shard, 1)
-        form = 1 if its.upgrade_steps else FORMAT
-        return Survey({"scheduled": len(its.due_ms)}, 0, None, 1, form, next_wake_up, RECEIPT)
+        return Survey({"scheduled": len(its.due_ms)}, 0, None, 1, next_wake_up, RECEIPT)
 
     async def acquire(
         self, topic: Topic, shard: ShardId, held: Leadership | None, call: Call, **_: Any
@@ -279,15 +267,6 @@ class SimulatedStore:
             await asyncio.sleep(count * TOMBSTONE_S)
         self._note("collect", shard, count)
         return count, next_wake_up
-
-    async def upgrade(self, topic: Topic, shard: ShardId, store_format: int, call: Call) -> bool:
-        """See SchedulerApi.upgrade."""
-        its = self._shard(shard)
-        async with self._shard_script(its, call):
-            its.upgrade_steps -= 1
-            await asyncio.sleep(UPGRADE_COUNT * TASK_S)
-        self._note("upgrade", shard, UPGRADE_COUNT)
-        return not its.upgrade_steps
 
     async def resign(self, topic: Topic, shard: ShardId, held: Leadership, call: Call) -> bool:
         """See SchedulerApi.resign."""

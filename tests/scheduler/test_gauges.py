@@ -9,7 +9,6 @@ from ddq.scheduler.gauges import ShardGauges
 from ddq.scheduler.shard import Shard
 from ddq.store.scheduler_api import NextWakeUp, Survey
 from ddq.store.schema.keys import ShardId
-from ddq.store.schema.records import FORMAT
 from ddq.telemetry.metrics import Metrics
 from tests.scheduler.simulation import RECEIPT, START_MS
 
@@ -17,7 +16,7 @@ from tests.scheduler.simulation import RECEIPT, START_MS
 def survey(**counts: int) -> Survey:
     """What a survey found, of a shard whose oldest ready task has been due for 5 s."""
     nothing = NextWakeUp(START_MS, None, None, None)
-    return Survey(counts, 0, START_MS - 5_000, 1, FORMAT, nothing, RECEIPT)
+    return Survey(counts, 0, START_MS - 5_000, 1, nothing, RECEIPT)
 
 
 def value(metrics: Metrics, name: str, **labels: str) -> Any:

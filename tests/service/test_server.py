@@ -294,7 +294,7 @@ class Said(logging.Handler):
 def listening_to_log() -> Iterator[Said]:
     """Until the block ends."""
     said = Said()
-    logger = logging.getLogger("ddq.store.startup")
+    logger = logging.getLogger("ddq.store.runtime.lifecycle")
     logger.addHandler(said)
     try:
         yield said

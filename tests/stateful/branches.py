@@ -99,7 +99,6 @@ EXPLANATIONS: tuple[Explanation, ...] = (
         Explanation(file, text, f"{reason}: tests/store/test_key_limit.py")
         for file, text, reason in (
             ("enqueue.lua", "'SHARDED'", "the specification has one shard"),
-            ("enqueue.lua", "'CANNOT_LIMIT'", "the specification has no formats"),
             ("prelude/key_slots.lua", "if not key then return score", "only damaged options"),
             ("prelude/key_slots.lua", "steps == FILLED_MAX", "over 2,000 slots in one call"),
             ("prelude/key_slots.lua", r"'(\4'", "over 2,000 slots in one call"),
@@ -126,11 +125,6 @@ EXPLANATIONS: tuple[Explanation, ...] = (
     Explanation("prelude/successors.lua", "if control.has_successors == 1", _DAMAGED_SUCCESSOR),
     Explanation("prelude/records.lua", "if not revision then", _DAMAGED_SUCCESSOR),
     Explanation("prelude/records.lua", "if #record > LARGE_BYTES", _BYTES),
-    Explanation(
-        "enqueue.lua",
-        "control.format < SUCCESSORS_FORMAT",
-        "the specification has no formats: tests/store/test_successors.py",
-    ),
     Explanation("expire_tasks.lua", "if not t or", _BY_HAND),
     Explanation("registry.lua", "", _REGISTRY),
     Explanation(

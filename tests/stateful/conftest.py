@@ -56,10 +56,11 @@ def start_machine(
     monkeypatch.setattr("tests.stateful.machine.event", lambda _: None)
     with ExitStack() as stack:
 
-        def start(kind: type, *format_args: Any) -> Any:
+        def start(kind: type, limits: list[int] | None = None) -> Any:
             machine = connect_machine(kind)()
             stack.callback(machine.teardown)
-            machine.first_format(*format_args)
+            if limits:
+                machine.first_limits(limits)
             machine.first_leader()
             return machine
 

@@ -13,7 +13,6 @@ from dataclasses import replace
 from random import Random
 from typing import Any, NamedTuple
 
-from ddq.store.schema.records import FORMAT
 from models import operations as ops
 from models.operations import HELD, State
 from models.queue import OFFERS_KEPT_MS, Shard, Task, step
@@ -207,7 +206,6 @@ class CrossingMachine(QueueMachine):
 
     def run(self) -> None:
         """Run each transition that the role allows."""
-        self.first_format(FORMAT)
         self._begin()
         for stage in filter(self._fits, STAGES):
             with self._named(stage, "the refusals and the topic's deletion"):

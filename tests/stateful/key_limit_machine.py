@@ -14,7 +14,6 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from ddq.store.schema.records import FORMAT
 from ddq.task import FullKey
 from models import operations as ops
 from models.key_limits import has_slot, is_waiting
@@ -64,9 +63,8 @@ class KeyLimitMachine(QueueMachine):
         return is_alike
 
     @initialize(pattern=st.lists(st.sampled_from([1, 2, 0, 3]), min_size=1, max_size=3))
-    def first_format(self, pattern: list[int]) -> None:
-        """Only the latest format has key limits."""
-        super().first_format(FORMAT)
+    def first_limits(self, pattern: list[int]) -> None:
+        """Choose the key limits of the tasks to come."""
         self.limits = itertools.cycle(pattern)
 
     @rule()

@@ -14,10 +14,9 @@ from typing import Any, ClassVar
 
 from hypothesis import event
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from ddq.config import UNLIMITED_ATTEMPTS
-from ddq.store.schema.records import FORMAT
 from models import operations as ops
 from models.key_limits import is_waiting
 from models.queue import Shard, conserved, effective, step
@@ -32,6 +31,7 @@ from tests.stateful.disagreement import (
 )
 from tests.stateful.dump import DisagreementError, as_kept, read_shard
 from tests.stateful.real import RealShard, comparable
+from tests.support.formats import make_format_1
 
 UUID = "00000000-0000-7000-8000-00000000000a"
 """Sorts before the other ids, as its packed name does: the specification need not know of that."""
@@ -61,7 +61,6 @@ LOOKS_AND_WALKS = st.sampled_from(
         ops.DeleteDead("a"), ops.Redrive(("a",)), ops.Purge(1),
     ]
 )  # fmt: skip
-FORMATS = st.sampled_from([1, FORMAT, FORMAT])
 LEASES_MS = st.sampled_from([1, 40, 1_000])
 FOLLOW = "debounce_or_follow"
 MODES = st.sampled_from(
@@ -79,13 +78,6 @@ LEASE_ENDS = (
     "revoke", "cancel key", "revoke key", "purge",
 )  # fmt: skip
 """What can happen to a lease or its successor."""
-
-
-def _for_format_1(op: ops.Enqueue) -> ops.Enqueue:
-    """Return an enqueue that needs neither options nor a successor."""
-    if op.on_conflict == FOLLOW:
-        op = replace(op, on_conflict="debounce", limit_ms=op.limit_ms or 450)
-    return replace(op, expire_after_ms=0, key="")
 
 
 class QueueMachine(RuleBasedStateMachine):
@@ -139,11 +131,6 @@ class QueueMachine(RuleBasedStateMachine):
         left_ms: int = 5_000,
     ) -> ops.Response:
         """Send one request to the model and the store, and fail if their replies differ."""
-        if not self.real.has_options:
-            # Stored format 1 has no task options. The model ignores formats, so drop the options.
-            operations = tuple(
-                _for_format_1(op) if isinstance(op, ops.Enqueue) else op for op in operations
-            )
         if left_ms >= 0:
             self.asked.append((operations, request_id))
         operations, request_id = self.as_sent(*operations, request_id=request_id)
@@ -648,8 +635,7 @@ class QueueMachine(RuleBasedStateMachine):
         key=KEYS, state=st.sampled_from(sorted(ops.HELD)), after=st.sampled_from([None, "a", UUID])
     )
     def list_by_key(self, key: str, state: ops.State, after: str | None) -> None:
-        if self.real.has_options:
-            self.ask(ops.List(state, 10, (0, after) if after else None, key))
+        self.ask(ops.List(state, 10, (0, after) if after else None, key))
 
     # Successors ----------------------------------------------------------------------------
 
@@ -661,7 +647,6 @@ class QueueMachine(RuleBasedStateMachine):
         op = ops.Enqueue(task_id, content, when, _POLICY, FOLLOW, **options)
         self.ask(op, request_id=self._request_id(name))
 
-    @precondition(lambda self: self.real.has_options)
     @rule(
         task_id=IDS, policy=POLICIES, when=WHENS, limit_ms=st.sampled_from([0, 40, 450]),
         options=st.tuples(OPTIONS, OPTIONS, OPTIONS),
@@ -878,36 +863,16 @@ class QueueMachine(RuleBasedStateMachine):
 
     # The format of the shard ---------------------------------------------------------------
 
-    @initialize(form=FORMATS)
-    def first_format(self, form: int) -> None:
-        """That of an older store, which the rule below may upgrade, or the latest."""
-        while form == FORMAT and not self.upgrade(limit=1):
-            pass
-
-    @rule(limit=st.sampled_from([1, 1, 2]))
-    def upgrade_step(self, limit: int) -> None:
-        """The other rules find the shard before, between and behind these."""
-        self.upgrade(limit)
-
-    @precondition(lambda self: not self.real.has_options)
-    @rule()
-    def upgrade_with_a_backlog(self) -> None:
-        """An index has more entries than a step converts, and the last id needs a new name."""
-        for delay_ms, task_id in enumerate(("a", "b", UUID), 500):
-            self.ask(ops.Enqueue(task_id, b"one", ops.When(delay_ms)))
-        for _ in range(8):
-            self.upgrade(limit=1)
-            self.same_state()
-
-    def upgrade(self, limit: int) -> bool:
-        """One step; whether it was the last one. To a client it is as if nothing had happened."""
-        request = ops.Request((ops.Survey(),), self.now_ms)
-        self.spec, response = step(self.spec, request, self.now_ms)
-        status, done = self.real.upgrade(limit, self.now_ms)
-        if status != response.status:
-            raise DisagreementError(f"G11 conservation: upgrade: {status}, not {response.status}")
-        event(f"upgrade: {status}, done: {done}")
-        return done
+    @rule(limit=st.sampled_from([1, 2, 100]))
+    def migrate_from_format_1(self, limit: int) -> None:
+        """The other rules then meet the same tasks, leases and request records as before."""
+        self._make_ready(UUID)
+        make_format_1(self.real.redis, self.real.id)
+        is_done = False
+        while not is_done:
+            is_done = not self.real.migrate(limit)
+            # A step takes a sequence number, and changes nothing else that the model has.
+            self.spec = self.spec._replace(sequence=self.spec.sequence + 1)
 
     # Schedulers ----------------------------------------------------------------------------
 

@@ -22,9 +22,9 @@ from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.scheduler_api import Leadership
 from ddq.store.schema import types as job_values
-from ddq.store.schema.keys import TOPICS_CONFIRMED, ShardId, pack_id
+from ddq.store.schema.keys import ShardId, pack_id
 from ddq.store.schema.options import pack_options
-from ddq.store.schema.records import FORMAT, pack_topic_policy
+from ddq.store.schema.records import pack_topic_policy
 from ddq.store.topology import StoreUrl, open_topology
 from ddq.task import (
     NewTask,
@@ -144,9 +144,6 @@ class RealShard:
             clock=self.clock,
             entropy=self.entropy,
         )
-        # As in a store that 0.2.0 wrote: what comes later is up to upgrade().
-        self.redis.hset(TOPICS_CONFIRMED, "format", 1)
-        self.has_options = False
         self.last_survey: Any = None
         self.id = ShardId(TOPIC, 0)
         self.topic: Topic = self.wait(self._create())
@@ -179,26 +176,12 @@ class RealShard:
             self.redis.set(CLOCK_KEY, now_ms)
             self._store_ms = now_ms
 
-    def upgrade(self, limit: int, now_ms: int) -> tuple[str, bool]:
-        """One step of an upgrade: how it was answered, and whether it was the last one."""
-        self.set_clock(now_ms)
-        self.clock.ms = now_ms
-        policy = pack_topic_policy(self.topic.settings.retry_policy)
-
-        async def run() -> bool:
-            call = Call(asyncio.get_running_loop().time() + _FAR_S)
-            args: list[str | bytes | int] = [FORMAT, policy, limit]
-            reply = await self.store.scripts.run_on_shard(self.topic, 0, "upgrade", args, call)
-            return bool(reply.body[0][0])
-
-        try:
-            done = self.wait(run())
-        except DdqError as error:
-            return error.reason, False
-        if not self.has_options:
-            self.has_options = True
-            self.redis.hset(TOPICS_CONFIRMED, "format", FORMAT)
-        return "OK", done
+    def migrate(self, limit: int) -> int:
+        """Run one step of a migration, and return how many entries are left."""
+        args: list[bytes | int] = [pack_topic_policy(self.topic.settings.retry_policy), limit]
+        call = Call(self.runner.get_loop().time() + _FAR_S, durable=False)
+        reply = self.wait(self.store.scripts.run_on_shard(self.topic, 0, "migrate", args, call))
+        return int(reply.body[0][1])
 
     def ask(self, request: ops.Request, now_ms: int) -> ops.Response:
         """Runs a request at a moment."""
@@ -488,7 +471,6 @@ async def _configure(real: RealShard, items: Sequence[ops.Configure], call: Call
             op.retention_ms,
             1,
             1_000,
-            FORMAT,
             pack_topic_policy(real.topic.settings.retry_policy),
             op.max_bytes,
             op.max_leased,

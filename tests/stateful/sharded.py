@@ -14,8 +14,7 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.services.queue import QueueService
 from ddq.store.operator_api import OperatorApi
 from ddq.store.pipeline.runner import Call
-from ddq.store.schema.keys import TOPICS_CONFIRMED, ShardId
-from ddq.store.schema.records import FORMAT
+from ddq.store.schema.keys import ShardId
 from ddq.task import TopicSettings
 from models.queue import effective
 from tests.stateful.dump import read_shard
@@ -33,7 +32,6 @@ class ShardedTopic:
     def __init__(self, socket, shards, scripts=None):
         self.real = RealShard(socket, scripts)
         self.store, self.now_ms = self.real.store, self.real.clock.ms
-        self.real.redis.hset(TOPICS_CONFIRMED, "format", FORMAT)
         settings = TopicSettings(tombstone_retention_ms=86_400_000)
         self.topic, _ = self.run(self.store.topics.create, NAME, shards, settings)
         self.service = self.make(lambda: QueueService(self.store, ReadyNotifier(self.store.hints)))
@@ -104,9 +102,6 @@ class SteppedCalls:
         self.running = None
         self.deadline_s = 0.0
         self._api = OperatorApi(self, self, settings)
-
-    async def require_keys(self, call):
-        """The topic's format has keys."""
 
     async def run_on_shard(self, topic, index, name, args, call, **options):
         """Wait until the caller has run the script."""

@@ -27,7 +27,7 @@ from hypothesis.stateful import initialize, run_state_machine_as_test
 from ddq.store.runtime.embedded import EmbeddedStore
 from tests.stateful.batches import KINDS
 from tests.stateful.crossing import ROLES, CrossingMachine
-from tests.stateful.machine import FORMATS, QueueMachine
+from tests.stateful.machine import QueueMachine
 from tests.stateful.pairs import Coverage
 
 EXAMPLES_COUNT = 20
@@ -54,11 +54,10 @@ def run_examples(
     class Machine(QueueMachine):
         first_kind: type
 
-        @initialize(form=FORMATS, choice=st.sampled_from(range(100)), data=st.data())
-        def first_format(self, form: int, choice: int, data: st.DataObject) -> None:
+        @initialize(choice=st.sampled_from(range(100)), data=st.data())
+        def first_batch(self, choice: int, data: st.DataObject) -> None:
             """Begin with a mixed batch, so that every search has each kind of batch."""
             assume(choice)  # Every run first tries its simplest example: one rule, repeated.
-            super().first_format(form)
             self.mixed_batches(data, (self.first_kind,))
 
     Machine.socket, Machine.replace = socket, replace

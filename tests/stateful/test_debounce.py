@@ -2,7 +2,6 @@
 
 import pytest
 
-from ddq.store.schema.records import FORMAT
 from tests.stateful.machine import UUID, QueueMachine
 
 
@@ -12,7 +11,6 @@ def test_a_debounce_past_its_limit_is_as_specified(stateful_socket, monkeypatch,
     QueueMachine.socket = stateful_socket
     machine = QueueMachine()
     try:
-        machine.first_format(FORMAT)
         machine.first_leader()
         machine.debounce(UUID, 40, [39, 400, 400], 30, ready)
         machine.same_state()

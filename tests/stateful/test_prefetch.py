@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from ddq.store.schema.records import FORMAT
 from tests.bugs.registry import WAITING_BUGS, Bug, texts_of
 from tests.stateful.backlogs import BACKLOGS
 from tests.stateful.dump import DisagreementError
@@ -25,7 +24,6 @@ def _without_hypothesis(stateful_socket: str, monkeypatch: pytest.MonkeyPatch) -
 def started(kind: type[QueueMachine]) -> Iterator[QueueMachine]:
     machine = kind()
     try:
-        machine.first_format(FORMAT)
         machine.first_leader()
         yield machine
     finally:

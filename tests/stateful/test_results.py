@@ -6,7 +6,6 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from ddq.store.schema.records import FORMAT
 from tests.profiles import LONG
 from tests.stateful.machine import UUID
 from tests.stateful.result_machine import AFTER, BEFORE, BUDGETS_BYTES, KINDS, ResultMachine
@@ -19,9 +18,9 @@ class ServedResultMachine(ResultMachine, ServedMachine):
     """The same rules through gRPC calls."""
 
 
-@pytest.mark.parametrize(("kind", "form"), [(ResultMachine, 1), (ServedResultMachine, FORMAT)])
-def test_the_first_accepted_ack_decides(start_machine, kind, form):
-    machine = start_machine(kind, form)
+@pytest.mark.parametrize("kind", [ResultMachine, ServedResultMachine])
+def test_the_first_accepted_ack_decides(start_machine, kind):
+    machine = start_machine(kind)
     for before, after in zip(BEFORE, itertools.cycle(AFTER)):
         machine.result_is_stored_and_goes(UUID, before, after)
     statuses = []
@@ -34,7 +33,7 @@ def test_the_first_accepted_ack_decides(start_machine, kind, form):
 
 @pytest.mark.parametrize(("later_ms", "kept_count"), [(5_999, 0), (6_000, 1), (24_000, 2)])
 def test_the_budget_returns_at_the_pace_of_the_new_retention(start_machine, later_ms, kept_count):
-    machine = start_machine(ResultMachine, FORMAT)
+    machine = start_machine(ResultMachine)
     machine.budget_runs_out(3_600_000, later_ms)
     assert sum(task.result is not None for task in machine.spec.tasks.values()) == kept_count
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from ddq.store.schema.records import FORMAT
 from models import operations as ops
 from tests.stateful.machine import LEASE_ENDS, UUID, QueueMachine
 from tests.stateful.test_service import ServedMachine
@@ -22,7 +21,6 @@ def test_every_end_of_a_followed_lease_is_as_specified(stateful_socket, monkeypa
     kind.socket = stateful_socket
     machine = kind()
     try:
-        machine.first_format(FORMAT)
         machine.first_leader()
         machine.ask(ops.Configure(max_bytes=100))
         machine.followed_lease_ends(UUID, ops.Policy(), ops.When(500), 450, options, LEASE_ENDS)

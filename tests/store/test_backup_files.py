@@ -22,12 +22,12 @@ from ddq.store.runtime.backup.save import save
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED, ShardId
 from tests.cli.conftest import PROGRAM
 from tests.store.test_restore import (  # noqa: F401 - fixtures
-    SCRIPT,
     contents,
     ddq,
     file,
     flush,
     full,
+    save_without,
     tasks,
 )
 from tests.support.queue import Queue, error_of
@@ -80,8 +80,6 @@ async def test_a_suspect_backup_gets_only_a_new_name(full, ddq, file, damage):
     file.write_text("good")
     ran = await ddq("backup", "--overwrite")
     assert (ran.status, "new file name" in ran.said) == (4, True)
-    with pytest.raises(SystemExit, match="new file name"):
-        SCRIPT.save(full.server.sync, "jobs", file)
     assert [each.read_text() for each in file.parent.iterdir()] == ["good"]
     file.unlink()
     ran = await ddq("backup")
@@ -289,11 +287,12 @@ def test_a_huge_wrong_file_is_rejected_without_being_read(file, start):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-async def test_a_large_reformatted_file_of_the_script_is_restored(full, ddq, file, encoding):
+async def test_a_large_reformatted_json_backup_is_restored(full, ddq, file, encoding):
     for name in "abc":
         await full.add(name, os.urandom(500_000))
     before = tasks(full.server)
-    SCRIPT.save(full.server.sync, "jobs", file)
+    save_without(full, file)
+    full.server.sync.delete("ddq:heartbeat:{jobs}")
     file.write_text(json.dumps(json.loads(file.read_text()), indent=2, sort_keys=True), encoding)
     flush(full)
     assert (await ddq("restore")).status == 0

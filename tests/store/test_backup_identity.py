@@ -4,19 +4,18 @@
 import json
 
 import pytest
-import redis
 
 from ddq.store.runtime.backup.archive import MANIFEST
 from ddq.store.runtime.backup.predecessor import saved_topics
 from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED
-from tests.store.test_restore import SCRIPT, ddq, file, flush, full, rewrite  # noqa: F401 - fixtures
-from tests.store.test_upgrade import put_back
+from tests.store.test_recorded_stores import put_back
+from tests.store.test_restore import ddq, file, flush, full, rewrite, save_without  # noqa: F401 - fixtures
 from tests.support.queue import Queue, call
 from tests.support.store import own_store
 
 
 def remove_identity(members):
-    """Leave the manifest that ddq 0.4.0 writes."""
+    """Leave a manifest without the store's id, origins and sequences."""
     manifest = json.loads(members[MANIFEST])
     del manifest["store"]
     for topic in manifest["topics"]:
@@ -33,15 +32,15 @@ async def is_replaced(ddq, file, *flags):
     return ran.status == 0
 
 
-@pytest.mark.parametrize("writer", ["command", "older command", "script"])
+@pytest.mark.parametrize("writer", ["command", "no identity", "JSON"])
 async def test_a_new_store_with_higher_counters_keeps_the_file(
     full, ddq, file, open_store_here, writer
 ):
-    if writer == "script":
-        SCRIPT.save(full.server.sync, "jobs", file)
+    if writer == "JSON":
+        save_without(full, file)
     else:
         await ddq("backup")
-    if writer == "older command":
+    if writer == "no identity":
         rewrite(file, remove_identity)
     assert await is_replaced(ddq, file)
     flush(full)
@@ -49,8 +48,6 @@ async def test_a_new_store_with_higher_counters_keeps_the_file(
     for name in ("mail", "push", "jobs"):
         await Queue(store, name).add("new")
     assert not await is_replaced(ddq, file, "--topic", "jobs")
-    with pytest.raises(SystemExit, match="from another store"):
-        SCRIPT.save(full.server.sync, "jobs", file)
 
 
 async def test_restores_continue_the_restored_and_earlier_backups(full, ddq, file, open_store_here):
@@ -90,7 +87,7 @@ async def test_every_topic_of_the_file_must_be_restored_and_saved(full, ddq, fil
 
 
 @pytest.mark.slow
-async def test_a_restore_by_an_older_release_is_recognized(full, ddq, file):
+async def test_a_restore_that_left_no_record_is_recognized(full, ddq, file):
     await ddq("backup")
     rewrite(file, remove_identity)
     flush(full)
@@ -112,9 +109,6 @@ async def test_an_older_store_is_saved_by_users_who_cannot_give_it_an_id(ddq, fi
         server.read("ACL", "SETUSER", "admin", "on", "nopass", "~*", "+@all")
         server.read("AUTH", "admin", "any")
         server.read("ACL", "SETUSER", "default", "resetkeys", "%R~ddq:*", "-@write")
-        with redis.Redis.from_url(server.url) as reader:
-            for _ in range(2):
-                SCRIPT.save(reader, "jobs", file)
         # The command reads the registry through a script, in which every read also writes.
         server.read("ACL", "SETUSER", "default", f"~{TOPICS}", f"~{TOPICS_CONFIRMED}")
         for permission, has_id in (("+hset", False), ("+hsetnx", True)):

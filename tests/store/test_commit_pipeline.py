@@ -25,6 +25,7 @@ from ddq.store.pipeline.pending import Committed
 from ddq.store.pipeline.sending import Sender
 from ddq.store.schema.errors import NotHereError, store_error
 from ddq.store.schema.scripts import default_scripts
+from ddq.store.without_terms.chain_sender import ChainSender
 from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability
 from ddq.telemetry import logs
@@ -55,9 +56,8 @@ def policy(mode: Durability, nodes: int, *, fsync: bool = False, window_s: float
 HEARTBEAT = default_scripts()["heartbeat"]
 
 
-def guarded(connection: FakeConnection, of: Policy) -> GroupCommit:
-    # The constructor of 0.9.0, which must keep working.
-    return GroupCommit(connection, 5, 100, of, heartbeat=HEARTBEAT)
+def guarded(connection: FakeConnection, of: Policy, **options) -> GroupCommit:
+    return GroupCommit(ChainSender(connection, 5, of, heartbeat=HEARTBEAT), 100, **options)
 
 
 class FakeConnection:
@@ -211,10 +211,7 @@ async def test_too_few_replicas_is_unknown(acked: object) -> None:
 async def test_a_demoted_node_confirms_nothing(answer: object) -> None:
     connection = FakeConnection(lambda commands: [*["done"] * (len(commands) - 2), 1, answer])
     troubles: list[str] = []
-    commit = GroupCommit(
-        connection, 5, 100, policy(Durability.ALL, 2), heartbeat=HEARTBEAT,
-        on_trouble=troubles.append,
-    )  # fmt: skip
+    commit = guarded(connection, policy(Durability.ALL, 2), on_trouble=troubles.append)
     error = await failure(commit)
     assert type(error) is WriteOutcomeUnknown
     assert troubles
@@ -281,10 +278,7 @@ async def test_the_time_of_a_held_reply_is_reported() -> None:
         lambda commands: [*[command[-1] for command in commands[:-2]], next(acked), role("a", "b")]
     )
     held: list[float] = []
-    commit = GroupCommit(
-        connection, 5, 100, policy(Durability.ALL, 3, window_s=0.01),
-        heartbeat=HEARTBEAT, on_held=held.append,
-    )  # fmt: skip
+    commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.01), on_held=held.append)
     await run(commit, "confirmed by its own send")
     assert held == []
     connection.free.clear()
@@ -539,10 +533,7 @@ async def test_replies_that_are_held_count_with_their_bytes() -> None:
         return [*replies, acked, role("a", "b")]
 
     acked = 0
-    commit = GroupCommit(
-        FakeConnection(answer), 5, 100, policy(Durability.ALL, 3), heartbeat=HEARTBEAT,
-        queue_max_bytes=500,
-    )  # fmt: skip
+    commit = guarded(FakeConnection(answer), policy(Durability.ALL, 3), queue_max_bytes=500)
     held = run(commit, "a")
     await turns()
     assert commit.unconfirmed_count == 1

@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from ddq.store.schema.keys import TOPICS, TOPICS_CONFIRMED
-from ddq.store.schema.records import FORMAT, pack_topic_policy
+from ddq.store.schema.records import pack_topic_policy
 from ddq.task import RetryPolicy, TaskState
 from tests.support.conservation import assert_all_conserved
 from tests.support.fixtures import OpenStoreHere
@@ -16,16 +15,8 @@ from tests.support.queue import Queue, call, error_of
 from tests.support.store import StoreServer
 
 POLICY = RetryPolicy(max_attempts=7, initial_backoff_ms=50, max_backoff_ms=90, jitter=0)
-WIDE_BYTES, COMPACT_BYTES, POLICY_BYTES, LENGTH_BYTES = 73, 33, 28, 4
+COMPACT_BYTES, POLICY_BYTES, LENGTH_BYTES = 33, 28, 4
 OWN_POLICY = 63
-
-
-@pytest.fixture(params=[1, FORMAT])
-def store_format(request: pytest.FixtureRequest, store_server: StoreServer) -> int:
-    """The format that new shards of the store get."""
-    store_server.sync.hset(TOPICS_CONFIRMED, "format", request.param)
-    assert isinstance(request.param, int)
-    return request.param
 
 
 def record_of(queue: Queue, task_id: str) -> bytes:
@@ -50,8 +41,7 @@ async def set_policy(queue: Queue, policy: RetryPolicy) -> None:
 @pytest.mark.parametrize("headers", [{}, {"k": "v", "kk": "w" * 300}])
 @pytest.mark.parametrize("retry", [{}, {"max_attempts": 3, "jitter": 0.5}])
 @pytest.mark.parametrize("payload", [b"", b"\0\xff" * 99])
-async def test_a_task_is_read_back_in_either_format(
-    store_format: int,
+async def test_a_task_is_read_back(
     open_store_here: OpenStoreHere,
     headers: dict[str, str],
     retry: dict[str, Any],
@@ -71,9 +61,7 @@ async def test_a_task_is_read_back_in_either_format(
     queue.clock.advance(5)
     leased = (await queue.lease()).task
     assert (leased.payload, leased.headers, leased.retry_policy) == (payload, headers, policy)
-    expected = WIDE_BYTES if store_format == 1 else COMPACT_BYTES
-    if store_format > 1:
-        expected += POLICY_BYTES * bool(retry) + LENGTH_BYTES * bool(headers)
+    expected = COMPACT_BYTES + POLICY_BYTES * bool(retry) + LENGTH_BYTES * bool(headers)
     assert record_of(queue, "a").endswith(payload)
     assert task.payload_size_bytes == len(payload)
     packed_bytes = sum(4 + len(key) + len(value) for key, value in headers.items())
@@ -81,8 +69,8 @@ async def test_a_task_is_read_back_in_either_format(
 
 
 @pytest.mark.parametrize("replaces", [False, True])
-async def test_the_next_run_has_policy_and_content_in_either_format(
-    store_format: int, open_store_here: OpenStoreHere, replaces: bool
+async def test_the_next_run_has_policy_and_content(
+    open_store_here: OpenStoreHere, replaces: bool
 ) -> None:
     queue = Queue(open_store_here())
     await queue.create(retry_policy=POLICY)
@@ -192,59 +180,3 @@ async def test_a_record_whose_policy_is_not_in_the_table_is_malformed(queue: Que
     assert (await error_of(queue.get("a"))).reason == "STORE_MALFORMED"
     queue.server.sync.hset(control, "policies", policies)
     assert (await queue.get("a")).payload == b"payload"
-
-
-# The format of a store --------------------------------------------------------------------
-
-
-def format_of(queue: Queue) -> bytes | None:
-    """The format of the topic's first shard."""
-    found: bytes | None = queue.server.read("HGET", queue.key("control"), "format")
-    return found
-
-
-async def test_a_store_that_never_had_a_topic_has_the_latest_format(queue: Queue) -> None:
-    assert format_of(queue) == str(FORMAT).encode()
-    assert queue.server.sync.hget(TOPICS_CONFIRMED, "format") == str(FORMAT).encode()
-
-
-async def test_an_older_store_keeps_its_format_until_an_operator_upgrades_it(
-    store_server: StoreServer, open_store_here: OpenStoreHere
-) -> None:
-    # It has had a topic, and nothing says its format: as 0.2.0 left it.
-    store_server.sync.hset(TOPICS, "#", 1)
-    controlled = open_store_here()
-    queue = Queue(controlled)
-    await queue.create(retry_policy=POLICY)
-    await queue.add("old", b"1")
-    assert (format_of(queue), record_of(queue, "old")[0]) == (b"1", 1)
-    await queue.store.recovery_api.upgrade(call())
-    assert queue.store.topics.store_format == FORMAT
-    other = Queue(controlled, "other")
-    await other.create()
-    assert format_of(other) == str(FORMAT).encode()
-    # A shard that is there follows with the next step of a scheduler, and no sooner.
-    await queue.add("between", b"2")
-    assert (format_of(queue), record_of(queue, "between")[0]) == (b"1", 1)
-    assert (await queue.survey()).format == 1
-    while not await queue.upgrade():
-        pass
-    assert (await queue.survey()).format == FORMAT
-    await queue.add("new", b"3")
-    assert record_of(queue, "new")[0] >= 128
-    for task_id, payload in (("old", b"1"), ("between", b"2"), ("new", b"3")):
-        task = await queue.get(task_id)
-        assert (task.payload, task.retry_policy) == (payload, POLICY)
-
-
-async def test_a_shard_never_goes_back_to_an_earlier_format(queue: Queue) -> None:
-    queue.server.sync.hset(TOPICS_CONFIRMED, "format", 1)
-    await queue.store.topics.load(queue.name, call())
-    assert queue.store.topics.store_format == 1
-    await queue.store.shard_settings.configure_all(await queue.topic(), call())
-    assert await queue.upgrade()
-    assert format_of(queue) == str(FORMAT).encode()
-    # Nor does the next life of its topic.
-    await queue.delete_topic()
-    await queue.create()
-    assert format_of(queue) == str(FORMAT).encode()

@@ -96,7 +96,7 @@ async def test_two_do_not_share_a_folder(folder: Path, monkeypatch: pytest.Monke
     await second.stop()
 
 
-@pytest.mark.parametrize("has_lock", [True, False], ids=["locked", "lock deleted, or of 0.8.0"])
+@pytest.mark.parametrize("has_lock", [True, False], ids=["locked", "lock deleted"])
 async def test_a_server_that_outlives_its_ddq_keeps_the_folder(
     folder: Path, monkeypatch: pytest.MonkeyPatch, has_lock: bool
 ) -> None:

@@ -405,15 +405,14 @@ async def test_a_default_of_all_starts_and_is_ready_while_a_replica_is_down(star
 
 async def test_a_process_is_not_ready_while_the_format_is_too_new(store_server, monkeypatch):
     monkeypatch.setattr("ddq.store.runtime.health.HEALTH_INTERVAL_S", 0.05)
-    store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
     async with watched(store_server.url, monkeypatch, store_checks=False) as process:
-        await asyncio.sleep(0)
         readiness = process.health.readiness
-        assert "use a newer ddq" in readiness().reasons["store"]
+        store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
+        await eventually(
+            lambda: "use a newer ddq" in readiness().reasons.get("store", ""), DEADLINE_S
+        )
         store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT)
         await eventually(lambda: readiness().ready, DEADLINE_S)
-        store_server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
-        await eventually(lambda: not readiness().ready, DEADLINE_S)
 
 
 async def test_the_json_of_a_check_includes_its_warnings(start):  # noqa: F811

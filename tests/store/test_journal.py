@@ -127,7 +127,8 @@ async def test_every_script_moves_the_sequence(queue: Queue) -> None:
     idle: dict[str, list[str | bytes | int]] = {
         "survey": [],
         "get": [0, "unknown"],
-        "list": [5, 0, 10, 1_000, "", ""],
+        "list": [5, 0, 10, 1_000, 0, "", ""],
+        "migrate": [b"", 10],
         "ack": ["unknown", b"x"],
         "run_again": ["unknown", b"x", "delay", 0, ""],
         "nack": ["unknown", b"x", -1, 0, "", "0.5"],

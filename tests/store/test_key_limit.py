@@ -10,14 +10,13 @@ from ddq.scheduler.gauges import ShardGauges
 from ddq.scheduler.shard import Shard
 from ddq.scheduler.visit import Visitor
 from ddq.store.hints import ReadyHint
-from ddq.store.schema.keys import TOPICS_CONFIRMED
 from ddq.store.schema.options import pack_options
 from ddq.store.schema.types import Settlement
 from ddq.task import FullKey, OnConflict, TaskState
 from ddq.task_options import KEY, KEY_LIMIT
 from ddq.telemetry.metrics import Metrics
 from tests.store.test_hints import published  # noqa: F401 - a fixture
-from tests.support.queue import Queue, call, error_of, errors, new_task
+from tests.support.queue import Queue, call, errors, new_task
 
 
 def limited(task_id, key="k", limit=1, **options):
@@ -274,19 +273,6 @@ async def test_a_topic_with_several_shards_rejects_only_the_limited_tasks(contro
     outcomes = await controlled_store.store.jobs.enqueue("jobs", tasks, call())
     assert errors(outcomes) == ["INVALID_ARGUMENT", "OK"]
     assert "to a topic with one shard" in outcomes[0].error.message
-
-
-@pytest.mark.parametrize("form", [1, 2, 3, 4])
-async def test_an_older_store_keeps_its_format_until_it_is_upgraded(open_store_here, form):
-    queue, ids = Queue(open_store_here()), sorted(str(uuid.uuid4()) for _ in range(3))
-    queue.server.sync.hset(TOPICS_CONFIRMED, "format", form)
-    await queue.add(ids[0])
-    error = await error_of(queue.enqueue(limited("a")))
-    assert (error.reason, "ddq store upgrade" in error.message) == ("UPGRADE_REQUIRED", True)
-    assert (await queue.survey()).format == form
-    await open_store_here().store.recovery_api.upgrade(call())
-    await add_due(queue, ids[1:])
-    assert await drain(queue) == [ids[:2], ids[2:]]
 
 
 async def test_statistics_name_a_large_backlog_among_many_full_keys(queue):

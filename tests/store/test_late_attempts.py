@@ -9,8 +9,7 @@ import pytest
 from ddq.config import Settings
 from ddq.errors import COVERS_MS, DdqError, StoreMalformed
 from ddq.task import OnConflict, TaskState
-from tests.store.test_upgrade import WRITTEN, put_back
-from tests.support.queue import Queue, call, error_of
+from tests.support.queue import Queue, error_of
 
 Scene = Callable[[Queue], Awaitable[Callable[[], Awaitable[object]]]]
 
@@ -131,15 +130,3 @@ async def test_a_damaged_task_covers_nothing(damaged_queue, send):
     error = await error_of(send(damaged_queue, "mine"))
     assert isinstance(error, StoreMalformed)
     assert COVERS_MS not in error.metadata
-
-
-@each_request
-async def test_a_rejection_covers_nothing_while_servers_of_format_1_may_run(
-    store_server, open_store_here, send
-):
-    put_back(store_server, "0.1.0")
-    queue = Queue(open_store_here())
-    queue.clock.set(WRITTEN["0.1.0"]["now_ms"] + 60_000)
-    assert COVERS_MS not in (await error_of(send(queue, "first"))).metadata
-    await queue.store.recovery_api.upgrade(call())
-    assert COVERS_MS in (await error_of(send(queue, "second"))).metadata

@@ -1,24 +1,36 @@
-"""A shard of format 1 becomes one of format 2 in steps, and no client can tell at which it is."""
+"""An older shard is migrated without an operator, and clients then find what it held."""
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import random
-from collections import Counter
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
 
-from ddq.config import Settings
-from ddq.errors import DdqError
-from ddq.store.schema.keys import ROOTS, TOPICS_CONFIRMED, pack_id
+from chaos.eventually import eventually
+from ddq.cli import main
+from ddq.config import Settings, StartupError
+from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
+from ddq.server import ServerOptions, run_server
+from ddq.store.pipeline.router import Router
+from ddq.store.schema.keys import ROOTS, TOPICS_CONFIRMED
+from ddq.store.schema.records import FORMAT
 from ddq.store.schema.types import Cursor, Settlement
 from ddq.task import OnConflict, Task, TaskState
 from tests.profiles import seeds
+from tests.store.test_key_limit import add_due, drain
 from tests.support.conservation import assert_all_conserved
+from tests.support.formats import INDEXES, make_format_1
+from tests.support.program import line_of, program
 from tests.support.queue import Queue, call, error_of, errors, new_task
+from tests.support.server import serving
 from tests.support.store import ControlledStore, ManualClock, StoreServer
 
 MIB = 1024 * 1024
+DEADLINE_S = 60
 
 
 def uuid_of(number: int) -> str:
@@ -26,48 +38,135 @@ def uuid_of(number: int) -> str:
     return f"{number:08x}-0000-7000-8000-{number:012x}"
 
 
-def name_of(task_id: str) -> bytes:
-    """What keys call it in format 2."""
-    packed = pack_id(task_id)
-    return packed if isinstance(packed, bytes) else packed.encode()
+def is_current(queue):
+    found = queue.server.sync.hmget(queue.key("control"), "format", "moving")
+    return found == [b"%d" % FORMAT, None]
 
 
-async def older_queue(server: StoreServer, **settings: Any) -> Queue:
-    """A topic of format 1 in a store that allows the latest one."""
-    server.sync.hset(TOPICS_CONFIRMED, "format", 1)
-    queue = Queue(ControlledStore(server, Settings(**settings)))
-    await queue.create(tombstone_retention_ms=3_600_000)
-    await queue.store.recovery_api.upgrade(call())
+def stored_tasks(queue):
+    """Return every index entry and record of the shard's tasks, and the names of its requests."""
+    client = queue.server.sync
+    sets = (*INDEXES, "request_expiry")
+    return (
+        {root: client.zrange(queue.key(root), 0, -1, withscores=True) for root in sets}
+        | {root: client.hgetall(queue.key(root)) for root in ("payloads", "states")}
+        | {"requests": set(client.hkeys(queue.key("requests")))}
+    )
+
+
+async def add_many(queue, count):
+    """Add tasks with and without UUIDs, many of them due in the same millisecond."""
+    ids = [uuid_of(n) if n % 3 else f"task {n}" for n in range(1_000, 1_000 + count)]
+    await queue.enqueue(*(new_task(each, delay_ms=10**12 + len(each)) for each in ids))
+    return ids
+
+
+@pytest.fixture
+async def large(queue):
+    """A shard of format 1 that needs several steps."""
+    await add_many(queue, 1_000)
+    make_format_1(queue.server.sync, queue.shard)
     return queue
 
 
-async def upgrade(queue: Queue, *, most: int = 1_000) -> int:
-    """All steps; how many there were."""
-    for step in range(1, most):
-        if await queue.upgrade():
-            return step
-    raise AssertionError(f"not done after {most} steps")
+@pytest.fixture
+def hold_steps(monkeypatch):
+    """Return a function that has a coroutine function run before each step but a shard's first."""
+
+    def install(before_step):
+        route, begun = Router.route, set()
+
+        async def held(router, script, keys, *arguments, **options):
+            if script.name == "migrate" and keys[0] in begun:
+                await before_step()
+            elif script.name == "migrate":
+                begun.add(keys[0])
+            return await route(router, script, keys, *arguments, **options)
+
+        monkeypatch.setattr(Router, "route", held)
+
+    return install
 
 
-def names_in(queue: Queue) -> set[bytes]:
-    """Every name of a task in any key of the shard."""
-    read, names = queue.server.read, set()
-    for root in ("payloads", "states"):
-        names |= set(read("HKEYS", queue.key(root)))
-    for root in ("tasks", "ready", "leases", "dead", "finished"):
-        names |= set(read("ZRANGE", queue.key(root), 0, -1))
-    for field in read("HKEYS", queue.key("requests")):
-        _, size, rest = field.split(b":", 2)
-        names.add(rest[int(size) + 1 :])
-    return names - {b""}
+# What starts a migration -------------------------------------------------------------------
 
 
-def records_in(queue: Queue) -> list[bytes]:
-    """Every payload record."""
-    return list(queue.server.read("HVALS", queue.key("payloads")))
+@pytest.mark.parametrize("old_format", range(1, FORMAT))
+async def test_the_first_request_migrates_a_small_shard_and_may_use_every_option(
+    queue, old_format, caplog
+):
+    caplog.set_level(logging.INFO)
+    await queue.add(uuid_of(0))
+    if old_format == 1:
+        make_format_1(queue.server.sync, queue.shard)
+    queue.server.sync.hset(queue.key("control"), "format", old_format)
+    await add_due(queue, "ab")
+    assert is_current(queue)
+    assert await drain(queue) == [[uuid_of(0), "a"], ["b"]]
+    assert f"migrated shard {{jobs}} from format {old_format} to {FORMAT}" in caplog.text
 
 
-# Every step --------------------------------------------------------------------------------
+async def test_a_large_shard_rejects_requests_while_the_others_serve(large, hold_steps, caplog):
+    caplog.set_level(logging.INFO)
+    resume = asyncio.Event()
+    hold_steps(resume.wait)
+    for request in (large.add("new"), large.cancel(uuid_of(1_000)), large.survey()):
+        error = await error_of(request)
+        assert (error.reason, error.definite, error.repeatable) == ("STORE_UNREACHABLE", True, True)
+        assert "shard {jobs} is being migrated" in error.message
+    assert "migrating shard {jobs} from format 1: 744 entries are left" in caplog.text
+    await Queue(large.controlled_store, "other").add_leased()
+    resume.set()
+    await large.store.migrator.join()
+    assert (await large.add("new")).created
+    assert not (await large.cancel(uuid_of(1_000))).already
+
+
+async def test_the_start_of_a_server_migrates_without_a_request_or_a_scheduler(large):
+    large.server.sync.hdel(TOPICS_CONFIRMED, "format")
+    async with serving(large.server, scheduler=False):
+        assert large.server.sync.hget(TOPICS_CONFIRMED, "format") == b"%d" % FORMAT
+        await eventually(lambda: is_current(large), DEADLINE_S)
+    assert_all_conserved(large.server.sync)
+
+
+@pytest.mark.parametrize("command", [("accept-rollback", "--yes"), ("reset-clock",)])
+async def test_an_operators_command_waits_for_the_migration(large, command):
+    assert await asyncio.to_thread(main, ["store", *command, "--store", large.server.url]) == 0
+    assert is_current(large)
+
+
+async def test_a_backup_changes_no_format(large, tmp_path):
+    large.server.sync.hdel(TOPICS_CONFIRMED, "format")
+    before = stored_tasks(large)
+    command = ["store", "backup", str(tmp_path / "backup"), "--store", large.server.url]
+    assert await asyncio.to_thread(main, command) == 0
+    assert stored_tasks(large) == before
+    assert not large.server.sync.hexists(TOPICS_CONFIRMED, "format")
+
+
+async def test_a_store_of_a_newer_format_is_rejected_untouched(queue):
+    await queue.add("a")
+    client = queue.server.sync
+    client.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
+    client.hset(queue.key("control"), mapping={"format": FORMAT + 1, "sequence": "new:1"})
+    client.set(queue.key("ready"), "of another type")
+
+    def everything():
+        return {key: client.dump(key) for key in client.keys("*")}
+
+    before, message = everything(), f"has format {FORMAT + 1}, which this ddq does not know; use a"
+    with pytest.raises(StartupError, match=message):
+        await run_server(
+            ServerOptions("127.0.0.1:0", queue.server.url), stop=asyncio.Event(), on_ready=print
+        )
+    for request in (queue.add("b"), Queue(queue.controlled_store, "new").add("b")):
+        assert message in (await error_of(request)).message
+    assert everything() == before
+    client.flushdb()
+
+
+# Interruptions -----------------------------------------------------------------------------
 
 TASKS = {
     name: [uuid_of(number), f"{number:08x}-0000-7000-8000-00000000000A"]
@@ -139,7 +238,6 @@ async def use_all(queue: Queue, tokens: dict[str, bytes]) -> list[Any]:
         except DdqError as error:
             replies.append(repr(error))
 
-    # First, while the tasks still have whatever names the upgrade has left them.
     held = await queue.retrieve(100, request_id="lease")
     replies += [(lease.task, lease.expiry_ms) for lease in held]
     assert replies
@@ -151,8 +249,7 @@ async def use_all(queue: Queue, tokens: dict[str, bytes]) -> list[Any]:
                 name, state, full=True, limit=2, cursor=cursor, call=call()
             )
             listed += tasks
-        # Those of one millisecond come in the order of their names, which an upgrade changes.
-        replies += sorted(listed, key=lambda task: task.id)
+        replies += listed
     for task_id in [*IDS, uuid_of(999)]:
         await tell(queue.get(task_id))
         await tell(queue.cancel(task_id, request_id="cancel"))
@@ -208,159 +305,156 @@ class Copies:
             self.server.read("RESTORE", key, 0, value)
 
 
-async def test_at_no_step_can_clients_tell_how_far_it_is(store_server: StoreServer) -> None:
-    first = await older_queue(store_server, promote_batch_count=1)
+async def test_clients_cannot_tell_that_a_shard_was_migrated(store_server, open_store_here):
+    first = Queue(open_store_here())
+    await first.create(tombstone_retention_ms=3_600_000)
     tokens = await settle_all(first)
-    now_ms = first.clock.store_ms
-    await first.controlled_store.close()
-    copies = Copies(store_server)
-    old = {task_id.encode() for task_id in IDS}
-    assert names_in(first) == old
+    now_ms, copies = first.clock.store_ms, Copies(store_server)
 
-    async def after(steps: int, *, upgrades: bool) -> tuple[list[Any], bool]:
-        """What clients are replies after so many steps, and whether the last one was among them."""
+    async def replies(*, is_old):
         copies.put_back()
         clock = ManualClock(store_server.sync, now_ms)
-        store = ControlledStore(store_server, Settings(promote_batch_count=1), clock=clock)
+        queue = Queue(ControlledStore(store_server, Settings(), clock=clock))
+        if is_old:
+            make_format_1(store_server.sync, queue.shard)
         try:
-            queue, done = Queue(store), False
-            await queue.store.topics.version(call())
-            for _ in range(steps):
-                assert not done
-                # Each takes a number of the sequence, as another script does.
-                if upgrades:
-                    done = await queue.upgrade()
-                else:
-                    await queue.survey()
-            if done:
-                assert names_in(queue) == {name_of(task_id) for task_id in IDS}
-                assert all(record[0] >= 128 for record in records_in(queue))
-                assert not queue.server.sync.hexists(queue.key("control"), "moving")
-            queue.store.scheduler_api._settings = Settings()
-            return await use_all(queue, tokens), done
+            # In both cases the step takes one sequence number.
+            assert await queue.migrate(1_000) == 0
+            return await use_all(queue, tokens)
         finally:
-            await store.close()
+            await queue.controlled_store.close()
 
-    steps, done = 0, False
-    while not done:
-        expected, _ = await after(steps, upgrades=False)
-        found, done = await after(steps, upgrades=True)
-        assert found == expected, f"after {steps} steps"
-        steps += 1
-    assert steps > len(IDS), "each step is one entry"
+    assert await replies(is_old=True) == await replies(is_old=False)
     store_server.sync.flushall()
 
 
-# Under traffic -----------------------------------------------------------------------------
+async def test_another_process_continues_after_any_step(queue, open_store_here):
+    await settle_all(queue)
+    expected = stored_tasks(queue)
+    make_format_1(queue.server.sync, queue.shard)
+    assert stored_tasks(queue) != expected
+    other = Queue(open_store_here(clock=queue.clock, seed=8))
+    left_counts = []
+    while left_count := await queue.migrate(1):
+        left_counts.append(left_count)
+        interrupted = Copies(queue.server)
+        await other.store.scheduler_api.survey(await queue.topic(), queue.shard, call())
+        assert stored_tasks(queue) == expected
+        # As in a failover that undoes the other process's steps.
+        interrupted.put_back()
+        other.forget_confirmed()
+        queue.forget_confirmed()
+    assert left_counts == list(range(len(left_counts), 0, -1))
+    assert len(left_counts) > len(IDS)
 
 
-@pytest.mark.parametrize("seed", seeds(6))
-async def test_no_task_is_lost_or_doubled_under_traffic(
-    store_server: StoreServer, seed: int
-) -> None:
-    rng = random.Random(seed)
-    queue = await older_queue(store_server, promote_batch_count=rng.choice([1, 3, 20]))
-    ids = [uuid_of(number) if number % 3 else f"task {number}" for number in range(240)]
-    waiting = dict.fromkeys(ids, b"1")
-    # Many of them due in the same millisecond.
-    await queue.enqueue(*(new_task(each, b"1", delay_ms=rng.choice([0, 50, 50])) for each in ids))
-    ended: Counter[str] = Counter()
-    leases: dict[str, Any] = {}
-    done, steps, fresh = False, 0, 0
-    while not done or waiting or leases:
-        queue.clock.advance(rng.choice([0, 0, 1, 20]))
-        choice = rng.choice(["upgrade", "move", "take", "settle", "change", "add"])
-        if choice == "upgrade" and not done:
-            done, steps = await queue.upgrade(), steps + 1
-        elif choice == "move":
-            await queue.promote()
-        elif choice == "take":
-            for lease in await queue.retrieve(rng.randrange(1, 12), lease_ms=10_000_000):
-                assert waiting.pop(lease.task.id) == lease.task.payload
-                leases[lease.task.id] = lease
-        elif choice == "settle" and leases:
-            lease = leases.pop(rng.choice(sorted(leases)))
-            # After a fifth nack the task would be dead, and no longer waiting.
-            if rng.random() < 0.7 or lease.task.attempt == 5:
-                await queue.ack(lease)
-                ended[lease.task.id] += 1
-            else:
-                await queue.nack(lease, delay_ms=rng.choice([0, 5]))
-                waiting[lease.task.id] = lease.task.payload
-        elif choice == "change" and waiting:
-            task_id = rng.choice(sorted(waiting))
-            if rng.random() < 0.5:
-                await queue.reschedule(task_id, 5, request_id=f"r{fresh}")
-            else:
-                assert not (await queue.cancel(task_id)).already
-                del waiting[task_id]
-                ended[task_id] += 1
-        elif choice == "add" and fresh < 40:
-            fresh += 1
-            task_id = uuid_of(1_000 + fresh)
-            await queue.add(task_id, b"2", delay_ms=rng.choice([0, 50]))
-            waiting[task_id] = b"2"
-            ids.append(task_id)
-    assert ended == Counter(ids)
-    assert names_in(queue) == {name_of(task_id) for task_id in ids}
-    assert_all_conserved(queue.server.sync)
-    await queue.controlled_store.close()
+MIGRATING_PROCESS = """
+import asyncio, sys
+from ddq.config import Settings
+from ddq.store.runtime.all_shards import migrate_all
+from ddq.store.runtime.open import open_store
+from ddq.store.topology import open_topology, parse_store_url
+
+async def run():
+    store = open_store(open_topology(parse_store_url(sys.argv[1])), Settings(promote_batch_count=1))
+    print("started")
+    await migrate_all(store)
+    await store.close()
+
+asyncio.run(run())
+"""
 
 
-async def test_a_refused_cancel_stays_refused_behind_an_upgrade(store_server: StoreServer) -> None:
-    queue, task_id = await older_queue(store_server), uuid_of(1)
-    assert (await error_of(queue.cancel(task_id, request_id="mine"))).reason == "TASK_NOT_FOUND"
-    await upgrade(queue)
-    await queue.add(task_id, delay_ms=60_000)
-    assert (await error_of(queue.cancel(task_id, request_id="mine"))).reason == "TASK_NOT_FOUND"
-    assert await queue.state(task_id) is TaskState.SCHEDULED
-    await queue.controlled_store.close()
+@pytest.mark.parametrize("seed", seeds(2))
+async def test_two_processes_are_killed_at_random_points(queue, open_store_here, seed):
+    rng, client = random.Random(seed), queue.server.sync
+    await settle_all(queue)
+    ids = [*IDS, *await add_many(queue, 3_000)]
+    tasks, expected = [await queue.get(each) for each in ids], stored_tasks(queue)
+    make_format_1(client, queue.shard)
+
+    def sequence():
+        return int(client.hget(queue.key("control"), "sequence"))
+
+    positions = set()
+    while not is_current(queue):
+        async with AsyncExitStack() as killed_at_exit:
+            for _ in range(2):
+                process = await killed_at_exit.enter_async_context(
+                    program(MIGRATING_PROCESS, queue.server.url)
+                )
+            last_step = sequence() + rng.randrange(1, 1_000)
+            while sequence() < last_step and not is_current(queue):
+                assert process.returncode in {None, 0}, await line_of(process)
+                await asyncio.sleep(0.001)
+        positions.add(client.hget(queue.key("control"), "moving"))
+    assert len(positions - {None}) > 1
+    assert stored_tasks(queue) == expected
+    assert [await queue.get(each) for each in ids] == tasks
 
 
-# Bounds ------------------------------------------------------------------------------------
+async def test_the_next_request_continues_after_an_outage(large, hold_steps, caplog):
+    failures = [WriteOutcomeUnknown("the connection was reset")] * 2
+
+    async def fail_twice():
+        if failures:
+            raise failures.pop()
+
+    hold_steps(fail_twice)
+    for _ in range(3):
+        # The request itself had no effect, whatever became of the step.
+        assert isinstance(await error_of(large.add("new")), StoreUnreachable)
+        await large.store.migrator.join()
+    assert "the migration of shard {jobs} has stopped" in caplog.text
+    assert (await large.add("new")).created
 
 
-async def test_tasks_of_one_moment_are_walked_once(store_server: StoreServer) -> None:
-    """The new names go to the front of that moment, behind which the walk must not start again."""
-    queue = await older_queue(store_server, promote_batch_count=10)
-    ids = [uuid_of(number) if number % 2 else f"task {number}" for number in range(400)]
-    await queue.enqueue(*(new_task(each, delay_ms=1_000) for each in ids))
-    store_server.reset_stats()
-    # Each step at whatever comes first among what is left; the last of them is a short one.
-    steps = 0
-    while not await queue.upgrade():
-        steps += 1
-        if steps % 3 == 0:
-            await queue.cancel(ids[steps * 37 % len(ids)])
-    assert 36 <= steps <= 41
-    assert names_in(queue) == {name_of(task_id) for task_id in ids}
-    commands = sum(store_server.commandstats().values())
-    assert commands < 400 * 15, "no step looks at all that is there"
-    await queue.controlled_store.close()
+async def test_a_page_token_from_format_1_continues_behind_its_task(queue):
+    ids = [uuid_of(number) for number in range(3)]
+    await queue.enqueue(*map(new_task, ids))
+    make_format_1(queue.server.sync, queue.shard)
+    cursor = Cursor(score=str(queue.clock.store_ms), id=ids[0].encode())
+    tasks, _ = await queue.store.jobs.list_tasks(
+        queue.name, TaskState.SCHEDULED, full=False, limit=10, cursor=cursor, call=call()
+    )
+    assert [task.id for task in tasks] == ids[1:]
 
 
-async def test_a_step_reads_a_bounded_number_of_bytes(store_server: StoreServer) -> None:
-    queue = await older_queue(store_server, promote_batch_count=100)
+# Limits ------------------------------------------------------------------------------------
+
+
+async def test_ten_times_the_tasks_take_ten_times_the_commands(controlled_store):
+    """Renamed tasks go to the front of their millisecond, where the scan must not start again."""
+    commands = []
+    for count in (500, 5_000):
+        queue = Queue(controlled_store, f"of-{count}")
+        await add_many(queue, count)
+        make_format_1(queue.server.sync, queue.shard)
+        queue.server.reset_stats()
+        while await queue.migrate(100):
+            pass
+        commands.append(sum(queue.server.commandstats().values()))
+    assert commands[1] < 11 * commands[0]
+
+
+async def test_a_step_reads_a_limited_number_of_bytes(queue):
     for number in range(9):
-        await queue.add(uuid_of(number), b"x" * MIB, delay_ms=number)
-    before = store_server.sync.info("stats")["total_net_output_bytes"]
-    assert await upgrade(queue) == 3
-    assert store_server.sync.info("stats")["total_net_output_bytes"] - before < MIB
-    assert [record[0] for record in records_in(queue)] == [128] * 9
-    await queue.controlled_store.close()
+        await queue.add(uuid_of(number), b"x" * MIB)
+    expected = stored_tasks(queue)
+    make_format_1(queue.server.sync, queue.shard)
+    assert [await queue.migrate(100) for _ in range(3)] == [5, 1, 0]
+    assert stored_tasks(queue) == expected
 
 
 # What was put there by hand ----------------------------------------------------------------
 
 
-@pytest.mark.parametrize("upgrades_first", [False, True])
-async def test_entries_that_are_no_tasks_do_not_stop_it(
-    store_server: StoreServer, upgrades_first: bool
-) -> None:
-    queue = await older_queue(store_server, promote_batch_count=3)
+async def test_entries_that_are_no_tasks_do_not_stop_it(damaged_queue):
+    queue = damaged_queue
     await queue.add(uuid_of(1), b"good")
-    read, due_ms = store_server.read, queue.clock.store_ms
-    for number, root in enumerate(("tasks", "ready", "leases", "dead", "finished")):
+    make_format_1(queue.server.sync, queue.shard)
+    read, due_ms = queue.server.read, queue.clock.store_ms
+    for number, root in enumerate(INDEXES):
         for member in (uuid_of(10 + number), f"orphaned {number}", b"\xff\x00"):
             read("ZADD", queue.key(root), due_ms, member)
     read("HSET", queue.key("payloads"), uuid_of(2), b"\xff")
@@ -368,26 +462,19 @@ async def test_entries_that_are_no_tasks_do_not_stop_it(
     for field in ("odd", "odd:", "cancel:x:y", f"cancel:999:r:{uuid_of(3)}"):
         read("HSET", queue.key("requests"), field, b"?")
         read("ZADD", queue.key("request_expiry"), due_ms + 10**9, field)
-    assert not await queue.upgrade()
-    if upgrades_first:
-        await upgrade(queue)
     await queue.promote()
-    await queue.reap()
     assert [lease.task.payload for lease in await queue.retrieve()] == [b"good"]
-    await queue.redrive_all()
-    queue.clock.advance(3_600_001)
-    await queue.collect()
-    if not upgrades_first:
-        await upgrade(queue)
-    for root in ("tasks", "ready", "dead", "finished"):
-        assert read("ZCARD", queue.key(root)) == 0, root
-    assert read("ZRANGE", queue.key("leases"), 0, -1) == [name_of(uuid_of(1))]
     assert read("HLEN", queue.key("requests")) >= 4
-    await queue.controlled_store.close()
-    store_server.sync.flushall()
 
 
-def test_the_shard_has_no_key_that_the_upgrade_does_not_know() -> None:
+@pytest.mark.parametrize("position", [b"", b"\x07\x00", b"\x01\x09123", b"\x01\x03abcid"])
+async def test_a_damaged_position_is_reported_and_skips_no_task(large, position):
+    large.server.sync.hset(large.key("control"), "moving", position)
+    assert "field moving is not a position" in (await error_of(large.add("new"))).message
+    large.server.sync.hdel(large.key("control"), "moving")
+
+
+def test_the_shard_has_no_key_that_the_migration_does_not_know() -> None:
     """A further key that holds ids has to be walked too, or is written by its own names."""
     assert set(ROOTS) == {
         "control", "tasks", "ready", "leases", "payloads", "states", "dead", "finished",

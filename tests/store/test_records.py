@@ -40,7 +40,7 @@ def new_task(payload: bytes, headers: dict[str, str], digest: bytes = b"d" * 16)
 
 
 def wide(task: NewTask, policy: RetryPolicy) -> bytes:
-    """A payload record as 0.2.0 wrote it."""
+    """A payload record in the wide layout."""
     head, content = pack_new_task(task, pack_policy(policy))
     return struct.pack(">BQQQ", 1, 7, 8, 9) + head[:28] + task.digest + head[28:] + content
 

@@ -5,7 +5,6 @@ import base64
 import gzip
 import json
 import re
-import runpy
 import zipfile
 from types import SimpleNamespace
 
@@ -16,18 +15,18 @@ from ddq.errors import StoreUnreachable
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.backup.archive import MANIFEST
 from ddq.store.runtime.backup.commands import PERMISSIONS
-from ddq.store.schema.keys import KEY_TYPES, ROOTS, TOPICS, TOPICS_CONFIRMED, ShardId
+from ddq.store.schema.keys import KEY_TYPES, ROOTS, TOPICS, TOPICS_CONFIRMED, ShardId, shard_of
+from ddq.store.schema.records import FORMAT
 from ddq.store.schema.scripts import script_texts
 from ddq.task import TaskState
 from tests.store.test_key_limit import add_due, drain, slot_members
-from tests.store.test_upgrade import WRITTEN, put_back
+from tests.store.test_recorded_stores import WRITTEN, put_back
 from tests.support.conservation import assert_all_conserved
-from tests.support.queue import Queue, call, error_of
+from tests.support.queue import Queue, error_of
 from tests.support.store import CLOCK_KEY, own_store
 from tests.topology.test_permissions import documented
 from tools.repo import ROOT
 
-SCRIPT = SimpleNamespace(**runpy.run_path(str(ROOT / "deploy/backup_topic.py")))
 NOT_OF_A_SHARD = {TOPICS, TOPICS_CONFIRMED, CLOCK_KEY}
 READS = {
     "hash": ["HGETALL"],
@@ -106,7 +105,7 @@ def rewrite(file, change):
 
 
 def save_without(queue, file, *roots):
-    """Write a file as the script of 0.3.0 did when those keys appeared after its SCAN."""
+    """Write a JSON backup that lacks some keys, as if they had appeared after its SCAN."""
     client = queue.server.sync
     client.set("ddq:heartbeat:{jobs}", 1)
     keys = {key.decode() for key in client.keys("ddq:*:{jobs}")} - {*map(queue.key, roots)}
@@ -182,7 +181,9 @@ async def test_the_slot_of_a_skipped_task_goes_to_the_next_task(queue, ddq):
 
 
 @pytest.mark.parametrize("version", WRITTEN)
-async def test_format_1_is_restored_and_stays_format_1(store_server, open_store_here, ddq, version):
+async def test_format_1_is_restored_and_migrated_at_its_first_use(
+    store_server, open_store_here, ddq, version
+):
     put_back(store_server, version)
     queue, before = Queue(open_store_here()), tasks(store_server)
     assert (await ddq("backup")).status == 0
@@ -190,18 +191,17 @@ async def test_format_1_is_restored_and_stays_format_1(store_server, open_store_
     assert (await ddq("restore")).status == 0
     assert tasks(store_server) == before
     queue.clock.set(WRITTEN[version]["now_ms"] + 10)
-    assert (await queue.survey()).format == queue.store.topics.store_format == 1
+    assert (await queue.get("later")).payload == b"due in an hour"
+    control = ShardId("jobs", shard_of("later", 2)).key("control")
+    assert store_server.sync.hget(control, "format") == b"%d" % FORMAT
 
 
-@pytest.mark.parametrize("form", [1, 4])
-async def test_a_newer_format_needs_an_upgraded_store(full, ddq, form):
-    await add_due(full, "ab")
+async def test_a_restore_gives_an_older_store_the_current_format(full, ddq):
     await ddq("backup")
     await full.delete_topic()
-    full.server.sync.hset(TOPICS_CONFIRMED, "format", form)
-    assert "ddq store upgrade" in (await ddq("restore")).said
-    await full.store.recovery_api.upgrade(call())
+    full.server.sync.hset(TOPICS_CONFIRMED, "format", 1)
     assert (await ddq("restore")).status == 0
+    assert full.server.sync.hget(TOPICS_CONFIRMED, "format") == b"%d" % FORMAT
 
 
 async def test_an_existing_topic_is_kept_and_a_running_server_serves_the_restored_one(
@@ -337,10 +337,10 @@ async def test_an_existing_file_is_replaced_only_on_request_by_a_complete_backup
 
 
 @pytest.mark.parametrize("root", [each for each in ROOTS if each not in {"control", "payloads"}])
-async def test_an_old_file_that_lacks_a_key_strands_no_task(full, file, open_store_here, root):
+async def test_an_old_file_that_lacks_a_key_strands_no_task(full, ddq, file, open_store_here, root):
     save_without(full, file, root)
     flush(full)
-    SCRIPT.restore(full.server.sync, file)
+    assert (await ddq("restore")).status == 0
     assert_all_conserved(full.server.sync)
     queue = Queue(open_store_here())
     await queue.promote()
@@ -360,7 +360,7 @@ async def test_the_indexes_of_options_are_rebuilt(full, ddq, file, roots):
     if len(roots) == 1:
         save_without(full, file, *roots)
     else:
-        # As `ddq store backup` of 0.3.0 saves the shard.
+        # As a writer that knows only format 2 saves the shard.
         full.server.sync.delete(*map(full.key, roots))
         await ddq("backup")
     flush(full)
@@ -373,8 +373,7 @@ async def test_an_old_file_that_lacks_payloads_is_restored_only_on_request(full,
     save_without(full, file, "payloads")
     file.write_text(file.read_text() + "\r\n", encoding="utf-8-sig")
     flush(full)
-    with pytest.raises(SystemExit, match=r"payloads of 4 tasks.*--skip-incomplete-tasks"):
-        SCRIPT.restore(full.server.sync, file)
+    assert re.search(r"payloads of 4 tasks.*--skip-incomplete-tasks", (await ddq("restore")).said)
     assert contents(full.server) == {}
     assert (await ddq("restore", "--skip-incomplete-tasks")).status == 0
     assert_all_conserved(full.server.sync)

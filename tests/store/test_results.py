@@ -6,10 +6,9 @@ from dataclasses import replace
 import pytest
 
 from ddq.config import HOUR_MS, LIMITS, MINUTE_MS, Settings
-from ddq.store.schema.keys import TOPICS_CONFIRMED
-from ddq.store.schema.records import FORMAT
 from ddq.store.schema.types import Cursor, ResultSettlement, Settlement
 from ddq.task import ResultStatus, TaskState
+from tests.support.formats import make_format_1
 from tests.support.queue import Queue, call, new_task
 
 NONE, KEPT, DROPPED = ResultStatus
@@ -38,18 +37,13 @@ def tight(open_store_here):
     return Queue(open_store_here(settings=Settings(result_budget_bytes=100)))
 
 
-@pytest.mark.parametrize("form", range(1, FORMAT + 1))
-async def test_every_format_keeps_the_first_result_also_through_an_upgrade(open_store_here, form):
-    queue = Queue(open_store_here())
-    queue.server.sync.hset(TOPICS_CONFIRMED, "format", form)
+async def test_the_first_result_is_kept_also_through_a_migration(queue):
     await queue.snooze(*await leased(queue, 1), 0)
     leases = await leased(queue, 1) + await queue.retrieve()
     for result, is_retry in ((b"first", False), (b"second", True)):
         acked = await ack(queue, leases, result)
         assert [(each.result_status, each.is_retry) for each in acked] == [(KEPT, is_retry)] * 2
-    assert (await queue.survey()).format == form
-    await queue.store.recovery_api.upgrade(call())
-    assert await queue.upgrade()
+    make_format_1(queue.server.sync, queue.shard)
     tasks = [await queue.get(each.task.id) for each in leases]
     assert {(task.result, task.snoozes) for task in tasks} == {(b"first", 0), (b"first", 1)}
     queue.clock.advance(HOUR_MS)

@@ -144,15 +144,6 @@ async def test_a_second_loss_is_detected_and_accepted_by_a_clock_that_is_behind(
     await rolled_back.add("a")
 
 
-async def test_a_loss_is_accepted_by_the_command_of_the_previous_release(
-    rolled_back, open_store_here
-):
-    await assert_rejected(rolled_back.add("a"))
-    # That command raises the number, and does not know the field "lost".
-    rolled_back.server.sync.hset(rolled_back.key("control"), "recovery", 5)
-    await Queue(open_store_here()).add("a")
-
-
 @pytest.mark.parametrize("flags", [(), ("--topic", "jobs")])
 async def test_a_flush_stays_detected_and_can_be_accepted(queue, open_store_here, flags):
     idle = Queue(queue.controlled_store, "idle")
@@ -176,7 +167,7 @@ async def test_a_new_process_can_accept_a_loss_with_a_confirmed_call(rolled_back
     rolled_back.server.sync.hset(TOPICS_CONFIRMED, "lost", 1)
     api = open_store_here().store.recovery_api
     await api.accept_rollback_of_registry(call())
-    await api.accept_rollback(*await api.topics(["jobs"], call()), call())
+    await api.accept_rollback(await rolled_back.topic(), call())
     await rolled_back.add("a")
 
 

@@ -525,22 +525,6 @@ async def _(queue: Queue) -> None:
     assert (moved.deposed, moved.count) == (True, 0)
 
 
-@reaches("enqueue", "OLD_FORMAT")
-async def _(queue: Queue) -> None:
-    for key in (TOPICS_CONFIRMED, queue.key("control")):
-        queue.server.sync.hset(key, "format", 2)
-    await queue.topic()
-    assert (await error_of(queue.add("a", key="k"))).reason == "UPGRADE_REQUIRED"
-
-
-@reaches("enqueue", "CANNOT_LIMIT")
-async def _(queue: Queue) -> None:
-    for key in (TOPICS_CONFIRMED, queue.key("control")):
-        queue.server.sync.hset(key, "format", 4)
-    await queue.topic()
-    assert (await error_of(queue.enqueue(limited("a")))).reason == "UPGRADE_REQUIRED"
-
-
 @reaches("enqueue", "SHARDED")
 async def _(queue: Queue) -> None:
     wide = Queue(queue.controlled_store, "wide")
@@ -548,13 +532,10 @@ async def _(queue: Queue) -> None:
     assert (await error_of(wide.enqueue(limited("a")))).reason == "INVALID_ARGUMENT"
 
 
-@reaches("enqueue", "CANNOT_FOLLOW")
+@reaches("registry", "FORMAT")
 async def _(queue: Queue) -> None:
-    await queue.add_leased("a")
-    for key in (TOPICS_CONFIRMED, queue.key("control")):
-        queue.server.sync.hset(key, "format", 3)
-    await queue.topic()
-    assert (await error_of(queue.follow("a"))).reason == "UPGRADE_REQUIRED"
+    queue.server.sync.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
+    assert "use a newer ddq" in (await error_of(queue.topic())).message
 
 
 def _register_purge_dead(status: str, task_id: str, reason: str) -> None:
@@ -726,7 +707,7 @@ async def _(queue: Queue) -> None:
 async def install(queue: Queue, uid: bytes, *, size: int = 0) -> bytes:
     """Install temporary keys that do not exist, and that should have ``size`` entries each."""
     keys = {root: f"ddq:restoring:{root}:{queue.shard.tag}" for root in ROOTS}
-    staged = StagedShard(queue.shard, keys, dict.fromkeys(ROOTS, size), FORMAT)
+    staged = StagedShard(queue.shard, keys, dict.fromkeys(ROOTS, size))
     arguments = staged.installation(uid, 1, discard_leftovers=False)
     script = load_scripts()["restore"]
     return (await queue.store.router.route(script, *arguments, call().deadline_s)).reply[0]
@@ -789,6 +770,7 @@ async def test_a_reset_of_the_clock_is_refused_while_the_clocks_are_apart(queue:
 REFUSALS = {
     "MALFORMED": "STORE_MALFORMED",
     "FORMAT": "STORE_MALFORMED",
+    "OLD_FORMAT": "",
     "TOPIC_CHANGED": "",
     "ROLLBACK": "ROLLBACK_DETECTED",
     "CLOCK_UNSAFE": "CLOCK_UNSAFE",
@@ -797,7 +779,7 @@ REFUSALS = {
 }
 
 
-@pytest.mark.parametrize("status", sorted(set(REFUSALS) - {"TOPIC_CHANGED"}))
+@pytest.mark.parametrize("status", sorted(name for name in REFUSALS if REFUSALS[name]))
 async def test_refusal_changes_nothing(queue: Queue, status: str) -> None:
     await queue.add("a")
     client, control = queue.server.sync, queue.key("control")

@@ -47,9 +47,13 @@ class FakeTopology:
 
 def router(*nodes: Node) -> Router:
     connections = {
-        (B, QUORUM): SimpleNamespace(unconfirmed_count=3, broken_because="a replica has left"),
-        (A, QUORUM): SimpleNamespace(unconfirmed_count=0, broken_because=""),
-        (A, FAST): SimpleNamespace(unconfirmed_count=0, broken_because=""),
+        (B, QUORUM): SimpleNamespace(
+            unconfirmed_count=3, sender=SimpleNamespace(broken_because="a replica has left")
+        ),
+        (A, QUORUM): SimpleNamespace(
+            unconfirmed_count=0, sender=SimpleNamespace(broken_because="")
+        ),
+        (A, FAST): SimpleNamespace(unconfirmed_count=0, sender=SimpleNamespace(broken_because="")),
     }
     fake: Any = SimpleNamespace(
         topology=FakeTopology(*nodes), nodes=DataNodes(2), connections=lambda: connections

@@ -1,12 +1,11 @@
 """DEBOUNCE_OR_FOLLOW: the newest enqueue of a leased task is scheduled when the lease ends."""
 
-import uuid
 from functools import partial
 
 import pytest
 
 from ddq.config import DEFAULTS, MIB
-from ddq.store.schema.keys import SUCCESSOR_PREFIX, TOPICS_CONFIRMED
+from ddq.store.schema.keys import SUCCESSOR_PREFIX
 from ddq.store.schema.types import Settlement
 from ddq.task import TaskState
 from tests.support.conservation import assert_all_conserved
@@ -195,22 +194,3 @@ async def test_a_damaged_successor_is_counted_and_the_task_is_retried(queue):
     task = await queue.get("a")
     assert (task.state, task.payload, task.attempt) == (TaskState.SCHEDULED, b"payload", 1)
     assert (await queue.survey()).counts["stray"] == 1
-
-
-@pytest.mark.parametrize("old_format", [1, 2, 3])
-async def test_an_older_store_debounces_but_needs_an_upgrade_for_a_successor(
-    store_server, open_store_here, old_format
-):
-    store_server.sync.hset(TOPICS_CONFIRMED, "format", old_format)
-    queue, task_id = Queue(open_store_here()), str(uuid.UUID(int=7))
-    await queue.add(task_id)
-    await queue.follow(task_id, b"debounced", key="k" if old_format == 3 else None)
-    lease = await queue.lease(task_id)
-    assert lease.task.payload == b"debounced"
-    assert "`ddq store upgrade`" in (await error_of(queue.follow(task_id))).message
-    assert (await queue.survey()).format == old_format
-    await open_store_here().store.recovery_api.upgrade(call())
-    assert (await queue.follow(task_id)).is_successor
-    assert await queue.upgrade()
-    await queue.ack(lease)
-    assert (await queue.lease(task_id)).task.payload == b"next"

@@ -292,25 +292,22 @@ async def test_auto_creation_can_be_switched_off(open_store_here: OpenStoreHere)
 
 
 @pytest.mark.parametrize(
-    ("name", "used"),
+    "name",
     [
-        ("fsync", TopicSettings(fsync=True)),
-        ("max_run_ms", TopicSettings(max_run_ms=1)),
-        ("max_bytes", TopicSettings(max_bytes=1)),
-        ("max_leased", TopicSettings(max_leased=1)),
-        ("max_leases_per_second", TopicSettings(max_leases_per_second=1)),
+        "fsync",
+        "max_run_ms",
+        "max_bytes",
+        "max_leased",
+        "max_leases_per_second",
+        "dead_retention_ms",
     ],
 )
-def test_a_later_setting_is_written_only_where_it_is_used(name: str, used: TopicSettings) -> None:
-    # An older version takes a topic with a setting that it does not know for damaged, and leaves
-    # it out.
-    topic = Topic("mail", b"u" * 16, 1, 1, TopicSettings(), 7)
-    plain, with_it = pack_document(topic), pack_document(replace(topic, settings=used))
-    assert name.encode() not in plain
-    assert name.encode() in with_it
-    head = b"u" * 16 + (1).to_bytes(8, "big")
-    assert unpack_topic("mail", head + plain).settings == TopicSettings()
-    assert unpack_topic("mail", head + with_it).settings == used
+def test_a_setting_that_a_stored_topic_lacks_is_off(name: str) -> None:
+    settings = TopicSettings(**{name: 1})
+    document = json.loads(pack_document(Topic("mail", b"u" * 16, 1, 1, settings, 7)))
+    del document["settings"][name]
+    topic = unpack_topic("mail", b"u" * 24 + json.dumps(document).encode())
+    assert not getattr(topic.settings, name)
 
 
 def test_a_setting_of_a_newer_version_is_named_with_the_remedy() -> None:

@@ -6,7 +6,7 @@ import re
 
 from typer.main import get_command
 
-from chaos.cli.app import RETIRED_NAMES, app
+from chaos.cli.app import app
 from tools.repo import ROOT
 
 
@@ -14,6 +14,6 @@ def make_targets() -> set[str]:
     """Every name that `make` takes."""
     text = (ROOT / "Makefile").read_text()
     named = set(re.findall(r"^([a-z0-9-]+):", text, flags=re.MULTILINE))
-    commands = {*getattr(get_command(app), "commands"), *RETIRED_NAMES}  # noqa: B009 - not typed
+    commands = getattr(get_command(app), "commands")  # noqa: B009 - not typed
     prefixes = re.findall(r"^([a-z]+-)%:", text, flags=re.MULTILINE)
     return named | {prefix + command for prefix in prefixes for command in commands}

@@ -13,7 +13,7 @@ from ddq.store.pipeline.runner import Call
 from ddq.store.scheduler_api import Leadership, Moved, Survey
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.options import pack_options
-from ddq.store.schema.records import content_digest
+from ddq.store.schema.records import content_digest, pack_topic_policy
 from ddq.store.schema.types import (
     CancelItem,
     Changed,
@@ -342,11 +342,12 @@ class Queue:
         count, _ = await self.store.scheduler_api.collect(await self.topic(), self.shard, call())
         return count
 
-    async def upgrade(self, shard: int = 0) -> bool:
-        """One step of an upgrade; whether it was the last one."""
-        return await self.store.scheduler_api.upgrade(
-            await self.topic(), ShardId(self.name, shard), self.store.topics.store_format, call()
-        )
+    async def migrate(self, limit: int, shard: int = 0) -> int:
+        """Run one step of a migration, and return how many entries are left."""
+        topic = await self.store.topics.require(self.name, call())
+        args = (pack_topic_policy(topic.settings.retry_policy), limit)
+        reply = await self.store.scripts.run_on_shard(topic, shard, "migrate", args, call())
+        return int(reply.body[0][1])
 
     def forget_confirmed(self) -> None:
         """Forgets the confirmed writes, as a process does that has just started."""

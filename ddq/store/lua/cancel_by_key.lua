@@ -16,7 +16,7 @@ if refusal then return refusal end
 local request_id, key = ARGV[ARGS + 1], ARGV[ARGS + 2]
 local revoke, limit = ARGV[ARGS + 3] == '1', tonumber(ARGV[ARGS + 4])
 -- The request's stored progress: the sequence number at its first call, the cancelled and running counts, the
--- done flag, and the last id processed. The record's name has the prefix 'key ', or a format upgrade would
+-- done flag, and the last id processed. The record's name has the prefix 'key ', or migrate.lua would
 -- mistake a key that looks like a UUID for a task id and rename the record.
 local HEAD, HEAD_BYTES, name = '>I8I8I8B', 25, 'key ' .. key
 local cut, cancelled, running, done, after = control.sequence, 0, 0, 0, ''

@@ -9,8 +9,7 @@ if refusal then return refusal end
 
 local limit = tonumber(ARGV[ARGS + 1])
 local old = string.format('%.0f', now - control.retention_ms)
-local tombstones =
-  packed_ids(run('ZRANGEBYSCORE', K.finished, '-inf', old, 'LIMIT', 0, limit), 1)
+local tombstones = run('ZRANGEBYSCORE', K.finished, '-inf', old, 'LIMIT', 0, limit)
 local collected = 0
 for at, id in ipairs(tombstones) do
   -- Check the read limit although finished tasks have no payload: an index entry that was added by hand may
@@ -36,7 +35,7 @@ end
 local dead, dead_count = {}, 0
 if control.dead_retention_ms > 0 then
   local died_by = string.format('%.0f', now - control.dead_retention_ms)
-  dead = packed_ids(run('ZRANGEBYSCORE', K.dead, '-inf', died_by, 'LIMIT', 0, limit), 1)
+  dead = run('ZRANGEBYSCORE', K.dead, '-inf', died_by, 'LIMIT', 0, limit)
 end
 for at, id in ipairs(dead) do
   if not read_ahead(dead, at, 1) then break end

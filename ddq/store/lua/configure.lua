@@ -7,7 +7,6 @@
 -- argv: retention_ms      how long the tombstone of a finished task is kept
 -- argv: journal           '1' to log every state change in the shard's journal, else '0'
 -- argv: journal_max       approximate maximum number of journal entries
--- argv: format            storage format of a new shard; an existing shard keeps its format
 -- argv: policy            the topic's retry policy, packed by records.py; added to the shard's policy table
 -- argv: max_bytes         maximum size of the payloads and headers in this shard; 0 for no limit
 -- argv: max_leased        maximum number of this shard's tasks leased at the same time; 0 for no limit
@@ -39,9 +38,6 @@ elseif control.erased == 1 and not revived or control.settings_revision > CALL.s
   return newer()
 end
 local resumed = control.paused == 1 and ARGV[ARGS + 1] == '0'
-local format = math.max(1, control.format)
-if not control.uid or control.erased == 1 then format = math.max(format, tonumber(ARGV[ARGS + 7])) end
-control.format = format
 -- The used budget for results is a share of the retention (see ack_result.lua). Keep that share: the same time
 -- ahead would be a greater share of a shorter retention.
 local old_period_ms = math.max(control.retention_ms, RESULTS_PERIOD_MIN_MS)
@@ -50,24 +46,24 @@ local used_us = period_ms < old_period_ms and as_ms(read('HGET', K.control, 'res
 if used_us > 0 then
   set_control('results_until_us', now * 1000 + math.floor(used_us / old_period_ms * period_ms))
 end
-redis.call('HSET', K.control, 'format', format, 'uid', CALL.uid, 'shards', CALL.shards,
+redis.call('HSET', K.control, 'format', FORMAT, 'uid', CALL.uid, 'shards', CALL.shards,
   'settings_revision', CALL.settings_revision, 'paused', ARGV[ARGS + 1],
   'deleting', ARGV[ARGS + 2], 'max_tasks', ARGV[ARGS + 3], 'retention_ms', ARGV[ARGS + 4],
   'journal', ARGV[ARGS + 5], 'journal_max', ARGV[ARGS + 6], 'erased', 0)
-keep_policy(ARGV[ARGS + 8])
-local max_bytes = tonumber(ARGV[ARGS + 9])
+keep_policy(ARGV[ARGS + 7])
+local max_bytes = tonumber(ARGV[ARGS + 8])
 if max_bytes > 0 and control.max_bytes == 0 then
   -- max_bytes is being turned on. Existing tasks were never added to the byte counter, so note the sequence
   -- number: only later tasks are added, and only they are subtracted when they finish.
   redis.call('HSET', K.control, 'bytes_from', control.sequence, 'n:bytes', 0)
 end
-if max_bytes ~= control.max_bytes then redis.call('HSET', K.control, 'max_bytes', ARGV[ARGS + 9]) end
-local limits = ARGV[ARGS + 10] .. ' ' .. ARGV[ARGS + 11]
+if max_bytes ~= control.max_bytes then redis.call('HSET', K.control, 'max_bytes', ARGV[ARGS + 8]) end
+local limits = ARGV[ARGS + 9] .. ' ' .. ARGV[ARGS + 10]
 if limits == '0 0' then limits = '' end
 local other_limits = limits ~= control.limits
 if other_limits then redis.call('HSET', K.control, 'limits', limits) end
-if tonumber(ARGV[ARGS + 12]) ~= control.dead_retention_ms then
-  redis.call('HSET', K.control, 'dead_retention_ms', ARGV[ARGS + 12])
+if tonumber(ARGV[ARGS + 11]) ~= control.dead_retention_ms then
+  redis.call('HSET', K.control, 'dead_retention_ms', ARGV[ARGS + 11])
 end
 if resumed or other_limits then
   hint('due', first_score(K.tasks) or now)

@@ -26,10 +26,7 @@
 -- returns:   FULL         the shard already holds max_tasks tasks; `revision` is the number of its dead tasks
 -- returns:   FULL_BYTES   the task would take the shard over max_bytes; `revision` as for FULL
 -- returns:   OVERSIZED    the task alone exceeds the shard's max_bytes
--- returns:   OLD_FORMAT   the task has options, which the shard's storage format cannot hold
--- returns:   CANNOT_LIMIT  the task has a key limit, which the shard's storage format cannot hold
 -- returns:   SHARDED      the task has a key limit, and the topic has several shards
--- returns:   CANNOT_FOLLOW  the task is leased, and the shard's storage format cannot hold a successor
 -- returns:   MALFORMED    a stored record of the task or of the request is damaged
 local refusal = begin({ writes_at_end = true })
 if refusal then return refusal end
@@ -96,10 +93,8 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     if options ~= '' then
       if control.has_key_limits == 0 and option(options, KEY_LIMIT) then
         if control.shards > 1 then return 'SHARDED', 0, 0, 0, 0 end
-        if control.format < KEY_LIMIT_FORMAT then return 'CANNOT_LIMIT', 0, 0, 0, 0 end
         set_control('has_key_limits', 1)
       end
-      if control.format < OPTIONS_FORMAT then return 'OLD_FORMAT', 0, 0, 0, 0 end
       extra = { options = options }
     end
   end
@@ -118,8 +113,6 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     return describe((same or mode == 'existing') and 'EXISTS' or 'CONFLICT', t)
   elseif t and refuse_replacement(mode, t, expected) then
     return describe(refuse_replacement(mode, t, expected), t)
-  elseif t and t.state == LEASED and control.format < SUCCESSORS_FORMAT then
-    return describe('CANNOT_FOLLOW', t)
   elseif control.max_tasks > 0 and held >= control.max_tasks
       and not (t and (HELD[t.state] or t.cut_from)) then
     return 'FULL', 0, dead_count(), 0, 0

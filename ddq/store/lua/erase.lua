@@ -33,6 +33,6 @@ if left > 0 then return finish({ 0 }) end
 -- All indexes are empty, so any data left in the hashes was added by hand; UNLINK frees it in the background.
 -- finish() writes the sequence number back, so that revisions keep growing if the topic is created again.
 for i = 1, #KEYS do run('UNLINK', KEYS[i]) end
-redis.call('HSET', K.control, 'format', math.max(1, control.format), 'uid', CALL.uid, 'erased', 1,
+redis.call('HSET', K.control, 'format', FORMAT, 'uid', CALL.uid, 'erased', 1,
   'settings_revision', control.settings_revision)
 return finish({ 1 })

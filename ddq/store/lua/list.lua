@@ -25,44 +25,21 @@ local score, id = ARGV[ARGS + 6], ARGV[ARGS + 7]
 local key = ARGV[ARGS + 8] or ''
 local reverse = ARGV[ARGS + 9] == '1'
 local by_key = key ~= '' and not reverse
-local range = reverse and 'ZREVRANGE' or 'ZRANGE'
-
--- Returns the rank of the first entry after (score, id), in the direction of the scan. That entry may be gone, so
--- this does a binary search among the entries with the same score; starting at the first would repeat them.
-local function first_rank(index)
-  if score == '' then return 0 end
-  local last = packed_id(id)
-  -- During a format upgrade the entry may still have its text id. Loading the task renames the entry.
-  if control.moving then load(last) end
-  local low = run('ZCOUNT', index, reverse and '(' .. score or '-inf', reverse and '+inf' or '(' .. score)
-  local high = low + run('ZCOUNT', index, score, score)
-  while low < high do
-    local middle = math.floor((low + high) / 2)
-    local member = run(range, index, middle, middle)[1]
-    if member ~= last and is_behind(member, last) ~= reverse then
-      high = middle
-    else
-      low = middle + 1
-    end
-  end
-  return low
-end
 
 -- Read one entry more than the limit, so that the caller knows where the shard continues.
 local page = {}
 if by_key then
-  for at, each in ipairs(ids_of_key(key, packed_id(id), limit + 1)) do page[2 * at - 1], page[2 * at] = each, '0' end
+  for at, each in ipairs(ids_of_key(key, id, limit + 1)) do page[2 * at - 1], page[2 * at] = each, '0' end
 else
-  local from = first_rank(INDEX[state])
-  page = packed_ids(run(range, INDEX[state], from, from + limit, 'WITHSCORES'), 2)
+  local from = rank_after(INDEX[state], score, packed_id(id), reverse)
+  page = run(reverse and 'ZREVRANGE' or 'ZRANGE', INDEX[state], from, from + limit, 'WITHSCORES')
 end
 if ARGV[ARGS + 2] == 'scores' then
   local scores = {}
   for at = 2, #page, 2 do scores[at / 2] = page[at] end
   return finish(scores)
 end
--- Keep the extra entry from read_ahead(). During a format upgrade that would rename it, and could move it before
--- the end of this page.
+-- The extra entry is not part of this page.
 local next_id, next_score = page[2 * limit + 1], page[2 * limit + 2]
 page[2 * limit + 2], page[2 * limit + 1] = nil, nil
 local results, entries, bytes = {}, {}, 0

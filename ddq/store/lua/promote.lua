@@ -26,8 +26,8 @@ set_control('leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 local moved, taken, late_ms = 0, 0, -1
 local waiting = 0   -- moved tasks with a key limit; finish() sends the hint for those that get a slot
 if control.paused == 0 then
-  local due = packed_ids(run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
-    'WITHSCORES', 'LIMIT', 0, tonumber(ARGV[ARGS + 4])), 2)
+  local due = run('ZRANGEBYSCORE', K.tasks, '-inf', string.format('%.0f', now),
+    'WITHSCORES', 'LIMIT', 0, tonumber(ARGV[ARGS + 4]))
   for at = 1, #due, 2 do
     if not read_ahead(due, at, 2) then break end
     local id = due[at]

@@ -34,7 +34,7 @@ local was_done = walk.state == 0
 while limit > 0 and walk.state ~= 0 do
   local index = INDEX[walk.state]
   local from = rank_behind(index, walk.score, walk.id)
-  local page = packed_ids(run('ZRANGE', index, from, from + limit - 1, 'WITHSCORES'), 2)
+  local page = run('ZRANGE', index, from, from + limit - 1, 'WITHSCORES')
   local pass = has_two_passes and walk.state == READY and (as_ms(walk.score) >= WAITING and 1 or 2)
   for at = 1, #page, 2 do
     if pass == 2 and as_ms(page[at + 1]) >= WAITING then break end

@@ -24,8 +24,8 @@ redis.call('HSET', K.control, 'leader_until_ms', now + tonumber(ARGV[ARGS + 3]))
 
 local randoms = ARGS + 3
 local moved = 0
-local expired = packed_ids(run('ZRANGEBYSCORE', K.leases, '-inf', string.format('%.0f', now),
-  'LIMIT', 0, #ARGV - randoms), 1)
+local expired = run('ZRANGEBYSCORE', K.leases, '-inf', string.format('%.0f', now),
+  'LIMIT', 0, #ARGV - randoms)
 for i, id in ipairs(expired) do
   if not read_ahead(expired, i, 1) then break end
   local t = examine(id, LEASED)

@@ -2,17 +2,16 @@
 -- revision and settings.
 -- prelude: clock (this script does not use a shard's keys)
 -- flags: allow-oom
--- keys: ddq:topics, and ddq:confirmed:{ddq:topics} in the same Cluster slot for the registry's own state. The
--- keys:   second key is separate because ddq 0.1 takes every field of ddq:topics except '#' for a topic.
+-- keys: ddq:topics, and ddq:confirmed:{ddq:topics} in the same Cluster slot for the registry's own state
 -- argv: action            to read: 'get', 'many', 'page', 'version', 'bookmark'. To change a topic: 'create',
 -- argv:                   'update', 'delete', 'catch_up', and for a restore 'reserve' (create) and 'activate'
--- argv:                   (update). Others: 'accept_rollback', 'upgrade', 'set_bookmark'
+-- argv:                   (update). Others: 'accept_rollback', 'set_bookmark', and 'open', which sets the store's
+-- argv:                   format and then acts as 'version'
 -- argv: name              the topic's name; for a bookmark, the name of the command that stores its progress;
 -- argv:                   else ''
 -- argv: random            8 random bytes that tag a change to a topic, and end the uid of a new topic
--- argv: expected          update, activate, catch_up, delete: the revision that the topic must have. create,
--- argv:                   reserve, upgrade: a storage format. page: the page size. accept_rollback: the new
--- argv:                   recovery number
+-- argv: expected          update, activate, catch_up, delete: the revision that the topic must have. page: the
+-- argv:                   page size. accept_rollback: the new recovery number
 -- argv: document          create, reserve, update, activate: the settings as JSON, stored unparsed. page: the
 -- argv:                   cursor, '0' for the first page. catch_up: the topic uid that a shard has.
 -- argv:                   set_bookmark: the topic at which the command resumes, or ''
@@ -23,8 +22,8 @@
 -- argv: clock_ms          the caller's clock
 -- argv: names             many: up to 1,000 topic names. catch_up: the settings revision that the shard has.
 -- argv:                   activate: optionally the record of the restore, stored unparsed
--- returns: {status, value, {process's call count, recovery number, storage format of new shards, time of the
--- returns:   call count, change counter '#', 1 if a detected loss is not yet accepted or else 0}}
+-- returns: {status, value, {process's call count, recovery number, time of the call count, change
+-- returns:   counter '#', 1 if a detected loss is not yet accepted or else 0}}
 -- returns:   value        the topic's current record, or '' if there is none. many: {record or nil ...}. page:
 -- returns:                {cursor, name, record ...}. version: {change counter, tag of the last change, number
 -- returns:                of topics}. bookmark: the topic's name
@@ -33,7 +32,9 @@
 -- returns:   REVISION     the topic does not have the expected revision, or does not exist
 -- returns:   EXPIRED      the call arrived after not_after_ms; no topic changed
 -- returns:   ROLLBACK     the store has lost confirmed writes, and no operator has accepted the loss
+-- returns:   FORMAT       the store has a newer format; nothing changed
 -- returns:   MALFORMED    a key or the topic's record is damaged
+local FORMAT = 5 -- as in prelude/control.lua
 local key, confirmed = KEYS[1], KEYS[2]
 local action, name, random, expected, document = unpack(ARGV)
 local not_after_ms = tonumber(ARGV[6] or 0)
@@ -46,6 +47,9 @@ local function refuse(status, detail)
   return { status, detail }
 end
 
+-- Check this first, because a newer format may have other fields and key types.
+local format = tonumber(redis.pcall('HGET', confirmed, 'format') or 0) or 0
+if format > FORMAT then return refuse('FORMAT', 'the store has format ' .. format) end
 for _, each in ipairs(KEYS) do
   local kind = redis.call('TYPE', each).ok
   if kind ~= 'none' and kind ~= 'hash' then
@@ -62,11 +66,11 @@ if record ~= '' and #record < 24 then
 end
 local PROCESS_KEPT_MS = 7200000
 local process, acked = ARGV[7] or '', tonumber(ARGV[8] or 0)
-local known = redis.call('HMGET', confirmed, 'recovery', 'format', 'lost', 'names_removed_ms')
-local recovery, format = tonumber(known[1] or 0) or 0, tonumber(known[2] or 1) or 1
+local known = redis.call('HMGET', confirmed, 'recovery', 'lost', 'names_removed_ms')
+local recovery = tonumber(known[1] or 0) or 0
 -- `recovery` grows each time an operator accepts a loss of confirmed writes. Detecting a loss stores a higher
 -- number, `needed`, and calls are rejected until accept_rollback raises `recovery` to it. 0 means no loss.
-local needed = tonumber(known[3] or 0) or 0
+local needed = tonumber(known[2] or 0) or 0
 local process_count, process_ms = 0, 0
 if process ~= '' then
   -- Detect lost writes as find_rollback() in prelude/control.lua does. A store that has lost the registry looks
@@ -77,7 +81,7 @@ if process ~= '' then
   -- call counter look old. Stamp the counter with the later of the two clocks, and expire it by the earlier.
   local clock_ms, store_ms = tonumber(ARGV[10]), now_ms()
   process_ms = math.max(store_ms, clock_ms)
-  local removed_ms = tonumber(known[4] or 0) or 0
+  local removed_ms = tonumber(known[3] or 0) or 0
   if acked > process_count then
     local known_recovery, confirmed_ms, changes = ARGV[9]:match('^(%d+) (%d+) (%d+)$')
     local expired = not seen and ordinal >= tonumber(changes)
@@ -90,10 +94,11 @@ if process ~= '' then
     end
     process_count = acked
   end
-  -- Some actions must work before an operator accepts a loss of writes. A server needs 'version' to start, and
+  -- Some actions must work before an operator accepts a loss of writes. A server needs 'open' to start, and
   -- an embedded store can be repaired only while its server runs. A backup must be restored before the loss is
   -- accepted, or producers would recreate its topics first.
-  if recovery < needed and not ({ version = true, reserve = true, activate = true, accept_rollback = true })[action] then
+  local allowed = { open = true, version = true, reserve = true, activate = true, accept_rollback = true }
+  if recovery < needed and not allowed[action] then
     return refuse('ROLLBACK', 'detected earlier on ' .. key .. ', and not accepted yet')
   end
   if not seen then
@@ -115,9 +120,14 @@ if process ~= '' then
 end
 local changes = ordinal -- value of the registry's change counter, the field '#', after this script
 local function reply(status, value)
-  return { status, value, { process_count, recovery, format, process_ms, changes, recovery < needed and 1 or 0 } }
+  return { status, value, { process_count, recovery, process_ms, changes, recovery < needed and 1 or 0 } }
 end
 
+-- The shards that this release creates or migrates have its format, so the store must say so. ddq 0.10.0 allows
+-- only the features of the store's format.
+local creates = action == 'create' or action == 'reserve'
+if format < FORMAT and (creates or action == 'open') then redis.call('HSET', confirmed, 'format', FORMAT) end
+if action == 'open' then action = 'version' end
 local revision = record ~= '' and struct.unpack('>I8', record, 17) or 0
 
 -- Reads also write, so that WAIT confirms that this node is still the master (see begin() in
@@ -155,30 +165,16 @@ if action == 'set_bookmark' then
   redis.call('HSET', confirmed, 'bookmark:' .. name, document)
   return reply('OK', '')
 end
-if action == 'upgrade' then
-  -- Never lower the storage format: shards of the higher format may already exist.
-  format = math.max(format, tonumber(expected))
-  redis.call('HSET', confirmed, 'format', format)
-  return reply('OK', '')
-end
 -- The field '#', which is not a valid topic name, counts the registry's changes and supplies uids and
 -- revisions. A recreated topic therefore has a greater uid than its predecessor, so a shard can tell which
 -- caller is outdated. The two also never share a revision; otherwise a stalled deletion of the old topic could
 -- remove the new topic.
 local is_expired = not_after_ms > 0 and now_ms() > not_after_ms
-local creates = action == 'create' or action == 'reserve'
--- The counter stays 0 until the first topic exists. Otherwise a rejected request would make a new store look
--- like a store of format 1.
-if ordinal > 0 or record ~= '' or (creates and not is_expired) then changes = ordinal + 1 end
+changes = ordinal + 1
 redis.call('HSET', key, '#', changes)
 if is_expired then return reply('EXPIRED', record) end
 if creates then
   if record ~= '' then return reply('EXISTS', record) end
-  -- The store's first topic sets the storage format. No older ddq can be using a store that never had a topic.
-  if ordinal == 0 and not known[2] then
-    format = tonumber(expected)
-    redis.call('HSET', confirmed, 'format', format)
-  end
   -- Backups carry this id, which tells a store that lost everything from the store that was saved.
   if not redis.call('HGET', confirmed, 'store_id') then redis.call('HSET', confirmed, 'store_id', random) end
   record = struct.pack('>I8', ordinal + 1) .. random

@@ -3,8 +3,7 @@
 -- prelude: clock (the shard may not exist yet)
 -- flags: allow-oom
 -- keys: the shard's keys, then the temporary keys in the same order
--- argv: uid               the uid that the registry reserved for the topic; '' keeps the backup's uid and
--- argv:                   revision
+-- argv: uid               the uid that the registry reserved for the topic
 -- argv: revision          the revision of the reserved topic
 -- argv: discard           '1' to overwrite tasks that an earlier topic with this name left in the shard
 -- argv: 2 per key: the command that counts the key's entries, and the expected count
@@ -42,12 +41,9 @@ for i = 1, size do
     redis.call('PERSIST', KEYS[i])
   end
 end
-if uid ~= '' then
-  -- Keep the higher of the shard's old sequence number and the backup's, so that new task revisions exceed all
-  -- earlier revisions under this topic name.
-  local sequence = math.max(tonumber(old[4] or 0) or 0, tonumber(redis.call('HGET', control_key, 'sequence') or 0) or 0)
-  redis.call('HSET', control_key, 'uid', uid, 'settings_revision', revision, 'sequence', string.format('%.0f', sequence))
-  redis.call('HDEL', control_key, 'lost')
-end
-redis.call('HDEL', control_key, 'nonce', 'leader_until_ms')
+-- Keep the higher of the shard's old sequence number and the backup's, so that new task revisions exceed all
+-- earlier revisions under this topic name.
+local sequence = math.max(tonumber(old[4] or 0) or 0, tonumber(redis.call('HGET', control_key, 'sequence') or 0) or 0)
+redis.call('HSET', control_key, 'uid', uid, 'settings_revision', revision, 'sequence', string.format('%.0f', sequence))
+redis.call('HDEL', control_key, 'lost', 'nonce', 'leader_until_ms')
 return { 'OK' }

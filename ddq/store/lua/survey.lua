@@ -4,13 +4,12 @@
 -- flags: allow-oom
 -- argv: none
 -- returns: {{counter, value ...}, number of tombstones, score of the first deliverable task, leader's epoch,
--- returns:   leader's id as in the journal, leader_until_ms, format, limited, {event, count ...}, number of
+-- returns:   leader's id as in the journal, leader_until_ms, limited, {event, count ...}, number of
 -- returns:   tasks that wait for their key, {{key, limit, slots taken, tasks waiting, holders} ...},
 -- returns:   keys_still_ms, next_due_ms, next_expiry_ms, next_collect_ms, next_deadline_ms}; a score or next_* time is -1 if
 -- returns:   there is none
 -- returns:   holders      a text that changes when a slot of the key passes on; '' if its first slot is not leased
 -- returns:   keys_still_ms  since when a task waits for its key and no key has got a slot; -1 if unknown
--- returns:   format       the shard's storage format; the old format while an upgrade is in progress
 -- returns:   limited      1 if the topic's concurrency limit or rate limit holds ready tasks back, else 0
 local refusal = begin()
 if refusal then return refusal end
@@ -31,7 +30,6 @@ local limited = control.limits ~= '' and ready > 0 and lease_room() <= 0
 return finish({
   figures, run('ZCARD', K.finished), first_ms < WAITING and first_ms or -1, control.epoch,
   control.nonce and leader_id(control.nonce) or '', control.leader_until_ms,
-  control.moving and COMPACT - 1 or control.format,
   limited and 1 or 0,
   {
     'failed_attempts', control.failed_attempts, 'dead_lettered', control.dead_lettered,

@@ -43,7 +43,7 @@ from ddq.store.schema.errors import NOT_HERE, NotHereError, store_error
 from ddq.store.schema.scripts import Script
 from ddq.store.topology import is_lost_role
 
-log = logging.getLogger("ddq.store.commit")
+log = logging.getLogger(__name__)
 
 PIPELINE_MAX_COUNT = 512
 PIPELINE_MAX_BYTES = 8 * 1024 * 1024

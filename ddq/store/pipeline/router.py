@@ -33,7 +33,7 @@ from ddq.store.without_terms.timing_rule import Timing
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics
 
-log = logging.getLogger("ddq.store.router")
+log = logging.getLogger(__name__)
 
 MIGRATION_PAUSE_S = 0.05
 """The pause before retrying a script whose Cluster slot is being migrated."""

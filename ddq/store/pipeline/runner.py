@@ -1,14 +1,14 @@
 """Adds the arguments for the checks that all scripts share, and decodes their errors.
 
-The checks are in prelude/control.lua: the topic's revision, the clocks, the request's expiry, and
-whether the store has lost confirmed writes (rollback.py).
+The checks are in prelude/control.lua: the storage format, the topic's revision, the clocks, the
+request's expiry, and whether the store has lost confirmed writes (rollback.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -118,7 +118,12 @@ class ScriptRunner:
         default: the durability of the registry, and the default durability of new topics.
         scripts: the scripts by name; see load_scripts.
         metrics: counts scripts and their errors.
+
+    Attributes:
+        on_old_format: migrates a shard that has rejected a script, or raises; set by open_store.
     """
+
+    on_old_format: Callable[[Topic, ShardId, Call], Awaitable[None]]
 
     def __init__(
         self,
@@ -140,8 +145,6 @@ class ScriptRunner:
         self._clock = clock
         self._entropy = entropy
         self._ledgers = Ledgers(entropy, clock)
-        self.store_format = 1
-        """The storage format for new shards, from the registry's latest reply."""
         self.registry_recovery = 0
         """The number of the registry's last accepted loss, from its latest reply; 0 for none."""
         self.registry_is_lost = False
@@ -208,6 +211,9 @@ class ScriptRunner:
                 with tracing.current.script(name, topic.name, level.mode.name):
                     committed = await running
             status, store_ms, sequence, lineage, *body = committed.reply
+            if status == b"OLD_FORMAT":
+                await self.on_old_format(topic, shard, call)
+                continue
             # If the store was paused, it reads its clock long after the send, which looks like
             # clock skew. The rejected script changed nothing, so resend it until the deadline.
             if status != b"CLOCK_UNSAFE" or not sent.explains(store_ms, skew_ms):
@@ -263,9 +269,9 @@ class ScriptRunner:
             waits_for_slot=call.waits_for_slot,
         )
         status, value, *figures = committed.reply
-        if status in (b"MALFORMED", b"ROLLBACK"):
+        if status in (b"FORMAT", b"MALFORMED", b"ROLLBACK"):
             raise refusal(status.decode(), value.decode(errors="replace"), "")
-        count, recovery, self.store_format, counted_ms, changes, lost = figures[0]
+        count, recovery, counted_ms, changes, lost = figures[0]
         self.registry_recovery, self.registry_is_lost = recovery, bool(lost)
         if ledger:
             ledger.confirm(REGISTRY, count, recovery, counted_ms, changes)

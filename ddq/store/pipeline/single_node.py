@@ -16,7 +16,7 @@ from ddq.store.connection import Command, Connection, NotSentError, Reply, Reply
 from ddq.store.topology.info import INFO_REPLICATION, info_fields, role_from_info
 from ddq.store.topology.master import ask_role
 
-log = logging.getLogger("ddq.store.pipeline.replica_guard")
+log = logging.getLogger(__name__)
 
 RESUME_AFTER_S = 60.0
 """How long the store must show no replica before writes resume.

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ddq.errors import StoreMalformed
 from ddq.store.pipeline.runner import Call, ScriptRunner, Steps
 from ddq.store.schema.keys import ShardId
-from ddq.store.schema.records import FORMAT, pack_topic_policy
+from ddq.store.schema.records import pack_topic_policy
 from ddq.task import Topic
 
 MICROSECONDS = 1_000_000
@@ -50,8 +50,8 @@ class ShardSettings:
         """Copy the topic's settings to one shard, unless the shard has newer settings.
 
         Returns:
-            The shard's uid and revision if its settings are newer, otherwise None. A shard that ddq
-            0.2 erased has no revision, and also gives None.
+            The shard's uid and revision if its settings are newer, otherwise None. A shard that was
+            erased in format 1 may have no revision, and then also gives None.
 
         Raises:
             StoreMalformed: the shard's keys are left over from an earlier topic of the same name.
@@ -76,7 +76,6 @@ class ShardSettings:
                 settings.tombstone_retention_ms,
                 int(settings.journal),
                 settings.journal_max_entries,
-                min(self._runner.store_format, FORMAT),
                 pack_topic_policy(settings.retry_policy),
                 share_bytes,
                 share_leased,

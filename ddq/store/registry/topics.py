@@ -18,7 +18,6 @@ from ddq.errors import (
     StoreMalformed,
     StoreUnreachable,
     TopicNotFound,
-    UpgradeRequired,
     WriteOutcomeUnknown,
 )
 from ddq.store.barrier import FAST, DurabilityLevel, strength
@@ -28,18 +27,14 @@ from ddq.store.registry.directory import TopicDirectory
 from ddq.store.registry.pages import READ_MAX_COUNT, RegistryPage, RegistryVersion
 from ddq.store.registry.shard_scripts import ShardScripts
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
-from ddq.store.schema.errors import UPGRADE_ADVICE
 from ddq.store.schema.records import (
-    FORMAT,
-    OPTIONS_FORMAT,
-    REJECTIONS_FORMAT,
     pack_document,
     printable,
     unpack_topic,
 )
 from ddq.task import Durability, Topic, TopicSettings
 
-log = logging.getLogger("ddq.store.topics")
+log = logging.getLogger(__name__)
 
 _COUNTER_FIELD = b"#"
 TAG_BYTES = 8
@@ -136,20 +131,22 @@ class TopicRegistry:
         return RegistryVersion(changes, tag, count)
 
     async def probe(self, call: Call) -> None:
-        """Raise DdqError unless the store can serve this process.
+        """Give the store the current format. Raise DdqError unless it can serve this process.
 
         If the default durability is ALL and the replicas do not confirm in time, the master's reply
         is enough. While a replica is down the process must still start and serve FAST and QUORUM
         topics, and no other process could do better. The fallback does not use QUORUM: on a store
         where QUORUM is unsafe, a probe lost in a failover would be reported as a rollback.
         """
+        args: list[str | int] = ["open", "", "", 0, ""]
         if self._runner.default.mode is Durability.ALL:
             soon_s = asyncio.get_running_loop().time() + ALL_REPLICAS_WAIT_S
             with suppress(StoreUnreachable, WriteOutcomeUnknown):
-                await self.version(replace(call, deadline_s=min(soon_s, call.deadline_s)))
+                soon = replace(call, deadline_s=min(soon_s, call.deadline_s))
+                await self._runner.run_registry(args, soon)
                 return
             call = replace(call, durable=False)
-        await self.version(call)
+        await self._runner.run_registry(args, call)
 
     async def load_many(
         self, names: Sequence[bytes], call: Call
@@ -261,7 +258,7 @@ class TopicRegistry:
         """
         wanted = Topic(name, b"", 0, shards, settings, self._clock.now_ms())
         status, record = await self._runner.run_registry(
-            ["create", name, self._tag(), FORMAT, pack_document(wanted)],
+            ["create", name, self._tag(), 0, pack_document(wanted)],
             call,
             DurabilityLevel.of(settings),
         )
@@ -362,47 +359,15 @@ class TopicRegistry:
         """Return a random tag for one change of the registry."""
         return self._entropy.token(TAG_BYTES)
 
-    async def upgrade(self, call: Call) -> None:
-        """Allow the latest storage format, for both new and existing shards."""
-        await self._runner.run_registry(["upgrade", "", "", FORMAT, ""], call)
-
-    @property
-    def store_format(self) -> int:
-        """Return the storage format that shards should have, from the registry's latest reply."""
-        return min(self._runner.store_format, FORMAT)
-
-    @property
-    def format_problem(self) -> str | None:
-        """Return why this release cannot use the store's format, by the registry's latest reply."""
-        if self._runner.store_format <= FORMAT:
-            return None
-        return (
-            f"the store has format {self._runner.store_format}, and this ddq knows formats up to "
-            f"{FORMAT}; use a newer ddq"
-        )
-
-    async def allows_format(self, needed: int, call: Call) -> bool:
-        """Return whether shards may use a storage format. Recheck the store before saying no."""
-        if self.store_format < needed:
-            await self.version(call)
-        return self.store_format >= needed
-
     def rejection_covers_ms(self, name: str, store_ms: int) -> int:
         """Return how far back a rejection that was recorded at ``store_ms`` covers other attempts.
 
         Call this after the script has run, because running it may have reloaded the topic.
         """
         topic = self.known(name)
-        if topic is None or self.store_format < REJECTIONS_FORMAT:
+        if topic is None:
             return 0
         return self._runner.request_memory_ms(topic, store_ms)
-
-    async def require_keys(self, call: Call) -> None:
-        """Raise UpgradeRequired unless the store's tasks may have keys."""
-        if not await self.allows_format(OPTIONS_FORMAT, call):
-            raise UpgradeRequired(
-                f"key: the store's format does not support task keys; {UPGRADE_ADVICE}"
-            )
 
     async def accept_rollback(self, recovery: int, call: Call) -> None:
         """Accept that the registry has lost confirmed writes, so that it serves requests again."""
@@ -432,14 +397,10 @@ class TopicRegistry:
         _, record = await self._runner.run_registry(["get", name, "", 0, ""], call)
         return bytes(record)
 
-    async def reserve(self, topic: Topic, document: bytes, store_format: int, call: Call) -> bytes:
-        """Reserve a topic's name for a restore unless it is taken, and return the name's record.
-
-        Args:
-            store_format: the storage format to set if the store has never had a topic.
-        """
+    async def reserve(self, topic: Topic, document: bytes, call: Call) -> bytes:
+        """Reserve a topic's name for a restore unless it is taken, and return the name's record."""
         _, record = await self._runner.run_registry(
-            ["reserve", topic.name, self._tag(), store_format, document],
+            ["reserve", topic.name, self._tag(), 0, document],
             call,
             DurabilityLevel.of(topic.settings),
         )

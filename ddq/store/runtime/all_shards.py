@@ -1,14 +1,16 @@
-"""Runs an operator's script on the shards of any number of topics."""
+"""Runs a script on the shards of any number of topics."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar
 
 from ddq.errors import DdqError
+from ddq.store.migration import ShardMigratingError
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.lifecycle import store_call
 from ddq.store.runtime.open import Store
@@ -62,10 +64,16 @@ async def on_all_shards(
     shards = [(topic, index) for topic in ordered for index in range(topic.shards)]
     results: ShardResults[T] = ShardResults()
 
+    async def run(topic: Topic, index: int) -> T:
+        with contextlib.suppress(ShardMigratingError):
+            return await step(topic, index, operator_call(store))
+        await store.migrator.join()
+        return await step(topic, index, operator_call(store))
+
     async def visit(topic: Topic, index: int) -> None:
         shard = ShardId(topic.name, index)
         try:
-            results.done[shard] = await step(topic, index, operator_call(store))
+            results.done[shard] = await run(topic, index)
         except DdqError as error:
             results.failed[shard] = error
 
@@ -79,3 +87,17 @@ async def on_all_shards(
         first_failed = next((shard.topic for shard in results.failed), "")
         await store.topics.set_bookmark(bookmark, first_failed, operator_call(store))
     return results
+
+
+async def migrate_all(store: Store) -> None:
+    """Survey every shard once, which migrates those of an older format.
+
+    A shard that is missed, as in an outage, is migrated at its first request or scheduler visit.
+    """
+
+    async def survey(topic: Topic, index: int, call: Call) -> None:
+        await store.scheduler_api.survey(topic, ShardId(topic.name, index), call)
+
+    with contextlib.suppress(DdqError):
+        topics, _ = await store.directory.load_all(lambda: operator_call(store))
+        await on_all_shards(store, topics, survey, lambda _tried, _count: None)

@@ -30,7 +30,7 @@ from ddq.store.runtime.binary import StoreStartError as StoreStartError  # noqa:
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.privacy import is_shared
 
-log = logging.getLogger("ddq.store.embedded")
+log = logging.getLogger(__name__)
 
 SAY_AGAIN_S = 5.0
 """From one log line to the next while it loads its data."""
@@ -162,7 +162,7 @@ class EmbeddedStore:
         while True:
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                # A server holds no lock if the file was deleted, or if 0.8.0 has started it.
+                # A server holds no lock if the file was deleted.
                 if not self._has_listener():
                     return
             if loop.time() >= deadline_s:

@@ -8,7 +8,8 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from ddq.errors import DdqError, StoreMalformed
+from ddq.errors import DdqError
+from ddq.store.runtime.all_shards import migrate_all
 from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
 from ddq.store.runtime.checks.sick_nodes import survey_store
@@ -21,7 +22,7 @@ from ddq.store.topology import Node, SentinelTopology
 from ddq.store.without_terms.keeper import keep_chains
 from ddq.telemetry.health import Health
 
-log = logging.getLogger("ddq.store.watching")
+log = logging.getLogger(__name__)
 
 HEALTH_INTERVAL_S = 30.0
 HEALTH_RETRY_S = 1.0
@@ -40,14 +41,11 @@ async def watch_store(
 ) -> None:
     """Report the parts "store" and "store settings", and count missing nodes, until cancelled.
 
+    It also migrates the shards that have an older format.
+
     Args:
         on_look: called after each look with whether the store can be used.
     """
-    if problem := store.topics.format_problem:
-        # The start has read the format, so the process is not ready even before the first look.
-        health.report("store", problem)
-        if on_look is not None:
-            await on_look(False)
     watcher = _Watcher(store, health)
     topology, nodes = store.router.topology, store.router.nodes
     # Separate tasks, so that a node that hangs in one check does not delay the others.
@@ -55,6 +53,7 @@ async def watch_store(
         group.create_task(watcher.watch_requests(on_look), name="ddq store health")
         group.create_task(watcher.watch_settings(), name="ddq store settings")
         group.create_task(_watch_sickness(store), name="ddq sick nodes")
+        group.create_task(migrate_all(store), name="ddq migrations")
         if nodes.replicas_count:
             count = partial(count_missing_replicas, topology, nodes)
             group.create_task(_watch_nodes(store, "replica", count), name="ddq replicas")
@@ -91,8 +90,6 @@ class _Watcher:
             self._settings_changed.clear()
             try:
                 await self._store.topics.probe(store_call(self._store))
-                if problem := self._store.topics.format_problem:
-                    raise StoreMalformed(problem)
                 self._health.report("store", None)
                 self._responds = True
             except DdqError as error:

@@ -22,7 +22,7 @@ from ddq.store.runtime.open import Store, open_store
 from ddq.store.topology import StoreUrl, StoreUrlError, open_topology, parse_store_url
 from ddq.telemetry.metrics import Metrics
 
-log = logging.getLogger("ddq.store.lifecycle")
+log = logging.getLogger(__name__)
 
 EMBEDDED_LEADER_LEASE_MS = 1_000
 
@@ -230,8 +230,6 @@ def store_call(store: Store) -> Call:
     return Call(asyncio.get_running_loop().time() + timeout_s)
 
 
-startup_log = logging.getLogger("ddq.store.startup")
-
 TRY_AGAIN_S = 0.5
 """From one failure to the next try."""
 SAY_AGAIN_S = 5.0
@@ -282,7 +280,7 @@ async def wait_for_store(
                 ) from None
             if now_s >= say_s:
                 say_s = now_s + SAY_AGAIN_S
-                startup_log.warning(
+                log.warning(
                     "waiting for the store at %(store)s, for up to %(left_s).0f s more: %(error)s",
                     {"store": store, "left_s": left_s, "error": error},
                 )

@@ -10,6 +10,7 @@ from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
 from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.hints import HintFeed
 from ddq.store.jobstore import JobStore
+from ddq.store.migration import Migrator
 from ddq.store.operator_api import OperatorApi
 from ddq.store.pipeline.router import Router
 from ddq.store.pipeline.runner import ScriptRunner
@@ -41,6 +42,7 @@ class Store:
     scheduler_api: SchedulerApi
     operator_api: OperatorApi
     recovery_api: RecoveryApi
+    migrator: Migrator
     hints: HintFeed
     settings: Settings
     clock: Clock
@@ -50,6 +52,7 @@ class Store:
 
     async def close(self) -> None:
         """End the connections; requests that still wait get StoreUnreachable."""
+        await self.migrator.close()
         await self.router.close()
 
 
@@ -82,6 +85,8 @@ def open_store(
     durability = Durability[settings.durability.upper()]
     default = DurabilityLevel(durability, settings.fsync and durability is not Durability.FAST)
     runner = ScriptRunner(router, default, scripts, settings, clock, entropy, metrics)
+    migrator = Migrator(runner, settings)
+    runner.on_old_format = migrator.require_current
     shard_settings = ShardSettings(runner)
     topics = TopicRegistry(
         runner, shard_settings, clock, entropy, auto_create=settings.auto_create_topics
@@ -100,7 +105,8 @@ def open_store(
         jobs=jobs,
         scheduler_api=SchedulerApi(shard_scripts, entropy, settings),
         operator_api=OperatorApi(topics, shard_scripts, settings),
-        recovery_api=RecoveryApi(topics, shard_scripts, directory, clock),
+        recovery_api=RecoveryApi(topics, shard_scripts, clock),
+        migrator=migrator,
         hints=hints,
         settings=settings,
         clock=clock,

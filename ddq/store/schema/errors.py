@@ -26,7 +26,6 @@ from ddq.errors import (
     TaskNotFound,
     TaskReady,
     TopicFull,
-    UpgradeRequired,
 )
 from ddq.store.schema.scripts import Script
 from ddq.task import Topic
@@ -97,11 +96,6 @@ def store_error(script: Script, error: redis.exceptions.RedisError) -> DdqError:
     return StoreMalformed(f"script {script.name} failed in the store: {text or kind}")
 
 
-UPGRADE_ADVICE = (
-    "upgrade every server and scheduler, then run `ddq store upgrade` (for a running `ddq dev`, "
-    "with the socket in its data folder: `--store unix://$PWD/ddq-data/valkey.sock`)"
-)
-
 _REFUSALS: dict[str, tuple[type[DdqError], str]] = {
     "CONFLICT": (
         TaskIdConflict,
@@ -136,19 +130,6 @@ _REFUSALS: dict[str, tuple[type[DdqError], str]] = {
             "no room for {name}: the task alone exceeds a shard's share of the topic's max_bytes; "
             "raise the limit and retry, or send a smaller task"
         ),
-    ),
-    "OLD_FORMAT": (
-        UpgradeRequired,
-        "{name} has options that the store's data format does not support; " + UPGRADE_ADVICE,
-    ),
-    "CANNOT_LIMIT": (
-        UpgradeRequired,
-        "{name} has a key_limit, which the store's data format does not support; " + UPGRADE_ADVICE,
-    ),
-    "CANNOT_FOLLOW": (
-        UpgradeRequired,
-        "{name} is leased by a worker, and the store's data format does not support successors; "
-        + UPGRADE_ADVICE,
     ),
     "NOT_FOUND": (TaskNotFound, "{name} was not found"),
     "NOT_DEAD": (TaskNotDead, "{name} is not dead"),

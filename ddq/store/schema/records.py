@@ -27,7 +27,7 @@ states[id], written by each transition:
     In place of the snooze reason, a succeeded task may have a result: 1 u8 and the value, or 2 u8
     if the value was dropped.
 
-payloads[SUCCESSOR_PREFIX + id], from format 4 on, while the task's verdict is FOLLOWED:
+payloads[SUCCESSOR_PREFIX + id], while the task's verdict is FOLLOWED:
     the payload record of the task's successor. Its incarnation is the revision that the leased task
     got when the successor was stored.
 """
@@ -61,15 +61,7 @@ from ddq.task import (
 )
 
 FORMAT = 5
-"""The latest form of a shard's keys and records; earlier ones are read and written too."""
-REJECTIONS_FORMAT = 2
-"""From this format on, every server records the cancels and reschedules that it rejects."""
-OPTIONS_FORMAT = 3
-"""The first format in which tasks may have options."""
-SUCCESSORS_FORMAT = 4
-"""The first format in which leased tasks may have successors."""
-KEY_LIMIT_FORMAT = 5
-"""The first format in which tasks may have a key limit."""
+"""The storage format: the layout of a shard's keys and records. migration.py reads older ones."""
 DIGEST_BYTES = 16
 
 _POLICY = struct.Struct(">IQQII")
@@ -370,25 +362,11 @@ def unpack_task(
 
 UID_BYTES = 16
 _SETTINGS = frozenset(each.name for each in fields(TopicSettings))
-_LATER_SETTINGS = {
-    "fsync": False,
-    "max_run_ms": 0,
-    "max_bytes": 0,
-    "max_leased": 0,
-    "max_leases_per_second": 0,
-    "dead_retention_ms": 0,
-}
-"""Settings that an older version does not know, with the values that ask for nothing."""
 
 
 def pack_document(topic: Topic) -> bytes:
     """Encode a topic's document in the registry as JSON."""
     settings = asdict(topic.settings) | {"durability": topic.settings.durability.name}
-    # A setting that came later is written only where it is used: a process of an older version
-    # then leaves that topic out, which is better than to treat it as if it had asked for less.
-    for name, unused in _LATER_SETTINGS.items():
-        if settings[name] == unused:
-            del settings[name]
     document = {
         "shards": topic.shards,
         "created_ms": topic.created_ms,

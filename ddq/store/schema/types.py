@@ -182,7 +182,7 @@ class Order(Enum):
     """The order of a listing. The value is the prefix of its page tokens."""
 
     BY_SHARD = ""
-    """One shard after another. Older servers have no other order, and reject other tokens."""
+    """One shard after another, and within a shard by score or, for a key, by id."""
     ASCENDING = "asc."
     """By score, then by shard, then by id."""
     DESCENDING = "desc."

@@ -33,7 +33,6 @@ from ddq.store.topology.node import Node
 from ddq.store.topology.query_connection import QueryConnection
 from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
 from ddq.store.topology.retirement import Retirements, is_whole
-from ddq.store.topology.sentinel_events import RESUBSCRIBE_INTERVAL_S as RESUBSCRIBE_INTERVAL_S  # noqa: PLC0414 - re-exported
 from ddq.store.topology.sentinel_events import SentinelEvents
 from ddq.store.topology.sentinel_report import SentinelReport, ask_sentinel, ask_tilt
 from ddq.store.topology.suspension import SUSPENSION_MIN_S, suspended_s

@@ -12,7 +12,7 @@ from ddq.store.subscription import subscribed
 from ddq.store.topology.node import Node
 from ddq.store.topology.url import StoreUrl
 
-log = logging.getLogger("ddq.store.topology.sentinel")
+log = logging.getLogger(__name__)
 
 RESUBSCRIBE_INTERVAL_S = 1.0
 DENIED_INTERVAL_S = 60.0

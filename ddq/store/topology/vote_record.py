@@ -13,7 +13,7 @@ from collections.abc import Set as AbstractSet
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.topology.election import Vote
 
-log = logging.getLogger("ddq.store.topology.sentinel")
+log = logging.getLogger(__name__)
 
 ABORTED_VOTES = "ddq:aborted_votes"
 """A hash with one field "voter epoch candidate" per vote.

@@ -38,7 +38,7 @@ from ddq.store.topology.suspension import SUSPENSION_MIN_S, suspended_s
 from ddq.store.without_terms.timing_rule import Chain, Policy
 from ddq.task import Durability
 
-log = logging.getLogger("ddq.store.barrier_sender")
+log = logging.getLogger(__name__)
 
 BEATS_PER_WINDOW = 4
 """Heartbeats per window (the longest gap in a chain), so that a late one does not break it."""

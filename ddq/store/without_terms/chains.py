@@ -20,7 +20,7 @@ from ddq.store.without_terms.chain_sender import ChainSender
 from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.telemetry.metrics import Metrics
 
-log = logging.getLogger("ddq.store.router")
+log = logging.getLogger(__name__)
 
 CHAIN_START_TIMEOUT_S = 60.0
 """The timeout of a heartbeat that starts a chain, and how long it is retried at short intervals."""

@@ -45,11 +45,7 @@ local ARGS = 10
 local PROCESS_KEPT_MS = 7200000   -- a process's call counter may be deleted after this long without a call
 local NAMES_STEP = 64             -- hash fields scanned for unused call counters when a new process appears
 
-local FORMAT = 5                  -- the newest storage format that these scripts can read and write
-local COMPACT = 2                 -- the first storage format with compact payload records and binary UUIDs
-local OPTIONS_FORMAT = 3          -- the first storage format that can hold task options
-local SUCCESSORS_FORMAT = 4       -- the first storage format that can hold successors
-local KEY_LIMIT_FORMAT = 5        -- the first storage format that can hold tasks with a key limit
+local FORMAT = 5                  -- the storage format that these scripts read and write
 local MAX_MS = 9007199254740991   -- 2^53 - 1: the largest integer that a Lua number holds exactly
 -- 2^52, added to the score of a ready task that waits for a slot of its key (see key_slots.lua). Lua's own
 -- conversion to text would round such a score; pass it to a command as a number, or format it with '%.0f'.
@@ -81,7 +77,7 @@ local control = {
   lineage = '',             -- random tag of the last call that changed a task
   nonce = false,            -- random secret of the scheduler that leads the shard
   policies = '',            -- table of packed retry policies, which payload records refer to by number
-  moving = false,           -- position of a format upgrade in progress (see upgrade.lua); else false
+  moving = false,           -- position of a migration in progress (see migrate.lua); else false
   lost = false,             -- 'RECOVERY UID' if confirmed writes were lost; see find_rollback()
   limits = '',              -- concurrency limit and rate limit (see limits.lua); '' for none
   -- The remaining fields are whole numbers, and default to 0.
@@ -189,8 +185,7 @@ local function find_rollback(seen, accepts_loss)
     -- The process's call counter may be missing just because the cleanup below deletes the counters of idle
     -- processes. Assume so if the shard's sequence has not gone backwards and the last confirmed call is old:
     -- either no later than names_removed_ms, which the cleanup sets, or PROCESS_KEPT_MS before the shard's time.
-    -- The first test still works after a reset of the shard's clock. The second covers ddq 0.3.0, which deletes
-    -- counters without setting names_removed_ms.
+    -- After a reset of the shard's clock, only one of the two may hold.
     local removed_ms = tonumber(redis.call('HGET', K.control, 'names_removed_ms') or 0) or 0
     local expired = not seen and control.sequence >= tonumber(sequence)
       and tonumber(confirmed_ms) <= math.max(removed_ms, control.mark_ms - PROCESS_KEPT_MS)
@@ -234,12 +229,18 @@ local function find_rollback(seen, accepts_loss)
   process_count = process_count + 1
 end
 
--- Starts a shard script. Loads the control hash, then checks key types, storage format, lost writes, the
+-- Returns whether the shard exists and still needs migrate.lua.
+local function is_outdated()
+  return control.moving or control.uid and control.format < FORMAT
+end
+
+-- Starts a shard script. Loads the control hash, then checks storage format, key types, lost writes, the
 -- caller's cached topic, the clocks and the request's deadline. Returns nil, or the rejection to reply with.
 --
 -- Options:
 --   writes_at_end    Skip checking all key types in advance. Only for scripts that write nothing before
 --                    finish(), which checks the keys that it writes; a read checks its own key.
+--   any_format       Accept a shard of an older format.
 --   any_topic        Do not compare the caller's cached topic with the shard's.
 --   while_deleting   Run even if the topic is being deleted.
 --   any_clock        Skip both clock checks, and use the last time that the shard has seen.
@@ -254,22 +255,23 @@ local function begin(options)
   end
   fields[count + 1] = process_field(CALL.process)
   local values = read('HMGET', K.control, unpack(fields))
+  local unreadable_field
   for i = 1, count do
     local name, value = fields[i], values[i]
     if value and control[name] == 0 then
       value = tonumber(value)
-      if not value or value % 1 ~= 0 or value < 0 or value > MAX_MS then
-        return refuse('MALFORMED', K.control .. ' field ' .. name .. ' is not a whole number')
-      end
+      if not value or value % 1 ~= 0 or value < 0 or value > MAX_MS then unreadable_field, value = name, nil end
     end
     if value then control[name] = value end
   end
 
-  -- During a format upgrade even loading a task may rename it in several keys, so check all key types first.
-  if not options.writes_at_end or control.moving then check_types() end
-  if control.format > FORMAT then
-    return refuse('FORMAT', 'the store was written by format ' .. control.format)
+  -- Check this first, because a newer format may have other fields and key types.
+  if control.format > FORMAT then return refuse('FORMAT', K.control .. ' has format ' .. control.format) end
+  if unreadable_field then
+    return refuse('MALFORMED', K.control .. ' field ' .. unreadable_field .. ' is not a whole number')
   end
+  if is_outdated() and not options.any_format then return refuse('OLD_FORMAT') end
+  if not options.writes_at_end then check_types() end
   local rollback = find_rollback(values[count + 1], options.accepts_loss)
   if rollback then return refuse('ROLLBACK', rollback) end
   -- Deleting a topic erases its shards' settings. Skip the comparison for such a shard, so that an interrupted

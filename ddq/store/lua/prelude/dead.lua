@@ -32,7 +32,7 @@ local function each_dead(kind, done_kind, act)
     -- Dead tasks are sorted by time of death, and the shard's time never goes backwards, so the scan can stop
     -- at the first task that died after the request began. Within the same millisecond the revision decides.
     local from, size = rank_behind(K.dead, walk.score, walk.id), math.max(limit, 1)
-    local page = packed_ids(run('ZRANGE', K.dead, from, from + size - 1, 'WITHSCORES'), 2)
+    local page = run('ZRANGE', K.dead, from, from + size - 1, 'WITHSCORES')
     if #page == 2 * size then done = 0 end
     for at = 1, #page, 2 do
       if as_ms(page[at + 1]) > walk.cut_ms then

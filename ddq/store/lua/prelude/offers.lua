@@ -45,7 +45,6 @@ local has_met_result = false   -- true once peek_state() has read a tombstone wi
 local function peek_state(id)
   if has_met_result and get_score(K.finished, id) then return nil end
   local state = get_field(K.states, id)
-  if not state and control.moving then state = get_field(K.states, id_text(id)) end
   state = state and unpack_state({}, state)
   if state and stored_result(state) ~= '' then has_met_result = true end
   return state

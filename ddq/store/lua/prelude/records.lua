@@ -101,10 +101,7 @@ end
 -- nothing if the table is full. Entries are never removed, because a task keeps the policy that it was enqueued
 -- with.
 local function keep_policy(policy)
-  if control.format < COMPACT or policy_number(policy) ~= OWN_POLICY
-      or #control.policies >= OWN_POLICY * POLICY_BYTES then
-    return
-  end
+  if policy_number(policy) ~= OWN_POLICY or #control.policies >= OWN_POLICY * POLICY_BYTES then return end
   control.policies = control.policies .. policy
   redis.call('HSET', K.control, 'policies', control.policies)
 end
@@ -113,13 +110,11 @@ end
 -- head.
 local coded, code, code_tail
 
--- Builds the payload record of a task without options: compact if the shard's format allows it and the numbers
--- fit, else wide. `head` is the packed retry policy and headers length; `content` is the headers and the
--- payload.
+-- Builds the payload record of a task without options: compact if the numbers fit, else wide. `head` is the packed
+-- retry policy and headers length; `content` is the headers and the payload.
 local function pack_payload(incarnation, enqueued_ms, due_ms, head, digest, content)
   local wait_ms = due_ms - enqueued_ms
-  if control.format < COMPACT or incarnation >= 2 ^ 44 or enqueued_ms >= 2 ^ 44
-      or wait_ms >= 2 ^ 40 then
+  if incarnation >= 2 ^ 44 or enqueued_ms >= 2 ^ 44 or wait_ms >= 2 ^ 40 then
     return pack_bytes('>BI8I8I8', RECORD, incarnation, enqueued_ms, due_ms)
       .. head:sub(1, POLICY_BYTES) .. digest .. head:sub(POLICY_BYTES + 1) .. content
   end
@@ -160,8 +155,7 @@ local function pack_state(t)
     t.incarnation, t.promotion, t.attempt, t.run, t.due_ms, t.updated_ms, t.verdict,
     #t.token, t.token, #t.settled_token, t.settled_token, #digest, digest,
     #t.request_id, t.request_id, #t.last_error, t.last_error)
-  -- The snooze count, deadline and snooze reason are optional fields at the end of the record, where ddq 0.2
-  -- ignores them. If 0.2 rewrites the record it drops them, and the task may then exceed its snooze limit.
+  -- The snooze count, deadline and snooze reason are optional fields at the end of the record.
   local reason = t.verdict == SNOOZED and t.snooze_reason or ''
   if HELD[t.state] and (t.deadline_ms > 0 or reason ~= '') then
     return record .. pack_bytes('>I4I8', t.snoozes, t.deadline_ms) .. reason
@@ -191,8 +185,8 @@ end
 local RESULTS_PERIOD_MIN_MS = 1000   -- of the budget for results; with a period of 0, results would cost nothing
 
 -- A task's result is the byte 1 and the value; the byte 2 and, if it is known, one byte for the cause (ddq.v1.DropCause)
--- if the value was dropped; or '' for none. It takes the place of the snooze reason, which older releases ignore in
--- a tombstone. pack_state() leaves the result out.
+-- if the value was dropped; or '' for none. It takes the place of the snooze reason, which a tombstone does not
+-- need. pack_state() leaves the result out.
 local function stored_result(t)
   return t.state == SUCCEEDED and t.snooze_reason or ''
 end
@@ -234,10 +228,6 @@ local function read_records(list, first, width)
     local bytes = (payload and #payload or 0) + (state and #state or 0)
     loaded_bytes = loaded_bytes + bytes
     if bytes > largest_bytes then largest_bytes = bytes end
-  end
-  if control.moving then
-    local bytes, largest = old_names().rename_records(ids)
-    loaded_bytes, largest_bytes = loaded_bytes + bytes, math.max(largest_bytes, largest)
   end
   ahead = largest_bytes > LARGE_BYTES and 1 or AHEAD
 end
@@ -330,16 +320,7 @@ end
 -- Returns the stored result of an earlier request, or nil if there is none.
 local function recall(kind, request_id, id)
   if request_id == '' then return nil end
-  local field = request_field(kind, request_id, id)
-  local record = get_field(K.requests, field)
-  if record then return record end
-  if control.moving and id then
-    local old = request_field(kind, request_id, id_text(id))
-    old_names().rename_field(K.requests, old, field)
-    old_names().rename_member(K.request_expiry, old, field)
-    return get_field(K.requests, field) or nil
-  end
-  return nil
+  return get_field(K.requests, request_field(kind, request_id, id)) or nil
 end
 
 -- Returns the stored result of an earlier request as a list of `how_many` numbers. Returns nil if there is no

@@ -81,8 +81,7 @@ local function transition(op, t, to, score, in_bulk)
   -- A finished task loses its payload. Its state record stays as a tombstone, which is enough to reply correctly
   -- to a late cancel or a retried request.
   if not HELD[to] then t.last_error = '' end
-  -- A format upgrade may have renamed the task in this script.
-  if in_bulk and not control.moving then
+  if in_bulk then
     place_in_bulk(t.id, from, to, score, K.states, pack_state(t))
   else
     if INDEX[from] ~= INDEX[to] then set_score(INDEX[from], t.id, false) end

@@ -7,9 +7,6 @@
 -- then the values.
 local function each_item(first, width, answer)
   local results, count = { 0 }, 1
-  if control.format < COMPACT then
-    for at = first, #ARGV, width do ARGV[at] = id_text(ARGV[at]) end
-  end
   for at = first, #ARGV, width do
     if not read_ahead(ARGV, at, width) then break end
     -- Keep the results flat: for Redis, encoding a nested table in the reply costs more than processing the
@@ -77,13 +74,29 @@ local function is_behind(a, b)
   return #a > #b
 end
 
+-- Returns the rank of the first entry after (score, id), counted from the end of the sorted set if `reverse` is set.
+-- That entry may be gone, so this does a binary search among the entries with the same score; starting at the first
+-- would repeat them.
+local function rank_after(key, score, id, reverse)
+  if score == '' then return 0 end
+  local low = run('ZCOUNT', key, reverse and '(' .. score or '-inf', reverse and '+inf' or '(' .. score)
+  local high = low + run('ZCOUNT', key, score, score)
+  while low < high do
+    local middle = math.floor((low + high) / 2)
+    local member = run(reverse and 'ZREVRANGE' or 'ZRANGE', key, middle, middle)[1]
+    if member ~= id and is_behind(member, id) == not reverse then
+      high = middle
+    else
+      low = middle + 1
+    end
+  end
+  return low
+end
+
 -- Returns the rank at which a scan of a sorted set resumes after the entry (score, id). If that entry has moved
 -- or is gone, the scan resumes at the first entry with that score, so some entries may be seen twice.
 local function rank_behind(key, score, id)
   if score == '' then return 0 end
-  id = packed_id(id)
-  -- During a format upgrade the entry may still have its text id. Loading the task renames the entry.
-  if control.moving then load(id) end
   local rank = run('ZRANK', key, id)
   local at = rank and get_score(key, id)
   if rank and tonumber(at) == tonumber(score) then return rank + 1 end

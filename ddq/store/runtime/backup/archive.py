@@ -1,6 +1,6 @@
 """The backup file: a ZIP archive with a manifest and the DUMP of each key.
 
-Also reads the JSON files of deploy/backup_topic.py. Those hold one topic and no key sizes.
+Also reads backups in JSON, which ddq 0.10.0 could write too. Those hold one topic and no key sizes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from pydantic import BaseModel, Field, ValidationError
 
 from ddq.config import MIB
 from ddq.errors import InvalidArgument, StoreMalformed
-from ddq.store.runtime.backup.files import new_file as new_file  # noqa: PLC0414 - re-exported
 from ddq.store.runtime.backup.files import open_input, rewound
 from ddq.store.schema.keys import ROOTS, ShardId, heartbeat_key
 from ddq.store.schema.records import unpack_topic
@@ -35,7 +34,7 @@ _SHARDS_MAX_COUNT = 65_536
 _START_BYTES = 65_536
 """The length of the beginning by which a file is recognized."""
 _ZIP_START = re.compile(rb"PK\x03\x04.{26}(topic-|ddq-backup)", re.DOTALL)
-_SCRIPT_KEYS = re.compile(rb'"keys"\s*:\s*\{\s*"ddq:')
+_JSON_KEYS = re.compile(rb'"keys"\s*:\s*\{\s*"ddq:')
 _ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
 
 Dumps = Mapping[str, bytes]
@@ -86,7 +85,7 @@ class _Manifest(_Version):
     store: str = ""
 
 
-class _ScriptFile(BaseModel):
+class _JsonBackup(BaseModel):
     topic: _TopicName
     record: str
     keys: dict[str, str]
@@ -100,7 +99,7 @@ class SavedTopic:
 
     Attributes:
         record: its record in the registry.
-        sizes: of each shard, for the keys that existed; None in a file of the script.
+        sizes: of each shard, for the keys that existed; None in a JSON backup.
         sequences: the sequence number of each shard, if the file has them.
         store_id: the id of the store that it was saved from, if the file has one.
         origins: the saved state, followed by the states from which the topic had been restored.
@@ -211,26 +210,6 @@ class ArchiveWriter:
         self._archive.writestr(MANIFEST, self._manifest.model_dump_json())
 
 
-def script_file(
-    name: str,
-    record: bytes,
-    dumps: Mapping[ShardId, Dumps],
-    store_id: str = "",
-    sequences: Sequence[int] = (),
-) -> bytes:
-    """Return the content of a file in the format of deploy/backup_topic.py."""
-    keys = {
-        shard.key(root): base64.b64encode(dump).decode()
-        for shard, by_root in dumps.items()
-        for root, dump in by_root.items()
-    }
-    encoded = base64.b64encode(record).decode()
-    content = _ScriptFile(
-        topic=name, record=encoded, keys=keys, store=store_id, sequences=list(sequences)
-    )
-    return content.model_dump_json().encode()
-
-
 @contextmanager
 def open_backup(path: Path) -> Iterator[Backup]:
     """Open a backup of either format.
@@ -248,25 +227,24 @@ def open_backup(path: Path) -> Iterator[Backup]:
                     archive = zipfile.ZipFile(whole)
                 with archive:
                     yield _read_archive(path, archive)
-        elif _may_be_script_file(start):
-            yield _read_script_file(path, file, start)
+        elif _may_be_json_backup(start):
+            yield _read_json_backup(path, file, start)
         elif start.startswith(b"\x1f\x8b"):
             raise InvalidArgument(f"{path} is compressed with gzip; decompress it first")
         else:
             raise _foreign(path)
 
 
-def _may_be_script_file(start: bytes) -> bool:
+def _may_be_json_backup(start: bytes) -> bool:
     """Return whether to parse a file as JSON, which takes twice its size in memory."""
     # Without the zeros, UTF-16 looks like ASCII. PowerShell redirects output as UTF-16.
     text = start.replace(b"\x00", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
-    return text.startswith(b"{") and (len(start) < _START_BYTES or bool(_SCRIPT_KEYS.search(text)))
+    return text.startswith(b"{") and (len(start) < _START_BYTES or bool(_JSON_KEYS.search(text)))
 
 
 def _foreign(path: Path) -> InvalidArgument:
     return InvalidArgument(
-        f"{path} is not a backup of topics; give a file that `ddq store backup` or "
-        "deploy/backup_topic.py wrote"
+        f"{path} is not a backup of topics; give a file that `ddq store backup` wrote"
     )
 
 
@@ -371,15 +349,15 @@ def _read_json(file: IO[bytes], start: bytes) -> tuple[Any, str]:
     return json.loads(text), digest
 
 
-def _read_script_file(path: Path, file: IO[bytes], start: bytes) -> Backup:
+def _read_json_backup(path: Path, file: IO[bytes], start: bytes) -> Backup:
     with _reading(path):
         document, digest = _read_json(file, start)
         if document.keys().isdisjoint({"record", "keys"}):
             raise _foreign(path)
-        parsed = _ScriptFile.model_validate(document)
+        parsed = _JsonBackup.model_validate(document)
         saved = _saved_topic(path, parsed.topic, parsed.record, None)
         shards = [ShardId(parsed.topic, index) for index in range(saved.topic.shards)]
-        # The script of 0.3.0 saved every key with the shard's tag, and so a heartbeat's too.
+        # The file may have every key with the shard's tag, and so a heartbeat's too.
         own = {key for shard in shards for key in (*shard.keys, heartbeat_key(shard.keys[0]))}
         if others := sorted(parsed.keys.keys() - own):
             raise ValueError(f"{others[0]} is not a key of topic {parsed.topic!r}")

@@ -84,7 +84,7 @@ async def store_id(send: Send, *, proposed: bytes = b"") -> str:
     """Return the store's id in hexadecimal; empty if the store has none.
 
     Args:
-        proposed: the id for a store that has none, because an older ddq created all its topics.
+        proposed: the id for a store that has none, as stores of formats 1 to 3 may.
     """
     (found,) = await _fields(send, TOPICS_CONFIRMED, ["store_id"])
     if not found and proposed:

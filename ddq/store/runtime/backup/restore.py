@@ -1,10 +1,11 @@
 """Restores topics into a store that may be in use.
 
 Every shard is first checked in temporary keys. Then each topic's name is reserved, its shards are
-renamed into place, and the topic is activated. A reserved topic has the state DELETING: processes
-of every version leave it alone, and `ddq store clear-restore` removes an abandoned one.
+renamed into place, and the topic is activated. A reserved topic has the state DELETING: servers
+and schedulers leave it alone, and `ddq store clear-restore` removes an abandoned one.
 
-A restored topic has a new uid, so no process mistakes its older state for a rollback.
+A restored topic has a new uid, so no process mistakes its older state for a rollback. Its shards
+keep the backup's format until their first use migrates them.
 """
 
 from __future__ import annotations
@@ -109,8 +110,6 @@ class _Restore:
                 staged[saved.topic.name].append(await self.staging.stage(saved, index))
                 done += 1
                 self.progress("checked", done, total)
-        newest = max((each.format for shards in staged.values() for each in shards), default=1)
-        await self._require_format(newest)
         for name, shards in staged.items():
             report.tasks[name] = sum(each.sizes["payloads"] for each in shards)
         if self.options.check_only:
@@ -121,7 +120,7 @@ class _Restore:
         done = 0
         for saved in pending:
             try:
-                await self._install(saved, staged[saved.topic.name], newest)
+                await self._install(saved, staged[saved.topic.name])
             except DdqError as error:
                 raise type(error)(f"{error}; then run this command again to resume") from None
             done += saved.topic.shards
@@ -163,14 +162,6 @@ class _Restore:
                 raise error
         return True
 
-    async def _require_format(self, needed: int) -> None:
-        version = await self.store.topics.version(operator_call(self.store))
-        if version.changes and needed > self.store.topics.store_format:
-            raise FailedPrecondition(
-                f"the backup has data format {needed}, and the store has format "
-                f"{self.store.topics.store_format}; run `ddq store upgrade` first"
-            )
-
     async def _can_confirm(self) -> bool:
         """Return whether the barrier can work: replicas count only if they are declared."""
         if self.store.settings.data_nodes.strip():
@@ -187,12 +178,10 @@ class _Restore:
         deadline_s = max(call.deadline_s, asyncio.get_running_loop().time() + SHARD_TIMEOUT_S)
         return replace(call, deadline_s=deadline_s, durable=self.durable)
 
-    async def _install(
-        self, saved: SavedTopic, shards: Sequence[StagedShard], store_format: int
-    ) -> None:
+    async def _install(self, saved: SavedTopic, shards: Sequence[StagedShard]) -> None:
         registry, name = self.store.topics, saved.topic.name
         document = marked_document(saved.record, "DELETING", self.backup_id)
-        record = await registry.reserve(saved.topic, document, store_format, self._call())
+        record = await registry.reserve(saved.topic, document, self._call())
         self._require_own(name, record)
         reserved = unpack_topic(name, record)
         if not reserved.deleting:

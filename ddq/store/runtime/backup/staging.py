@@ -26,8 +26,7 @@ from ddq.store.runtime.backup.commands import (
 )
 from ddq.store.runtime.backup.private_store import PrivateStore, private_store
 from ddq.store.runtime.backup.reindex import HELD_INDEXES, OPTION_INDEXES, reindex
-from ddq.store.runtime.backup.transfer import KEPT_MS as KEPT_MS  # noqa: PLC0414 - re-exported
-from ddq.store.runtime.backup.transfer import Transfer
+from ddq.store.runtime.backup.transfer import KEPT_MS, Transfer
 from ddq.store.runtime.binary import StoreStartError
 from ddq.store.schema.keys import KEY_TYPES, ROOTS, ShardId
 from ddq.store.schema.records import FORMAT
@@ -43,7 +42,6 @@ class StagedShard:
     shard: ShardId
     keys: dict[str, str]
     sizes: Sizes
-    format: int
 
     def installation(
         self, uid: bytes, revision: int, *, discard_leftovers: bool
@@ -176,28 +174,28 @@ class Staging:
             raise _damaged(shard, "its keys' entry counts differ from the backup's manifest")
         if not roots:
             self.warnings.append(f"the backup has no keys of shard {shard.tag}: it starts empty")
-            return StagedShard(shard, keys, sizes, 1)
-        shard_format, counters = await self._control(send, saved, shard, keys["control"], roots)
+            return StagedShard(shard, keys, sizes)
+        counters = await self._control(send, saved, shard, keys["control"], roots)
         may_lack_keys = await self._may_lack_keys(send, saved, shard, keys["control"], roots)
         if may_lack_keys or not _adds_up(counters, sizes):
             await self._repair(send, shard, keys, sum(counters.values()))
             sizes = await _sizes(send, shard, keys)
-        return StagedShard(shard, keys, sizes, shard_format)
+        return StagedShard(shard, keys, sizes)
 
     async def _may_lack_keys(
         self, send: Send, saved: SavedTopic, shard: ShardId, control: str, roots: list[str]
     ) -> bool:
         (has_options,) = checked(shard, await send(shard, [("HGET", control, "has_options")]))
         if saved.sizes is None:
-            # The script of 0.3.0 missed a key that was created while it ran.
+            # A JSON backup can lack a key that was created while it was written.
             return {*roots, "journal", *(() if has_options else OPTION_INDEXES)} != {*ROOTS}
-        # `ddq store backup` of 0.3.0 saves tasks with options, but not their indexes.
+        # An archive whose writer knew only format 2 has tasks with options, but not their indexes.
         return bool(has_options) and {*OPTION_INDEXES}.isdisjoint(roots)
 
     async def _control(
         self, send: Send, saved: SavedTopic, shard: ShardId, key: str, roots: list[str]
-    ) -> tuple[int, Sizes]:
-        """Return the shard's format, and the number of tasks that it counts in each index."""
+    ) -> Sizes:
+        """Check the control hash, and return the number of tasks that it counts in each index."""
         command = ("HMGET", key, "uid", "format", *HELD_INDEXES.values())
         ((uid, *numbers),) = checked(shard, await send(shard, [command]))
         # Accepting a loss leaves a control key without a uid on a shard that has no other keys.
@@ -211,7 +209,7 @@ class Staging:
                 f"shard {shard.tag} of the backup has format {shard_format}; restore it with a "
                 "newer ddq"
             )
-        return max(shard_format, 1), dict(zip(HELD_INDEXES, counters, strict=True))
+        return dict(zip(HELD_INDEXES, counters, strict=True))
 
     async def _repair(self, send: Send, shard: ShardId, keys: dict[str, str], counted: int) -> None:
         reindexed, incomplete = await reindex(send, shard, keys, counted)

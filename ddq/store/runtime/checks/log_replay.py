@@ -80,7 +80,7 @@ async def _of_node(topology: Topology, node: Node, deadline_s: float) -> Finding
     found = "the default user may not write ddq's keys"
     is_announced = config.get("replica-announce-port", "0") != "0"
     if is_announced and info.get("config_file", "").endswith("/node.conf"):
-        why = f"unless a `ddq node` newer than 0.7.0 starts it, {_WHY}"
+        why = f"unless `ddq node` starts it, {_WHY}"
         return Finding(str(node), found, why, _REMEDY, advisory=True)
     return Finding(str(node), found, _WHY, _REMEDY, advisory=is_managed, risk=not is_managed)
 

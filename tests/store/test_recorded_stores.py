@@ -1,4 +1,4 @@
-"""A store that an earlier version wrote is found and served, and a later one's is refused.
+"""A recorded store of format 1 is migrated and served.
 
 ``fixtures/v0.1.0.json`` and ``fixtures/v0.2.0.json`` are what the store held after the code of that
 version had enqueued, cancelled, leased, acked and failed tasks of a topic with two shards.
@@ -13,20 +13,15 @@ from typing import Any
 
 import pytest
 
-from ddq.config import Settings
-from ddq.errors import RequestExpired
-from ddq.store.schema.keys import TOPICS, ShardId, shard_of
-from ddq.store.schema.records import FORMAT
+from ddq.store.schema.keys import shard_of
 from ddq.store.schema.types import Settlement
-from ddq.task import Durability, OnConflict, TaskState, TopicSettings
+from ddq.task import Durability, OnConflict, TaskState
 from tests.support.conservation import assert_all_conserved
 from tests.support.fixtures import OpenStoreHere
 from tests.support.queue import Queue, call, error_of, errors
 from tests.support.store import StoreServer
 
 VERSIONS = ("0.1.0", "0.2.0")
-ALL = 20
-"""More steps of an upgrade than are needed."""
 WRITTEN: dict[str, dict[str, Any]] = {
     version: json.loads((Path(__file__).parent / "fixtures" / f"v{version}.json").read_bytes())
     for version in VERSIONS
@@ -52,25 +47,12 @@ def version(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-@pytest.fixture(params=[0, 1, 3, ALL])
-async def old(
-    request: pytest.FixtureRequest,
-    version: str,
-    store_server: StoreServer,
-    open_store_here: OpenStoreHere,
-) -> Queue:
-    """The topic of that version, a moment later, and after some steps of an upgrade."""
+@pytest.fixture
+async def old(version: str, store_server: StoreServer, open_store_here: OpenStoreHere) -> Queue:
+    """The topic of that version, a moment later."""
     put_back(store_server, version)
     queue = Queue(open_store_here())
     queue.clock.set(WRITTEN[version]["now_ms"] + 10)
-    steps = request.param
-    if steps:
-        await queue.store.recovery_api.upgrade(call())
-        small = Queue(open_store_here(settings=Settings(promote_batch_count=1)))
-        await small.store.topics.version(call())
-        for shard in (0, 1):
-            done = [await small.upgrade(shard) for _ in range(steps)]
-            assert done[-1] is (steps == ALL)
     return queue
 
 
@@ -144,39 +126,3 @@ async def test_its_tasks_are_snoozed_debounced_and_run_again(old: Queue) -> None
     for name in ("soon", "leased"):
         await old.ack(got[name])
     assert_all_conserved(old.server.sync)
-
-
-async def test_fields_beside_the_table_of_topics_are_not_taken_for_topics(old: Queue) -> None:
-    # 0.1 takes every field but '#' for a topic, and one that it cannot read for damage.
-    await Queue(old.controlled_store, "new").create(durability=Durability.QUORUM)
-    fields = old.server.sync.hgetall(TOPICS)
-    assert isinstance(fields, dict)
-    assert set(fields) == {b"#", b"jobs", b"new"}
-    old_settings, new_settings = (
-        json.loads(fields[name][24:])["settings"] for name in (b"jobs", b"new")
-    )
-    assert new_settings.keys() == old_settings.keys()
-
-
-async def test_a_store_of_a_newer_format_is_refused_with_the_remedy(
-    old: Queue, version: str, store_server: StoreServer
-) -> None:
-    for shard in (0, 1):
-        store_server.sync.hset(ShardId("jobs", shard).key("control"), "format", FORMAT + 1)
-    keys = WRITTEN[version]["keys"]
-    before = {key: store_server.sync.dump(key) for key in keys if "states" in key}
-    error = await error_of(old.add("fresh"))
-    assert error.reason == "STORE_MALFORMED"
-    assert f"format {FORMAT + 1}" in error.message
-    assert "use a newer ddq" in error.message
-    assert before == {key: store_server.sync.dump(key) for key in before}
-
-
-async def test_a_new_store_gets_the_latest_format_although_its_first_request_expired(
-    controlled_store,
-):
-    queue = Queue(controlled_store)
-    with pytest.raises(RequestExpired):
-        await queue.store.topics.create("late", 1, TopicSettings(), call(not_after_ms=1))
-    await queue.create()
-    assert queue.store.topics.store_format == FORMAT
