@@ -22,7 +22,7 @@ const (
 	// ErrOutcomeUnknown means that the call may have taken effect. With any other reason except
 	// ErrOptionIgnored, the call had no effect, apart from a successor that [Client.Cancel] removed.
 	ErrOutcomeUnknown Reason = "OUTCOME_UNKNOWN"
-	// ErrOptionIgnored means that an older server enqueued the task without its Key, KeyLimit or
+	// ErrOptionIgnored means that the server enqueued the task without its Key, KeyLimit or
 	// ExpireAfter. Such an error also matches ErrOutcomeUnknown.
 	ErrOptionIgnored Reason = "OPTION_IGNORED"
 

@@ -21,7 +21,7 @@ import (
 const patience = time.Minute
 
 // A fake is a server that records its requests, and answers them one at a time with a function.
-// Like an older server, it rejects ReportWorker.
+// It rejects ReportWorker, which a worker must tolerate.
 type fake struct {
 	mutex    sync.Mutex
 	requests map[string][]any

@@ -50,7 +50,7 @@ func TestOnlyAValidKeyLimitIsSent(t *testing.T) {
 	equal(t, "no limit", requests[1].Task.KeyLimit, nil)
 }
 
-func TestAKeyLimitThatAnOldServerIgnoresIsAnError(t *testing.T) {
+func TestAKeyLimitThatTheServerIgnoresIsAnError(t *testing.T) {
 	client, _ := serve(t, Options{}, knowing("key", "expire_after"))
 	task := Task{Key: "k", KeyLimit: 1}
 	_, err := client.Enqueue(t.Context(), "jobs", task)

@@ -22,7 +22,7 @@ import (
 // After a quick task 0, the second poll brings task 1 for the slot, and 2 to 5 to wait.
 type backlog struct {
 	size     int
-	noExtra  bool                        // as on an old server, or for a topic with limits
+	noExtra  bool                        // as for a topic with limits
 	adjust   func(*ddqv1.LeasedTask)     // changes each lease
 	fail     func(request any) error     // may also delay the request
 	handle   func(context.Context, *Job) // the default returns at once

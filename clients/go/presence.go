@@ -81,7 +81,7 @@ func (p *presence) start(ctx, fetching context.Context) (stop func()) {
 	}
 }
 
-// send ignores errors: no task depends on a report, and an older server rejects every report.
+// send ignores errors: no task depends on a report.
 func (p *presence) send(ctx context.Context, timeout time.Duration, report *ddqv1.ReportWorkerRequest) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -19,13 +19,11 @@ func (w *worker) checkResult(item *ddqv1.BatchAckItem, reply *ddqv1.BatchAckResu
 		return
 	}
 	var reason string
-	switch stored := reply.Result.GetResultStatus(); {
+	switch {
 	case item.ResultDropped:
 		reason = "the result exceeds 64 KiB; store the data elsewhere, and set a reference"
-	case stored == ddqv1.ResultStatus_RESULT_STATUS_DROPPED:
+	case reply.Result.GetResultStatus() == ddqv1.ResultStatus_RESULT_STATUS_DROPPED:
 		reason = "the budget for results is used up; raise the servers' --result-budget-bytes"
-	case stored == ddqv1.ResultStatus_RESULT_STATUS_UNSPECIFIED:
-		reason = "an older server ignored the result; upgrade the servers"
 	}
 	if reason != "" && w.lostResults.allows(reason) {
 		w.log.Warn("the task succeeded, but its result is not stored", "topic", w.topic, "id", item.Id, "reason", reason)

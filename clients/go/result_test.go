@@ -44,9 +44,8 @@ func TestAnAckCarriesTheResultOfItsOwnAttempt(t *testing.T) {
 
 func TestLargeResultsAreSplitAndEachLossIsLoggedOnce(t *testing.T) {
 	for stored, advice := range map[ddqv1.ResultStatus][]string{
-		ddqv1.ResultStatus_RESULT_STATUS_UNSPECIFIED: {"64 KiB", "upgrade"},
-		ddqv1.ResultStatus_RESULT_STATUS_DROPPED:     {"64 KiB", "budget"},
-		ddqv1.ResultStatus_RESULT_STATUS_NONE:        {"64 KiB"},
+		ddqv1.ResultStatus_RESULT_STATUS_DROPPED: {"64 KiB", "budget"},
+		ddqv1.ResultStatus_RESULT_STATUS_NONE:    {"64 KiB"},
 	} {
 		client, server := serve(t, Options{}, func(_ context.Context, request any, _ int) (any, error) {
 			accepted := []*ddqv1.BatchAckResult{{Result: &ddqv1.AckResult{ResultStatus: stored}}}

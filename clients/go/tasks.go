@@ -192,7 +192,7 @@ func enqueued(spec *ddqv1.TaskSpec, result *ddqv1.EnqueueResult, known []string,
 		return EnqueuedWithState{Enqueued: Enqueued{ID: spec.Id, Err: err}}
 	}
 	if ignored := ignoredOptions(spec, known); len(ignored) > 0 {
-		err = &Error{Reason: ErrOptionIgnored, Code: codes.Unknown, Message: "an older server enqueued " + spec.Id +
+		err = &Error{Reason: ErrOptionIgnored, Code: codes.Unknown, Message: "the server enqueued " + spec.Id +
 			" without its " + strings.Join(ignored, " and ") + "; cancel the task if it must not run like that, and upgrade the servers"}
 	}
 	return EnqueuedWithState{Enqueued{spec.Id, result.Created, result.DueTime.AsTime(), err, result.IsSuccessor}, result.State}

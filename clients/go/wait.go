@@ -127,7 +127,7 @@ func noResult(ctx context.Context, task *ddqv1.Task) *Error {
 	case task.GetResultStatus() == ddqv1.ResultStatus_RESULT_STATUS_DROPPED:
 		e.Reason, why = ErrResultDropped, "succeeded, but its result was dropped"+cmp.Or(dropTexts[task.GetDropCause()], "; the worker's log says why")
 	default:
-		e.Reason, why = ErrResultMissing, "succeeded without a result; set one in the handler, and upgrade any older servers"
+		e.Reason, why = ErrResultMissing, "succeeded without a result; set one in the handler"
 	}
 	e.Message = fmt.Sprintf("%s/%s %s", task.GetTopic(), task.GetId(), why)
 	return e

@@ -61,7 +61,7 @@ export class RejectedError extends DdqError {}
 /** The call may have taken effect, or still may. */
 export class OutcomeUnknownError extends DdqError {}
 
-/** An older server enqueued the task without its `key`, `keyLimit` or `expireAfterMs`. */
+/** The server enqueued the task without its `key`, `keyLimit` or `expireAfterMs`. */
 export class OptionIgnoredError extends DdqError {}
 
 /** `wait` found the task, but no result. The subclass says why. */

@@ -51,7 +51,7 @@ export class Presence {
         { timeoutMs, signal },
       );
     } catch {
-      // No task depends on a report, and an older server rejects every report.
+      // No task depends on a report.
     }
   }
 

@@ -29,5 +29,5 @@ export function lossOf({ problem }: Result, status: ResultStatus | undefined): s
   if (status === ResultStatus.DROPPED) {
     return "the budget for results is used up; raise the servers' --result-budget-bytes";
   }
-  return status ? undefined : "an older server ignored the result; upgrade the servers";
+  return undefined;
 }

@@ -140,6 +140,6 @@ function endedWithoutResult(task: Task): NoResultError {
     const message = `the task succeeded, but its result was dropped${why}`;
     return new ResultDroppedError(task, because("RESULT_DROPPED", message));
   }
-  const message = "the task succeeded; set a result in the handler, and upgrade any older servers";
+  const message = "the task succeeded; set a result in the handler";
   return new ResultMissingError(task, because("RESULT_MISSING", message));
 }

@@ -30,7 +30,7 @@ test("only a valid key limit is sent", async (t) => {
   assert.deepEqual(limits, [1_000, 1, undefined]);
 });
 
-test("a key limit that an old server ignores is an error", async (t) => {
+test("a key limit that the server ignores is an error", async (t) => {
   const { client } = await knowing(t, "key", "expire_after");
   const task = { key: "k", keyLimit: 1 };
   await assert.rejects(client.enqueue("jobs", task), /without its key_limit/);

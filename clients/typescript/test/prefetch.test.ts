@@ -20,8 +20,8 @@ function stopClock(t: TestContext) {
   return clock;
 }
 
-for (const isOld of [false, true]) {
-  test(`prefetch keeps the order and the concurrency on ${isOld ? "an old" : "a new"} server`, async (t) => {
+for (const noExtra of [false, true]) {
+  test(`prefetch keeps the order and the concurrency ${noExtra ? "without" : "with"} extra tasks`, async (t) => {
     stopClock(t);
     const started: string[] = [];
     let [running, most] = [0, 0];
@@ -32,7 +32,7 @@ for (const isOld of [false, true]) {
       await sleep(1);
       running--;
     };
-    const worker = await start(t, ids(60), handler, { prefetch: true, concurrency: 3, isOld });
+    const worker = await start(t, ids(60), handler, { prefetch: true, concurrency: 3, noExtra });
     await until(() => started.length === 60);
     await worker.stop();
     assert.deepEqual([started, most], [ids(60), 3]);

@@ -14,7 +14,7 @@ import { start } from "./queue.js";
 // The long timeouts keep a slow machine from losing a report.
 Object.assign(TIMING, { intervalMs: 20, timeoutMs: 60_000, lastTimeoutMs: 60_000 });
 
-/** Record the reports, and reject them as an older server does. */
+/** Record the reports, and reject them. */
 function recorder() {
   const reports: ReportWorkerRequest[] = [];
   const methods: Methods = {

@@ -19,8 +19,8 @@ interface Setup extends WorkerOptions {
   topic?: string;
   methods?: Methods;
   grantMs?: number;
-  /** The server ignores `extra_tasks`, as 0.7.0 does. */
-  isOld?: boolean;
+  /** The server sends no `extra_tasks`, as for a topic with limits. */
+  noExtra?: boolean;
   client?: ClientOptions;
 }
 
@@ -45,7 +45,7 @@ export async function queue(t: TestContext, tasks: Queued[], setup: Setup = {}) 
       workerIds.add(workerId);
       polls.push(maxTasks);
       extras.push(extraTasks);
-      const count = maxTasks + (setup.isOld ? 0 : extraTasks);
+      const count = maxTasks + (setup.noExtra ? 0 : extraTasks);
       if (!tasks.length) await sleep(20);
       // As in ddq, a retry gets the leases of the lost reply.
       if (!leased.get(requestId)?.length) leased.set(requestId, tasks.splice(0, count));
@@ -95,8 +95,8 @@ export async function start(
   handler: Handler<WorkerJob>,
   setup: Setup = {},
 ) {
-  const { methods, grantMs, isOld, client, topic = "jobs", ...options } = setup;
-  const served = await queue(t, tasks, { methods, grantMs, isOld, client });
+  const { methods, grantMs, noExtra, client, topic = "jobs", ...options } = setup;
+  const served = await queue(t, tasks, { methods, grantMs, noExtra, client });
   const stopping = new AbortController();
   const working = served.client.work(topic, handler, { signal: stopping.signal, ...options });
   const stop = () => {

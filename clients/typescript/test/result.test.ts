@@ -94,7 +94,6 @@ for (const prefetch of [false, true]) {
 }
 
 for (const [status, advice] of [
-  [ResultStatus.UNSPECIFIED, "upgrade"],
   [ResultStatus.DROPPED, "budget"],
   [ResultStatus.NONE, ""],
 ] as const) {
