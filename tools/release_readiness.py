@@ -214,7 +214,7 @@ def every_adr_is_indexed(repo: Repo) -> Iterator[str]:
         if str(adr.path) not in indexed:
             yield (
                 f"{adr.path} is not in the Decision Index: add the row "
-                f"'| [{adr.number}]({adr.path}) | what was decided | {adr.status_word} | vX.Y.Z |' "
+                f"'| [{adr.number}]({adr.path}) | what was decided | {adr.status_word} |' "
                 f"to {LOG}"
             )
     paths = {str(adr.path): adr for adr in known}

@@ -45,11 +45,11 @@ To wait.
 
 ## Decision Index
 
-| ADR | Decision | Status | Since |
-|---|---|---|---|
-| [001](docs/adr/001-one-store.md) | One store | Superseded | v7.1.0 |
-| [002](docs/adr/002-many-stores.md) | Many stores | Accepted | v7.2.0 |
-| [003](docs/adr/003-no-store.md) | No store | Draft | v7.3.0 |
+| ADR | Decision | Status |
+|---|---|---|
+| [001](docs/adr/001-one-store.md) | One store | Superseded |
+| [002](docs/adr/002-many-stores.md) | Many stores | Accepted |
+| [003](docs/adr/003-no-store.md) | No store | Draft |
 
 ## Milestones
 

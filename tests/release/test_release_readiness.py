@@ -81,7 +81,7 @@ def second_adr_with_number_two(project: Project) -> None:
     project.replace(
         "DEVELOPMENT_LOG.md",
         "| [003]",
-        "| [002](docs/adr/002-twice.md) | Twice | Rejected | v7.3.0 |\n| [003]",
+        "| [002](docs/adr/002-twice.md) | Twice | Rejected |\n| [003]",
     )
 
 
