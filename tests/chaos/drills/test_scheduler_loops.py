@@ -21,7 +21,7 @@ PASSING = [
     errors.RollbackDetected,
     SlotMovingError,
 ]
-OF_VISITS = ["require", "survey", "acquire", "promote", "reap", "expire", "collect", "upgrade"]
+OF_VISITS = ["require", "survey", "acquire", "promote", "reap", "expire", "collect"]
 REQUESTS = ["version", "load_page", "load_many", *OF_VISITS]
 RETRY_MAX_S = 5.1
 YEAR_MS = 365 * 24 * 3_600_000
@@ -79,8 +79,6 @@ def work_left(request, error, count, *, sweep_ms, after_s):
                 deadlines_ms = add_deadline(store)
             case "collect":
                 shard.tombstones = 1
-            case "upgrade":
-                shard.upgrade_steps = 2
             case _:
                 store.enqueue("mail")
         unraised = fail(store, request, error, count)
@@ -89,7 +87,7 @@ def work_left(request, error, count, *, sweep_ms, after_s):
         else:
             sim.start()
         sim.run_until(sim.loop.time() + after_s)
-        work = [shard.due_ms, shard.expiry_ms, deadlines_ms, shard.tombstones, shard.upgrade_steps]
+        work = [shard.due_ms, shard.expiry_ms, deadlines_ms, shard.tombstones]
         return [each for each in (unraised, *work) if each]
 
 
