@@ -42,7 +42,7 @@ class Life:
     """One Worker, from its start to its end.
 
     Attributes:
-        polls: whether it is told that the servers cannot stream tasks.
+        polls: whether it must poll, as behind a proxy that does not route StreamRetrieve.
         stopped_s, overtime_s: when it was asked to stop, and when its grace period ends.
         pauses: when its process did not run, as (begin, end).
         troubles: when a call was slow or failed for another reason than a lost lease.
@@ -187,7 +187,7 @@ class WatchedClient(Client):
     async def open_stream(self) -> StreamCall:
         """See Client.open_stream."""
         if self.life.polls:
-            raise Unimplemented("this server cannot stream tasks")
+            raise Unimplemented("the proxy does not route StreamRetrieve")
         return _WatchedStream(self, await super().open_stream())
 
 
