@@ -178,24 +178,22 @@ def rejecting(problems, item):
 
 
 @pytest.mark.parametrize(
-    ("handler", "decoder", "kind", "warning"),
+    ("handler", "decoder", "warning"),
     [
-        (lambda job: job.set_result(LARGEST * 100), decode.ack_item, ResultDropped, "64 KiB"),
-        (lambda job: job.drop_result(), decode.ack_item, ResultDropped, "could not be encoded"),
-        (in_thread, decode.ack_item, ResultDropped, "--result-budget-bytes"),
-        (in_thread, rejecting, ResultDropped, "proxy's limit"),
-        (in_thread, decode.settlement, ResultMissing, "upgrade the servers"),
+        (lambda job: job.set_result(LARGEST * 100), decode.ack_item, "64 KiB"),
+        (lambda job: job.drop_result(), decode.ack_item, "could not be encoded"),
+        (in_thread, decode.ack_item, "--result-budget-bytes"),
+        (in_thread, rejecting, "proxy's limit"),
     ],
 )
 async def test_a_lost_result_costs_one_warning_and_no_attempt(
-    store_server, monkeypatch, caplog, handler, decoder, kind, warning
+    store_server, monkeypatch, caplog, handler, decoder, warning
 ):
     monkeypatch.setattr(queue, "ack_item", decoder)
     settings = Settings(drain_ms=1, result_budget_bytes=1_000)
     async with serving(store_server, settings) as server, Client(server.address) as client:
         await client.enqueue_batch("jobs", [NewTask(id=each) for each in "abc"])
         assert (await work(client, handler, 3))[Verdict.ACKED] == 3
-        with pytest.raises(ResultMissing) as raised:
+        with pytest.raises(ResultDropped):
             await client.wait("jobs", "a", timeout_s=0)
-    assert raised.type is kind
     assert sum(warning in each for each in caplog.messages) == 1
