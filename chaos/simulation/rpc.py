@@ -103,7 +103,7 @@ class _Server:
             if name == STREAM_CALLS:
                 await self._multiplexer.serve(context.requests(name), context)
             else:
-                await self._handlers[name].run(context.requests(name), None, write=context.write)
+                await self._handlers[name].handle(context.requests(name), None, write=context.write)
             end.send(Status(grpc.StatusCode.OK))
         except DdqError as error:
             status = rpc_status.to_status(to_status(error))
@@ -116,7 +116,7 @@ class _Server:
             reply = HealthCheckResponse(status="SERVING" if is_ready else "NOT_SERVING")
         else:
             try:
-                reply = await self._handlers[name].run(_PARSERS[name](data), timeout_s)
+                reply = await self._handlers[name].handle(_PARSERS[name](data), timeout_s)
             except HandlerFailedError as error:
                 # The multiplexer would only tell the client, but a crash must end the simulation.
                 self._process.start(_raise(error.__cause__ or error))
