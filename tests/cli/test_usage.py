@@ -77,7 +77,6 @@ NO_SERVER = ("--address", "127.0.0.1:1")
         (["dead", "redrive", "mail", "a", "--all"], 2, "--all"),
         (["dead", "delete", "mail", "a"], 2, "--yes"),
         (["store", "accept-rollback", "--store", "redis://127.0.0.1:1/0"], 2, "--yes"),
-        (["store", "upgrade", "--store", "redis://127.0.0.1:1/0"], 2, "--yes"),
         (["serve"], 2, "--store"),
         (["serve", "--store", "foo://bar"], 5, "foo://bar"),
         (

@@ -283,8 +283,9 @@ async def test_the_calls_grow_with_every_script(start, monkeypatch):
     async with new_queue(node, 15, shards=3) as queue:
         for shard in range(3):
             await queue.survey(shard)
-        for step in (queue.promote, queue.reap, queue.expire, queue.collect, queue.upgrade):
+        for step in (queue.promote, queue.reap, queue.expire, queue.collect):
             await step()
+        await queue.migrate(10)
         await queue.list_ids(TaskState.READY)
         await queue.cancel_key("key")
         await queue.pause()
