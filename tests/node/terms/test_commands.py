@@ -16,7 +16,7 @@ from ddq.node.terms.state import read_state, user_of
 from ddq.store.barrier import FAST
 from ddq.store.queries import task_history
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
-from ddq.store.schema.records import FORMAT, unpack_topic
+from ddq.store.schema.records import unpack_topic
 from ddq.store.schema.scripts import load_scripts
 from ddq.store.term import TICK
 from ddq.task import TaskState
@@ -293,7 +293,7 @@ async def test_the_calls_grow_with_every_script(start, monkeypatch):
         await task_history(queue.store.scripts, topic, "a", limit=1, before="", call=call())
         document = (await topics.record(queue.name, call()))[24:]
         await queue.delete_topic()
-        reserved = unpack_topic(queue.name, await topics.reserve(topic, document, FORMAT, call()))
+        reserved = unpack_topic(queue.name, await topics.reserve(topic, document, call()))
         keys = [*queue.shard.keys, *(f"{key}:staged" for key in queue.shard.keys)]
         arguments = [reserved.uid, reserved.revision, 0, *["EXISTS", 0] * len(queue.shard.keys)]
         await queue.store.router.route(scripts["restore"], keys, arguments, call().deadline_s, FAST)
