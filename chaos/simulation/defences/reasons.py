@@ -12,7 +12,7 @@ _LUA = {
     "no record is damaged: tests/store/test_malformed.py": {
         "cancel_by_key": ["#record < HEAD_BYTES"],
         "enqueue remove reschedule": ["t == false"],
-        "prelude/control": ["ms > MAX_MS", "value % 1", "format > FORMAT"],
+        "prelude/control": ["ms > MAX_MS", "if unreadable_field"],
         "prelude/offers": ["> #record"],
         "prelude/successors": ["not successor or"],
         "prelude/transitions": ["incarnation and not state", "state.state == expected"],
@@ -32,8 +32,11 @@ _LUA = {
         "enqueue": ["max_tasks", "max_bytes"],
         "prelude/transitions": ["bytes_from", "journal ~= 1", "initial_backoff_ms == 0"],
     },
-    "requests fit the format and the shards: tests/store/test_key_limit.py": {
-        "enqueue": ["control.format <", "control.shards > 1"],
+    "every shard has the current format: tests/store/test_migration.py": {
+        "prelude/control": ["format > FORMAT", "is_outdated()"],
+    },
+    "only topics with one shard get a key limit: tests/store/test_key_limit.py": {
+        "enqueue": ["control.shards > 1"],
     },
     "no client expects a revision of an unused id: tests/stateful/branches.py": {
         "enqueue": ["not t and replacing"],
@@ -60,6 +63,9 @@ _PYTHON = {
     "the table of topics is written once, before the faults: tests/store/test_rollback.py": {
         "store/pipeline/runner": ["run_registry:"],
     },
+    "every shard has the current format: tests/store/test_migration.py": {
+        "store/pipeline/runner": ["b'OLD_FORMAT'"],
+    },
     "a step on all shards at once rarely fails; no test is known": {
         "store/pipeline/runner": ["take_all: if errors"],
     },
@@ -81,6 +87,9 @@ _PYTHON = {
     "tests/node/terms/test_commands.py": {"store/term": ["stamp[1] ~="]},
     "a resignation rarely crosses a request to lead; no test is known": {
         "scheduler/visit": ["shard.resignations !="],
+    },
+    "expired records rarely vanish before their shard's visit; no test is known": {
+        "scheduler/visit": ["not shard.collectable"],
     },
     # The guards
     "the plan rarely misses that the furthest disk is full: tests/node/terms/test_guard_model.py": {
@@ -118,7 +127,7 @@ _PYTHON = {
     "each reply is well formed: tests/client/test_foreign_replies.py": {
         "client/rpc/invoker": ["len(reply.results) !=", "reply is None"],
     },
-    "the servers are of this release, and a call raises only ddq's errors; no test is known": {
+    "the servers ignore no option, and a call raises only ddq's errors; no test is known": {
         "client/rpc/hedge": ["OptionIgnored", "_end.expired()"],
     },
     # The worker
