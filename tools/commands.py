@@ -8,9 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from typer.main import get_command
-
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.cli.common.exits import MEANINGS
 from ddq.cli.common.help import notes, synopsis
 from ddq.config import Settings, setting_names
@@ -57,7 +55,7 @@ def _described(help_text: str) -> str:
 
 def commands() -> str:
     """Every command with its own options; those of most commands, and settings, are said once."""
-    leaves = list(_leaves(get_command(app), "ddq"))
+    leaves = list(_leaves(parser(), "ddq"))
     # The same name may mean another thing, as --config does for `ddq node`.
     counted = Counter((each.opts[0], each.help) for _, leaf in leaves for each in leaf.params)
     options = {(each.opts[0], each.help): each for _, leaf in leaves for each in leaf.params}

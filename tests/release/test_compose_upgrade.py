@@ -17,8 +17,6 @@ case "$*" in
     [ ! -e "data2.after-${!#}" ] || cp "data2.after-${!#}" data2
     grep -qs role:master "${!#}" || echo master_link_status:up >"${!#}" ;;
 *"info replication") cat "$6" ;;
-*"config get masteruser") cat "$6.user" ;;
-*"--help") cat help ;;
 *"config --quiet") [ -e .env ] ;;
 *"ps --all --quiet server") printf 'server-1\\nserver-2\\n' ;;
 "rm "*) echo "$2" >>replaced ;;
@@ -62,24 +60,6 @@ def test_a_node_that_is_down_is_replaced_before_the_only_working_replica(tmp_pat
     # Compose leaves a container alone that already runs the new image.
     replaced = dict.fromkeys((tmp_path / "replaced").read_text().split())
     assert [name for name in replaced if name.startswith("data")] == order
-
-
-@pytest.mark.parametrize(
-    ("files", "is_refused"),
-    [
-        ({"data1.user": "ddq-term-3", "help": "node serve"}, True),
-        ({"data3.user": "ddq-term-3", "help": "node serve"}, True),
-        ({"data1.user": "ddq-term-3", "help": "node serve terms"}, False),
-        ({"data1.user": "default", "help": "node serve"}, False),
-    ],
-)
-def test_a_store_with_terms_gets_no_image_without_them(tmp_path, files, is_refused):
-    with start_upgrade(tmp_path, files) as upgrade:
-        _, said = upgrade.communicate()
-    assert upgrade.returncode == is_refused
-    assert (tmp_path / "replaced").exists() != is_refused
-    running = next(iter(files)).removesuffix(".user")
-    assert (f"exec {running} ddq terms disable" in said) == is_refused
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,8 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from typer.main import get_command
 
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.config import ProcessSettings, Settings, setting_names
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
@@ -39,7 +38,7 @@ class TestUnit:
         for line in started:
             program, *words = shlex.split(line)
             assert program == "/opt/ddq/bin/ddq"
-            command = get_command(app)
+            command = parser()
             while words and not words[0].startswith("-"):
                 command = command.commands[words.pop(0)]  # type: ignore[attr-defined]
             known = {option for each in command.params for option in each.opts}
