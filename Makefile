@@ -367,6 +367,10 @@ bench-idle: $(READY) ## measure the resource use of a nearly idle scheduler
 bench-scripts: $(READY) ## measure the store's CPU time per task for each Lua script
 	@$(BIN)/python -m tests.bench.scripts $(ARGS)
 
+.PHONY: bench-migration
+bench-migration: $(READY) ## measure how long the migration of a shard from format 1 takes
+	@$(BIN)/python -m tests.bench.migration $(ARGS)
+
 .PHONY: bench-liveness
 bench-liveness: $(READY) ## measure delivery lateness while other work loads the queue
 	@$(BIN)/python -m tests.bench.liveness $(ARGS)
