@@ -1,4 +1,4 @@
-"""How long the migration of one shard from format 1 takes, and so how long the shard is unavailable.
+"""How long the migration of one shard from format 1 takes. The shard is unavailable meanwhile.
 
 make bench-migration
 make bench-migration ARGS='--counts 20000 200000 --rounds 5'
