@@ -1,4 +1,4 @@
-"""Runs the server and the probes of one version of ddq."""
+"""Runs the programs of one version of ddq."""
 
 import contextlib
 import dataclasses
@@ -8,24 +8,34 @@ import re
 import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
 
+from chaos.clusters.process import fakeclock
 from tools.repo import ROOT
 
 TIMEOUT_S = 180
 CLI = "import sys; from ddq.cli import main; sys.exit(main())"
+READY = re.compile(r"(?:address +|^ddq \S+ on )(127\.0\.0\.1:\d+)[,\n]", re.MULTILINE)
+CALL = """
+import json, pkgutil, sys
+print(json.dumps(pkgutil.resolve_name(sys.argv[1])(*json.load(sys.stdin))))
+"""
 
 
 class StepError(Exception):
-    """A server or a probe failed."""
+    """A program failed."""
 
 
 @dataclasses.dataclass
 class Version:
     name: str
     root: Path
-    python: Path
+    python: Path = Path(sys.executable)
+    environment: dict[str, str] = dataclasses.field(default_factory=dict)
+
+    def at(self, moment):
+        """Return this version with a clock that now shows ``moment``, and runs on from there."""
+        return dataclasses.replace(self, environment=clock_at(moment))
 
     def options(self):
         """For subprocess: this version's code, and none of the caller's settings."""
@@ -34,8 +44,8 @@ class Version:
             for name, value in os.environ.items()
             if name == "DDQ_NATIVE" or not re.match(r"DDQ_|PYTHON|.*_proxy$", name, re.IGNORECASE)
         }
-        own = {"PYTHONPATH": str(self.root), "PYTHONDONTWRITEBYTECODE": "1"}
-        return {"cwd": self.root, "env": kept | own, "text": True}
+        own = {"PYTHONPATH": os.pathsep.join([str(self.root), str(ROOT)])}
+        return {"cwd": self.root, "env": kept | own | self.environment, "text": True}
 
     def run(self, what, *arguments, given=""):
         try:
@@ -54,28 +64,26 @@ class Version:
             raise StepError(f"{what} ({self.name}): {last_line(done.stderr)}")
         return done.stdout
 
-    def probe(self, name, *arguments, script="probes.py"):
-        path = Path(__file__).with_name(script)
-        return json.loads(self.run(name, "-P", path, name, given=json.dumps(arguments)))
-
-    def probe_names(self, name, *arguments):
-        return self.probe(name, *arguments, script="python_names.py")
+    def call(self, function, *arguments):
+        """Call "MODULE:NAME" of tests.compat with this version. Values travel as JSON."""
+        given = json.dumps(arguments, default=str)
+        return json.loads(self.run(function, "-c", CALL, f"tests.compat.{function}", given=given))
 
     @contextlib.contextmanager
-    def serving(self, data):
-        """Runs `ddq dev`, and yields its address and the URL of its metrics."""
+    def serving(self, data, *words):
+        """Run `ddq dev` on a folder, or else the command ``words``, and yield its address."""
         log = data.with_suffix(".log")
-        command = [self.python, "-c", CLI, "dev", "--data", data, "--sweep-interval-ms", "500"]
-        command += ["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"]
+        words = words or ("dev", "--data", data)
+        command = [self.python, "-c", CLI, *words, "--listen", "127.0.0.1:0"]
         with log.open("w") as out:
             process = subprocess.Popen(command, stdout=out, stderr=out, **self.options())
         try:
             deadline = time.monotonic() + TIMEOUT_S
-            while "Ready" not in (said := log.read_text()):
+            while not (ready := READY.search(said := log.read_text())):
                 if process.poll() is not None or time.monotonic() > deadline:
                     raise StepError(f"the {self.name} server did not start: {last_line(said)}")
                 time.sleep(0.1)
-            yield re.search(r"address +(\S+)", said)[1], re.search(r"metrics +(http\S+)", said)[1]
+            yield ready[1]
         finally:
             process.terminate()
             try:
@@ -92,14 +100,21 @@ def unpack(commit, folder, *paths):
     )
     assert archive.returncode == 0, f"{archive.stderr.decode()}Run: git fetch --unshallow"
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return Version(commit, folder.resolve(), Path(sys.executable))
+    return Version(commit, folder.resolve())
 
 
 def last_line(text):
     return text.strip().rpartition("\n")[2]
 
 
-def metrics(url):
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as page:
-        found = re.findall(r"^# TYPE (ddq_\w+) (\w+)", page.read().decode(), re.MULTILINE)
-    return {name: kind for name, kind in found if not name.endswith("_created")}
+def clock_at(moment):
+    """Return the variables that set the wall clock of new processes to a moment."""
+    assert not (problem := fakeclock.why_unavailable()), problem
+    return {
+        "LD_PRELOAD": str(fakeclock.library()),
+        "FAKETIME": f"{moment.timestamp() - time.time():+.0f}",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+        "NO_FAKE_STAT": "1",  # Python compares the times of sources and their bytecode
+    }
