@@ -39,10 +39,9 @@ def python_api() -> str:
         ),
         (
             "Import from these modules. All others, such as `ddq.store`, `ddq.server` and the "
-            "submodules of `ddq.client`, are ddq's implementation. Import paths of releases up "
-            "to 0.9.0 [keep working](../adr/002-gitflow-and-versioning.md#versions), internal "
-            "ones included. Internal names that are newer than 0.9.0 carry no promise, and any "
-            "release can rename or remove them."
+            "submodules of `ddq.client`, are ddq's implementation. "
+            "[ADR 002](../adr/002-gitflow-and-versioning.md#compatibility) says what a release may "
+            "change."
         ),
     ]
     for package in map(importlib.import_module, PACKAGES):
@@ -57,7 +56,7 @@ def _describe(name: str, value: Any) -> Iterator[str]:
         yield _docstring(value)
         yield ", ".join(f"`{member}`" for member in value.__members__)
     elif inspect.isclass(value) or inspect.isfunction(inspect.unwrap(value)):
-        yield _signature(name, value)
+        yield signature_of(name, value)
         yield _docstring(value)
         # SyncClient mirrors the methods of Client.
         if inspect.isclass(value) and name != "SyncClient":
@@ -66,19 +65,24 @@ def _describe(name: str, value: Any) -> Iterator[str]:
         yield f"`{value!r}`" if isinstance(value, int | str) else "A type alias."
 
 
-def _members(name: str, kind: type) -> Iterator[str]:
+def members_of(kind: type) -> dict[str, Any]:
+    """Return the public attributes that ddq gives a class."""
     bases = [base for base in reversed(kind.__mro__) if base.__module__.startswith("ddq.")]
-    members = {key: value for base in bases for key, value in vars(base).items() if key[0] != "_"}
-    for key, member in members.items():
+    return {key: value for base in bases for key, value in vars(base).items() if key[0] != "_"}
+
+
+def _members(name: str, kind: type) -> Iterator[str]:
+    for key, member in members_of(kind).items():
         if isinstance(member, property):
             yield f"`{name}.{key}`: {_docstring(member)}"
         elif inspect.isfunction(function := getattr(member, "__func__", member)):
             yield f"#### {name}.{key}"
-            yield _signature(key, function)
+            yield signature_of(key, function)
             yield _docstring(function)
 
 
-def _signature(name: str, value: Any) -> str:
+def signature_of(name: str, value: Any) -> str:
+    """Return a signature as Markdown code, or "" for a class without a constructor of its own."""
     if inspect.isclass(value) and not inspect.isfunction(value.__init__):
         return ""
     signature = inspect.signature(value)
