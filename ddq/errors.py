@@ -370,7 +370,7 @@ class OutcomeUnknown(DdqError):
 
 
 class OptionIgnored(OutcomeUnknown):
-    """An older server executed the request but ignored an option that it does not support."""
+    """The server executed the request but ignored an option that it does not support."""
 
     reason = "OPTION_IGNORED"
 
