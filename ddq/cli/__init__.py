@@ -23,8 +23,7 @@ if sys.argv[1:2] != ["work"]:
 
 import typer
 
-from ddq.cli.app import app
-from ddq.cli.commands import get_command
+from ddq.cli.app import parser
 from ddq.cli.common.exits import (
     CommandError,
     ExitCode,
@@ -64,7 +63,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
         at = given.index("--")
         given, behind_dashes = given[:at], given[at + 1 :]
     try:
-        status = get_command(app.loaded_for(given)).main(
+        status = parser(given).main(
             given,
             prog_name="ddq",
             standalone_mode=False,

@@ -2,36 +2,46 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
+from typer.main import get_command
 
 from ddq import __version__
 from ddq.cli.command_line import is_ddq_program
-from ddq.cli.commands import LazyTyper, get_command
+from ddq.cli.commands import COMMANDS, register
 from ddq.cli.common.exits import MEANINGS
 from ddq.cli.common.help import HelpGroup
 
 _EXITS = "Exit status:\n\n" + "\n".join(f"- {code.value} {text}" for code, text in MEANINGS.items())
 
-app = LazyTyper(
-    cls=HelpGroup,
-    add_completion=True,
-    pretty_exceptions_enable=False,
-    rich_markup_mode="markdown",
-    context_settings={"help_option_names": ["-h", "--help"]},
-    epilog=_EXITS,
-)
-
 
 def parser(arguments: Sequence[str] = ()) -> Any:
     """Return a parser that has the command which the arguments name, or else all commands."""
-    return get_command(app.loaded_for(arguments))
+    if arguments and arguments[0] in COMMANDS:
+        return _parser_of(arguments[0])
+    return _parser_of() if list(arguments) == ["--version"] else _parser_of(*COMMANDS)
 
 
-@app.callback(invoke_without_command=True)
+@functools.cache
+def _parser_of(*names: str) -> Any:
+    app = typer.Typer(
+        cls=HelpGroup,
+        add_completion=True,
+        pretty_exceptions_enable=False,
+        rich_markup_mode="markdown",
+        context_settings={"help_option_names": ["-h", "--help"]},
+        epilog=_EXITS,
+    )
+    app.callback(invoke_without_command=True)(root)
+    for name in names:
+        register(app, name)
+    return get_command(app)
+
+
 def root(
     ctx: typer.Context,
     version: Annotated[bool, typer.Option("--version", help="Print the version.")] = False,

@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import typer.main
 
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.cli.common.exits import ExitCode
 from ddq.config import ProcessSettings, Settings, setting_specs, variable
 from tests.cli.conftest import Cli
@@ -42,7 +41,7 @@ def _commands(command: Any, path: str = "ddq") -> Iterator[tuple[str, Any]]:
     yield path, command
 
 
-COMMANDS = dict(_commands(typer.main.get_command(app)))
+COMMANDS = dict(_commands(parser()))
 OPTIONS = [
     (path, option)
     for path, command in COMMANDS.items()

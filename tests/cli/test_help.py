@@ -3,9 +3,8 @@
 import re
 
 import pytest
-from typer.main import get_command
 
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.cli.common.help import COMMON
 from tools.repo import ROOT
 
@@ -18,7 +17,7 @@ def leaves(command, path=()):
         yield from leaves(inner, (*path, name))
 
 
-PROGRAM = get_command(app)
+PROGRAM = parser()
 COMMANDS = dict(leaves(PROGRAM))
 FLAG = r"--[a-z][a-z0-9-]*"
 

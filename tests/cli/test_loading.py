@@ -1,4 +1,4 @@
-"""A command loads only its own code, and the Typer still offers every command."""
+"""A command loads only its own code."""
 
 import gc
 import subprocess
@@ -6,12 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
-import typer
-from typer.core import TyperGroup
-from typer.testing import CliRunner
 
-from ddq.cli import app, topics
-from ddq.cli.commands import COMMANDS, LazyTyper, get_command
+from ddq.cli.app import parser
+from ddq.cli.commands import COMMANDS
 from tests.cli.conftest import TIMEOUT_S
 
 DDQ = Path(sys.executable).with_name("ddq")
@@ -60,31 +57,13 @@ def test_an_application_chooses_the_mode_of_prometheus(flags, live, tmp_path):
 
 
 def test_a_command_is_built_once():
-    assert get_command(app.loaded_for(["get"])) is get_command(app.loaded_for(["get"]))
-
-
-def test_the_typer_is_complete_and_in_order_after_one_command_was_loaded():
-    fresh = LazyTyper()
-    fresh.loaded_for(["stats"])
-    assert [each.name for each in fresh.registered_commands + fresh.registered_groups] == [
-        *COMMANDS
-    ]
-
-
-def test_a_program_can_add_a_command_after_a_first_run(cli, monkeypatch):
-    cli.ok("topics", "--help")
-    monkeypatch.setattr(topics.app, "registered_commands", [*topics.app.registered_commands])
-    topics.app.command("own")(lambda: print("ran"))
-    assert cli.ok("topics", "own").out == "ran\n"
+    assert parser(["get"]) is parser(["get"])
 
 
 def test_a_mistyped_command_gets_a_suggestion(cli):
     assert "Did you mean 'enqueue'" in cli("enqeue").err
 
 
-def test_another_program_can_embed_the_commands_and_keeps_its_garbage_collection():
-    outer = typer.Typer()
-    outer.add_typer(app, name="queue", cls=TyperGroup)
-    result = CliRunner().invoke(outer, ["queue", "topics", "create", "--help"])
-    assert "--shards" in result.output
+def test_a_program_that_calls_main_keeps_its_garbage_collection(cli):
+    cli.ok("topics", "create", "--help")
     assert gc.get_freeze_count() == 0

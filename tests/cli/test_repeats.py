@@ -1,9 +1,8 @@
 """A flag that is given twice takes both values, is overridden, or is rejected."""
 
 import pytest
-from typer.main import get_command
 
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.cli.common.exits import UsageError
 
 SELECTORS = {"--certificate", "--exec", "--expected-revision", "--id", "--key", "--state"}
@@ -16,7 +15,7 @@ VALUES = {
 
 
 def commands():
-    found = [("ddq", get_command(app))]
+    found = [("ddq", parser())]
     for name, command in found:
         found += [(f"{name} {n}", c) for n, c in getattr(command, "commands", {}).items()]
     return [(name, command) for name, command in found if not hasattr(command, "commands")]

@@ -9,10 +9,9 @@ from pathlib import Path
 import pytest
 import typer
 from typer.core import TyperCommand
-from typer.main import get_command
 
 from ddq import paths
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.client import Access
 from ddq.config import ConfigurationError, Kind, setting_specs, variable
 from ddq.config_loader import load, load_file
@@ -49,7 +48,7 @@ def shown(cli, monkeypatch, source, texts):
 
 def options():
     """Every option and argument of every command."""
-    commands = [("ddq", get_command(app))]
+    commands = [("ddq", parser())]
     for name, command in commands:
         commands += [(f"{name} {n}", c) for n, c in getattr(command, "commands", {}).items()]
         yield from ((name, each) for each in command.params)

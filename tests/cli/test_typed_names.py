@@ -3,9 +3,8 @@
 from datetime import timedelta
 
 import pytest
-from typer.main import get_command
 
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.cli.topic_settings import reset_paths
 from ddq.config import ConfigurationError, setting_specs
 from ddq.config_loader import load
@@ -87,7 +86,7 @@ def test_reset_takes_every_flag_and_every_name_of_the_api():
     policy = [f"default_retry_policy.{f.name}" for f in task_pb2.RetryPolicy.DESCRIPTOR.fields]
     paths = [f.name for f in topic_pb2.TopicSettings.DESCRIPTOR.fields] + policy
     assert reset_paths(paths) == paths
-    topics = get_command(app).commands["topics"].commands
+    topics = parser().commands["topics"].commands
     flags = {o.opts[0] for o in topics["create"].params} - {o.opts[0] for o in topics["get"].params}
     assert {*reset_paths(flags - {"--shards"}), "default_retry_policy"} == set(paths)
 

@@ -183,7 +183,7 @@ def test_a_bug_is_one_line_too(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Non
     def broken(_: object) -> None:
         raise ZeroDivisionError("by\nzero")
 
-    monkeypatch.setattr(ddq.cli, "get_command", broken)
+    monkeypatch.setattr(ddq.cli, "parser", broken)
     ran = cli("stats")
     assert (ran.status, ran.err.count("\n")) == (1, 1)
     assert "ZeroDivisionError: by zero" in ran.err
