@@ -110,13 +110,16 @@ def test_a_last_master_that_trusts_its_damaged_disk_is_found(damage, monkeypatch
     assert "confirmed writes" in disk_problem(Role.LAST_MASTER, damage)
 
 
+RULE = "without_terms.timing_rule"
+
+
 @pytest.mark.parametrize(
     ("target", "value", "event", "problem"),
     [
-        ("timing_rule.SETTLE_MARGIN", 1.25, Event.LOST_HOST, "and must wait 1.8 s"),
-        ("timing_rule.SETTLE_MARGIN", 3.0, Event.LOST_HOST, "no write was confirmed within 2.8 s"),
-        ("timing_rule.SENTINEL_ELECTION_S", 10.0, Event.LONG_SILENCE, "and must wait 17.8 s"),
-        ("timing_rule.WINDOW_SHARE", 0.9, Event.SHORT_SILENCE, "and must wait 1.8 s"),
+        (f"{RULE}.SETTLE_MARGIN", 1.25, Event.LOST_HOST, "and must wait 1.8 s"),
+        (f"{RULE}.SETTLE_MARGIN", 3.0, Event.LOST_HOST, "no write was confirmed within 2.8 s"),
+        (f"{RULE}.SENTINEL_ELECTION_S", 10.0, Event.LONG_SILENCE, "and must wait 17.8 s"),
+        (f"{RULE}.WINDOW_SHARE", 0.9, Event.SHORT_SILENCE, "and must wait 1.8 s"),
         ("topology.single.CHECK_INTERVAL_S", 20.0, Event.MOVED_ENDPOINT, "no write was confirmed"),
         (
             "topology.election.Elections.is_open",
