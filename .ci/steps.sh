@@ -79,7 +79,10 @@ CORE_FOLDERS='tests/models tests/scheduler tests/stateful tests/store tests/topo
 
 core_tests() { check_as_user make test-slow JOBS=2 LENGTH=short ARGS="--durations=10 $CORE_FOLDERS"; }
 
-short_searches() { check_as_user make test-searches JOBS=0 ARGS=--durations=5; }
+# The gate has only this one of the short searches.
+MODEL=tests/stateful/test_queue.py
+
+stateful_model() { check_as_user make test-searches JOBS=0 ARGS=$MODEL; }
 
 stored_data_tests() { check make compat LENGTH=short ARGS=--durations=5; }
 
@@ -105,6 +108,8 @@ untimed_checks() (
     check make check-levels
     check make --keep-going lint-clients lint-workflows lint-secrets
 )
+
+short_searches() { check_as_user make test-searches JOBS=0 ARGS="--durations=5 --ignore $MODEL"; }
 
 client_tests() { check make test-clients; }
 

@@ -1,6 +1,6 @@
 """How hard Hypothesis tries: dev while writing, ci in `make test`, nightly for hours.
 
-The gate of CI runs the tests that are marked `search` with `short`, a tenth of `ci`.
+`make test-searches` runs the tests that are marked `search` with `short`, a tenth of `ci`.
 
 `ci` is derandomized: the same commit runs the same examples, so a red run is red again. Each
 profile says so itself: what is left out comes from Hypothesis' own default, which is another one

@@ -27,7 +27,7 @@ PROGRAMS = {
 }
 FIRST_CHECKS = ("chaos-tools", "lint", "types", "test-docs")
 COMMON_STEPS = (
-    *("other_short_tests", "untimed_checks"),
+    *("other_short_tests", "untimed_checks", "short_searches"),
     *("client_tests", "pure_codec_tests", "second_opinion"),
 )
 
@@ -147,7 +147,7 @@ def test_a_failure_of_the_first_checks_ends_all_but_a_full_run(broken, ci):
     assert "test-browser" in targets(ci("full", broken=broken))
 
 
-@pytest.mark.parametrize("broken", ["test", "test-searches", "e2e"])
+@pytest.mark.parametrize("broken", ["test", "test-clients", "e2e"])
 def test_another_failed_stage_fails_the_run_and_stops_no_other_stage(broken, ci, checkout):
     write(checkout, "examples/shop.py")
     done = ci("since", "HEAD", broken=broken)
