@@ -199,7 +199,7 @@ def package_version() -> str:
     text = source.read_text() if source.is_file() else ""
     found = re.search(r'^__version__ = "([^"]+)"', text, re.MULTILINE)
     if found is None:
-        raise BootstrapError('ddq/__init__.py must hold a line like: __version__ = "0.1.0"')
+        raise BootstrapError('ddq/__init__.py must hold a line like: __version__ = "1.2.3"')
     return found.group(1)
 
 

@@ -153,7 +153,7 @@ def journal_entries(log: str, version: Version) -> list[str]:
 
 
 def names(text: str, version: Version) -> bool:
-    """Whether a text names this very version: v0.1.0 is not named by v0.1.01 or v10.1.0."""
+    """Whether a text names this very version: v1.2.3 is not named by v1.2.34 or v11.2.3."""
     return re.search(rf"(?<![\w.])v?{re.escape(str(version))}(?![\w]|\.\d)", text) is not None
 
 

@@ -63,10 +63,7 @@ def main() -> int:
     parser.add_argument("--examples", type=int, default=5_000, help="tries a bug and level")
     parser.add_argument("--quick", action="store_true", help="do not shorten the counterexamples")
     parser.add_argument("--only", default="", help="bugs whose name contains this")
-    parser.add_argument(
-        "--logs", "--stories", action="store_true", dest="logs",
-        help="print the log of every counterexample (--stories is the old name)",
-    )  # fmt: skip
+    parser.add_argument("--logs", action="store_true", help="print the log of every counterexample")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
     console = Console()

@@ -11,11 +11,9 @@ import pkgutil
 import typing
 from pathlib import Path
 
-from typer.main import get_command
-
 import ddq.v1
 from ddq import tracing
-from ddq.cli.app import app
+from ddq.cli.app import parser
 from ddq.cli.common.exits import ExitCode
 from ddq.config import ProcessSettings, Settings, variable
 from ddq.telemetry.metrics import Metrics, ParentMetrics, specs
@@ -96,7 +94,7 @@ def protos():
 def snapshot():
     sections = {
         "python": python_names(),
-        "command": commands(get_command(app), "ddq"),
+        "command": commands(parser(), "ddq"),
         "exit status": (f"{code.value} {code.name}" for code in ExitCode),
         "setting": (f"{name} = {value!r}" for name, value in SETTINGS.items()),
         "metric": (

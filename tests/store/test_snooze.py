@@ -99,7 +99,7 @@ async def test_a_lease_that_expired_is_snoozed_until_it_is_taken_back(queue: Que
     assert (await error_of(queue.snooze(lease))).reason == "LEASE_LOST"
 
 
-async def test_a_task_that_was_never_snoozed_has_the_record_of_0_2(queue: Queue) -> None:
+async def test_a_task_that_was_never_snoozed_stores_no_count(queue: Queue) -> None:
     await queue.enqueue(new_task("a"), new_task("b"))
     await queue.promote()
     a, b = sorted(await queue.retrieve(), key=lambda lease: lease.task.id)
@@ -108,15 +108,3 @@ async def test_a_task_that_was_never_snoozed_has_the_record_of_0_2(queue: Queue)
     records: dict[bytes, bytes] = queue.server.read("HGETALL", queue.key("states"))
     assert records[b"a"].endswith(b"\x00\x01e"), "ends with the last error"
     assert records[b"b"].endswith(b"\x00\x00" + b"\x00\x00\x00\x01"), "and then the count"
-
-
-async def test_a_count_that_an_older_process_dropped_begins_again(queue: Queue) -> None:
-    await queue.snooze(await queue.add_leased("a"), 1)
-    record = queue.server.sync.hget(queue.key("states"), "a")
-    assert isinstance(record, bytes)
-    queue.server.sync.hset(queue.key("states"), "a", record[:-4])
-    queue.clock.advance(1)
-    lease = await queue.lease("a")
-    assert lease.task.snoozes == 0
-    await queue.snooze(lease)
-    assert_all_conserved(queue.server.sync)

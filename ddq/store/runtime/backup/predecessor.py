@@ -89,7 +89,7 @@ def _heir(saved: SavedTopic, candidates: Sequence[Entry]) -> Entry | None:
     """Return the entry to which the saved state of a topic, or a later state, was restored."""
     state = saved.origins[0]
     for entry in candidates:
-        # A restore by ddq 0.4 or 0.5 leaves only its id.
+        # A topic that was restored in format 3 has only the restore's id.
         if entry.restore_id == state.backup or any(
             origin.includes(state) for origin in entry.restoration.origins
         ):
