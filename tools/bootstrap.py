@@ -60,8 +60,7 @@ def bootstrap(*, keep_python: bool) -> None:
     read_ns = newest_input_ns()
     wanted = inputs()
     have = read_stamp()
-    # The environment of an earlier release can have Python 3.11, on which ddq does not install.
-    if keep_python and "python" in have and " 3.11." not in have["python"]:
+    if keep_python and "python" in have:
         wanted["python"] = have["python"]
     if have == wanted:
         date_stamp(read_ns)

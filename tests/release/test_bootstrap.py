@@ -183,14 +183,3 @@ def test_a_python_that_was_chosen_once_stays_until_another_is_asked_for(
     bootstrap.bootstrap(keep_python=keep)
     assert ("py -m venv ENV" in machine.steps) is not keep
     assert (bootstrap.read_stamp()["python"] == "another") is keep
-
-
-def test_an_environment_with_an_unsupported_python_is_recreated(on, keep_folder, tmp_path):
-    machine = on(Machine("venv", "network for pip"))
-    (tmp_path / "env" / "bin").mkdir(parents=True)
-    (tmp_path / "env" / "bin" / "python").touch()
-    old = {"python": "/usr/bin/python3.11 3.11.2 (main) [GCC 12.2.0]", "project": "old"}
-    bootstrap.STAMP.write_text(json.dumps(bootstrap.inputs() | old))
-    bootstrap.bootstrap(keep_python=True)
-    assert "py -m venv ENV" in machine.steps
-    assert bootstrap.read_stamp() == bootstrap.inputs()
