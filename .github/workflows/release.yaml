@@ -30,10 +30,13 @@ jobs:
           path: dist/*.whl
           if-no-files-found: error
 
-  full:
-    name: the full level of CI
+  checks:
+    name: the level ${{ matrix.level }} of CI
     runs-on: ubuntu-24.04
-    timeout-minutes: 110
+    timeout-minutes: 170
+    strategy:
+      matrix:
+        level: [full, rest]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -49,11 +52,13 @@ jobs:
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
           node-version: "26"
-      - run: .ci/run full
+      - run: .ci/run "$LEVEL"
+        env:
+          LEVEL: ${{ matrix.level }}
 
   build:
     name: check the tag and build
-    needs: [wheels, full]
+    needs: [wheels, checks]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
