@@ -47,8 +47,9 @@ local function refuse(status, detail)
   return { status, detail }
 end
 
--- Check this first, because a newer format may have other fields and key types.
-local format = tonumber(redis.pcall('HGET', confirmed, 'format') or 0) or 0
+-- Check the format first, because a newer format may have other fields and key types.
+local known = redis.pcall('HMGET', confirmed, 'recovery', 'lost', 'names_removed_ms', 'format')
+local format = tonumber(known[4] or 0) or 0
 if format > FORMAT then return refuse('FORMAT', 'the store has format ' .. format) end
 for _, each in ipairs(KEYS) do
   local kind = redis.call('TYPE', each).ok
@@ -66,7 +67,6 @@ if record ~= '' and #record < 24 then
 end
 local PROCESS_KEPT_MS = 7200000
 local process, acked = ARGV[7] or '', tonumber(ARGV[8] or 0)
-local known = redis.call('HMGET', confirmed, 'recovery', 'lost', 'names_removed_ms')
 local recovery = tonumber(known[1] or 0) or 0
 -- `recovery` grows each time an operator accepts a loss of confirmed writes. Detecting a loss stores a higher
 -- number, `needed`, and calls are rejected until accept_rollback raises `recovery` to it. 0 means no loss.
