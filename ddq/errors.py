@@ -64,6 +64,9 @@ SUCCESSOR_REMOVED = "successor_removed"
 OVERSIZED = "oversized"
 """A metadata key of TopicFull: "true" if the task would not fit into the empty topic either."""
 
+MIGRATING = "migrating"
+"""A metadata key of StoreUnreachable: "true" if the shard only has to finish its migration."""
+
 COVERS_MS = "covers_ms"
 """Metadata of a rejection that the store has recorded. Attempts of the same request that failed
 with WRITE_OUTCOME_UNKNOWN and were sent up to this many ms earlier have no effect either."""
@@ -471,6 +474,7 @@ __all__ = [
     "BY_REASON",
     "COVERS_MS",
     "DOMAIN",
+    "MIGRATING",
     "OVERSIZED",
     "SUCCESSOR_REMOVED",
     "Aborted",

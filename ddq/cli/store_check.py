@@ -29,6 +29,7 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
             examine_files,
             examine_passwords,
         )
+        from ddq.store.runtime.checks.store_format import examine_format  # noqa: PLC0415
         from ddq.store.runtime.checks.topics import examine_topics  # noqa: PLC0415
         from ddq.store.runtime.lifecycle import check_options, examine_store  # noqa: PLC0415
 
@@ -40,7 +41,8 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
             unprotected = await examine_passwords(url, topology, timeout_s)
             unprotected += await examine_files(topology, timeout_s)
             replay = await examine_replay(url, topology, timeout_s)
-        findings = [*examination.findings, *examination.risks, *topics]
+            too_new = await examine_format(topology, timeout_s)
+        findings = [*too_new, *examination.findings, *examination.risks, *topics]
         findings += [each for each in replay if not each.advisory]
         doubts = [*examination.warnings, *(each for each in replay if each.advisory)]
         for reason in examination.masters_away:

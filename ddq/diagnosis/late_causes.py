@@ -15,6 +15,7 @@ from ddq.diagnosis.full_keys import TURNS_ADVICE, deliverable_count, waiting_tex
 from ddq.diagnosis.late_evidence import ShardUse, SlotUse, is_at_rate_limit
 from ddq.durations import span_text
 from ddq.errors import (
+    MIGRATING,
     DdqError,
     NotEnoughReplicas,
     StoreUnreachable,
@@ -106,6 +107,8 @@ def _worker_wait(shard: ShardStats) -> timedelta:
 
 def may_be_store_failure(error: DdqError) -> bool:
     """Return whether a store that does not confirm writes can cause this error."""
+    if MIGRATING in error.metadata:
+        return False
     return isinstance(error, _STORE_ERRORS) or error.metadata.get("code") == "DEADLINE_EXCEEDED"
 
 

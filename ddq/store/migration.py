@@ -15,7 +15,7 @@ from contextvars import Context
 from dataclasses import dataclass, field
 
 from ddq.config import MS_PER_SECOND, Settings
-from ddq.errors import DdqError, StoreMalformed, StoreUnreachable
+from ddq.errors import MIGRATING, DdqError, StoreMalformed, StoreUnreachable
 from ddq.spawning import start_soon
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
@@ -84,7 +84,8 @@ class Migrator:
             problem = f" (the last step failed: {progress.error})" if progress.error else ""
             raise ShardMigratingError(
                 f"shard {shard.tag} is being migrated to storage format {FORMAT}{problem}; the "
-                "request had no effect, so retry it"
+                "request had no effect, so retry it",
+                metadata={} if progress.error else {MIGRATING: "true"},
             )
 
     async def join(self) -> None:

@@ -13,6 +13,7 @@ import pytest
 from chaos.eventually import eventually
 from ddq.cli import main
 from ddq.config import Settings, StartupError
+from ddq.diagnosis.late_causes import explain
 from ddq.errors import DdqError, StoreUnreachable, WriteOutcomeUnknown
 from ddq.server import ServerOptions, run_server
 from ddq.store.pipeline.router import Router
@@ -114,6 +115,8 @@ async def test_a_large_shard_rejects_requests_while_the_others_serve(large, hold
         error = await error_of(request)
         assert (error.reason, error.definite, error.repeatable) == ("STORE_UNREACHABLE", True, True)
         assert "shard {jobs} is being migrated" in error.message
+        # `ddq stats` and the console show this message, and send nobody to restart a node.
+        assert explain(error) is None
     assert "migrating shard {jobs} from format 1: 744 entries are left" in caplog.text
     await Queue(large.controlled_store, "other").add_leased()
     resume.set()
@@ -145,7 +148,7 @@ async def test_a_backup_changes_no_format(large, tmp_path):
     assert not large.server.sync.hexists(TOPICS_CONFIRMED, "format")
 
 
-async def test_a_store_of_a_newer_format_is_rejected_untouched(queue):
+async def test_a_store_of_a_newer_format_is_rejected_untouched(queue, capfd):
     await queue.add("a")
     client = queue.server.sync
     client.hset(TOPICS_CONFIRMED, "format", FORMAT + 1)
@@ -162,6 +165,8 @@ async def test_a_store_of_a_newer_format_is_rejected_untouched(queue):
         )
     for request in (queue.add("b"), Queue(queue.controlled_store, "new").add("b")):
         assert message in (await error_of(request)).message
+    assert await asyncio.to_thread(main, ["store", "check", "--store", queue.server.url]) == 1
+    assert f"the store has format {FORMAT + 1}" in capfd.readouterr().out
     assert everything() == before
     client.flushdb()
 
