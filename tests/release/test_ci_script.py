@@ -284,7 +284,9 @@ def test_each_night_runs_the_levels_that_have_every_test(level):
     assert f"{{ job: {level}, " in (ROOT / ".github/workflows/nightly.yaml").read_text()
 
 
-def test_each_release_has_a_full_run():
+def test_each_release_runs_every_check():
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yaml").read_text())["jobs"]
-    assert jobs["full"]["steps"][-1] == {"run": ".ci/run full"}
-    assert "full" in jobs["build"]["needs"]
+    assert jobs["checks"]["strategy"]["matrix"] == {"level": ["full", "rest"]}
+    step = {"run": '.ci/run "$LEVEL"', "env": {"LEVEL": "${{ matrix.level }}"}}
+    assert jobs["checks"]["steps"][-1] == step
+    assert "checks" in jobs["build"]["needs"]
