@@ -105,6 +105,11 @@ EXPLANATIONS: tuple[Explanation, ...] = (
         )
     ),
     Explanation("prelude/control.lua", "if control.format > FORMAT", _BY_HAND),
+    Explanation("prelude/control.lua", "unreadable_field", _BY_HAND),
+    *(
+        Explanation(file, text, "the specification has no formats: tests/store/test_migration.py")
+        for file, text in (("prelude/control.lua", "'OLD_FORMAT'"), ("migrate.lua", ""))
+    ),
     Explanation("prelude/control.lua", "control.shards ~= CALL.shards", _BEHIND),
     Explanation("prelude/control.lua", "if control.deleting == 1", _DELETION),
     Explanation("collect.lua", "else", _BY_HAND),
