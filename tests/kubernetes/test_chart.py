@@ -100,6 +100,7 @@ def test_a_drain_evicts_the_master_and_the_sentinel_that_leads_its_hand_over(no_
     leader, witness, _ = SENTINELS
     with no_loss() as old, cordoned():
         seen = len(kubectl("logs", witness))
+        evicted = {pods()[name]["metadata"]["uid"] for name in (old, leader)}
         follow = ["kubectl", "--namespace", "queue", "logs", "--follow", "--tail", "1", leader]
         with subprocess.Popen(
             ["timeout", "120", *follow], stdout=subprocess.PIPE, text=True
@@ -114,7 +115,12 @@ def test_a_drain_evicts_the_master_and_the_sentinel_that_leads_its_hand_over(no_
         for other in (witness, next(pod for pod in DATA if pod != old)):
             with pytest.raises(AssertionError, match="disruption budget"):
                 evict(other)
-        kubectl("delete", "pod", "--ignore-not-found", old, leader)
+
+        def have_stopped():
+            # By uid, because each is replaced at once by a pending pod of the same name.
+            assert not evicted & uids()
+
+        until(have_stopped)
         producer.wait_for_writes()
         before, switched, _ = kubectl("logs", witness)[seen:].partition("+switch-master")
         assert switched
