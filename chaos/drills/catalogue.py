@@ -1,9 +1,8 @@
-"""Lists the drills: loops and store errors, events, and roles and disks. Imports nothing of ddq."""
+"""Lists the drills: loops and store errors, and events. Imports nothing of ddq."""
 
 from __future__ import annotations
 
 from enum import Enum, StrEnum
-from itertools import product
 
 import msgspec
 
@@ -32,8 +31,6 @@ class StoreError(StrEnum):
 OF_CONNECTIONS = (StoreError.BROKEN, StoreError.REFUSED, StoreError.TIMEOUT)
 OF_READS = (*OF_CONNECTIONS, StoreError.LOADING, StoreError.BUSY)
 OF_WRITES = tuple(StoreError)
-OF_OWN_SERVER = (StoreError.BROKEN, StoreError.REFUSED, StoreError.LOADING)
-"""A node waits for its own server without a timeout, and no client can keep that server busy."""
 
 
 class Loop(Enum):
@@ -46,12 +43,6 @@ class Loop(Enum):
             series of errors.
     """
 
-    HEARTBEAT = "the barrier's heartbeat", OF_WRITES, 2, "sentinel"
-    CHAIN_START = "the barrier's restart of a chain", OF_WRITES, 2, "sentinel"
-    HELD_REPLY = "the barrier's wait for a held reply", OF_WRITES, 2, "sentinel"
-    ELECTIONS = "the barrier's query for elections", OF_CONNECTIONS, 2, "sentinel"
-    CHAIN_KEEPER = "the requests that keep a chain", OF_WRITES, 1, "endpoint", 35.0
-    CHAIN_TOPICS = "the search for topics that need a chain", OF_READS, 1, "endpoint", 35.0
     MASTER_LOOKUP = "the lookup of the master", OF_CONNECTIONS
     MASTER_PROBE = "the check of the master's role", OF_READS, 2, "sentinel"
     SENTINEL_EVENTS = "the subscription to a Sentinel", OF_CONNECTIONS, 1
@@ -65,16 +56,6 @@ class Loop(Enum):
     ENDPOINT = "the check of the endpoint", OF_READS, 1, "endpoint"
     SLOTS = "the refresh of the slot map", OF_READS, 1, "cluster"
     LINKS = "the check of the Cluster's links", OF_READS, 1, "cluster"
-    ROLE_WAIT = "the node's wait for its role", OF_CONNECTIONS, 2, "sentinel"
-    ANNOUNCEMENT = "the loading node's announcement", OF_CONNECTIONS, 2, "sentinel"
-    NODE_LOOKUP = "the node's lookup of the master", OF_CONNECTIONS, 2, "sentinel"
-    NODE_QUERY = "the node's query to the master", OF_CONNECTIONS, 1, "sentinel"
-    NODE_COMPARISON = "the node's read of the master's data", OF_READS, 1, "sentinel"
-    OWN_STATE = "the node's query to its own server", OF_OWN_SERVER, 2, "sentinel"
-    OWN_SETTINGS = "the node's check of its server's settings", OF_OWN_SERVER, 2, "sentinel"
-    OWN_DATA = "the node's read of its own data", OF_OWN_SERVER, 2, "sentinel"
-    FOLLOWING = "the node's order to follow the master", OF_OWN_SERVER, 2, "sentinel"
-    SYNCHRONIZATION = "the node's wait for its synchronization", OF_OWN_SERVER, 2, "sentinel"
     REGISTRY = "the scheduler's read of the registry", OF_WRITES
     TOPIC_LOOKUP = "the scheduler's lookup of a topic", OF_WRITES
     SCAN = "the scheduler's scan", OF_WRITES
@@ -160,24 +141,6 @@ class Event(Enum):
         self.topology = topology
 
 
-class Role(StrEnum):
-    """What a data node was when its disk was damaged."""
-
-    MASTER = "the master of a running store"
-    REPLICA = "a replica of a running store"
-    LAST_MASTER = "the master before a cold start"
-    CURRENT = "a current replica before a cold start"
-    STALE = "a stale replica before a cold start"
-
-
-class Damage(StrEnum):
-    """The state in which a data node finds its disk."""
-
-    EMPTY = "an empty disk"
-    TRUNCATED = "a truncated log"
-    OLDER = "an older copy of its disk"
-
-
 class Result(msgspec.Struct):
     """The result of one pair of ``DRILL_PAIRS``.
 
@@ -192,11 +155,10 @@ class Result(msgspec.Struct):
 
 
 LOOP_PAIRS = {f"{loop.title} and {error}": (loop, error) for loop in Loop for error in loop.errors}
-DISK_PAIRS = {f"{role} and {damage}": (role, damage) for role, damage in product(Role, Damage)}
 EVENT_PAIRS = {
     f"{event.title} and {server}": (event, is_busy)
     for event in Event
     for server, is_busy in (("a busy server", True), ("an idle server", False))
 }
-DRILL_PAIRS = (*LOOP_PAIRS, *DISK_PAIRS, *EVENT_PAIRS)
+DRILL_PAIRS = (*LOOP_PAIRS, *EVENT_PAIRS)
 """The name of every pair, in the order in which the pairs are played."""

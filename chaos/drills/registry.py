@@ -5,28 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
-from chaos.drills import barrier, node, scheduler, topologies
+from chaos.drills import scheduler, topologies
 from chaos.drills.catalogue import (
-    DISK_PAIRS,
     LONG_SERIES_COUNT,
     LOOP_PAIRS,
     PAUSE_MIN_S,
     Loop,
     Result,
 )
-from chaos.drills.disks import disk_problem
 from chaos.drills.events import play_event
 from chaos.drills.stage import Drill, play
 from chaos.drills.wire import command
 from chaos.simulation.store.engine import Engine, started_engine
 
 DRILLS: Mapping[Loop, Drill] = {
-    Loop.HEARTBEAT: barrier.heartbeat,
-    Loop.CHAIN_START: barrier.chain_start,
-    Loop.HELD_REPLY: barrier.held_reply,
-    Loop.ELECTIONS: barrier.elections,
-    Loop.CHAIN_KEEPER: barrier.chain_keeper,
-    Loop.CHAIN_TOPICS: barrier.chain_topics,
     Loop.MASTER_LOOKUP: topologies.watching(command("SENTINEL", "MASTER")),
     Loop.MASTER_PROBE: topologies.watching(topologies.asks_role),
     Loop.SENTINEL_EVENTS: topologies.sentinel_events,
@@ -40,16 +32,6 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.ENDPOINT: topologies.endpoint,
     Loop.SLOTS: topologies.watching(command("CLUSTER", "SLOTS")),
     Loop.LINKS: topologies.links,
-    Loop.ROLE_WAIT: node.role_wait,
-    Loop.ANNOUNCEMENT: node.announcement,
-    Loop.NODE_LOOKUP: node.following(node.ASKS_SENTINEL),
-    Loop.NODE_QUERY: node.following(command("DDQ-POSITION")),
-    Loop.NODE_COMPARISON: node.comparison,
-    Loop.OWN_STATE: node.synchronizing(command("INFO")),
-    Loop.OWN_SETTINGS: node.synchronizing(command("CONFIG")),
-    Loop.OWN_DATA: node.synchronizing(command("GET")),
-    Loop.FOLLOWING: node.synchronizing(command("REPLICAOF")),
-    Loop.SYNCHRONIZATION: node.synchronizing(command("INFO"), after=command("REPLICAOF")),
     Loop.REGISTRY: scheduler.promoting("registry"),
     Loop.TOPIC_LOOKUP: scheduler.topic_lookup,
     Loop.SCAN: scheduler.promoting("survey"),
@@ -73,8 +55,6 @@ def play_all(pairs: Iterable[str], folder: Path) -> Iterator[Result]:
         for pair in pairs:
             if pair in LOOP_PAIRS:
                 yield play_loop(pair, engine)
-            elif pair in DISK_PAIRS:
-                yield Result(pair, problem=disk_problem(*DISK_PAIRS[pair]))
             else:
                 yield play_event(pair, engine)
 

@@ -7,7 +7,5 @@ Each mutation patches a part of ddq in a process that then runs ``ddq`` as usual
 
 LAUNCH_MODULE = f"{__name__}.launch"
 """The module name for ``python -m``."""
-WITHOUT_TERMS = frozenset(
-    {"rule-off", "settling-skipped", "vote-off-by-one", "failover-unobserved", "ungated-cold-start"}
-)
+WITHOUT_TERMS = frozenset({"rule-off"})
 """These mutations change code that only a store without terms needs."""

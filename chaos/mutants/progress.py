@@ -16,8 +16,6 @@ from ddq.scheduler.shard import Shard
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import runner
 from ddq.store.pipeline.router import Router
-from ddq.store.topology import sentinel_events
-from ddq.store.without_terms.chains import Chains
 
 SHARD_REST_S = 14.0
 
@@ -59,15 +57,6 @@ def _shard_left_alone() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def _failover_unobserved() -> Iterator[None]:
-    with (
-        mock.patch.object(sentinel_events, "DOWN", "+never"),
-        mock.patch.object(Chains, "_start", mock.AsyncMock()),
-    ):
-        yield
-
-
 PROGRESS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
     "server-durability": (
         "replies wait for the server's default durability instead of the topic's",
@@ -78,11 +67,6 @@ PROGRESS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
         f"a scheduler leaves a shard alone for {SHARD_REST_S:g} s after a store error",
         frozenset({"G6", "E2E"}),
         _shard_left_alone,
-    ),
-    "failover-unobserved": (
-        "a server does not follow a failover, and waits out an election while a host is down",
-        frozenset({"G6", "G14", "E2E"}),
-        _failover_unobserved,
     ),
 }
 """Name → the description, the broken promises, and the patch."""

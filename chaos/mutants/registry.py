@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
@@ -28,16 +28,12 @@ from ddq.errors import OutcomeUnknown
 from ddq.node.terms.change import TermChange
 from ddq.node.terms.membership import Group
 from ddq.node.terms.state import NodeState
-from ddq.store.barrier import Answer
+from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.topology import Node, SentinelTopology
-from ddq.store.topology.election import Ballot, Elections
-from ddq.store.without_terms.timing_rule import Chain, Policy, Timing
 from ddq.task import Durability
 
-WAIT_S = 2.0
-"""The timeout of WAIT in the mutations that replace the barrier's timing."""
 SLOW_RECOVERY_S = 35.0
 SLOW_CLOCK = timedelta(seconds=3)
 
@@ -74,30 +70,9 @@ class SeededMutation:
     variant: tuple[str, ...] = ()
 
 
-@contextmanager
-def _rule_off() -> Iterator[None]:
-    """Accept a majority's confirmation at any time, as plain WAIT does."""
-
-    def judge(chain: Chain, answer: Answer) -> bool:
-        return answer.acked_count >= chain.policy.nodes.majority_replicas_count
-
-    with _no_settling(), mock.patch.object(Chain, "judge", judge):
-        yield
-
-
-@contextmanager
-def _no_settling() -> Iterator[None]:
-    timing = staticmethod(lambda _down_after_s: Timing(WAIT_S, 0.0, WAIT_S, 0.0))
-    with (
-        mock.patch.object(Timing, "of", timing),
-        mock.patch.object(Chain, "wants_all", return_value=False),
-    ):
-        yield
-
-
-def _settling_skipped() -> AbstractContextManager[Any]:
-    """Ask the Sentinels about elections at once, instead of after the settling time."""
-    return mock.patch("ddq.store.without_terms.timing_rule.SETTLE_MARGIN", 0.0)
+def _rule_off() -> AbstractContextManager[Any]:
+    """Accept a majority's confirmation without terms, as plain WAIT does."""
+    return mock.patch.object(DataNodes, "replicas_count", DataNodes.majority_replicas_count)
 
 
 def _wanted_leads() -> AbstractContextManager[Any]:
@@ -117,18 +92,14 @@ def _ticks_need(replicas_count: int) -> AbstractContextManager[Any]:
 @contextmanager
 def _wait_left_out() -> Iterator[None]:
     """Reply as soon as the master has the write, whatever the topic's durability."""
-    with _ticks_need(0), mock.patch.object(Policy, "waits", property(lambda _: False)):
+    with _ticks_need(0):
         yield
 
 
 @contextmanager
 def _wait_with_too_few() -> Iterator[None]:
     """Accept the confirmation of a single replica, even in ALL."""
-
-    def judge(_chain: Chain, answer: Answer) -> bool:
-        return answer.acked_count >= 1
-
-    with _ticks_need(1), _no_settling(), mock.patch.object(Chain, "judge", judge):
+    with _ticks_need(1):
         yield
 
 
@@ -199,7 +170,7 @@ def _epoch_unchecked() -> AbstractContextManager[Any]:
 @contextmanager
 def _slow_recovery() -> Iterator[None]:
     """Accept no barrier for a while after connecting to a second master."""
-    node_of, judge = SentinelTopology.node_of, Chain.judge
+    node_of = SentinelTopology.node_of
     confirms = TermSender._confirms  # noqa: SLF001 - the mutation replaces this method
     first_seen_s: dict[Node, float] = {}
 
@@ -213,23 +184,11 @@ def _slow_recovery() -> Iterator[None]:
 
     with (
         mock.patch.object(SentinelTopology, "node_of", noted),
-        mock.patch.object(Chain, "judge", lambda *given: judge(*given) and has_recovered()),
         mock.patch.object(
             TermSender, "_confirms", lambda *given: confirms(*given) and has_recovered()
         ),
     ):
         yield
-
-
-def _vote_off_by_one() -> AbstractContextManager[Any]:
-    """Overlook a vote in the epoch that follows the master's."""
-    read = Elections.read
-
-    def misread(elections: Elections, node: Node, ballots: Sequence[Ballot], seeds: int) -> Any:
-        older = [replace(each, vote_epoch=each.vote_epoch - 1) for each in ballots]
-        return read(elections, node, older, seeds)
-
-    return mock.patch.object(Elections, "read", misread)
 
 
 MUTATIONS: Mapping[str, SeededMutation] = {
@@ -246,14 +205,6 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             # replicas learn of the new master.
             rate=200.0,
             duration_s=45.0,
-        ),
-        SeededMutation(
-            "settling-skipped",
-            "a majority counts again without the settling time",
-            frozenset({"G2"}),
-            "cold-start",
-            Durability.QUORUM,
-            _settling_skipped,
         ),
         SeededMutation(
             "wanted-leads",
@@ -330,14 +281,6 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             "cancel-race-master-killed",
             Durability.QUORUM,
             _slow_recovery,
-        ),
-        SeededMutation(
-            "vote-off-by-one",
-            "the check of Sentinels' votes is off by one epoch",
-            frozenset({"G2", "G4", "G9", "E2E"}),
-            "pause-then-isolate",
-            Durability.QUORUM,
-            _vote_off_by_one,
         ),
         SeededMutation(
             "max-leased-ignored",

@@ -257,7 +257,6 @@ def _cluster(
     disk_bytes = STORM_DISK_BYTES if plan.scenario == STORM.name else DISK_BYTES
     options: dict[str, object] = {
         "folder": folder,
-        "appendfsync": "always" if plan.fsync else "everysec",
         "clocks": Ability.CLOCK in needs.abilities,
         "power": Ability.POWER in needs.abilities,
         "disk_bytes": disk_bytes if Ability.FULL_DISK in needs.abilities else None,

@@ -66,7 +66,7 @@ class SentinelCluster(ProcessCluster):
         down_after_ms: int = 1_000,
         failover_timeout_ms: int = 10_000,
         sentinel_periods_ms: Mapping[str, int] | None = None,
-        appendfsync: str = "everysec",
+        appendfsync: str = "always",
         options: Mapping[str, Mapping[str, str]] | None = None,
         store_lines: Sequence[str] | None = None,
         sentinel_settings: Mapping[str, int] | None = None,

@@ -60,7 +60,7 @@ class ShardedCluster(ProcessCluster):
         self,
         *,
         node_timeout_ms: int = 2_000,
-        appendfsync: str = "everysec",
+        appendfsync: str = "always",
         options: Mapping[str, Mapping[str, str]] | None = None,
         folder: Path | None = None,
         server: Path | None = None,

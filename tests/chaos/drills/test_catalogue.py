@@ -9,14 +9,12 @@ import sys
 import pytest
 
 from chaos.cli.app import main
-from chaos.drills import registry, world
-from chaos.drills.catalogue import DRILL_PAIRS, Damage, Event, Loop, Result, Role, StoreError
-from chaos.drills.disks import disk_problem
+from chaos.drills import registry
+from chaos.drills.catalogue import DRILL_PAIRS, Event, Loop, Result, StoreError
 from chaos.drills.events import play_event
 from chaos.drills.wire import command
 from chaos.eventually import eventually
 from chaos.runner.drills import judge_drills
-from ddq.node.without_terms.step import Restart
 
 PAIR = f"{Loop.MASTER_LOOKUP.title} and {StoreError.BROKEN}"
 
@@ -97,36 +95,10 @@ def test_a_stop_leaves_no_files(tmp_path):
     assert list(tmp_path.glob("ddq-drills-*")) == []
 
 
-@pytest.mark.parametrize("damage", Damage)
-def test_a_last_master_that_trusts_its_damaged_disk_is_found(damage, monkeypatch):
-    step = world.next_step
-
-    def trusting(survey, own, **options):
-        is_named = survey.master == own and not survey.running
-        return Restart("it was master") if is_named else step(survey, own, **options)
-
-    assert not disk_problem(Role.LAST_MASTER, damage)
-    monkeypatch.setattr(world, "next_step", trusting)
-    assert "confirmed writes" in disk_problem(Role.LAST_MASTER, damage)
-
-
-RULE = "without_terms.timing_rule"
-
-
 @pytest.mark.parametrize(
     ("target", "value", "event", "problem"),
     [
-        (f"{RULE}.SETTLE_MARGIN", 1.25, Event.LOST_HOST, "and must wait 1.8 s"),
-        (f"{RULE}.SETTLE_MARGIN", 3.0, Event.LOST_HOST, "no write was confirmed within 2.8 s"),
-        (f"{RULE}.SENTINEL_ELECTION_S", 10.0, Event.LONG_SILENCE, "and must wait 17.8 s"),
-        (f"{RULE}.WINDOW_SHARE", 0.9, Event.SHORT_SILENCE, "and must wait 1.8 s"),
         ("topology.single.CHECK_INTERVAL_S", 20.0, Event.MOVED_ENDPOINT, "no write was confirmed"),
-        (
-            "topology.election.Elections.is_open",
-            lambda *_: False,
-            Event.VOTE_FOR_LOST_HOST,
-            "a write was confirmed during the event",
-        ),
     ],
 )
 def test_a_wait_that_is_too_short_or_too_long_is_found(

@@ -5,17 +5,10 @@ import pytest
 from chaos.drills.catalogue import Loop, StoreError
 from chaos.drills.registry import play_loop
 from chaos.simulation.store.engine import script_of
-from ddq.node.decision import Follow
-from ddq.node.local.hidden import HiddenServer
 from ddq.store.schema.keys import WORKERS
 from ddq.store.schema.scripts import default_scripts
 
 EMPTIED_SCRIPTS = [
-    (Loop.HEARTBEAT, "heartbeat"),
-    (Loop.CHAIN_START, "heartbeat"),
-    (Loop.HELD_REPLY, "heartbeat"),
-    (Loop.CHAIN_KEEPER, "heartbeat"),
-    (Loop.CHAIN_TOPICS, "heartbeat"),
     (Loop.WORKER_REPORTS, WORKERS),
     (Loop.REGISTRY, "promote"),
     (Loop.TOPIC_LOOKUP, "promote"),
@@ -34,14 +27,7 @@ def nothing(*_):
     """Do nothing. A mock would keep its arguments, and with them their open connections."""
 
 
-async def async_nothing(*_):
-    pass
-
-
 EMPTIED_ACTIONS = [
-    (Loop.HEARTBEAT, "store.without_terms.timing_rule.Chain.hear", nothing),
-    (Loop.CHAIN_START, "store.without_terms.timing_rule.Chain.hear", nothing),
-    (Loop.ELECTIONS, "store.without_terms.timing_rule.Chain.hear", nothing),
     (Loop.MASTER_LOOKUP, "store.topology.SentinelTopology._master", property(nothing, nothing)),
     (Loop.MASTER_PROBE, "store.topology.SentinelTopology._master", property(nothing, nothing)),
     (Loop.SENTINEL_EVENTS, "store.topology.SentinelTopology._on_switch", nothing),
@@ -54,18 +40,9 @@ EMPTIED_ACTIONS = [
     (Loop.ENDPOINT, "store.topology.endpoint.Destination.replaces", nothing),
     (Loop.SLOTS, "store.topology.ClusterTopology._adopt", nothing),
     (Loop.LINKS, "store.hints.HintFeed._deliver", nothing),
-    (Loop.ANNOUNCEMENT, "node.peers.introduce", async_nothing),
-    (Loop.NODE_LOOKUP, "node.without_terms.startup.Startup._follow_if_safe", async_nothing),
-    (Loop.NODE_QUERY, "node.without_terms.startup.Startup._follow_if_safe", async_nothing),
-    (Loop.NODE_COMPARISON, "node.without_terms.startup.objection_to_master", lambda *_, **__: "no"),
-    (Loop.OWN_STATE, "node.local.hidden.HiddenServer.follow", async_nothing),
-    (Loop.OWN_SETTINGS, "node.local.hidden.HiddenServer.follow", async_nothing),
-    (Loop.OWN_DATA, "node.local.hidden.HiddenServer.follow", async_nothing),
-    (Loop.SYNCHRONIZATION, "node.without_terms.startup.has_synchronized", nothing),
     (Loop.WORKER_COUNT, "scheduler.worker_gauges.WorkerGauges._show", nothing),
 ]
 BACKLOGS = [Loop.MANY_TASKS, Loop.LARGE_TASKS]
-MISDIRECTED = [Loop.ROLE_WAIT, Loop.FOLLOWING]
 
 
 def assert_fails(loop, engine):
@@ -77,7 +54,6 @@ def assert_fails(loop, engine):
 
 def test_every_loop_has_a_case():
     assert {row[0] for row in (*EMPTIED_SCRIPTS, *EMPTIED_ACTIONS)} | {
-        *MISDIRECTED,
         *BACKLOGS,
     } == set(Loop)
 
@@ -99,14 +75,6 @@ def test_a_script_that_changes_nothing_is_found(loop, name, engine, monkeypatch)
 @pytest.mark.parametrize(("loop", "target", "empty"), EMPTIED_ACTIONS)
 def test_a_loop_that_does_not_act_on_a_reply_is_found(loop, target, empty, engine, monkeypatch):
     monkeypatch.setattr(f"ddq.{target}", empty, raising=not isinstance(empty, property))
-    assert_fails(loop, engine)
-
-
-@pytest.mark.parametrize("loop", MISDIRECTED)
-def test_a_node_that_follows_the_wrong_master_is_found(loop, engine, monkeypatch):
-    wrong, follow = "10.0.0.2:6379", HiddenServer.follow
-    monkeypatch.setattr(HiddenServer, "follow", lambda server, _: follow(server, wrong))
-    monkeypatch.setattr("ddq.node.run.decide", lambda *_, **__: Follow(wrong))
     assert_fails(loop, engine)
 
 

@@ -23,7 +23,6 @@ from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.rpc.order import TaskLocks
 from ddq.errors import OutcomeUnknown
-from ddq.node import run as node_run
 from ddq.node.terms.change import TermChange
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.membership import Group
@@ -38,21 +37,11 @@ from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.scripts import load_scripts
-from ddq.store.topology.election import Elections
 from ddq.store.topology.sentinel import SentinelTopology
-from ddq.store.without_terms.chains import Chains
-from ddq.store.without_terms.timing_rule import Policy, Timing
-from ddq.task import Durability
 from ddq.worker import handlers
 from ddq.worker.completer import Completer
 from ddq.worker.heartbeater import Heartbeater
 from models.promises import BY_ID
-
-NODES = DataNodes(3)
-
-
-def policy(mode: Durability = Durability.QUORUM) -> Policy:
-    return Policy(mode, fsync=False, nodes=NODES, timing=Timing.of(1.0))
 
 
 def test_each_mutation_has_a_scenario_that_bears_its_faults_and_promises_that_exist() -> None:
@@ -68,18 +57,16 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
     def seen() -> list[object]:
         spec = convert.task_spec(NewTask(b"", "a", delay=timedelta(seconds=5)), "a")
         return [
-            policy().waits,
-            Timing.of(1.0),
+            DataNodes(3).replicas_count,
+            TermSender._needed_count,
             OutcomeUnknown.definite,
             {name: script.source for name, script in load_scripts().items()},
-            Elections.read,
             TermChange._furthest,
             Guard._change,
             Group.can_start,
             NodeState.sickness,
             TermSender._confirms,
             Ledgers.current,
-            node_run.become_server,
             Client.ack_all,
             handlers.raised,
             handlers.STOPPED,
@@ -88,7 +75,6 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             task.TopicSettings().retry_policy.initial_backoff_ms,
             Visitor._acquire,
             Scheduler._work,
-            Chains._start,
             vars(runner)["DurabilityLevel"],
             ReadyNotifier.notify,
             Retrieval.retrieve,

@@ -10,14 +10,12 @@ import pytest
 from chaos import workloads
 from chaos.clusters import NotAvailableError
 from chaos.faults import Mode
-from chaos.measure.matrix.rows import ROWS
 from chaos.plan.features import FEATURES, REQUEST_AGE_MS, SLOW_COPIES
 from chaos.plan.generator import complete
 from chaos.plan.plan import RunPlan, read_plan, save_plan
 from chaos.plan.scenarios.catalogue import CORE, scenario
 from chaos.plan.variants import with_variant
 from chaos.runner.application import application_topics
-from ddq.store.without_terms.timing_rule import Timing
 
 PLAN = RunPlan("master-killed", 1, Mode.QUORUM)
 
@@ -64,13 +62,6 @@ def test_default_scenarios_cut_off_schedulers_and_race_cancels_with_a_failover()
     played = {(s.kind, s.target, scenario(name).workload) for name in CORE for s in steps(name)}
     assert ("cut", "scheduler-store") in {each[:2] for each in played}
     assert ("kill", "master", "cancel-race") in played
-
-
-@pytest.mark.parametrize("down_after_ms", [500, 2_000, 5_000])
-def test_the_cut_of_an_election_outlasts_the_timer_that_blocks_writes(down_after_ms):
-    row = next(row for row in ROWS if row.name == "pause-then-isolate")
-    for step in (*steps(row.name, down_after_ms), *row.schedule(0, 1, down_after_ms).tracks[0]):
-        assert step.hold_ms / 1_000 > Timing.of(down_after_ms / 1_000).election_s + 10
 
 
 @pytest.mark.parametrize("backend", ["docker", "process"])
