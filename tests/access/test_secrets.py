@@ -69,6 +69,7 @@ def test_help_does_not_show_values_of_the_environment(command: str) -> None:
         ),
         (("store", "check", "--store-wait-ms", "1"), ENVIRONMENT["DDQ_STORE"]),
         (("config", "show"), ENVIRONMENT["DDQ_STORE"]),
+        (("stats", "--address", f"redis://:{PASSWORD}@db?sentinel_password={PASSWORD}"), ""),
         (("stats", "--address", "127.0.0.1:1"), ENVIRONMENT["DDQ_STORE"]),
         (("stats", "--address", "10.0.0.1:1"), ENVIRONMENT["DDQ_STORE"]),
     ],
@@ -91,7 +92,7 @@ def test_errors_do_not_show_secrets(arguments: tuple[str, ...], store: str) -> N
     ],
 )
 def test_a_mistyped_url_does_not_show_its_password(url: str) -> None:
-    with pytest.raises(StoreUrlError, match=r"\*\*\*") as refused:
+    with pytest.raises(StoreUrlError, match="the store URL") as refused:
         parse_store_url(url)
     assert_no_secret(str(refused.value))
 

@@ -182,7 +182,7 @@ def test_check(cli: Cli, file: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert first.endswith(
         "DDQ_DRIAN_MS in the environment is not a setting; did you mean DDQ_DRAIN_MS?"
     )
-    assert second.startswith("ddq: store URL 'ftp://db' ")
+    assert second.startswith("ddq: the store URL has none of the forms ")
     assert cli("config", "check", "--drain-ms", "0").status == ExitCode.USAGE
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import sys
 from collections.abc import Coroutine
 from enum import IntEnum
@@ -122,7 +123,8 @@ def one_line(text: str) -> str:
 
 
 def complain(text: str) -> None:
-    """One line on stderr."""
+    """One line on stderr, without the passwords of a URL that was given to the wrong option."""
+    text = re.sub(r"(?<=://)[^\s']+(?=@)|(?<=password=)[^\s']+", "***", text)
     # Of stderr nothing can be reported, not even that it is closed.
     try:
         sys.stderr.write(f"ddq: {one_line(text)}\n")

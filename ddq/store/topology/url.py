@@ -23,7 +23,7 @@ from redis.credentials import CredentialProvider
 from redis.exceptions import AuthenticationError
 
 from ddq.paths import data_folder, expand_path
-from ddq.store.topology.node import AddressMap, Node, parse_address_map, parse_node
+from ddq.store.topology.node import FORM, AddressMap, Node, parse_address_map, parse_node
 from ddq.store.topology.tls import AliasedSSLConnection
 from ddq.store.topology.tls_contexts import share_context
 from ddq.text import read_text
@@ -64,15 +64,13 @@ _OPTIONS = {
     ),
     "cluster": ("map", "password_file"),
 }  # fmt: skip
-_HARMLESS_OPTIONS = {
-    *_TLS_OPTIONS,
-    *(name for names in _OPTIONS.values() for name in names if name != "sentinel_password"),
-}
-"""The options whose values may appear in error messages, because they are not secret."""
 
 
 class StoreUrlError(ValueError):
-    """The store's URL cannot be used; the message says what is wrong with it."""
+    """The store's URL cannot be used; the message says what is wrong with it.
+
+    The message quotes no part of the URL, because a typo can turn a password into any part.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,15 +294,15 @@ def parse_store_url(url: str, address_map: str = "") -> StoreUrl:
         try:
             return StoreUrl("embedded", path=Path(data_folder(re.sub(r"^//(?=~)", "", rest))))
         except ValueError as error:
-            raise StoreUrlError(f"store URL {url!r} cannot be used: {error}") from None
+            raise StoreUrlError(f"the store URL's folder cannot be used: {error}") from None
     if not colon or scheme not in _KINDS:
-        raise StoreUrlError(f"store URL {_shown(url)!r} has none of the forms {FORMS}")
+        raise StoreUrlError(f"the store URL has none of the forms {FORMS}")
     try:
         return _parse(scheme, url, address_map)
     except StoreUrlError:
         raise
     except ValueError as error:
-        raise StoreUrlError(f"store URL {_shown(url)!r} cannot be read: {error}") from None
+        raise StoreUrlError(f"the store URL cannot be read: {error}") from None
 
 
 def _parse(scheme: str, url: str, address_map: str) -> StoreUrl:
@@ -329,18 +327,24 @@ def _parse(scheme: str, url: str, address_map: str) -> StoreUrl:
     form = f"{scheme}://{_PLACES[kind]}"
     if not hosts or hosts.startswith(":"):
         raise ValueError(f"it lacks its host: {form}")
-    seeds = tuple(parse_node(host, default_port) for host in hosts.split(","))
+    if "=" in hosts + path:
+        raise ValueError("it has a '=' before its options, which begin with '?'; write %3D")
+    seeds = _seeds(hosts, default_port)
     if kind == "tcp":
         if len(seeds) > 1:
             raise ValueError("it has several hosts; sentinel:// and cluster:// take several")
         return StoreUrl(kind, seeds=seeds, database=_database(path.strip("/")), access=access)
     if len(set(seeds)) < len(seeds):
         raise ValueError("it names a host twice")
+    try:
+        parse_address_map(options.get("map", ""))
+    except ValueError:
+        raise ValueError(f"its map is invalid; give each address once, as {FORM}") from None
     named = parse_address_map(",".join(filter(None, (options.get("map"), address_map))))
     name = unquote(path.strip("/"))
     if kind == "cluster":
         if name:
-            raise ValueError(f"it has {name!r} after its hosts, but a Cluster has no databases")
+            raise ValueError("it has a path after its hosts, but a Cluster has no databases")
         return StoreUrl(kind, seeds=seeds, access=access, address_map=named)
     if not name or "/" in name:
         raise ValueError(f"it lacks its master's name: {form}")
@@ -353,6 +357,18 @@ def _parse(scheme: str, url: str, address_map: str) -> StoreUrl:
         sentinel_access=_sentinel_access(access, options),
         address_map=named,
     )
+
+
+def _seeds(hosts: str, default_port: int) -> tuple[Node, ...]:
+    seeds = []
+    for number, host in enumerate(hosts.split(","), 1):
+        try:
+            seeds.append(parse_node(host, default_port))
+        except ValueError:
+            raise ValueError(
+                f"its address number {number} is not HOST, HOST:PORT or [IPV6]:PORT"
+            ) from None
+    return tuple(seeds)
 
 
 def _split(url: str) -> tuple[str, str, str]:
@@ -371,15 +387,18 @@ def _options(scheme: str, query: str) -> dict[str, str]:
     kind = _KINDS[scheme]
     known = {*_OPTIONS[kind]}
     options: dict[str, str] = {}
-    pairs = parse_qsl(query, strict_parsing=True) if query else []
+    try:
+        pairs = parse_qsl(query, strict_parsing=True)
+    except ValueError:
+        raise ValueError("it has an option that is not NAME=VALUE; write '&' as %26") from None
     pairs = [(name, _option_value(name, value)) for name, value in pairs]
     # The Sentinels may be behind TLS where the store is not, and both share the files.
     if scheme in {"rediss", "sentinels", "clusters"} or ("sentinel_tls", "true") in pairs:
         known |= {*_TLS_OPTIONS}
-    for name, value in pairs:
+    for number, (name, value) in enumerate(pairs, 1):
         if name not in known:
             allowed = ", ".join(sorted(known))
-            raise ValueError(f"it has unknown options: {name}; known: {allowed}")
+            raise ValueError(f"its option number {number} is unknown; known: {allowed}")
         if name in options and name != "map":
             raise ValueError(f"it has option {name} twice")
         options[name] = f"{options[name]},{value}" if name in options else value
@@ -432,7 +451,7 @@ def _sentinel_access(access: Access, options: dict[str, str]) -> Access:
 def _boolean(options: dict[str, str], name: str, *, default: bool) -> bool:
     value = options.get(name)
     if value not in {None, "true", "false"}:
-        raise ValueError(f"it has {value!r} as {name}; give true or false")
+        raise ValueError(f"its {name} is neither true nor false")
     return default if value is None else value == "true"
 
 
@@ -440,17 +459,5 @@ def _database(text: str | None) -> int:
     if not text:
         return 0
     if not text.isdecimal():
-        raise ValueError(f"it has the invalid database number {text!r}")
+        raise ValueError("it has an invalid database number")
     return int(text)
-
-
-def _shown(url: str) -> str:
-    """Return the URL with passwords masked, even if it is malformed: errors end up in logs."""
-    # Mask a lone user name too, which may be a password with the colon forgotten.
-    hidden = re.sub(r"^((?:[a-z]+:?/+)?)[^:/?#@]*@", r"\1***@", url, flags=re.IGNORECASE)
-    hidden = re.sub(r"^((?:[a-z]+:?/+)?[^:/?#@]*):.*@", r"\1:***@", hidden, flags=re.IGNORECASE)
-    return re.sub(
-        r"([?&]([^=&#]*)=)[^&#]*",
-        lambda option: option[0] if option[2] in _HARMLESS_OPTIONS else f"{option[1]}***",
-        hidden,
-    )
