@@ -19,7 +19,7 @@ def main(words: list[str] | None = None) -> int:
     for flag, default, meaning in (
         ("--terms", 2, "the highest term"),
         ("--writes", 2, "the number of writes"),
-        ("--restarts", 0, "the number of restarts"),
+        ("--restarts", 1, "the number of restarts, also from an older disk image"),
         ("--guards", 1, "the number of concurrent guards"),
         ("--sick", 0, "the number of nodes that may have their promise in memory only"),
     ):
@@ -28,6 +28,12 @@ def main(words: list[str] | None = None) -> int:
         )
     parser.add_argument(
         "--nodes", type=int, choices=(3, 5), default=3, help="the number of data nodes"
+    )
+    parser.add_argument(
+        "--mixed",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="whether any node may run 0.10.0, and start with its stored promise",
     )
     rules = "; ".join(f"{name}: {meaning}" for name, meaning in RULES.items())
     parser.add_argument(
@@ -43,6 +49,7 @@ def main(words: list[str] | None = None) -> int:
         options.without,
         options.nodes,
         options.sick,
+        options.mixed,
     )
     found = search(model, options.states)
     for line in found.schedule:

@@ -60,7 +60,7 @@ def _is_enough(visits: Collection[Visit], model: Model) -> bool:
 
 def _lock(state: State, guard: int, model: Model) -> Iterator[Step]:
     for at, node in enumerate(state.nodes):
-        promise = max(node.promise, term_of(node.log))
+        promise = max(node.promise, node.ended, term_of(node.log))
         if node.visits[guard].stage or promise >= model.terms:
             continue
         after = _without_clients(node, model)
@@ -104,10 +104,12 @@ def _change(state: State, guard: int, model: Model) -> Iterator[Step]:
 
 def _fence(node: Node, guard: int, term: int, model: Model, *, is_stored: bool = True) -> Node:
     if model.has("promise"):
+        links = {*node.old_links, node.promise} - {0}
         node = node._replace(
             promise=term,
-            old_links=() if node.needs_login else tuple(sorted({*node.old_links, node.promise})),
-            fallbacks=() if is_stored else (*node.fallbacks, node.promise),
+            ended=0,
+            old_links=() if node.needs_login else tuple(sorted(links)),
+            fallbacks=() if is_stored else (*node.fallbacks, (node.promise, node.ended)),
             needs_login=False,
         )
     if model.has("delete-user"):

@@ -31,11 +31,12 @@ RULES = {
     "prefer-only-majority": "intact nodes are preferred only if they are a majority",
     "disconnect-clients": "a new leader closes the connections of servers",
     "user-ends-with-process": "a restart deletes the term's user",
-    "promise-on-disk": "a restart keeps the promise",
+    "promise-ends-with-process": "a node starts with no promise",
+    "new-number": "a term's number also exceeds the promises that a restart has ended",
+    "promise-on-disk": "a node of 0.10.0 starts with the last promise that it made",
     "stored-majority": "a promise counts towards a majority only if the node has stored it",
     "all-fenced": "without an intact majority that stored the promise, every node is fenced",
     "count-nodes": "a replica counts once, however many of its links acknowledge a write",
-    "no-older-image": "no node restarts from an older image of its disk, with an older promise",
     "one-disk-at-a-time": "only one node at a time has lost data",
 }
 
@@ -48,6 +49,8 @@ class Model:
         terms: the highest term, at most 9. The store starts in term 1.
         guards: the number of concurrent guards. Each may die and start again without limit.
         sick: how many nodes at a time may have their promise in memory only.
+        mixed: whether any node may run 0.10.0, and so start with its stored promise. Such a node
+            may lose data, but does not start from an older image of its disk.
     """
 
     terms: int = 2
@@ -57,6 +60,7 @@ class Model:
     without: str | None = None
     nodes: int = 3
     sick: int = 0
+    mixed: bool = False
 
     def has(self, rule: str) -> bool:
         """Return whether this key of RULES applies."""
@@ -90,14 +94,15 @@ class Node(NamedTuple):
 
     Attributes:
         visits: one for each guard.
+        ended: the promise that a restart has ended, until the node makes the next; or 0.
         user: the term whose user the node has, or 0.
         old_links: the earlier promises under which a replication link may still be open.
         joined: the log up to each stamp that added this process's run id.
         leads: the log up to the stamp that names this process as leader.
         waiting: the log up to each write whose server still waits on this node.
         is_damaged: whether the node has lost data, and is not intact again yet.
-        fallbacks: the earlier promises that the disk may have instead of ``promise``. A sick node
-            may store its promise at any time, so a restart finds any of them, or ``promise``.
+        fallbacks: the earlier promises that the disk may have, each as ``promise`` and ``ended``.
+            A sick node may store its promise at any time, so a restart finds any, or the last.
         needs_login: whether the node restarted with an earlier promise, and has had no link since.
         acked: the unconfirmed writes that the node has acknowledged. A master still counts the
             acknowledgement on a dead link, so this outlasts a restart.
@@ -106,13 +111,14 @@ class Node(NamedTuple):
     visits: tuple[Visit, ...]
     log: str = ""
     promise: int = 0
+    ended: int = 0
     user: int = 0
     old_links: tuple[int, ...] = ()
     joined: tuple[str, ...] = ()
     leads: str = ""
     waiting: tuple[str, ...] = ()
     is_damaged: bool = False
-    fallbacks: tuple[int, ...] = ()
+    fallbacks: tuple[tuple[int, int], ...] = ()
     needs_login: bool = False
     acked: tuple[str, ...] = ()
 

@@ -92,16 +92,11 @@ def _restart(state: State, at: int, model: Model) -> Iterator[Step]:
     node = Node(
         visits=tuple(each._replace(is_open=False, knows_run_id=False) for each in old.visits),
         log=old.log,
-        promise=old.promise if model.has("promise-on-disk") else 1,
         user=0 if model.has("user-ends-with-process") else old.user,
         is_damaged=old.is_damaged,
-        needs_login=old.needs_login,
         acked=old.acked,
     )
-    starts = {f"{name} restarts": node}
-    for promise in old.fallbacks:
-        fallen = node._replace(promise=promise, needs_login=True)
-        starts[f"{name} restarts under promise {promise}"] = fallen
+    starts = {f"{name} restarts{how}": each for how, each in _starts(old, node, model)}
     for action, started in starts.items():
         yield action, state.with_node(at, started)
     others = state.nodes[:at] + state.nodes[at + 1 :]
@@ -114,10 +109,27 @@ def _restart(state: State, at: int, model: Model) -> Iterator[Step]:
         for action, started in starts.items():
             older = started._replace(log=log, is_damaged=is_damaged)
             yield f"{action} with {log or 'only its promise'}", state.with_node(at, older)
-        if log and not model.has("no-older-image"):
-            image = node._replace(
-                log=log, promise=term_of(log), is_damaged=is_damaged, needs_login=True
-            )
-            yield f"{name} restarts from an image with {log}", state.with_node(at, image)
+    # An image may also hold writes that the node has since discarded.
+    discarded = (log for log in state.sent if not log.startswith(old.log))
+    for log in sorted({*prefixes(old.log)[1:], *discarded}):
+        image = _started(node._replace(log=log, is_damaged=is_damaged), term_of(log), model)
+        yield f"{name} restarts from an image with {log}", state.with_node(at, image)
     empty = Node(node.visits, is_damaged=is_damaged, acked=node.acked)
     yield f"{name} restarts empty", state.with_node(at, empty)
+
+
+def _starts(old: Node, node: Node, model: Model) -> Iterator[tuple[str, Node]]:
+    """Yield the new process for each promise that the disk may have, and for each release."""
+    for index, (promise, ended) in enumerate([(old.promise, old.ended), *old.fallbacks]):
+        how = f" under promise {promise or ended}" if index else ""
+        yield how, _started(node, promise or ended, model)
+        if model.mixed and promise:
+            kept = promise if model.has("promise-on-disk") else 1
+            needs_login = old.needs_login or bool(index)
+            yield f" as 0.10.0{how}", node._replace(promise=kept, needs_login=needs_login)
+
+
+def _started(node: Node, stored: int, model: Model) -> Node:
+    if not model.has("promise-ends-with-process"):
+        return node._replace(promise=stored, needs_login=True)
+    return node._replace(ended=stored if model.has("new-number") else 0)

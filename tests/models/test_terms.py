@@ -53,14 +53,19 @@ SEARCHED = {
 }
 REPLAYED = {
     "term-before-count": ["A writes", "A writes", *change("BC"), "B writes", "C copies B"],
-    "promise-on-disk": [*change("BC"), "C restarts", "A writes", "C copies A"],
-    "no-older-image": [
+    "promise-on-disk": [*change("BC"), "C restarts as 0.10.0", "A writes", "C copies A"],
+    "new-number": [
+        *(*change("BC"), "B writes", "B writes", "B restarts empty", "C restarts"),
+        *(*change("ABC"), "A writes", "B copies A", "C copies A"),
+        *("B restarts from an image with 12ab", "A restarts"),
+    ],
+    "promise-ends-with-process": [
         *(*change("BC"), "C copies B", "B writes", "C copies B"),
         *("C restarts from an image with 1", "A writes", "C copies A"),
     ],
     "stored-majority": [
         *(*lock("BC"), *fence("B"), *fence_in_memory("C"), *lead("B")),
-        *("C restarts under promise 1", "A writes", "C copies A"),
+        *("C restarts as 0.10.0 under promise 1", "A writes", "C copies A"),
     ],
     "majority-before-fence": [
         *(*change("BC"), "C restarts empty"),
@@ -93,10 +98,10 @@ def loses(schedule, model):
     "model",
     [
         Model(writes=3),
-        Model(restarts=1),
+        Model(restarts=1, mixed=True),
         Model(terms=1, writes=2, restarts=3),
         pytest.param(Model(terms=1, restarts=1, nodes=5), marks=pytest.mark.slow),
-        pytest.param(Model(restarts=1, sick=3), marks=pytest.mark.slow),
+        pytest.param(Model(restarts=1, sick=3, mixed=True), marks=pytest.mark.slow),
     ],
     ids=str,
 )
@@ -109,7 +114,7 @@ def test_no_schedule_loses_a_write(model):
 
 @pytest.mark.parametrize("rule", RULES)
 def test_a_write_is_lost_without_each_rule(rule):
-    model = SEARCHED.get(rule, Model(terms=3, writes=3, restarts=1, guards=2, sick=1))
+    model = SEARCHED.get(rule, Model(terms=3, writes=3, restarts=4, guards=2, sick=1, mixed=True))
     control = replace(model, without=rule)
     schedule = search(control, STATES_MAX_COUNT).schedule if rule in SEARCHED else REPLAYED[rule]
     assert loses(schedule, control)
@@ -127,7 +132,9 @@ def play(schedule, model):
 
 def test_an_emptied_node_cannot_revive_a_deposed_leader():
     model = Model(writes=2, restarts=1)
-    state = play([*REPLAYED["no-older-image"][:-3], "C restarts empty", "A writes"], model)
+    state = play(
+        [*REPLAYED["promise-ends-with-process"][:-3], "C restarts empty", "A writes"], model
+    )
     assert "C copies A" not in dict(steps(state, model))
 
 
@@ -155,8 +162,8 @@ def test_a_sick_node_may_lead_if_enough_others_store(nodes, restarted, stored, s
 
 def test_five_nodes_need_the_stored_majority_too():
     schedule = [*lock("CDE"), *fence("CD"), *fence_in_memory("E"), *lead("C")]
-    schedule += ["E restarts under promise 1", "A writes", "B copies A", "E copies A"]
-    model = Model(restarts=1, nodes=5, sick=1)
+    schedule += ["E restarts as 0.10.0 under promise 1", "A writes", "B copies A", "E copies A"]
+    model = Model(restarts=1, nodes=5, sick=1, mixed=True)
     assert loses(schedule, replace(model, without="stored-majority"))
     assert not loses(schedule, model)
 
