@@ -27,7 +27,7 @@ import redis.exceptions
 from ddq.node.terms.link import LinkError, checked, split_address
 from ddq.node.terms.membership import Group, group_of
 from ddq.node.terms.sentinel_links import until_sentinels_reconnect
-from ddq.node.terms.state import PREFIX, NodeState, read_state, user_of
+from ddq.node.terms.state import PREFIX, NodeState, read_state, user_at_start, user_of
 from ddq.node.terms.steps import on_each, timeout_of
 from ddq.store.connection import Command
 from ddq.store.schema.keys import TERM
@@ -69,6 +69,11 @@ def promise_settings(term: int, password: str | None) -> dict[str, str]:
         # A snapshot on disk can be shared with a replica that already has newer data.
         "repl-diskless-sync": "yes",
     }
+
+
+def start_settings(stored_promise: int, password: str | None) -> dict[str, str]:
+    """Return the settings of a node that starts, which can copy no node until it joins a term."""
+    return promise_settings(0, password) | {"masteruser": user_at_start(stored_promise)}
 
 
 @dataclass(slots=True)
@@ -152,7 +157,7 @@ class TermChange:
         return group.can_start(group.nodes.keys() - self.sick)
 
     def _next_term(self, group: Group) -> int:
-        last = max(group.stamp.term, *(node.promise or 0 for node in group.nodes.values()))
+        last = max(group.stamp.term, *(node.last_promise or 0 for node in group.nodes.values()))
         if self.forced:
             return (last // FORCED_STEP + 1) * FORCED_STEP
         return last + 1

@@ -182,7 +182,7 @@ def _store_id(nodes: Collection[NodeState]) -> str:
 def _is_outvoted(stamped: Collection[NodeState], nodes: Collection[NodeState]) -> bool:
     """Return whether these nodes have restarted with foreign disks, in a store without terms."""
     # A request for terms spreads from one node, and an intact node shows that the store has terms.
-    has_restarted = any(node.promise and node.stamp.term for node in stamped)
+    has_restarted = any(node.stamp.term for node in stamped)
     has_restarted &= not any(node.is_intact for node in stamped)
     members = {at for node in stamped for at in node.stamp.members}
     # A member with the promise 0 has found at its start that its disk is from before the terms.

@@ -188,7 +188,7 @@ def lacks_most_disks(group: Group, choice: Choice) -> bool:
     Their disks may only have failed to mount, and would be overwritten when they return.
     """
     newcomers = {at for at, run_id in group.stamp.members.items() if not run_id}
-    blank = {at for at, node in group.nodes.items() if not node.promise and not node.stamp.store}
+    blank = {at for at, node in group.nodes.items() if not (node.last_promise or node.stamp.store)}
     empty = blank - newcomers
     return group.stamp.term > 0 and is_majority(empty, group.members) and choice.named in empty
 

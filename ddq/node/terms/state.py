@@ -43,8 +43,18 @@ def user_of(term: int) -> str:
     return f"{PREFIX}{term}"
 
 
+def user_at_start(stored_promise: int) -> str:
+    """Return the replication user of a node that starts, and so has no promise.
+
+    The node's disk may be an old image, whose promise would let the node copy a deposed leader. No
+    leader has this user, because of its leading zero. Guards of every release still read the number
+    in it, so no term's number is used twice.
+    """
+    return f"{PREFIX}0{stored_promise or ''}"
+
+
 def term_of(user: str) -> int | None:
-    """Return the term of a term's user; None for any other name."""
+    """Return the number in the name of a term's user; None for any other name."""
     number = user.removeprefix(PREFIX)
     return int(number) if number != user and number.isdecimal() else None
 
@@ -75,7 +85,16 @@ class NodeState:
 
     @property
     def promise(self) -> int | None:
-        """Return the only term whose leader this node can copy; None if it uses no terms."""
+        """Return the only term whose leader this node can copy.
+
+        That is 0 until a node that has started joins a term, and None if the node uses no terms.
+        """
+        last = self.last_promise
+        return 0 if last and self.config["masteruser"] != user_of(last) else last
+
+    @property
+    def last_promise(self) -> int | None:
+        """Return the promise, or the promise that the node's restart has ended."""
         return term_of(self.config["masteruser"])
 
     @property
@@ -91,7 +110,7 @@ class NodeState:
     @property
     def has_data_without_terms(self) -> bool:
         """Return whether the node has data, but has taken part in no term and has no store id."""
-        return not self.promise and not self.stamp.store and bool(databases(self.info))
+        return not self.last_promise and not self.stamp.store and bool(databases(self.info))
 
     @property
     def leads(self) -> bool:
