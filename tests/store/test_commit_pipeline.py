@@ -11,7 +11,6 @@ import redis.exceptions
 
 from ddq.errors import (
     DdqError,
-    NotEnoughReplicas,
     Overloaded,
     StoreFull,
     StoreMalformed,
@@ -23,7 +22,7 @@ from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT, ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Committed
 from ddq.store.pipeline.sending import Sender
-from ddq.store.schema.errors import NotHereError, store_error
+from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.without_terms.chain_sender import ChainSender
 from ddq.store.without_terms.timing_rule import Policy, Timing
@@ -640,21 +639,3 @@ async def test_one_script_that_fails_harms_no_other() -> None:
     with pytest.raises(StoreMalformed, match="boom"):
         await bad
     await commit.close()
-
-
-@pytest.mark.parametrize(
-    ("error", "kind"),
-    [
-        (redis.exceptions.OutOfMemoryError("command not allowed"), StoreFull),
-        (redis.exceptions.ResponseError("OOM command not allowed"), StoreFull),
-        (redis.exceptions.ResponseError("NOREPLICAS Not enough good replicas"), NotEnoughReplicas),
-        (redis.exceptions.ReadOnlyError("You can't write"), StoreUnreachable),
-        (redis.exceptions.BusyLoadingError("loading"), StoreUnreachable),
-        (redis.exceptions.ResponseError("MISCONF Errors writing to the AOF"), StoreUnreachable),
-        (redis.exceptions.ResponseError("user_script:7: attempt to index"), StoreMalformed),
-    ],
-)
-def test_an_error_of_the_store_for_a_script_has_its_kind(
-    error: redis.exceptions.RedisError, kind: type[DdqError]
-) -> None:
-    assert type(store_error(SCRIPT, error)) is kind

@@ -54,7 +54,7 @@ class Wire:
         ([b"sentinel", []], "store:1 is a sentinel now, not a master"),
         (b"OK", "not a master"),
         ([], "not a master"),
-        (redis.exceptions.NoPermissionError("no permissions"), "query for its role: no perm"),
+        (parse_error("BUSY Valkey is busy running a script."), "store:1 is busy with a script"),
         (NotSentError("refused"), "store:1: refused"),
         # Only the question for the role was sent: the script had no effect.
         (ReplyLostError("cut"), "store:1 did not report its role .*: cut"),
@@ -67,6 +67,22 @@ async def test_anything_but_a_master_gets_no_script(role: Any, words: str) -> No
         await connection.send([("EVALSHA", "x")], 20.0)
     assert wire.sent == [("ROLE",)]
     assert wire.closings == 1, "it asks again, on a new connection"
+
+
+@pytest.mark.parametrize(
+    "rejection", ["NOPERM no permissions", "ERR unknown command 'ROLE'", "ERR not supported"]
+)
+async def test_info_replaces_a_blocked_role(rejection):
+    wire = Wire(parse_error(rejection))
+    connection = MasterConnection(wire, NODE)
+    wire.replies = [b"role:master\r\nmaster_repl_offset:7\r\n"]
+    assert await connection.send([("ROLE",)], 20.0) == [[b"master", 7, []]]
+    await connection.close()
+    for info, words in ((b"role:slave\r\n", "is a replica now"), (wire.role, "needs .role")):
+        wire.replies = [info]
+        with pytest.raises(NotSentError, match=words):
+            await connection.send([("EVALSHA", "x")], 20.0)
+    assert ("EVALSHA", "x") not in wire.sent
 
 
 async def test_one_that_was_closed_while_it_asked_does_not_go_on_unchecked() -> None:

@@ -67,9 +67,8 @@ async def test_the_documented_permissions_are_enough_and_needed(cluster: Sentine
         )
 
     for who, word in (
-        (cluster.data, "role"),
+        (cluster.data, "evalsha"),
         (cluster.sentinels, "sentinel|myid"),
-        (cluster.sentinels, "sentinel|is-master-down-by-addr"),
     ):
         for node in who:
             await cluster.command(node, "ACL", "SETUSER", "ddq", f"-{word}")

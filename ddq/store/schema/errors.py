@@ -26,7 +26,9 @@ from ddq.errors import (
     TaskNotFound,
     TaskReady,
     TopicFull,
+    WriteOutcomeUnknown,
 )
+from ddq.store.reply_errors import error_code
 from ddq.store.schema.scripts import Script
 from ddq.task import Topic
 
@@ -37,20 +39,12 @@ NOT_HERE = (
     redis.exceptions.ClusterDownError,
 )
 """Answers of a Cluster node that does not serve the keys, or not now."""
-_REFUSED = (
-    "READONLY",
-    "LOADING",
-    "MASTERDOWN",
-    "MISCONF",
-    "BUSY",
-    "CLUSTERDOWN",
-    "NOAUTH",
-    "NOPERM",
-)
-
+_NOT_RUN = {"READONLY", "LOADING", "MASTERDOWN", "MISCONF", "BUSY", "CLUSTERDOWN", "NOAUTH"}
 
 _MALFORMED = re.compile(r"MALFORMED ([^;]*);")
 """An error that a script raises itself."""
+_DENIED_IN_SCRIPT = re.compile("(ERR )?(ACL failure in script|The user executing the script)")
+"""The ACL denied a command that a running script called. The code of that error is only ERR."""
 
 
 class NotHereError(Exception):
@@ -72,28 +66,30 @@ def malformed_text(detail: str) -> str:
 
 def store_error(script: Script, error: redis.exceptions.RedisError) -> DdqError:
     """Return the error of ddq for an error with which the store answered a script."""
-    text = str(error)
-    if found := _MALFORMED.search(text):
-        # First: it names a key, and so a topic, whose name may have the words below in it.
-        return StoreMalformed(malformed_text(found[1]))
-    if isinstance(error, redis.exceptions.OutOfMemoryError) or "OOM" in text:
+    code, text = error_code(error), str(error) or type(error).__name__
+    if code == "OOM":
         return StoreFull(
             "the store is at its maxmemory and takes no new tasks; raise maxmemory, or let tasks "
             "finish. The id of each finished task takes memory until its topic's "
             "tombstone retention is over, even after a purge: see `ddq topics update "
             "--tombstone-retention`"
         )
-    if "NOREPLICAS" in text:
+    if code == "NOREPLICAS":
         return NotEnoughReplicas(
             "the store has fewer replicas than it needs for a write; `ddq store check` "
             "names the missing ones"
         )
-    kind = type(error).__name__
-    if any(word in text for word in _REFUSED) or isinstance(
-        error, redis.exceptions.ReadOnlyError | redis.exceptions.BusyLoadingError
-    ):
-        return StoreUnreachable(f"the store cannot run scripts now: {text or kind}")
-    return StoreMalformed(f"script {script.name} failed in the store: {text or kind}")
+    if code in _NOT_RUN:
+        return StoreUnreachable(f"the store cannot run scripts now: {text}")
+    if code == "NOPERM":
+        return StoreUnreachable(f"the store's ACL denies ddq's scripts (NOPERM): {text}")
+    if _DENIED_IN_SCRIPT.match(text):
+        return WriteOutcomeUnknown(
+            f"the store's ACL denies a command of script {script.name}: {text}"
+        )
+    if found := _MALFORMED.search(text):
+        return StoreMalformed(malformed_text(found[1]))
+    return StoreMalformed(f"script {script.name} failed in the store: {text}")
 
 
 _REFUSALS: dict[str, tuple[type[DdqError], str]] = {

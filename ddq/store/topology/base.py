@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-import redis.exceptions
 from redis.asyncio.connection import AbstractConnection
 
 from ddq.store.connection import Connection, Reply
+from ddq.store.reply_errors import error_code
 from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.info import info_fields as info_fields  # noqa: PLC0414 - re-exported
 from ddq.store.topology.master import is_from_replica
@@ -184,15 +184,6 @@ class Topology(Protocol):
         """Close the topology's own connections. Callers close those from ``connect``."""
 
 
-_ROLE_LOST = ("CLUSTERDOWN", "NOREPLICAS")
-
-
 def is_lost_role(reply: Reply) -> bool:
-    """Return whether an error reply suggests that the node no longer works as a master.
-
-    redis-py strips the error code from some messages and uses an exception class instead, so both
-    the class and the text are checked.
-    """
-    if isinstance(reply, redis.exceptions.ClusterDownError) or is_from_replica(reply):
-        return True
-    return isinstance(reply, redis.exceptions.ResponseError) and str(reply).startswith(_ROLE_LOST)
+    """Return whether an error reply suggests that the node no longer works as a master."""
+    return error_code(reply) in {"CLUSTERDOWN", "NOREPLICAS"} or is_from_replica(reply)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ddq.store.connection import Connection, NotSentError, ReplyLostError
+from ddq.store.reply_errors import error_code
 from ddq.store.schema.keys import TERM
 from ddq.store.term import Stamp, awaited, describe_wait, is_majority
 from ddq.store.topology.info import info_fields
@@ -42,7 +43,7 @@ async def ask_term(connection: Connection) -> TermReport:
         )
     except ReplyLostError as error:
         raise NotSentError(str(error)) from error
-    if any(isinstance(each, Exception) and "BUSY" in str(each) for each in (stamp, reply)):
+    if "BUSY" in {error_code(stamp), error_code(reply)}:
         raise NotSentError("the node is busy with a script")
     info = info_fields(reply)
     # A user that may not run INFO cannot tick either, so the store counts as one without terms.

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 import redis.exceptions
 
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.store.reply_errors import error_code
 from ddq.store.topology.info import INFO_REPLICATION, info_fields, role_from_info
 from ddq.store.topology.node import Node
 
@@ -17,11 +18,8 @@ OPEN_TIMEOUT_S = 2.0
 
 
 _ROLE = ("ROLE",)
-_FROM_REPLICA = (
-    "UNBLOCKED",
-    "WAIT cannot be used with replica",
-    "WAITAOF cannot be used with replica",
-)
+_WAIT_ON_REPLICA = ("WAIT cannot be used with replica", "WAITAOF cannot be used with replica")
+"""These errors have only the code ERR."""
 
 
 class NotMasterError(NotSentError):
@@ -29,13 +27,10 @@ class NotMasterError(NotSentError):
 
 
 def is_from_replica(reply: Reply) -> bool:
-    """Return whether an error reply shows that the node is a replica, or has just become one.
-
-    redis-py strips the error code from some messages and uses an exception class instead, so both
-    the class and the text are checked.
-    """
-    return isinstance(reply, redis.exceptions.ReadOnlyError | redis.exceptions.MasterDownError) or (
-        isinstance(reply, redis.exceptions.ResponseError) and str(reply).startswith(_FROM_REPLICA)
+    """Return whether an error reply shows that the node is a replica, or has just become one."""
+    return error_code(reply) in {"READONLY", "MASTERDOWN", "UNBLOCKED"} or (
+        isinstance(reply, redis.exceptions.ResponseError)
+        and str(reply).startswith(_WAIT_ON_REPLICA)
     )
 
 
@@ -56,9 +51,8 @@ async def _query_role(
     """Return a master's reply to ROLE, and whether it was built from INFO as a fallback."""
     try:
         (role,) = await inner.send([_ROLE], timeout_s)
-        # Only a plain ResponseError means that ROLE is disabled. Its subclasses have other causes,
-        # such as a missing permission.
-        if lacks_role := type(role) is redis.exceptions.ResponseError:
+        # Providers block a command by renaming it, by an ACL, or with an error of their own.
+        if lacks_role := error_code(role) not in {"", "BUSY"}:
             (info,) = await inner.send([INFO_REPLICATION], timeout_s)
             role = role_from_info(info) if "role" in info_fields(info) else role
     except ReplyLostError as error:
@@ -67,6 +61,8 @@ async def _query_role(
         ) from error
     except NotSentError as error:
         raise NotSentError(f"{node}: {error}") from error
+    if error_code(role) == "BUSY":
+        raise NotSentError(f"store node {node} is busy with a script: {role}")
     if isinstance(role, redis.exceptions.ResponseError):
         raise NotSentError(
             f"store node {node} rejected the query for its role: {role}; the ACL of ddq's user "
