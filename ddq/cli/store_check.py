@@ -30,19 +30,17 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
             examine_passwords,
         )
         from ddq.store.runtime.checks.store_format import examine_format  # noqa: PLC0415
-        from ddq.store.runtime.checks.topics import examine_topics  # noqa: PLC0415
         from ddq.store.runtime.lifecycle import check_options, examine_store  # noqa: PLC0415
 
         async with opened_store(store, settings) as (opened, _):
             examination = await examine_store(opened)
-            topics = await examine_topics(opened.router.topology, opened.router.nodes, settings)
             url, topology = check_options(settings, store), opened.router.topology
             timeout_s = settings.store_timeout_ms / MS_PER_SECOND
             unprotected = await examine_passwords(url, topology, timeout_s)
             unprotected += await examine_files(topology, timeout_s)
             replay = await examine_replay(url, topology, timeout_s)
             too_new = await examine_format(topology, timeout_s)
-        findings = [*too_new, *examination.findings, *examination.risks, *topics]
+        findings = [*too_new, *examination.findings, *examination.risks]
         findings += [each for each in replay if not each.advisory]
         doubts = [*examination.warnings, *(each for each in replay if each.advisory)]
         for reason in examination.masters_away:

@@ -16,6 +16,7 @@ from math import inf
 from ddq.errors import StoreUnreachable
 from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.store.reply_errors import error_code
 from ddq.store.topology import Node, Topology, info_fields
 from ddq.store.topology.master import OPEN_TIMEOUT_S, is_from_replica
 from ddq.store.topology.query_connection import QueryConnection
@@ -102,7 +103,7 @@ class Safety:
         """
         loop = asyncio.get_running_loop()
         config_reply, info_reply, *replies = await connection.send([*_READ, *others], timeout_s)
-        if isinstance(config_reply, Exception) and str(config_reply).startswith("BUSY "):
+        if error_code(config_reply) == "BUSY":
             # It must not be mistaken for a disabled command.
             raise NotSentError(f"store node {node} is busy: {config_reply}")
         info = info_fields(info_reply)

@@ -14,12 +14,10 @@ from ddq.store.runtime.checks import Finding
 from ddq.store.runtime.checks.missing import count_missing_replicas, count_missing_sentinels
 from ddq.store.runtime.checks.sick_nodes import survey_store
 from ddq.store.runtime.checks.terms import awaited_nodes
-from ddq.store.runtime.checks.topics import examine_topics
 from ddq.store.runtime.lifecycle import examine_store, is_warning, store_call
 from ddq.store.runtime.open import Store
 from ddq.store.sickness import Sickness
 from ddq.store.topology import Node, SentinelTopology
-from ddq.store.without_terms.keeper import keep_chains
 from ddq.telemetry.health import Health
 
 log = logging.getLogger(__name__)
@@ -60,8 +58,6 @@ async def watch_store(
         if topology.kind == "sentinel":
             count = partial(count_missing_sentinels, topology)
             group.create_task(_watch_nodes(store, "sentinel", count), name="ddq Sentinels")
-            if nodes.majority_replicas_count < nodes.replicas_count:
-                group.create_task(keep_chains(store.router, store.settings), name="ddq chains")
         if isinstance(topology, SentinelTopology):
             group.create_task(_watch_terms(store, topology), name="ddq terms")
 
@@ -76,8 +72,8 @@ class _Watcher:
         self._settings_ok = True
         self._settings_changed = asyncio.Event()
         self._findings: tuple[Finding, ...] = ()
-        self._warnings: dict[str, tuple[Finding, ...]] = {}
-        """Already logged, by the check that found them."""
+        self._warnings: tuple[Finding, ...] = ()
+        """Already logged."""
         self._check_error = ""
 
     @property
@@ -110,8 +106,6 @@ class _Watcher:
     async def watch_settings(self) -> None:
         """Check the settings at intervals, and more often while the process is not ready."""
         loop = asyncio.get_running_loop()
-        # The start has just checked all but the topics, of which there may be too many to wait for.
-        await self._try(self._check_topics)
         checked_s = loop.time()
         while True:
             await asyncio.sleep(HEALTH_RETRY_S)
@@ -145,28 +139,21 @@ class _Watcher:
         for finding in findings if findings != self._findings else ():
             log.error("the store can lose confirmed writes: %(finding)s", {"finding": finding})
         self._findings = findings
-        self._warn("nodes", (*examination.risks, *examination.warnings))
+        self._warn((*examination.risks, *examination.warnings))
         is_ok = not findings or is_warning(self._store.settings, findings)
         self._health.report("store settings", None if is_ok else "; ".join(map(str, findings)))
         if is_ok != self._settings_ok:
             self._settings_ok = is_ok
             self._settings_changed.set()
-        if self._serving:
-            await self._check_topics()
 
-    async def _check_topics(self) -> None:
-        router = self._store.router
-        found = await examine_topics(router.topology, router.nodes, self._store.settings)
-        self._warn("topics", found)
-
-    def _warn(self, check: str, findings: tuple[Finding, ...]) -> None:
+    def _warn(self, findings: tuple[Finding, ...]) -> None:
         for finding in findings:
-            if finding not in self._warnings.get(check, ()):
+            if finding not in self._warnings:
                 log.warning(
                     "the check of the store's configuration warns: %(finding)s",
                     {"finding": finding},
                 )
-        self._warnings[check] = findings
+        self._warnings = findings
 
 
 async def _watch_nodes(store: Store, kind: str, count: Callable[[float], Awaitable[int]]) -> None:

@@ -160,8 +160,8 @@ async def _check(store: Store, url: StoreUrl) -> None:
     """Ask the store once, so that a wrong address is reported at the start and not at first use.
 
     Raises:
-        StartupError: it would not keep what it confirms.
-        DdqError: it does not answer, or cannot be used.
+        StartupError: it cannot run ddq with these settings.
+        DdqError: it does not answer, or confirms nothing for now.
     """
     await _check_settings(store, url)
     await store.topics.probe(store_call(store))
@@ -171,8 +171,8 @@ async def _check_settings(store: Store, url: StoreUrl) -> None:
     """Reject a store that would not keep what it confirms.
 
     Raises:
-        StartupError: a person has to change it.
-        StoreUnreachable: its parts may not have found each other yet.
+        StartupError: the store cannot run ddq with these settings.
+        StoreUnreachable: it confirms nothing until it is fixed, which the start waits for.
     """
     examination = await examine_store(store)
     for warning in (*examination.risks, *examination.warnings):
@@ -190,16 +190,11 @@ async def _check_settings(store: Store, url: StoreUrl) -> None:
         return
     if any(finding.fatal for finding in examination.findings):
         raise StartupError(f"the store at {url} cannot be used with these settings:{said}")
-    promised = (
-        f"could lose confirmed writes, which durability {store.settings.durability} does not allow"
-    )
-    if all(finding.may_pass for finding in examination.findings):
-        raise StoreUnreachable(f"it {promised}:{said}")
-    raise StartupError(f"the store at {url} {promised}:{said}")
+    raise StoreUnreachable(f"it cannot confirm writes at QUORUM or ALL:{said}")
 
 
 async def examine_store(store: Store) -> Examination:
-    """Check the store's settings, and have the barrier follow its timing.
+    """Check the store's settings, and tell the router of a replica that it does not expect.
 
     Raises:
         StoreUnreachable: no master can be asked.
@@ -207,7 +202,6 @@ async def examine_store(store: Store) -> Examination:
     deadline_s = store_call(store).deadline_s
     router, settings = store.router, store.settings
     examination = await examine(router.topology, router.nodes, settings, deadline_s)
-    router.without_terms.keep_time(examination.timing(settings), may_widen=not examination.findings)
     unlisted = next((each for each in examination.findings if each.where == "data_nodes"), None)
     if unlisted is not None and not router.nodes.replicas_count:
         # After a failover the new master shows no sign of the replicas seen here.

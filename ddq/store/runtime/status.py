@@ -41,7 +41,7 @@ class ConnectionStatus:
 
     Attributes:
         unconfirmed_count: replies that wait for a successful barrier.
-        broken_because: why they wait for every replica; empty: they do not.
+        broken_because: why writes are not confirmed now; empty if no cause is known.
     """
 
     node: Node
@@ -79,7 +79,7 @@ async def store_status(
     """
     connections = [
         ConnectionStatus(
-            node, level, connection.unconfirmed_count, connection.sender.broken_because
+            node, level, connection.unconfirmed_count, connection.sender.unconfirmed_because
         )
         for (node, level), connection in router.connections().items()
     ]

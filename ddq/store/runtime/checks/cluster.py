@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding
-from ddq.store.runtime.checks.node_settings import config_set
 from ddq.store.runtime.checks.outage import ADVISED_SILENCE_MS, of_silence
 from ddq.store.topology import Node
+from ddq.store.unsafe_settings import config_set
 
 MASTERS_MIN_COUNT = 3
 
@@ -63,5 +63,6 @@ def of_arriving(master: Node, slots: list[int], good_count: int, nodes: DataNode
             "confirmed writes in those slots are lost if this master fails before its "
             "replicas have them",
             "wait for its replicas before you continue, or move the slots back",
+            risk=True,
         )
     ]

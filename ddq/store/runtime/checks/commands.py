@@ -10,9 +10,9 @@ import re
 from collections.abc import Sequence
 
 from ddq.store.connection import Connection, Reply
+from ddq.store.reply_errors import is_unknown_command
 from ddq.store.runtime.checks.findings import Finding
 from ddq.store.runtime.checks.queries import connected
-from ddq.store.runtime.checks.server import UNKNOWN_COMMAND
 from ddq.store.topology import Node, Topology
 
 # Each has a wrong number of arguments. A node looks up the name, and checks that number, before it
@@ -46,7 +46,7 @@ async def of_failover_commands(
         unknown = [
             probe[0]
             for probe, reply in zip(_PROBES, replies, strict=True)
-            if UNKNOWN_COMMAND in str(reply)
+            if is_unknown_command(reply)
         ]
         findings = []
         if unknown:

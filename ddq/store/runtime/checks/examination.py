@@ -34,7 +34,6 @@ from ddq.store.runtime.checks.replicas import (
 from ddq.store.runtime.checks.sentinels import (
     down_nodes,
     of_failover,
-    of_questions,
     of_sentinels,
     of_tilt,
 )
@@ -47,11 +46,9 @@ from ddq.store.runtime.checks.sick_nodes import (
     survey_nodes,
     term_members,
 )
-from ddq.store.runtime.checks.terms import of_terms, of_timing_rule
-from ddq.store.runtime.checks.topics import of_default_durability
+from ddq.store.runtime.checks.terms import of_terms
 from ddq.store.sickness import Sickness
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
-from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.replica_links import replica_lags_s
 
 
@@ -104,18 +101,10 @@ async def _examine(
     away = [each for each in found if isinstance(each, StoreUnreachable)]
     if away and not shards:
         raise away[0]
-    # The smallest: two Sentinels of three may replace the master, whatever the third one waits for.
-    silences_ms = [each.down_after_ms for each in sentinels]
-    if topology.kind == "cluster":
-        name = "cluster-node-timeout"
-        configs = [config for shard in shards for config in shard.configs.values()]
-        silences_ms += [int(config[name]) for config in configs if name in config]
-    listed_count = topology.listed_count if isinstance(topology, SentinelTopology) else 0
     of_shards = (each for shard in shards for each in shard.findings)
-    findings = dict.fromkeys([*of_sentinels(sentinels, listed_count), *of_shards])
+    findings = dict.fromkeys([*of_sentinels(sentinels), *of_shards])
     return Examination(
         findings=tuple(each for each in findings if not (each.advisory or each.risk)),
-        down_after_ms=min(silences_ms, default=None),
         unreachable=tuple(why for shard in shards for why in shard.unreachable.values()),
         masters_away=tuple(map(str, away)),
         warnings=tuple(each for each in findings if each.advisory),
@@ -147,7 +136,6 @@ class _Examiner:
         findings = await of_server(topology, master, info, deadline_s)
         if any(each.fatal for each in findings):
             return _Shard(findings)
-        election = await topology.elections(master, deadline_s)
         known = [each.node for each in await topology.replicas(master, deadline_s)]
         replicas = attached = await attached_replicas(topology, master, deadline_s)
         lagging, evidence = lagging_replicas(info), ""
@@ -164,9 +152,8 @@ class _Examiner:
         if nodes.addresses or topology.kind == "sentinel":
             addresses = await addresses_as_replica(master, config, info, attached)
         found = ReplicaSet(topology.kind, master, addresses, replicas, lagging, evidence)
-        findings += of_questions(self.sentinels, election.missing)
-        findings += await self._of_rule(master, nodes)
-        findings += of_default_durability(topology.kind, master, nodes, settings)
+        if isinstance(topology, SentinelTopology) and topology.has_terms:
+            findings += await of_terms(topology, master, nodes, deadline_s)
         findings += await self._of_commands(master, info, nodes)
         if topology.kind == "cluster":
             findings += await self._of_slots(master, nodes)
@@ -179,7 +166,7 @@ class _Examiner:
             survey_nodes(topology, term_members(topology) or {master, *known}, deadline_s),
             self._read_replicas(shard, known),
         )
-        findings[:0] = self._of_nodes(found, survey, election, attached - lagging, nodes)
+        findings[:0] = self._of_nodes(found, survey, attached - lagging, nodes)
         findings += self._of_configs(shard.configs, nodes)
         # A provider does its own failover, and may hide the replicas behind internal addresses.
         if topology.kind == "sentinel" or (topology.kind == "cluster" and shows_config(config)):
@@ -192,7 +179,6 @@ class _Examiner:
         self,
         found: ReplicaSet,
         survey: NodeSurvey,
-        election: ElectionAnswer,
         working: frozenset[Node],
         nodes: DataNodes,
     ) -> list[Finding]:
@@ -205,9 +191,7 @@ class _Examiner:
         )
         findings = of_sick(sick, down_nodes(sentinels))
         findings += of_replicas(replace(found, sick=hindering), nodes, self.settings)
-        findings += of_failover(
-            sentinels, election, working, nodes, has_terms=bool(members), sick=sick.keys()
-        )
+        findings += of_failover(sentinels, {}, working, nodes, sick=sick.keys())
         listed = members or {Node(*address) for address in nodes.addresses}
         for node, info in survey.infos.items():
             if info.get("role") != "master":
@@ -215,14 +199,6 @@ class _Examiner:
                     node, info, listed or survey.infos, stops_writes=bool(listed)
                 )
         return findings
-
-    async def _of_rule(self, master: Node, nodes: DataNodes) -> list[Finding]:
-        topology = self.topology
-        if not isinstance(topology, SentinelTopology):
-            return []
-        if topology.has_terms:
-            return await of_terms(topology, master, nodes, self.deadline_s)
-        return of_timing_rule(self.sentinels, topology.master_name, nodes)
 
     async def _of_commands(
         self, master: Node, info: Mapping[str, str], nodes: DataNodes

@@ -1,20 +1,19 @@
-"""The results of the store checks, in four severities.
+"""The results of the store checks, by severity.
 
-| severity | `ddq store check` | a server or scheduler |
-|---|---|---|
-| ``fatal`` | fails | does not start, or becomes unready |
-| none given | fails | the same, but only warns at FAST or with --no-store-checks |
-| ``risk`` | fails | warns |
-| ``advisory`` | warns | warns |
+| severity | meaning | `ddq store check` | a server or scheduler |
+|---|---|---|---|
+| ``fatal`` | requests fail | fails | does not start, or becomes unready |
+| none given | QUORUM and ALL are not confirmed | fails | the same, or only warns |
+| ``risk`` | the next failure is an outage | fails | warns |
+| ``advisory`` | | warns | warns |
+
+A finding only reports. The connections in pipeline/ are what stops confirmations.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-
-from ddq.config import MS_PER_SECOND, Settings
-from ddq.store.without_terms.timing_rule import Timing
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,18 +22,12 @@ class Finding:
 
     Attributes:
         where: the node, Sentinel or setting of ddq.
-        may_pass: whether a store that is being started loses it by itself.
-        fatal: requests would fail, so --no-store-checks does not waive it.
-        advisory: it is reported, and stops nothing.
-        risk: the store works now, but its next failover is not safe. Stopping the servers would
-            only turn the risk into an outage.
     """
 
     where: str
     found: str
     why: str
     remedy: str
-    may_pass: bool = False
     fatal: bool = False
     advisory: bool = False
     risk: bool = False
@@ -49,8 +42,6 @@ class Examination:
 
     Attributes:
         findings: those that can stop a process.
-        down_after_ms: the shortest silence after which the store replaces a master, of all nodes
-            and Sentinels that were asked; None where a master is never replaced.
         unreachable: replicas whose settings could not be read.
         masters_away: the same of masters of a Cluster; the shards of the others work.
         warnings: the advisory findings.
@@ -58,16 +49,10 @@ class Examination:
     """
 
     findings: tuple[Finding, ...]
-    down_after_ms: int | None
     unreachable: tuple[str, ...] = ()
     masters_away: tuple[str, ...] = ()
     warnings: tuple[Finding, ...] = ()
     risks: tuple[Finding, ...] = ()
-
-    def timing(self, settings: Settings) -> Timing | None:
-        """Return the barrier's timing by what the store says; None if it does not say."""
-        known_ms = [each for each in (settings.down_after_ms, self.down_after_ms) if each]
-        return Timing.of(min(known_ms) / MS_PER_SECOND) if known_ms else None
 
 
 def listed(items: Iterable[object], separator: str = ", ") -> str:

@@ -9,7 +9,7 @@ CLIENT_TIMEOUT_MS = 15_000
 """The client's default timeout; ddq.store may not import the client."""
 FAILOVER_MS = 5_000
 """What an outage at QUORUM adds to the configured silence: up to a second until the next ping,
-a second for the election, and the barrier's settling time."""
+a second for the election, and the replicas' sync with the new master."""
 ADVISED_SILENCE_MS = 5_000
 
 

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.store.reply_errors import error_code
 from ddq.store.runtime.checks.server_settings import QUERIED
 from ddq.store.topology import Node, Topology, importing_slots, info_fields
 from ddq.store.topology.master import ask_role
@@ -51,7 +52,7 @@ async def connected(
 async def query(topology: Topology, node: Node, command: Command, deadline_s: float) -> Reply:
     async with connected(topology, node, deadline_s) as (connection, timeout_s):
         (reply,) = await connection.send([command], timeout_s)
-    if isinstance(reply, Exception) and str(reply).startswith("BUSY"):
+    if error_code(reply) == "BUSY":
         # It must not be mistaken for a disabled command.
         raise StoreUnreachable(f"store node {node} is busy and cannot be checked: {reply}")
     return reply

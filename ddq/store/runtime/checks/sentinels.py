@@ -9,7 +9,6 @@ from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding, listed
 from ddq.store.runtime.checks.outage import ADVISED_SILENCE_MS, of_silence
 from ddq.store.topology import Node, SentinelSettings
-from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.sentinel_report import SentinelState
 
 FAILOVER_TIMEOUT_MAX_MS = 60_000
@@ -17,12 +16,8 @@ SENTINELS_MIN_COUNT = 3
 _TIMED_OUT = "no answer in time"
 
 
-def of_sentinels(sentinels: tuple[SentinelSettings, ...], listed_count: int = 0) -> list[Finding]:
-    """Check the settings that the barrier relies on.
-
-    Args:
-        listed_count: the number of Sentinels in the store's URL.
-    """
+def of_sentinels(sentinels: tuple[SentinelSettings, ...]) -> list[Finding]:
+    """Check each Sentinel's timeout, and that it knows enough others."""
     findings = []
     for each in sentinels:
         where = f"Sentinel {each.sentinel}"
@@ -32,7 +27,7 @@ def of_sentinels(sentinels: tuple[SentinelSettings, ...], listed_count: int = 0)
                     where, f"failover-timeout is {each.failover_timeout_ms} ms",
                     "if a Sentinel dies during its failover, the next failover waits twice that "
                     "long",
-                    f"SENTINEL SET {_name(each)} failover-timeout 10000",
+                    f"SENTINEL SET {_name(each)} failover-timeout 10000", risk=True,
                 )
             )  # fmt: skip
         if each.sentinels_count < SENTINELS_MIN_COUNT:
@@ -40,40 +35,11 @@ def of_sentinels(sentinels: tuple[SentinelSettings, ...], listed_count: int = 0)
                 Finding(
                     where, f"it knows {each.sentinels_count} Sentinels, itself included",
                     "with fewer than three, no failover is possible once one Sentinel is down",
-                    "start three, each on the host of a data node",
-                    # New Sentinels learn of each other from the master, within seconds.
-                    may_pass=True,
-                    # Two of three that were set up again while the third is down have not met it.
-                    # Their elections still need both votes, which is a majority of all.
-                    risk=listed_count == SENTINELS_MIN_COUNT == each.sentinels_count + 1,
+                    "start three, each on the host of a data node; new ones meet within seconds",
+                    risk=True,
                 )
             )  # fmt: skip
-    if len(silences_ms := {each.down_after_ms for each in sentinels}) > 1:
-        said = ", ".join(f"{each.sentinel} {each.down_after_ms} ms" for each in sentinels)
-        findings.append(
-            Finding(
-                "down-after-milliseconds", f"differs: {said}",
-                "QUORUM relies on this value to rule out a failover in progress",
-                _set_down_after(sentinels[0], min(ADVISED_SILENCE_MS, *silences_ms)),
-            )
-        )  # fmt: skip
     return findings
-
-
-def of_questions(
-    sentinels: tuple[SentinelSettings, ...], missing: Mapping[str, str]
-) -> list[Finding]:
-    """Report Sentinels that respond, but not to queries about elections."""
-    return [
-        Finding(
-            f"Sentinel {each.sentinel}",
-            f"does not answer SENTINEL IS-MASTER-DOWN-BY-ADDR ({missing[str(each.sentinel)]})",
-            "without its vote QUORUM cannot tell whether the master is being replaced",
-            "allow ddq's user +sentinel|is-master-down-by-addr",
-        )
-        for each in sentinels
-        if "permission" in missing.get(str(each.sentinel), "")
-    ]
 
 
 def of_tilt(tilted: Sequence[Node]) -> list[Finding]:
@@ -91,25 +57,24 @@ def of_tilt(tilted: Sequence[Node]) -> list[Finding]:
 
 def of_failover(
     sentinels: Sequence[SentinelSettings],
-    election: ElectionAnswer,
+    silent: Mapping[Node, str],
     attached: AbstractSet[Node],
     nodes: DataNodes,
     *,
-    has_terms: bool = False,
     sick: AbstractSet[Node] = frozenset(),
 ) -> list[Finding]:
     """Check that the Sentinels can replace the master, in time, after the loss of any one host.
 
     Args:
         sentinels: those that responded.
-        election: the result of a second query to all of them.
+        silent: why each other Sentinel did not.
         attached: the master's replicas.
         sick: the nodes that have a finding of their own, which explains why they seem down.
     """
     states = _states(sentinels)
     if not states:
         return []
-    missing = _of_missing_peers(states, election) or _of_silent_addresses(states, election)
+    missing = _of_missing_peers(states, silent) or _of_silent_addresses(states, silent)
     slowest = max(states, key=lambda each: each.down_after_ms)
     remedy = _set_down_after(slowest, ADVISED_SILENCE_MS)
     return [
@@ -118,7 +83,6 @@ def of_failover(
         *of_silence("Sentinels", "down-after-milliseconds", slowest.down_after_ms, remedy),
         *(finding for each in states for finding in _of_view(each, states, attached, sick)),
         *_of_retired_replicas(states, attached, nodes),
-        *(() if has_terms else _of_outdated_reports(states)),
         *_of_host_name(states[0]),
     ]
 
@@ -148,7 +112,7 @@ def of_quorum(sentinels: Sequence[SentinelSettings], missing_count: int) -> list
     findings = []
     for each in sentinels:
         if each.quorum < least:
-            why = "a minority can start a failover that QUORUM does not notice, and writes are lost"
+            why = "a minority that has lost sight of a healthy master can have it replaced"
         elif each.quorum >= count:
             why = "no failover happens once a Sentinel is down, as when the master's host fails"
         else:
@@ -162,20 +126,21 @@ def of_quorum(sentinels: Sequence[SentinelSettings], missing_count: int) -> list
     return findings
 
 
-def _of_missing_peers(states: Sequence[SentinelState], election: ElectionAnswer) -> list[Finding]:
+def _of_missing_peers(states: Sequence[SentinelState], silent: Mapping[Node, str]) -> list[Finding]:
     """Report Sentinels that the others count, and that do not respond."""
     responding = {each.run_id for each in states}
-    # A Sentinel that was too slow for only one of the two queries is not missing.
+    # A Sentinel that was only slow for ddq is not missing.
     missing = {
         peer.node
         for each in states
         for peer in each.peers
-        if peer.run_id not in responding and (peer.down or not election.complete)
+        if peer.run_id not in responding
+        and (peer.down or silent.get(peer.node, _TIMED_OUT) != _TIMED_OUT)
     }
     return [
         Finding(
             f"Sentinel {node}", "does not respond, and the other Sentinels still count it",
-            "the loss of one more host can prevent a failover and stop QUORUM",
+            "the loss of one more host can prevent a failover",
             f"start it and let ddq reach it, or if it is gone for good, {_reset(states[0])}",
             risk=True,
         )
@@ -184,19 +149,19 @@ def _of_missing_peers(states: Sequence[SentinelState], election: ElectionAnswer)
 
 
 def _of_silent_addresses(
-    states: Sequence[SentinelState], election: ElectionAnswer
+    states: Sequence[SentinelState], silent: Mapping[Node, str]
 ) -> list[Finding]:
     """Report addresses in the store's URL at which no Sentinel responds."""
-    known = {str(each.sentinel) for each in states}
-    known |= {str(peer.node) for each in states for peer in each.peers}
+    known = {each.sentinel for each in states}
+    known |= {peer.node for each in states for peer in each.peers}
     return [
         Finding(
             f"Sentinel {address}", f"does not respond ({why})",
             "ddq counts it, and needs a majority of the Sentinels",
             "start it, or remove it from --store of every ddq process", risk=True,
         )
-        for address, why in sorted(election.missing.items())
-        if address not in known and not (election.complete and why == _TIMED_OUT)
+        for address, why in sorted(silent.items())
+        if address not in known
     ]  # fmt: skip
 
 
@@ -220,7 +185,7 @@ def _of_view(
     return [
         Finding(
             f"Sentinel {state.sentinel}", f"does not see {listed(unseen)}",
-            "a failover that it leads can fail, or promote a replica that lacks writes",
+            "a failover that it leads can fail, or promote a replica that is behind",
             "after a start or a reset wait 10 s; otherwise check its auth-pass, the announced "
             "addresses and the network; restart it if its clock was set back", risk=True,
         )
@@ -240,22 +205,6 @@ def _of_retired_replicas(
             "they turn any server that starts at such an address into a replica", _reset(states[0]),
             advisory=True,
         )
-    ]  # fmt: skip
-
-
-def _of_outdated_reports(states: Sequence[SentinelState]) -> list[Finding]:
-    """Report Sentinels that still count another Sentinel's report of an outage that is over."""
-    if any(each.master_down for each in states):
-        return []
-    return [
-        Finding(
-            f"Sentinel {each.sentinel}", "keeps an outdated report that the master is down",
-            "if its host is cut off, it can start a failover alone, and QUORUM loses writes",
-            "if this lasts over 5 s, as on Valkey 9.1, restart the Sentinels one after the other; "
-            "Sentinels of Valkey 9.0 discard such reports", advisory=True,
-        )
-        for each in states
-        if any(peer.reports_master_down for peer in each.peers)
     ]  # fmt: skip
 
 

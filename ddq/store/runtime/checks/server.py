@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import redis.exceptions
-
 from ddq.config import Settings
 from ddq.store.pipeline.sending import wait_problem
+from ddq.store.reply_errors import is_blocked
 from ddq.store.runtime.checks.findings import Finding
 from ddq.store.runtime.checks.queries import query
 from ddq.store.schema.keys import HINTS
 from ddq.store.topology import Node, Topology, info_fields
 
-UNKNOWN_COMMAND = "unknown command"
 VERSION_MIN = 7
 
 
@@ -64,7 +62,7 @@ async def of_channel(topology: Topology, master: Node, deadline_s: float) -> lis
         (("SUBSCRIBE", HINTS), "tasks are delivered late", False),
     ):
         reply = await query(topology, master, command, deadline_s)
-        if isinstance(reply, redis.exceptions.NoPermissionError) or UNKNOWN_COMMAND in str(reply):
+        if is_blocked(reply):
             found = f"it rejects {command[0]} on channel {HINTS} ({reply})"
             remedy = f"add &{HINTS} +publish +subscribe to the ACL of ddq's user"
             return [Finding(str(master), found, why, remedy, fatal=fatal, advisory=not fatal)]

@@ -1,44 +1,15 @@
-"""Checks that a store with Sentinels has terms, and that its next term can start."""
+"""Checks that a store's next term can start."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding, listed
-from ddq.store.runtime.checks.outage import ADVISED_SILENCE_MS
 from ddq.store.runtime.checks.queries import query
-from ddq.store.term import ENABLE_ADVICE
-from ddq.store.topology import Node, SentinelSettings, SentinelTopology
+from ddq.store.topology import Node, SentinelTopology
 
 _GUARD = re.compile(rb" name=ddq-guard/([^/ ]+)/")
-
-
-def of_timing_rule(
-    sentinels: Sequence[SentinelSettings], master_name: str, nodes: DataNodes
-) -> list[Finding]:
-    """Report a store without terms in which a majority can confirm a write."""
-    if nodes.majority_replicas_count == nodes.replicas_count:
-        return []
-    findings = [
-        Finding(
-            "the store", "has no terms",
-            "QUORUM uses the timing rule, which can lose confirmed writes in some failovers",
-            ENABLE_ADVICE, advisory=True,
-        )
-    ]  # fmt: skip
-    silence_ms = min((each.down_after_ms for each in sentinels), default=ADVISED_SILENCE_MS)
-    if silence_ms < ADVISED_SILENCE_MS:
-        findings.append(
-            Finding(
-                "Sentinels", f"down-after-milliseconds is {silence_ms}",
-                "without terms, QUORUM can lose writes if a host is cut off just after a failover",
-                f"enable terms, or SENTINEL SET {master_name} down-after-milliseconds "
-                f"{ADVISED_SILENCE_MS} on every Sentinel", advisory=True,
-            )
-        )  # fmt: skip
-    return findings
 
 
 async def awaited_nodes(topology: SentinelTopology) -> list[str]:
