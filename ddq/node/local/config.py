@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import glob
 import os
-import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
 from ddq.node.decision import Follow, Lead
 from ddq.node.position import Position
+from ddq.store.runtime.server_words import quoted, split_words
 
 Login: TypeAlias = tuple[str | None, str | None]
 """A user name, or None for the default user, and a password."""
@@ -22,11 +22,9 @@ _INCLUDE_MAX_DEPTH = 8
 
 # The default template: the settings that docs/DEPLOY.md recommends for three data nodes.
 DEFAULTS = """\
-# Without a password the server would listen on the loopback only; keep others out of its network.
-protected-mode no
 save ""
 appendonly yes
-appendfsync everysec
+appendfsync always
 maxmemory-policy noeviction
 min-replicas-to-write 1
 min-replicas-max-lag 2
@@ -52,9 +50,9 @@ def inline_includes(
 ) -> str:
     """Replace each ``include`` that has one of these directives; ``errors`` is as in ``open``."""
     lines: list[str] = []
-    for line in template.splitlines():
+    for line in template.split("\n"):
         if depth and _directive(line) == "include" and Directives(line).every(*names):
-            texts = _included(shlex.split(line)[1], errors)
+            texts = _included(split_words(line)[1], errors)
             lines += [inline_includes(text, names, errors, depth - 1) for text in texts]
         else:
             lines.append(line)
@@ -85,7 +83,7 @@ def write_config(
         extra_lines: settings that override all others.
         tls: whether the port is the server's ``tls-port``. The node then has no plaintext port.
     """
-    kept = [line for line in template.splitlines() if _directive(line) not in _OURS]
+    kept = [line for line in template.split("\n") if _directive(line) not in _OURS]
     announced = [f"replica-announce-ip {ip}", f"replica-announce-port {port}"]
     ports = ["port 0", f"tls-port {port}"] if tls else [f"port {port}"]
     lines = [*kept, *ports, f"dir {quoted(str(data))}", *announced]
@@ -218,13 +216,7 @@ class Directives:
 
 
 def _parse(text: str, depth: int) -> Iterator[list[str]]:
-    for line in text.splitlines():
-        try:
-            words = [] if line.lstrip().startswith("#") else shlex.split(line)
-        except ValueError:
-            # The server reports a malformed line when it starts, but it accepts some passwords
-            # that a shell rejects. Of a user, only the name matters here.
-            words = line.split()[:2] if _directive(line) == "user" else []
+    for words in map(split_words, text.split("\n")):
         if words[1:] and words[0].lower() == "include" and depth:
             for included in _included(words[1]):
                 yield from _parse(included, depth - 1)
@@ -236,17 +228,11 @@ def _matching(pattern: str) -> Iterator[Path]:
     return map(Path, sorted(glob.glob(pattern)))  # noqa: PTH207 - the pattern may be absolute
 
 
-def _included(pattern: str, errors: str = "replace") -> Iterator[str]:
+def _included(pattern: str, errors: str = "surrogateescape") -> Iterator[str]:
     for path in _matching(pattern):
         yield path.read_text(encoding="utf-8", errors=errors)
 
 
 def _directive(line: str) -> str:
-    words = line.split(maxsplit=1)
-    return words[0].strip("\"'").lower() if words else ""
-
-
-def quoted(text: str) -> str:
-    """Return the text as one word of a configuration file."""
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return f'"{escaped}"'
+    words = split_words(line)
+    return words[0].lower() if words else ""
