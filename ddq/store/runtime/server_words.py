@@ -14,6 +14,8 @@ _WORD = re.compile(
 )
 _QUOTED = re.compile(rb""""((?:\\.|[^"\\])*+)"|'((?:\\'|[^'])*+)'""", re.DOTALL)
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
+# The surrogates stand for bytes that are not UTF-8.
+_NEEDS_ESCAPE = re.compile(r'[\\"\x00-\x1f\udc80-\udcff]')
 _CONTROL = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
@@ -29,7 +31,7 @@ def split_words(line: str) -> list[str]:
 
 def quoted(text: str) -> str:
     """Return the text as one word."""
-    escaped = re.sub(r'[\\"\x00-\x1f]', lambda each: f"\\x{ord(each[0]):02x}", text)
+    escaped = _NEEDS_ESCAPE.sub(lambda each: f"\\x{ord(each[0]) & 0xFF:02x}", text)
     return f'"{escaped}"'
 
 
