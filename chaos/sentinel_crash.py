@@ -14,11 +14,18 @@ REPORT_START = "BUG REPORT START"
 TAKES_A_NODE_AWAY = frozenset(
     {
         *("kill", "kill-in-rewrite", "power-loss", "power-loss-everywhere", "sentinel-crash"),
-        *("pause", "pause-until-replaced", "pause-then-isolate", "pause-then-pause", "silent-host"),
+        *("pause", "pause-until-replaced", "silent-host"),
         *("partition-host", "partition-short", "partition-node", "partition-through", "strand"),
         *("partition-ring", "partition-any", "packet-loss", "cable", "failover-lagging"),
         *("empty-disk", "truncated-log", "spoilt-log", "full-disk", "returning-master"),
-        *("restart-then-isolate", "disk-image", "cold-start", "data-loss", "replace-host"),
+        *(
+            "restart-then-isolate",
+            "disk-image",
+            "older-disk",
+            "cold-start",
+            "data-loss",
+            "replace-host",
+        ),
         "client-kill",
     }
 )

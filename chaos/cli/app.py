@@ -84,8 +84,7 @@ def check(  # noqa: PLR0917 - typer calls it by name
     recovery_ms: Annotated[
         int | None,
         typer.Option(
-            help="Maximum lateness after a fault (promise G6); normally the leader lease + "
-            "2 s, plus the settling time without terms."
+            help="Maximum lateness after a fault (promise G6); normally the leader lease + 2 s."
         ),
     ] = None,
 ) -> None:

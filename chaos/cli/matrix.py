@@ -32,8 +32,8 @@ Columns = Annotated[
     list[str] | None,
     typer.Option(
         "--column",
-        help="Durability level to measure: terms (quorum in a store with terms), quorum (with the "
-        "timing rule), fast, all, or rule-off (a plain WAIT, as a control). Repeatable.",
+        help="Durability level to measure: terms (quorum in a store with terms), all (the same "
+        "as quorum without terms), fast, or rule-off (a plain WAIT, as a control). Repeatable.",
     ),
 ]
 Folder = Annotated[
@@ -76,9 +76,9 @@ def exit_code(cells: Sequence[Cell]) -> int:
 
 def _perform(plan: MatrixPlan, out: Console, *, fresh: bool, update: Path | None = None) -> None:
     if not any(each.applies_to(column) for each in plan.rows for column in plan.columns):
-        raise typer.BadParameter(
-            f"the store of {plan.rows[0].name} cannot have terms; use --column quorum"
-        )
+        first = plan.rows[0]
+        names = ", ".join(column.name for column in COLUMNS if first.applies_to(column))
+        raise typer.BadParameter(f"{first.name} has only these columns: {names}")
     if update is not None:
         # Before hours of measuring.
         _saved_cells(update)

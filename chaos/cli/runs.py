@@ -40,7 +40,7 @@ from chaos.plan.preflight import LEFT_OUT, left_out, untestable
 from chaos.plan.scenarios.catalogue import (
     CORE,
     EXPLORATORY,
-    OF_THE_TIMING_RULE,
+    ON_PLAIN_SENTINEL,
     REGRESSION,
     SMOKE,
     STORM,
@@ -48,7 +48,7 @@ from chaos.plan.scenarios.catalogue import (
 )
 from chaos.plan.scenarios.scenario import DEFAULT_MODE
 from chaos.plan.user_config import Setup, read_setup
-from chaos.plan.variants import with_rule, with_variant
+from chaos.plan.variants import with_possible_terms, with_variant
 from chaos.runner.campaign import exit_code, run_all, show_counts, show_unreached, show_whole
 from chaos.runner.deployment import choose_backend
 from chaos.runner.drills import run_drills
@@ -56,18 +56,15 @@ from chaos.runner.folders import RUNS
 
 Durability = Annotated[
     Mode | None,
-    typer.Option(
-        help="Durability of the topics. Default: quorum if it promises to survive the scenario's "
-        "faults, otherwise all."
-    ),
+    typer.Option(help="Durability of the topics. Default: quorum."),
 ]
-Fsync = Annotated[bool, typer.Option("--fsync", help="Confirm writes only once they are on disk.")]
+Fsync = Annotated[bool, typer.Option("--fsync", help="Give the topics the option fsync.")]
 FailFast = Annotated[bool, typer.Option("--fail-fast", help="Stop after the first INVALID run.")]
 Variant = Annotated[
     str | None,
     typer.Option(
         help=f"Features to enable: plain for none, or some of {', '.join(FEATURES)}. Default: "
-        f"chosen by the seed. {NO_TERMS} starts the store without terms. "
+        f"chosen by the seed. {NO_TERMS} runs bare servers with Sentinels, without ddq node. "
         "The scenario exploratory also accepts "
         f"{', '.join(GENERATED_FEATURES)}, and storm {', '.join(STORM_FEATURES)}."
     ),
@@ -100,8 +97,7 @@ def _plans(
                 "`make durability-matrix` measures them"
             )
             continue
-        fsync = template.fsync or scenario(name).fsync
-        plans.append(replace(template, scenario=name, mode=mode, fsync=fsync))
+        plans.append(replace(template, scenario=name, mode=mode))
     _warn_untestable(plans, "cannot be VALID", out)
     for storm in (plan for plan in plans if plan.scenario == STORM.name):
         for what in left_out(storm):
@@ -277,7 +273,7 @@ def drills(
         bool, typer.Option("--verbose", "-v", help="Print every pair and every failure.")
     ] = False,
 ) -> None:
-    """Check ddq's recovery from store errors, damaged disks and outages, in virtual time."""
+    """Check ddq's recovery from store errors and outages, in virtual time."""
     pairs = [pair for pair in DRILL_PAIRS if all(word in pair for word in words or ())]
     if not pairs:
         raise typer.BadParameter("no pair has all these words; `drills -v` lists the pairs")
@@ -352,13 +348,12 @@ def nightly(  # noqa: PLR0917 - typer calls it by name
     plans = [
         replace(template, scenario=each.name, mode=mode, fsync=fsync)
         for each in REGRESSION
-        for mode in sorted(each.modes if each.endpoint or each.sharded else each.modes_with_terms)
-        for fsync in ((False, True) if mode is Mode.ALL else (each.fsync,))
-        if fsync or not each.fsync
+        for mode in sorted(each.modes)
+        for fsync in ((False, True) if mode is Mode.ALL else (False,))
     ]
     # Another seed gives these runs names of their own.
     without_terms = replace(template, seed=template.seed + 1).with_terms(False)
-    plans += [replace(without_terms, scenario=name) for name in OF_THE_TIMING_RULE]
+    plans += [replace(without_terms, scenario=name) for name in ON_PLAIN_SENTINEL]
     for number in range(NIGHTLY_ROUNDS):
         plans += _round(template, template.seed * NIGHTLY_ROUNDS + number, None)
     names = {plan.scenario for plan in plans}
@@ -393,7 +388,7 @@ def _is_default(plan: RunPlan) -> bool:
 def _nightly_order(plans: list[RunPlan], seed: int) -> list[RunPlan]:
     generated = [plan for plan in plans if plan.scenario == EXPLORATORY.name]
     named = [
-        with_rule(with_variant(plan).with_terms(plan.has_terms))
+        with_possible_terms(with_variant(plan).with_terms(plan.has_terms))
         for plan in plans
         if plan.scenario != EXPLORATORY.name
     ]
@@ -417,7 +412,7 @@ def replay(
     plan = replace(plan, mode=durability or plan.mode, cluster=cluster or plan.cluster)
     choose_backend(plan.cluster)
     if terms is not None:
-        plan = with_rule(plan.with_terms(terms))
+        plan = with_possible_terms(plan.with_terms(terms))
     raise typer.Exit(exit_code(run_all([plan], Console(), verbose=verbose)))
 
 

@@ -57,7 +57,7 @@ class Ability(StrEnum):
     """What can be done to a cluster beyond watching it; one protocol below for each.
 
     FAILPOINT and REPLIES belong to ddq's processes; see ``Failing`` in chaos/faults/model.py,
-    and chaos/faults/replies.py. For GUARD, see chaos/faults/guards.py.
+    and chaos/faults/replies.py. GUARD means that ``ddq node`` runs the data nodes.
     """
 
     KILL = "kill"
@@ -101,11 +101,13 @@ class Cluster(Protocol):
 
     Attributes:
         folder: where its configurations and logs are.
+        password: that of the data nodes, if they have one.
         nodes: all of them, fixed at the start.
         unavailable: each ability that it lacks here, with the reason and the remedy.
     """
 
     folder: Path
+    password: str | None
 
     @property
     def nodes(self) -> Sequence[StoreNode]: ...
@@ -187,9 +189,8 @@ class Kill(Protocol):
         """Starts a node that is down; returns when it was started, not when it is in sync.
 
         Args:
-            guarded: a data node is kept waiting until it cannot lead any more, by ``ddq node``
-                where there are Sentinels; else the bare server is started at once, with the
-                configuration that it had.
+            guarded: start a data node through ``ddq node``, if the store uses it. Otherwise the
+                bare server is started at once, with the configuration that it had.
         """
 
     def alive(self, node: StoreNode) -> bool:

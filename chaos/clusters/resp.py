@@ -27,6 +27,7 @@ async def ask(
     *,
     timeout_s: float = 2.0,
     source_ip: str | None = None,
+    password: str | None = None,
 ) -> Reply:
     """Sends one command on a connection of its own.
 
@@ -38,10 +39,22 @@ async def ask(
         local = (source_ip, 0) if source_ip is not None else None
         reader, writer = await asyncio.open_connection(ip, port, local_addr=local)
         try:
-            writer.write(encode(words))
-            return await _read(reader)
+            return await _exchange(reader, writer, words, password)
         finally:
             writer.transport.abort()
+
+
+async def _exchange(
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    words: Sequence[str],
+    password: str | None,
+) -> Reply:
+    if password:
+        writer.write(encode(["AUTH", password]))
+        await _read(reader)
+    writer.write(encode(words))
+    return await _read(reader)
 
 
 def encode(words: Sequence[str]) -> bytes:
@@ -128,7 +141,7 @@ class Subscription:
 
 
 async def subscribe(
-    ip: str, port: int, pattern: str, *, source_ip: str | None = None
+    ip: str, port: int, pattern: str, *, source_ip: str | None = None, password: str | None = None
 ) -> Subscription:
     """Subscribes to channels that match the pattern; returns once the node has confirmed it.
 
@@ -139,8 +152,7 @@ async def subscribe(
     local = (source_ip, 0) if source_ip is not None else None
     reader, writer = await asyncio.open_connection(ip, port, local_addr=local)
     try:
-        writer.write(encode(["PSUBSCRIBE", pattern]))
-        await _read(reader)
+        await _exchange(reader, writer, ["PSUBSCRIBE", pattern], password)
     except BaseException:
         writer.transport.abort()
         raise

@@ -1,9 +1,8 @@
 """Every kind of fault, its targets, and the durability levels that promise to survive it.
 
-The claims are those of docs/GUARANTEES.md. QUORUM survives the crash, pause or isolation of any one
-host at a time. ALL also survives partitions that split a host, the promotion of any replica, and
-planned failovers. FAST survives faults that cause no failover. With terms, QUORUM survives
-whatever ALL survives; see ``Scenario.modes_with_terms``.
+The claims are those of docs/GUARANTEES.md. QUORUM and ALL survive the same faults, with or without
+terms: any partition, promotion and loss of power. A lost or older disk is covered only under
+``ddq node``, so such a fault needs ``Ability.GUARD``. FAST survives faults that cause no failover.
 """
 
 from __future__ import annotations
@@ -19,12 +18,11 @@ from chaos.faults.disks import (
     SlowDiskFault,
     SpoiltLogFault,
 )
-from chaos.faults.elections import PauseThenStrikeFault
 from chaos.faults.guards import GuardFault
 from chaos.faults.hosts import SilentHostFault
-from chaos.faults.images import DiskImageFault
+from chaos.faults.images import OLDER_DISK, DiskImageFault, OlderDiskFault
 from chaos.faults.leaders import DeposeFault
-from chaos.faults.model import ALL, EVERY, LEADER_LINK, NO_MODE, QUORUM, FaultRow, Kind, Topology
+from chaos.faults.model import EVERY, LEADER_LINK, NO_MODE, QUORUM, FaultRow, Kind, Topology
 from chaos.faults.network import CutLinkFault, toxic
 from chaos.faults.operator.catalogue import OPERATOR_KINDS
 from chaos.faults.orders import (
@@ -62,13 +60,14 @@ _LINK_TARGETS = {"api-store": EVERY, "scheduler-store": EVERY, "client-api": EVE
 _HOSTS = frozenset({"master-host", "replica-host"})
 _WITH_SENTINELS = frozenset({Topology.SENTINEL, Topology.ENDPOINT})
 _WITHOUT_ENDPOINT = frozenset({Topology.SENTINEL, Topology.CLUSTER})
+_LOSES_A_DISK = frozenset({Ability.KILL, Ability.DISK, Ability.GUARD})
 _STREAMS = ("upstream", "downstream")
 
 KINDS: tuple[Kind, ...] = (
     Kind(
         "kill",
         FaultRow.SIGNALS,
-        "SIGKILL; healing restarts the process, a data node through ddq node",
+        "SIGKILL; healing restarts the process",
         {**_SIGNAL_TARGETS, "worker": EVERY},
         KillFault,
         needs=frozenset({Ability.KILL}),
@@ -129,33 +128,9 @@ KINDS: tuple[Kind, ...] = (
         SilentHostFault,
         needs=frozenset({Ability.PAUSE, Ability.KILL}),
         hold=(10.0, 15.0),
-        # Longer than the 17.8 s for which a silent Sentinel may have an election in progress.
+        # Longer than an election that is repeated after a split vote.
         hold_min_ms=25_000,
         stays=_HOSTS,
-    ),
-    Kind(
-        "pause-then-isolate",
-        FaultRow.ELECTION,
-        "the master's host is paused until a Sentinel has selected the replica on its own host; "
-        "then that host is isolated instead, and the election completes in isolation",
-        {"master-host": QUORUM},
-        PauseThenStrikeFault,
-        needs=frozenset({Ability.PAUSE, Ability.KILL, Ability.PARTITION}),
-        strengths={"second": ("isolate",)},
-        hold=(15.0, 16.0),
-        # For the first 17.8 s a timer blocks writes, whether or not the check of votes works.
-        hold_min_ms=30_000,
-    ),
-    Kind(
-        "pause-then-pause",
-        FaultRow.ELECTION,
-        "the master's host is paused until a replica is selected; the pause ends and the selected "
-        "replica's host is paused before or while it reads REPLICAOF NO ONE",
-        {"master-host": QUORUM},
-        PauseThenStrikeFault,
-        needs=frozenset({Ability.PAUSE, Ability.KILL}),
-        strengths={"second": ("pause",)},
-        hold=(2.0, 5.0),
     ),
     Kind(
         "partition-host",
@@ -205,7 +180,7 @@ KINDS: tuple[Kind, ...] = (
         "partition-node",
         FaultRow.PARTITION,
         "a data node or a Sentinel is cut off, also from the other process on its host",
-        {"master": ALL, "replica": EVERY, "sentinel": EVERY},
+        {"master": QUORUM, "replica": EVERY, "sentinel": EVERY},
         partition(partitions.around),
         needs=frozenset({Ability.PARTITION}),
         strengths={"direction": ("both", "in", "out"), "clients": SIDES},
@@ -216,7 +191,7 @@ KINDS: tuple[Kind, ...] = (
         "partition-through",
         FaultRow.PARTITION,
         "the master and one replica are cut off from the rest, with or without a Sentinel",
-        {"master": ALL},
+        {"master": QUORUM},
         partition(partitions.through),
         needs=frozenset({Ability.PARTITION}),
         strengths={"sentinels": (0, 1), "clients": ("both", "inside")},
@@ -227,7 +202,7 @@ KINDS: tuple[Kind, ...] = (
         "partition-ring",
         FaultRow.PARTITION,
         "two hosts lose each other but still reach the third: every host sees a majority",
-        {"master": ALL},
+        {"master": QUORUM},
         partition(partitions.ring),
         needs=frozenset({Ability.PARTITION}),
         hold=(1.0, 12.0),
@@ -237,7 +212,7 @@ KINDS: tuple[Kind, ...] = (
         "partition-any",
         FaultRow.PARTITION,
         "the data nodes and Sentinels are split into two random groups",
-        {"all-hosts": NO_MODE},
+        {"all-hosts": QUORUM},
         partition(partitions.anyhow),
         needs=frozenset({Ability.PARTITION}),
         strengths={"direction": ("both", "in"), "clients": SIDES, "seed": range(1_000)},
@@ -376,7 +351,7 @@ KINDS: tuple[Kind, ...] = (
         "failover-plain",
         FaultRow.ORDER,
         "an unnecessary failover that Sentinel makes without waiting for the replica",
-        {"master": ALL},
+        {"master": QUORUM},
         FailoverFault,
         strengths={"coordinated": (False,)},
         hold=(0.0, 1.0),
@@ -386,7 +361,7 @@ KINDS: tuple[Kind, ...] = (
         "failover-lagging",
         FaultRow.ORDER,
         "a forced failover to a replica that has been cut off from the master",
-        {"replica": ALL},
+        {"replica": QUORUM},
         LaggingFailoverFault,
         needs=frozenset({Ability.PARTITION}),
         hold=(1.8, 2.5),
@@ -396,7 +371,7 @@ KINDS: tuple[Kind, ...] = (
         "promote",
         FaultRow.ORDER,
         "REPLICAOF NO ONE on a replica, without the Sentinels",
-        {"replica": ALL},
+        {"replica": QUORUM},
         ManualPromotionFault,
         strengths={"followed": (False, True)},
         hold=(0.0, 1.0),
@@ -406,7 +381,7 @@ KINDS: tuple[Kind, ...] = (
         "sentinel-crash",
         FaultRow.ORDER,
         "the master dies, and the leading Sentinel crashes during the failover",
-        {"master": ALL},
+        {"master": QUORUM},
         SentinelCrashFault,
         needs=frozenset({Ability.KILL}),
         strengths={"moment": ("crash-after-election", "crash-after-promotion")},
@@ -436,9 +411,8 @@ KINDS: tuple[Kind, ...] = (
         "a node is killed, and restarted at once through ddq node with an empty disk",
         {"master": QUORUM, "replica": EVERY},
         ReturnFault,
-        needs=frozenset({Ability.KILL, Ability.DISK}),
+        needs=_LOSES_A_DISK,
         hold=(0.0, 1.0),
-        topologies=_WITH_SENTINELS,
     ),
     Kind(
         "truncated-log",
@@ -447,10 +421,18 @@ KINDS: tuple[Kind, ...] = (
         "file",
         {"master": QUORUM, "replica": EVERY},
         ReturnFault,
-        needs=frozenset({Ability.KILL, Ability.DISK}),
+        needs=_LOSES_A_DISK,
         strengths={"tail_bytes": (1_000, 100_000)},
         hold=(0.0, 1.0),
-        topologies=_WITH_SENTINELS,
+    ),
+    Kind(
+        OLDER_DISK,
+        FaultRow.DISK,
+        "an image is taken of a node's disk; when healed, the node restarts from that image",
+        {"master": QUORUM, "replica": EVERY},
+        OlderDiskFault,
+        needs=_LOSES_A_DISK | {Ability.PAUSE},
+        hold=(1.0, 3.0),
     ),
     Kind(
         "spoilt-log",
@@ -459,7 +441,7 @@ KINDS: tuple[Kind, ...] = (
         "with an empty disk",
         {"master": QUORUM, "replica": EVERY},
         SpoiltLogFault,
-        needs=frozenset({Ability.KILL, Ability.DISK}),
+        needs=_LOSES_A_DISK,
         hold=(0.0, 1.0),
     ),
     Kind(
@@ -483,12 +465,12 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         "power-loss-everywhere",
         FaultRow.DISK,
-        "all hosts lose power at once: writes that are not on every disk may be lost",
-        {"all-hosts": ALL},
+        "all hosts lose power at once, or all but one replica's host",
+        {"all-hosts": QUORUM},
         PowerLossFault,
         needs=frozenset({Ability.KILL, Ability.POWER}),
+        strengths={"spares_one": (False, True)},
         hold=(0.1, 2.0),
-        fsync=True,
     ),
     Kind(
         "returning-master",
@@ -503,7 +485,7 @@ KINDS: tuple[Kind, ...] = (
     Kind(
         "full-disk",
         FaultRow.DISK,
-        "no room for the append-only file: the node refuses writes",
+        "no room for the append-only file: the node exits",
         {"master": EVERY, "replica": EVERY},
         FullDiskFault,
         needs=frozenset({Ability.FULL_DISK}),
@@ -522,7 +504,7 @@ KINDS: tuple[Kind, ...] = (
         "priorities",
         FaultRow.SETTINGS,
         "Sentinel prefers one replica however stale it is, or never promotes it",
-        {"replica": ALL},
+        {"replica": QUORUM},
         PriorityFault,
         strengths={"priority": (0, 1)},
         hold=(2.0, 10.0),
@@ -532,7 +514,7 @@ KINDS: tuple[Kind, ...] = (
         "stray-replica",
         FaultRow.SETTINGS,
         "a replica outside data_nodes answers WAIT like any other",
-        {"master": ALL},
+        {"master": QUORUM},
         UnconfiguredReplicaFault,
         needs=frozenset({Ability.UNCONFIGURED}),
         hold=(2.0, 10.0),
@@ -564,10 +546,10 @@ KINDS: tuple[Kind, ...] = (
         "restart-then-isolate",
         FaultRow.DISK,
         "a node restarts with a truncated append-only file while a replica lags, and the only "
-        "other host with the newest writes is cut off; needs terms",
-        {"master": NO_MODE, "replica": NO_MODE},
+        "other host with the newest writes is cut off",
+        {"master": QUORUM, "replica": QUORUM},
         RestartThenIsolateFault,
-        needs=frozenset({Ability.KILL, Ability.DISK, Ability.PARTITION}),
+        needs=_LOSES_A_DISK | {Ability.PARTITION},
         strengths={"tail_bytes": (100_000,)},
         hold=(3.0, 3.0),
         topologies=frozenset(),
@@ -577,10 +559,9 @@ KINDS: tuple[Kind, ...] = (
         FaultRow.DISK,
         "the master's host is cut off and replaced; the other hosts crash, and the replica's host "
         "returns first, from a disk image taken before the cut",
-        {"master-host": NO_MODE},
+        {"master-host": QUORUM},
         DiskImageFault,
-        needs=frozenset({Ability.KILL, Ability.PAUSE, Ability.DISK, Ability.PARTITION}),
-        strengths={"emptied": (False, True)},
+        needs=_LOSES_A_DISK | {Ability.PAUSE, Ability.PARTITION},
         hold=(5.0, 5.0),
         topologies=frozenset(),
     ),

@@ -7,7 +7,6 @@ import time
 from typing import cast
 
 from chaos.clusters import Cluster, Disk, FullDisk, Kill, NodeKind, StoreNode
-from chaos.clusters.process.sentinel import has_terms
 from chaos.clusters.resp import ReplyError, as_info
 from chaos.eventually import eventually
 from chaos.faults.model import (
@@ -74,9 +73,8 @@ class ReturnFault:
             raise DidNotHappenError(f"{self._node.name} had nothing to lose")
         if not (self._was_master and self._guarded):
             return {}
-        # With terms, a node that the Sentinels still name leads again once it has copied the data.
-        old = None if has_terms(self._cluster) else self._node
-        new = await self._cluster.wait_for_master(old, FAILOVER_TIMEOUT_S)
+        # A node that the Sentinels still name leads again once it has copied the data.
+        new = await self._cluster.wait_for_master(None, FAILOVER_TIMEOUT_S)
         return {"old_master": self._node.name, "new_master": new.name}
 
     async def heal(self) -> None:
@@ -174,10 +172,10 @@ async def rewrite_log(cluster: Cluster, node: StoreNode) -> None:
 
 
 class FullDiskFault:
-    """A data node has no room for its append-only file: a master refuses writes, a replica ends.
+    """A data node has no room for its append-only file: the server exits at its next write.
 
     Strength:
-        failed_write: whether the fault begins only when the node reports that a write has failed.
+        failed_write: whether the fault begins only when the server has exited.
     """
 
     def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:
@@ -199,9 +197,8 @@ class FullDiskFault:
         return {"node": self._node.name}
 
     async def _wait_for_failed_write(self, node: StoreNode) -> None:
-        async def has_failed() -> bool:
-            info = as_info(await self._context.cluster.command(node, "INFO", "persistence"))
-            return info["aof_last_write_status"] == "err"
+        def has_failed() -> bool:
+            return not cast("Kill", self._context.cluster).alive(node)
 
         problem = f"no write of {node.name} failed on its full disk"
         await eventually(
@@ -224,9 +221,8 @@ class FullDiskFault:
         await self._disk.free_disk(node)
         kill = cast("Kill", self._context.cluster)
 
-        # A replica cannot reject its master's writes, so it exits after a long crash report
-        # (replica-ignore-disk-write-errors). A node that continues can have zeros in its file, and
-        # would not start from it: see docs/TROUBLESHOOTING.md#after-a-full-disk.
+        # With appendfsync always, a server exits if a write fails. A node that continues can have
+        # zeros in its file, and would not start from it: see TROUBLESHOOTING.md#after-a-full-disk.
         async def ended_or_repaired() -> bool:
             if kill.alive(node):
                 await rewrite_log(self._context.cluster, node)

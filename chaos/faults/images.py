@@ -1,16 +1,13 @@
-"""A host returns from an older image of its disk, and meets a deposed master."""
+"""A node returns from an older image of its disk, which nobody empties."""
 
 from __future__ import annotations
 
 import asyncio
-import shutil
-import tempfile
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import cast
 
-from chaos.clusters import NotAvailableError, Role, StoreNode
+from chaos.clusters import Role, StoreNode
 from chaos.clusters.process import SentinelCluster
 from chaos.clusters.resp import ReplyError
 from chaos.eventually import eventually
@@ -25,11 +22,43 @@ from chaos.faults.model import (
 )
 from chaos.faults.operator.runbook import operated
 from chaos.faults.partitions import PartitionFault, around
-from chaos.faults.targets import NodeTarget, named_master, on_host
+from chaos.faults.targets import NodeTarget, named_master, nodes, on_host, one
 
+OLDER_DISK = "older-disk"
 _NEW_MASTER_S = 3.0
 """How long the new master takes writes that the image and the old master lack."""
 _POLL_S = 0.2
+
+
+class OlderDiskFault:
+    """Takes an image of a node's folder. The healing restarts the node from that image.
+
+    The node thereby forgets the writes and the terms of the hold.
+    """
+
+    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:  # noqa: ARG002
+        self._cluster = cast("SentinelCluster", context.cluster)
+        self._target = target
+        self._node: StoreNode | None = None
+
+    async def inject(self) -> Evidence:
+        """Take the image."""
+        node = one(await nodes(self._cluster, self._target), self._target)
+        await self._cluster.take_image(node)
+        self._node = node
+        return {"node": node.name}
+
+    async def verify(self) -> Evidence:
+        """Return no further evidence: the healing fails if it cannot restore the image."""
+        return {}
+
+    async def heal(self) -> None:
+        """Kill the node, and start it from the image."""
+        node, self._node = self._node, None
+        if node is not None:
+            await self._cluster.kill(node)
+            await self._cluster.restore_image(node)
+            await self._cluster.restart(node)
 
 
 class DiskImageFault:
@@ -37,15 +66,11 @@ class DiskImageFault:
 
     The store must have three hosts. A process of ddq that has seen the new master's writes would
     reject the old master, so one server is restarted and the other processes are paused.
-
-    Strength:
-        emptied: whether the restored data folder is emptied before the start, as the runbook says.
     """
 
-    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:
+    def __init__(self, context: FaultContext, target: str, strength: Strength) -> None:  # noqa: ARG002
         self._context = context
         self._cluster = cast("SentinelCluster", context.cluster)
-        self._is_emptied = bool(strength.get("emptied", False))
         self._cut = PartitionFault(context, target, {}, shape=around)
         self._healing = AsyncExitStack()
         self._started: list[Target] = []
@@ -54,12 +79,9 @@ class DiskImageFault:
         """Depose the master, crash the other two hosts, and start the replica's from its image."""
         cluster = self._cluster
         old = await cluster.wait_for_master()
-        if not (self._folder(old) / "appendonlydir").is_dir():
-            raise NotAvailableError("a disk image needs local data folders; use CLUSTER=process")
-        images = Path(self._healing.enter_context(tempfile.TemporaryDirectory(dir=cluster.folder)))
         others = [node for node in cluster.nodes if node.host != old.host]
         for node in others:
-            await self._take_image(node, images)
+            await cluster.take_image(node)
 
         new, replica = await self._depose(old)
         servers, schedulers = operated(self._context).process_names
@@ -73,11 +95,7 @@ class DiskImageFault:
 
         restored = on_host(cluster, replica.host)
         for node in restored:
-            shutil.rmtree(self._folder(node))
-            if self._is_emptied and node == replica:
-                self._folder(node).mkdir()
-            else:
-                (images / node.name).rename(self._folder(node))
+            await cluster.restore_image(node)
         if await cluster.role(old) is not Role.MASTER:
             raise DidNotHappenError(f"{old.name} does not answer as a master behind the cut")
         await self._cut.heal()
@@ -88,17 +106,6 @@ class DiskImageFault:
         is_ready = cast("Failing", server).ready
         await eventually(is_ready, FAILOVER_TIMEOUT_S, problem, error=DidNotHappenError)
         return {"old_master": old.name, "new_master": new.name, "restored": replica.host}
-
-    def _folder(self, node: StoreNode) -> Path:
-        return self._cluster.config(node).parent
-
-    async def _take_image(self, node: StoreNode, images: Path) -> None:
-        """Copy the node's whole folder while the node is paused, as a snapshot would."""
-        await self._cluster.pause(node)
-        try:
-            shutil.copytree(self._folder(node), images / node.name)
-        finally:
-            await self._cluster.resume(node)
 
     async def _depose(self, old: StoreNode) -> tuple[StoreNode, StoreNode]:
         """Cut the master's host off, and return the new master and its replica."""

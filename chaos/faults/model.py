@@ -38,7 +38,6 @@ class Mode(StrEnum):
 
 
 NO_MODE: frozenset[Mode] = frozenset()
-ALL = frozenset({Mode.ALL})
 QUORUM = frozenset({Mode.QUORUM, Mode.ALL})
 EVERY = frozenset(Mode)
 
@@ -55,7 +54,6 @@ class FaultRow(StrEnum):
     """The classes of faults; a gate of `make chaos-full` requires that a campaign injects each."""
 
     SIGNALS = "kill, stop and continue"
-    ELECTION = "two hosts in turn, on a Sentinel's own events"
     PARTITION = "partition"
     CONNECTIONS = "slow, stalled, cut, reset, sliced, throttled connections"
     CLOCK = "clock jump and drift"
@@ -250,7 +248,6 @@ class Kind:
         strengths: the values that a seed chooses from, by parameter name.
         hold: the shortest and longest duration, as multiples of Sentinel's down-after.
         hold_min_ms: generated schedules hold it at least this long, whatever down-after is.
-        fsync: whether the promise applies only to topics whose replies also wait for the disks.
         topologies: where generated runs inject it into the store. If there is none, only storms
             and named scenarios inject the fault.
         stays: targets at which generated runs may leave it in place during the calm phase.
@@ -266,7 +263,6 @@ class Kind:
     needs: frozenset[Ability] = frozenset()
     strengths: Mapping[str, Sequence[Value]] = field(default_factory=dict)
     hold: tuple[float, float] = (1.0, 5.0)
-    fsync: bool = False
     hold_min_ms: int = 0
     topologies: frozenset[Topology] = frozenset({Topology.SENTINEL})
     stays: frozenset[str] = frozenset()

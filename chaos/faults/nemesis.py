@@ -152,8 +152,7 @@ def draw(
         duration_ms: about how long it is to last, without the time that the store takes to settle.
         mode: only what this durability promises to bear; None for everything.
         possible: what can be had here, as ``Kind.unavailable`` says.
-        tracks_count: how many faults may be there at a time. More than one goes beyond what QUORUM
-            claims: one host at a time.
+        tracks_count: how many faults may be there at a time.
 
     Raises:
         ValueError: nothing is left to choose from.

@@ -54,9 +54,7 @@ class StrandFault:
         self._leader = leader = await cluster.wait_for_master()
         newest = await cluster.command(leader, "XREVRANGE", self._journal, "+", "-", "COUNT", "1")
         self._since = next((f"({as_text(as_list(each)[0])}" for each in as_list(newest)), "-")
-        # Without terms, QUORUM bears the loss of only one host.
-        count = len(cluster.data) // 2 if cluster.has_terms else 1
-        minority = sorted(cluster.data, key=lambda node: node != leader)[:count]
+        minority = sorted(cluster.data, key=lambda node: node != leader)[: len(cluster.data) // 2]
         inside = [node for each in minority for node in on_host(cluster, each.host)]
         # A timeout must not leave a cut that the healing does not know.
         self._cutting = asyncio.create_task(cluster.cut(isolating(cluster, inside)))

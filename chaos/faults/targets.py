@@ -40,7 +40,7 @@ class NodeTarget:
         await cast("Kill", self.cluster).kill(self.node)
 
     async def restart(self) -> None:
-        """Starts it again; a data node through ``ddq node``."""
+        """Start it again."""
         await cast("Kill", self.cluster).restart(self.node)
 
     async def pause(self) -> None:

@@ -79,7 +79,7 @@ async def run_outbox(
         folder=folder / "store",
         down_after_ms=plan.down_after_ms,
         as_shipped=True,
-        terms=plan.has_terms,
+        terms=True,
     )
     system = ProcessSystem(cluster, folder / "ddq", SystemOptions(plan.mode, apis=2, schedulers=1))
     env = {

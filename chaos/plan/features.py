@@ -21,12 +21,10 @@ GENERATED_FEATURES = (
     SIGNALS_ONLY,
 )
 """These features rule out some faults, so only runs with generated faults can have them."""
-BEYOND = "beyond"
-"""A storm without terms draws the faults of a storm with terms, which it need not survive."""
 FIVE_HOSTS = "five-hosts"
 SLOW_COPIES = "slow-copies"
 """In the first rounds of a storm, a full copy takes 20 s; see chaos/faults/slow_copies.py."""
-STORM_FEATURES = (BEYOND, FIVE_HOSTS, SLOW_COPIES)
+STORM_FEATURES = (FIVE_HOSTS, SLOW_COPIES)
 REQUEST_AGE_MS = 16_000
 """The servers' ``max_request_age_ms`` under the short-retention feature: just above the client's
 default timeout. The ids of finished tasks must be kept for at least this long plus twice

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from chaos.clusters import Ability
 from chaos.faults import KINDS, FaultRow, Kind, Mode
 from chaos.faults import kind as kind_named
 from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS, Topology
@@ -31,7 +32,7 @@ from chaos.plan.plan import RunPlan
 from chaos.plan.preflight import can_inject
 from chaos.plan.scenarios.catalogue import EXPLORATORY, STORM, scenario
 from chaos.plan.scenarios.scenario import Possible, works_despite
-from chaos.plan.variants import PLAIN, with_rule, with_variant
+from chaos.plan.variants import PLAIN, with_possible_terms, with_variant
 from chaos.workloads import OPERATORS, REMINDERS, RETRIES, TENANTS, WORKLOADS
 
 ROUND = 6
@@ -41,8 +42,7 @@ BESIDE = 5.0
 """How long random faults hit ddq's processes and connections, in multiples of down-after. They
 follow the run's first fault of a ddq process, and run in parallel with the store's faults."""
 AFTER_COLD_START_MS = 3_000
-"""All hosts stay up at least this long after a cold start. A server needs the settling time and one
-query of every Sentinel before QUORUM can do without a host."""
+"""All hosts stay up at least this long after a cold start, so that every node joins a term."""
 IDLE = 6.0
 """How long clients are disconnected in the run that tests a failover without traffic, in multiples
 of down-after."""
@@ -115,8 +115,7 @@ def deal(number: int) -> list[Hand]:
         Hand(Topology.SENTINEL, Mode.QUORUM),
         Hand(Topology.SENTINEL, rng.choice((Mode.QUORUM, Mode.ALL))),
         Hand(Topology.CLUSTER, rng.choice((Mode.QUORUM, Mode.ALL)), rows=[cluster_row]),
-        # Behind a managed service's primary endpoint, ddq sees no elections, so only ALL is safe.
-        Hand(Topology.ENDPOINT, Mode.ALL),
+        Hand(Topology.ENDPOINT, (Mode.QUORUM, Mode.ALL)[number % 2]),
     ]
     defaults = [*[WEAKER_DEFAULT] * 3, STRONGER_DEFAULT, "", ""]
     drawn = WORKLOADS.keys() - {REMINDERS.name, RETRIES.name, TENANTS.name, STORM.workload}
@@ -203,8 +202,8 @@ def complete(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
     if plan.scenario == EXPLORATORY.name:
         return generate(plan, mode, variant)
     # The faults depend on the features that were asked for, and then rule out other features.
-    asked = with_rule(replace(plan, variant=tuple((variant or PLAIN).split(","))))
-    schedules = scenario(plan.scenario).planned(asked, partial(_is_playable, plan))
+    asked = with_possible_terms(replace(plan, variant=tuple((variant or PLAIN).split(","))))
+    schedules = scenario(plan.scenario).planned(asked, partial(_is_playable, asked))
     plan = replace(plan, schedules=schedules)
     return with_variant(plan, variant)
 
@@ -247,15 +246,17 @@ def generate(plan: RunPlan, mode: Mode | None = None, variant: str | None = None
         # default to equal the run's mode.
         hand.features = [name for name in hand.features if name == ONE_SCHEDULER]
     mode = mode or (plan.mode if plan.setup else hand.mode)
-    keeps_topology = not plan.setup and (mode is hand.mode or mode is Mode.ALL)
+    keeps_topology = not plan.setup and mode is not Mode.FAST
     if keeps_topology and hand.topology is not Topology.SENTINEL:
         hand.features.append(hand.topology.value)
     plan = replace(plan, mode=mode, workload=plan.workload or hand.workload)
     dealt = tuple(hand.features if variant is None else variant.split(","))
-    plan = replace(plan, variant=dealt)
+    plan = with_possible_terms(replace(plan, variant=dealt))
     plan = with_variant(replace(plan, schedules=tuple(_schedules(plan, hand))), variant)
     return (
-        plan if variant is not None else with_rule(replace(plan, variant=(*dealt, *plan.variant)))
+        plan
+        if variant is not None
+        else with_possible_terms(replace(plan, variant=(*dealt, *plan.variant)))
     )
 
 
@@ -289,7 +290,7 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
         return Schedule(tuple(map(tuple, tracks)), plan.down_after_ms, plan.seed)
 
     def may_stay(kind: Kind, target: str) -> bool:
-        return target in kind.stays and works_despite(plan.mode, target)
+        return target in kind.stays and works_despite(plan.effective_mode, target)
 
     def in_the_store(_: Kind, target: str) -> bool:
         return target.startswith("master") if is_cluster else target not in _OF_DDQ
@@ -348,7 +349,9 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
 
 
 def _is_playable(plan: RunPlan, kind: Kind, target: str) -> bool:
-    return (plan.fsync or not kind.fsync) and can_inject(plan.cluster, kind, target)
+    return (plan.has_terms or Ability.GUARD not in kind.needs) and can_inject(
+        plan.cluster, kind, target
+    )
 
 
 def _possible(plan: RunPlan) -> Possible:
@@ -367,13 +370,7 @@ def _possible(plan: RunPlan) -> Possible:
         if deployed is Topology.CLUSTER and kind.row is not FaultRow.OPERATOR:
             if SIGNALS_ONLY in plan.variant and kind.name not in {"kill", "pause"}:
                 return False
-            # A Cluster has no Sentinels. QUORUM covers only the crash of one node there, and the
-            # faults that cause no failover, which are those that FAST survives.
-            crash = kind.name == "kill" and not target.endswith("-host")
-            keeps_master = target == "master" and Mode.FAST in kind.targets[target]
-            if target.startswith("sentinel") or not (
-                crash or keeps_master or plan.mode is Mode.ALL
-            ):
+            if target.startswith("sentinel"):
                 return False
         return deployed in kind.topologies
 

@@ -16,10 +16,7 @@ from chaos.history.reader import BadHistoryError
 from chaos.plan.user_config import Setup
 
 NO_TERMS = "no-terms"
-"""The feature of a run whose store keeps the timing rule."""
-SETTLING_S = 1.8
-"""The settling time: for this long after a failover, a QUORUM write waits for all replicas instead
-of a majority, unless the store has terms; see docs/adr/012."""
+"""The feature of a run whose data nodes are bare servers, without ``ddq node``."""
 RECOVERY_MARGIN_S = 2.0
 TAKEOVER_MARGIN_S = 1.0
 """How long a standby scheduler may take to become leader after the old leader's lease expires."""
@@ -79,6 +76,11 @@ class RunPlan:
         """Return whether the store starts with terms."""
         return NO_TERMS not in self.variant
 
+    @property
+    def effective_mode(self) -> Mode:
+        """Return the mode whose waits the run has. Without terms, QUORUM needs every node."""
+        return Mode.ALL if self.mode is Mode.QUORUM and not self.has_terms else self.mode
+
     def with_terms(self, terms: bool) -> RunPlan:
         """Return the same plan for a store with terms, or for a store without terms."""
         if terms == self.has_terms:
@@ -87,9 +89,9 @@ class RunPlan:
         return replace(self, variant=others if terms else (*others, NO_TERMS))
 
     def bounds(self) -> Bounds:
-        """Return the checker's limits. Recovery may take the leader lease + settling time + 2 s."""
+        """Return the checker's limits. Recovery may take the leader lease + 2 s."""
         lease_s = self.leader_lease_ms / 1_000
-        recovery_s = lease_s + (0.0 if self.has_terms else SETTLING_S) + RECOVERY_MARGIN_S
+        recovery_s = lease_s + RECOVERY_MARGIN_S
         takeover_s = lease_s + TAKEOVER_MARGIN_S
         own = (self.setup.ddq if self.setup else None) or {}
         return Bounds(

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 
 from chaos.clusters import Ability
 from chaos.clusters.process import disk, fakeclock, firewall, power
-from chaos.faults import KINDS, Kind, Mode
+from chaos.faults import KINDS, Kind
 from chaos.faults.links import TOXIPROXY
 from chaos.faults.model import LINK_TARGETS, PROCESS_TARGETS, FaultRow, Topology
 from chaos.plan.features import SIGNALS_ONLY, topology
@@ -19,7 +19,6 @@ LEFT_OUT = "left out: "
 DEFAULT_STORE = "valkey-9"
 _OF_CONNECTIONS = "connection faults"
 _OF_CLUSTER = "Cluster faults other than kills and pauses"
-_CLUSTER_PARTITIONS = "partitions between the nodes of a Cluster"
 _NO_TOXIPROXY = f"{_OF_CONNECTIONS} (build Toxiproxy with `tools/gotool.sh server`)"
 
 
@@ -60,8 +59,6 @@ def _never_drawn(plan: RunPlan) -> list[str]:
         found.append(_NO_TOXIPROXY)
     rows = set(FaultRow) - {each.row for each in kinds}
     found += sorted(f"{_of_row(row)} (not in the topology {deployed.value})" for row in rows)
-    if deployed is Topology.CLUSTER and plan.mode is not Mode.ALL:
-        found.append(f"{_CLUSTER_PARTITIONS} (use DURABILITY=all)")
     return found
 
 
@@ -81,11 +78,9 @@ def tested_by(plan: RunPlan, faults: Iterable[tuple[str, str]]) -> list[str]:
         if target in PROCESS_TARGETS:
             continue
         found.add(_of_row(kind.row))
-        if deployed is Topology.CLUSTER and deployed in kind.topologies:
-            if kind.row is not FaultRow.OPERATOR and name not in {"kill", "pause"}:
-                found.add(_OF_CLUSTER)
-            if kind.row is FaultRow.PARTITION and plan.mode is Mode.ALL:
-                found.add(_CLUSTER_PARTITIONS)
+        is_of_cluster = deployed is Topology.CLUSTER and deployed in kind.topologies
+        if is_of_cluster and kind.row is not FaultRow.OPERATOR and name not in {"kill", "pause"}:
+            found.add(_OF_CLUSTER)
     return sorted(found)
 
 

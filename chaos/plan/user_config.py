@@ -16,8 +16,6 @@ from pathlib import Path
 from typing import Any
 
 from ddq.config import ConfigurationError, Settings, setting_names
-from ddq.node.local.config import Directives
-from ddq.node.terms.settings import obstacles
 
 _DDQ_DROPPED = {
     "admin_api", "auto_create_topics", "health_api", "insecure", "metrics_insecure", "traces",
@@ -51,12 +49,6 @@ class Setup:
     sentinel: dict[str, int] | None = None
     flags: str = ""
     dropped: tuple[str, ...] = ()
-
-    @property
-    def allows_terms(self) -> bool:
-        """Return whether ``ddq node`` gives terms to three nodes with these settings."""
-        directives = Directives("\n".join(self.store or ()))
-        return self.store is None or not obstacles(directives, ("d1", "d2", "d3"))
 
     def write_ddq(self, path: Path) -> Path | None:
         """Write ddq's settings as TOML and return the absolute path; None if there are none."""

@@ -36,7 +36,9 @@ def with_variant(plan: RunPlan, asked: str | None = None) -> RunPlan:
         drawn = [name for name in FEATURES if rng.random() < FEATURE_SHARE and not plan.setup]
         if rng.random() < SLOW_COPIES_SHARE and _suits_slow_copies(plan):
             drawn.append(SLOW_COPIES)
-        return with_rule(replace(plan, variant=tuple(n for n in drawn if n not in conflicts)))
+        return with_possible_terms(
+            replace(plan, variant=tuple(n for n in drawn if n not in conflicts))
+        )
     names = () if asked == PLAIN else tuple(asked.split(","))
     known = (*scenario(plan.scenario).features, NO_TERMS)
     for name in names:
@@ -45,14 +47,14 @@ def with_variant(plan: RunPlan, asked: str | None = None) -> RunPlan:
             raise NotAvailableError(f"--variant has no {name!r}; give {PLAIN} or some of {choices}")
         if name in conflicts:
             raise NotAvailableError(f"{plan.scenario} cannot run with {name}: {conflicts[name]}")
-    return with_rule(replace(plan, variant=names))
+    return with_possible_terms(replace(plan, variant=names))
 
 
-def with_rule(plan: RunPlan) -> RunPlan:
-    """Add ``no-terms`` if the plan's topology, settings or mutation need the timing rule."""
+def with_possible_terms(plan: RunPlan) -> RunPlan:
+    """Add ``no-terms`` if the plan's topology or mutation rules out ``ddq node``."""
     needs = scenario(plan.scenario).needs(plan)
-    is_excluded = needs.sharded or needs.endpoint or (plan.setup and not plan.setup.allows_terms)
-    return plan.with_terms(False) if is_excluded or plan.mutation in WITHOUT_TERMS else plan
+    is_bare = needs.sharded or needs.endpoint or plan.mutation in WITHOUT_TERMS
+    return plan.with_terms(False) if is_bare else plan
 
 
 def _suits_slow_copies(plan: RunPlan) -> bool:
@@ -68,6 +70,8 @@ def _conflicts(plan: RunPlan) -> dict[str, str]:
     kinds = {step.kind for step in steps if step.target in PROCESS_TARGETS}
     if plan.mutation or not chosen.allows_child_processes or kinds - {"kill"}:
         found["processes"] = "its faults or its mutation would reach the parent process only"
+    if Ability.GUARD in chosen.abilities:
+        found[NO_TERMS] = "its faults need ddq node"
     has_small_disks = any(Ability.FULL_DISK in kind(step.kind).needs for step in steps)
     if has_small_disks and not chosen.ends_by_counts:
         found["large-payloads"] = "they would fill its small disks"

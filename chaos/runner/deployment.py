@@ -176,9 +176,8 @@ async def open_deployment(plan: RunPlan, folder: Path, needs: Needs) -> AsyncIte
         failpoints=Ability.FAILPOINT in needs.abilities and not mutation,
         loses_replies=Ability.REPLIES in needs.abilities,
         program=released() if needs.previous else (),
-        # Skip `ddq store check` where it may fail by design: it rejects some settings that an
-        # operator's files can contain, and it rejects QUORUM behind a primary endpoint.
-        store_check=not (plan.setup or needs.endpoint),
+        # `ddq store check` rejects some settings that an operator's files can contain.
+        store_check=not plan.setup,
     )
     options = varied(options, plan, folder / "ddq")
     (folder / "ddq").mkdir(parents=True, exist_ok=True)
@@ -264,14 +263,12 @@ def _cluster(
     if not needs.sharded:
         options |= {"data_nodes": needs.hosts_count, "sentinels": needs.hosts_count}
         # A managed service has no terms.
-        options["terms"] = plan.has_terms and not needs.endpoint
+        options["terms"] = options["as_shipped"] = plan.has_terms and not needs.endpoint
         if needs.previous:
             options["program"] = released()
         if plan.setup:
             options |= {"store_lines": plan.setup.store, "sentinel_settings": plan.setup.sentinel}
-        return backend.cluster(
-            **options, down_after_ms=plan.down_after_ms, mutation=mutation, as_shipped=True
-        )
+        return backend.cluster(**options, down_after_ms=plan.down_after_ms, mutation=mutation)
     return backend.sharded(**options, node_timeout_ms=plan.down_after_ms)
 
 

@@ -45,7 +45,9 @@ class Rounds:
 
     def __init__(self, session: RecordedSession, slow_copies: SlowCopies | None = None) -> None:
         self._session, self._slow_copies = session, slow_copies
-        self._copies = Copies(session.sentinel, session.plan.mode) if slow_copies else None
+        self._copies = (
+            Copies(session.sentinel, session.plan.effective_mode) if slow_copies else None
+        )
         self._began_ns = self._injected_ns = session.writer.now_ns()
         self._hit: list[str] = []
         self._is_whole = True

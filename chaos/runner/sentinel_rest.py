@@ -2,7 +2,7 @@
 
 After a pause or a clock jump, a Sentinel is in TILT mode for 30 s: it monitors but takes no action,
 even if it was in the middle of an election. If the next schedule took another host down in that
-state, QUORUM would not promise to keep confirming writes (docs/adr/018). Restarting the Sentinel
+state, the failover would be late through no mistake of ddq. Restarting the Sentinel
 clears both TILT and its election sooner than waiting does.
 """
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from chaos.checker.excuses.rounds import REPAIRED
 from chaos.checker.gates import DEPOSED, RECOVERIES, STRANDED
+from chaos.faults import Mode
 from chaos.faults.nemesis import Schedule
 from chaos.faults.slow_copies import COPY_MS, SlowCopies
 from chaos.faults.stranding import STRAND
@@ -55,6 +56,9 @@ async def _play_rounds(
     plan, began_s, rounds = session.plan, time.monotonic(), Rounds(session, slow_copies)
     copies_ms = 2 * COPY_MS * SLOW_ROUNDS_COUNT if slow_copies else 0
     longest_s = (LONGEST * max(plan.down_after_ms, _DOWN_AFTER_MIN_MS) + copies_ms) / 1_000
+    if plan.effective_mode is Mode.ALL:
+        # Each failover then stops writes until the Sentinels have demoted the old master.
+        longest_s *= 2
     played = owed = schedule.only(lambda _: False)
     for number in sorted({step.round for step in schedule.steps}):
         dealt = _round(owed, schedule, number)

@@ -30,7 +30,6 @@ HARNESS_VOLUMES = [
 ]
 # A link to the server that STORE selected when the image was built; see the Dockerfile.
 _SERVER = Path("/usr/local/bin/store-server")
-_SENTINEL = Path("/usr/local/bin/store-sentinel")
 _FAKETIME = Path("/usr/local/lib/libfaketime.so.1")
 
 # A small disk is a new, empty volume, so the node's first start copies its configuration there.
@@ -38,6 +37,7 @@ _WITH_CONFIG = '[ -e "$2" ] || cp "$1" "$2"; shift 2; exec "$@"'
 _EMPTY = 'rm -rf "$1/appendonlydir" "$1"/*.rdb'
 # A host's commands run as root, and the node must still own its files.
 _COPY = 'rm -rf "$3/appendonlydir" && cp -a "$2/appendonlydir" "$3"'
+_MIRROR = 'find "$3" -mindepth 1 -delete && cp -a "$2/." "$3"'
 _NEWEST_PART = """
 set -e
 part=$(ls "$1"/appendonlydir/*.incr.aof 2>/dev/null | sort -V | tail -n 1)
@@ -187,11 +187,6 @@ class ContainerCluster(ProcessCluster):
 
     # Processes.
 
-    @property
-    def sentinel_program(self) -> Path:
-        """Return the image's Sentinel, whose version can differ from that of its data nodes."""
-        return _SENTINEL
-
     async def _run(self, node: StoreNode, command: Sequence[str]) -> None:
         await self._need_host(node.host)
         config = ["sh", "-c", _WITH_CONFIG, "sh", str(self.template(node)), str(self.config(node))]
@@ -255,6 +250,10 @@ class ContainerCluster(ProcessCluster):
         await self.empty_disk(node)
         await self._on_disk(node, _COPY, str(self._disk_copy(node)), str(self.config(node).parent))
 
+    async def _mirror(self, node: StoreNode, source: Path, target: Path) -> None:
+        await asyncio.to_thread(target.mkdir, exist_ok=True)
+        await self._on_disk(node, _MIRROR, str(source), str(target))
+
     async def truncate_log(self, node: StoreNode, tail_bytes: int) -> int:
         """Cuts the end off the append-only file of a node that is down."""
         self._must_be_down(node)
@@ -308,6 +307,17 @@ class ContainerCluster(ProcessCluster):
 
 class DockerCluster(ContainerCluster, SentinelCluster):
     """A master with its replicas, watched by Sentinels: two containers on each host."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        if self.uses_node:
+            # ``ddq node`` refuses to start on a public address without a password.
+            self.password = self.password or secrets.token_hex(8)
+
+    @property
+    def unavailable(self) -> Mapping[Ability, str]:
+        """Return each missing ability, with the reason and the remedy."""
+        return {**super().unavailable, **self._topology_lacks}
 
     def _program(self) -> list[str]:
         return [PYTHON, *self._mutation] if self._mutation else [DDQ]

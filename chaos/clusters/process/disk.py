@@ -37,6 +37,24 @@ def copy(source: Path, target: Path) -> None:
     shutil.copytree(source / "appendonlydir", target / "appendonlydir")
 
 
+def mirror(source: Path, target: Path) -> None:
+    """Replace all files in one folder, which may be a mount point, with those of another."""
+    target.mkdir(exist_ok=True)
+    for path in target.iterdir():
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    shutil.copytree(source, target, dirs_exist_ok=True, copy_function=_copy_file)
+
+
+def _copy_file(source: str, target: str) -> None:
+    """Skip a socket, and a file that a child of the paused server has just renamed."""
+    with contextlib.suppress(FileNotFoundError):
+        if Path(source).is_file():
+            shutil.copy2(source, target)
+
+
 def truncate_tail(folder: Path, tail_bytes: int) -> int:
     """Cuts so many bytes off the append-only file, as a power loss does; returns how many went."""
     part = _newest_part(folder)

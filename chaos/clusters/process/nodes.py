@@ -44,6 +44,7 @@ EXIT_TIMEOUT_S = 60.0
 BASE_CONFIG = {
     **shipped.data_settings(),
     "daemonize": "no",
+    "protected-mode": "no",
     # For a disk that is slow.
     "enable-debug-command": "yes",
     "repl-ping-replica-period": "1",
@@ -175,13 +176,7 @@ class ProcessCluster(NodeWatcher):
         """Starts the bare server with the configuration that the node has."""
         self.guarded.discard(node)
         mode = ["--sentinel"] if node.kind is NodeKind.SENTINEL else []
-        program = self.sentinel_program if mode else self.server
-        await self._run(node, [str(program), str(self.config(node)), *mode])
-
-    @property
-    def sentinel_program(self) -> Path:
-        """Return the server that the Sentinels run."""
-        return self.server
+        await self._run(node, [str(self.server), str(self.config(node)), *mode])
 
     async def _run(self, node: StoreNode, command: Sequence[str]) -> None:
         self._children[node] = await launch(
@@ -272,6 +267,25 @@ class ProcessCluster(NodeWatcher):
         """Replace the data of a node that is down with the copy that ``copy_disk`` made."""
         await self.empty_disk(node)
         await asyncio.to_thread(disk.copy, self._disk_copy(node), self.config(node).parent)
+
+    async def take_image(self, node: StoreNode) -> None:
+        """Copy the whole folder of a node, which is paused meanwhile, as a snapshot would."""
+        await self.pause(node)
+        try:
+            await self._mirror(node, self.config(node).parent, self._image(node))
+        finally:
+            await self.resume(node)
+
+    async def restore_image(self, node: StoreNode) -> None:
+        """Replace the whole folder of a node that is down with its last image."""
+        self._must_be_down(node)
+        await self._mirror(node, self._image(node), self.config(node).parent)
+
+    async def _mirror(self, node: StoreNode, source: Path, target: Path) -> None:  # noqa: ARG002
+        await asyncio.to_thread(disk.mirror, source, target)
+
+    def _image(self, node: StoreNode) -> Path:
+        return self.folder / f"{node.name}.image"
 
     def _disk_copy(self, node: StoreNode) -> Path:
         return self.folder / f"{node.name}.copy"

@@ -11,7 +11,15 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from chaos.clusters import Cluster, ClusterError, NodeKind, NotAvailableError, StoreNode, shipped
+from chaos.clusters import (
+    Ability,
+    Cluster,
+    ClusterError,
+    NodeKind,
+    NotAvailableError,
+    StoreNode,
+    shipped,
+)
 from chaos.clusters.process.nodes import BASE_CONFIG, DATA_PORT, SENTINEL_PORT, ProcessCluster
 from chaos.clusters.process.terms import find_leader, have_joined
 from chaos.clusters.process.watching import SYNC_POLL_S
@@ -45,17 +53,21 @@ class SentinelCluster(ProcessCluster):
         options: further settings of each data node, by the node's name or ``*`` for all.
         store_lines: the configuration of each data node, instead of the harness's tuning.
         sentinel_settings: further settings for the master, by Sentinel's names, and ``quorum``.
-        bootstrap: start a new cluster as an operator does: the Sentinels know only the first node,
-            and each data node goes through ``ddq node``. Slower than what is written down for all.
+        bootstrap: start the store as an operator does: the Sentinels know only the first node, and
+            each data node goes through ``ddq node``. Otherwise the data nodes are bare servers.
         as_shipped: ``bootstrap``, with the flags that deploy/ gives to ``ddq node``.
-        terms: with ``as_shipped``, True waits for the first term and then follows the leader, and
-            False starts the store without terms. None does neither.
+        terms: with ``as_shipped``, wait for the first term, and then follow the term's leader.
+        password: required by the data nodes.
         node_flags: further flags of ``ddq node``.
         mutation: arguments of Python that start ``ddq node`` with a seeded mutation.
         program: the command of another ``ddq``, such as the last release; empty for this one.
             A change of this attribute takes effect when a node restarts.
         unconfigured: one replica more than configured, attached to the first master.
         folder, server, clocks, disk_bytes, power: see ProcessCluster.
+
+    Attributes:
+        uses_node: whether a data node restarts through ``ddq node``. Set it on a stopped store of
+            bare servers to migrate that store.
     """
 
     def __init__(
@@ -72,7 +84,8 @@ class SentinelCluster(ProcessCluster):
         sentinel_settings: Mapping[str, int] | None = None,
         bootstrap: bool = False,
         as_shipped: bool = False,
-        terms: bool | None = None,
+        terms: bool = False,
+        password: str | None = None,
         node_flags: Sequence[str] = (),
         mutation: Sequence[str] = (),
         program: Sequence[str] = (),
@@ -95,8 +108,10 @@ class SentinelCluster(ProcessCluster):
         self._sentinel_periods_ms = sentinel_periods_ms or {}
         self._bootstrap = bootstrap or as_shipped
         self._as_shipped = as_shipped
-        self._node_flags = [*node_flags, *(["--no-terms"] if terms is False else [])]
-        self.has_terms = bool(terms)
+        self._node_flags = node_flags
+        self.uses_node = self._bootstrap
+        self.has_terms = terms
+        self.password = password
         self._mutation = mutation
         self.program = program
         self._appendfsync = appendfsync
@@ -120,6 +135,15 @@ class SentinelCluster(ProcessCluster):
         return self.data
 
     @property
+    def unavailable(self) -> Mapping[Ability, str]:
+        """Return each missing ability, with the reason and the remedy."""
+        return {**super().unavailable, **self._topology_lacks}
+
+    @property
+    def _topology_lacks(self) -> Mapping[Ability, str]:
+        return {} if self.uses_node else {Ability.GUARD: "its data nodes run without ddq node"}
+
+    @property
     def quorum(self) -> int:
         """How many Sentinels make a majority."""
         return len(self.sentinels) // 2 + 1
@@ -127,7 +151,8 @@ class SentinelCluster(ProcessCluster):
     @property
     def store_url(self) -> str:
         hosts = ",".join(sentinel.address for sentinel in self.sentinels)
-        return f"sentinel://{hosts}/{MASTER_NAME}"
+        login = f":{self.password}@" if self.password else ""
+        return f"sentinel://{login}{hosts}/{MASTER_NAME}"
 
     @property
     def data_nodes(self) -> str:
@@ -186,16 +211,15 @@ class SentinelCluster(ProcessCluster):
         self.write_config(sentinel, self._sentinel_config(sentinel, self.data[0], None))
 
     def entrypoint(self, node: StoreNode) -> Sequence[str] | None:
-        """``ddq node`` for a data node."""
-        if node.kind is not NodeKind.DATA:
+        """``ddq node`` for a data node, unless the store has bare servers."""
+        if node.kind is not NodeKind.DATA or not self.uses_node:
             return None
         is_first = node == self._data_node(1)
         options = {"bootstrap": "true"} if self._bootstrap and is_first else {}
         if self._as_shipped:
             options = shipped.node_options(first=is_first)
-        if "peers" in options:
-            options["peers"] = self.data_nodes
         options |= {
+            "peers": self.data_nodes,
             "data": str(self.config(node).parent),
             "config": str(self.template(node)),
             "server": str(self.server),
@@ -217,10 +241,13 @@ class SentinelCluster(ProcessCluster):
         return [*self.program] or [str(Path(sys.executable).parent / "ddq")]
 
     def _data_config(self, node: StoreNode) -> list[str]:
+        login = dict.fromkeys(("requirepass", "masterauth"), self.password) if self.password else {}
         if self._store_lines is not None:
-            return [*self._store_lines, "protected-mode no", "enable-debug-command yes"]
+            added = {**login, "protected-mode": "no", "enable-debug-command": "yes"}
+            return [*self._store_lines, *(f"{name} {value}" for name, value in added.items())]
         settings = {
             **BASE_CONFIG,
+            **login,
             "appendfsync": self._appendfsync,
             # A majority less one: as many as the master needs beside itself.
             "min-replicas-to-write": str(len(self.data) // 2),
@@ -255,6 +282,7 @@ class SentinelCluster(ProcessCluster):
             f"sentinel myid {_sentinel_id(own)}",
             f"sentinel monitor {name} {master.ip} {master.port} {quorum}",
             *(f"sentinel {setting} {name} {value}" for setting, value in settings.items()),
+            *([f"sentinel auth-pass {name} {self.password}"] if self.password else ()),
             *(known if replicas is not None else ()),
         ]
 
@@ -312,7 +340,8 @@ class SentinelCluster(ProcessCluster):
             at = [node.host for node in nodes].index(host)
             successors[nodes[at]], nodes[at] = new, new
         self.write_config(sentinel, self._sentinel_config(sentinel, master, None))
-        self.write_config(data, self._data_config(data))
+        follows = [] if self.uses_node else [f"replicaof {master.ip} {master.port}"]
+        self.write_config(data, [*self._data_config(data), *follows])
         return successors
 
     async def known_by(self, sentinel: StoreNode) -> set[str]:

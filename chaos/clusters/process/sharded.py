@@ -52,7 +52,8 @@ class ShardedCluster(ProcessCluster):
     """
 
     _TOPOLOGY_LACKS: Mapping[Ability, str] = {
-        Ability.UNCONFIGURED: "a replica of a Cluster is a member of it; use a SentinelCluster"
+        Ability.UNCONFIGURED: "a replica of a Cluster is a member of it; use a SentinelCluster",
+        Ability.GUARD: "its data nodes run without ddq node",
     }
     _python = sys.executable
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from chaos.clusters import ClusterError, Role, StoreNode
+from chaos.clusters import ClusterError, NodeKind, Role, StoreNode
 from chaos.clusters.process.launch import Child
 from chaos.clusters.resp import (
     Reply,
@@ -49,6 +49,8 @@ class NodeWatcher(ABC):
     """The part of a cluster that watches its nodes, from an address that no partition cuts."""
 
     net: Net
+    password: str | None = None
+    """The password of the data nodes. Sentinels have none."""
 
     @abstractmethod
     def alive(self, node: StoreNode) -> bool:
@@ -65,12 +67,26 @@ class NodeWatcher(ABC):
     async def command(self, node: StoreNode, *words: str, timeout_s: float = 2.0) -> Reply:
         """One command to one node, from an address that no partition cuts."""
         return await ask(
-            node.ip, node.port, words, timeout_s=timeout_s, source_ip=self.net.watcher_ip
+            node.ip,
+            node.port,
+            words,
+            timeout_s=timeout_s,
+            source_ip=self.net.watcher_ip,
+            password=self._password_of(node),
         )
 
     async def subscribe(self, node: StoreNode, pattern: str) -> Subscription:
         """Receives what a node publishes, at an address that no partition cuts."""
-        return await subscribe(node.ip, node.port, pattern, source_ip=self.net.watcher_ip)
+        return await subscribe(
+            node.ip,
+            node.port,
+            pattern,
+            source_ip=self.net.watcher_ip,
+            password=self._password_of(node),
+        )
+
+    def _password_of(self, node: StoreNode) -> str | None:
+        return self.password if node.kind is NodeKind.DATA else None
 
     async def role(self, node: StoreNode) -> Role:
         """What the node says of itself at this moment."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 
 from chaos.clusters import Ability
-from chaos.faults.model import ALL, EVERY, QUORUM, FaultRow, Kind, Topology
+from chaos.faults.model import EVERY, QUORUM, FaultRow, Kind, Topology
 from chaos.faults.operator.cold_start import DISKS, ColdStartFault
 from chaos.faults.operator.data_loss import DataLossFault
 from chaos.faults.operator.membership import (
@@ -33,7 +33,7 @@ OPERATOR_KINDS: tuple[Kind, ...] = (
         "healed",
         {"all-hosts": QUORUM},
         ColdStartFault,
-        needs=_KILL_AND_DISK,
+        needs=_KILL_AND_DISK | {Ability.GUARD},
         strengths={
             "order": _BOOT_ORDERS,
             "disk": DISKS,
@@ -70,7 +70,7 @@ OPERATOR_KINDS: tuple[Kind, ...] = (
         FaultRow.OPERATOR,
         "a provider promotes a replica and adds a new one; the old primary stays a master, and "
         "keeps its connections",
-        {"master": ALL},
+        {"master": QUORUM},
         MovedEndpointFault,
         needs=_KILL_AND_DISK,
         hold=(0.0, 0.0),

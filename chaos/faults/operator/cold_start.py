@@ -28,7 +28,6 @@ _SHUTDOWN_TIMEOUT_S = 30.0
 """A master that shuts down waits up to 10 s for its replicas."""
 _BOOT_TIMEOUT_S = 60.0
 _RESUME_TIMEOUT_S = 45.0
-"""Servers may wait 17.8 s for an election by the missing Sentinel."""
 _CONNECT_S = 0.5
 """The time that a Sentinel needs to connect to a node that has begun to listen."""
 _ELECTION_OVER = re.compile(rb"-failover-abort-no-good|\+switch-master")
@@ -48,8 +47,7 @@ class ColdStartFault(OperatorTask):
         disk: ``stale``: every disk is intact; ``truncated``, ``empty``: the stale replica also
             loses the end of its log, or all data. With the prefix ``master-`` or ``current-``, the
             master or one current replica has that loss instead.
-        stale_ms: how long the replica is down before the shutdown. QUORUM acknowledges writes
-            without the replica only after its settling time.
+        stale_ms: how long the replica is down before the shutdown.
         gap_ms: the time between the first two boots.
         sentinels_last: the Sentinels of the first two hosts start after their data nodes.
             Otherwise their first election may come too early, and the next one comes 20 s later.
@@ -131,11 +129,12 @@ class ColdStartFault(OperatorTask):
         # A missing Sentinel would need a new file from the operator before it returns.
         if ddq is None or self._forgets:
             return {}
-        sentinels = ("--sentinels", ",".join(each.address for each in cluster.sentinels))
-        named = _ELECT.search(await ddq.run_command("cold-start", "status", *sentinels))
+        store = ["--sentinels", ",".join(each.address for each in cluster.sentinels)]
+        store += ["--password", cluster.password] if cluster.password else []
+        named = _ELECT.search(await ddq.run_command("cold-start", "status", *store))
         if named is None:
             return {}
-        await ddq.run_command("cold-start", "elect", named[1], "--yes", *sentinels)
+        await ddq.run_command("cold-start", "elect", named[1], "--yes", *store)
         await cluster.wait_for_master(None, STEP_TIMEOUT_S)
         if self._context.mode is Mode.QUORUM:
             await _confirm_a_write(ddq)

@@ -121,7 +121,7 @@ class Comparison:
                 folder=self.folder / "store",
                 down_after_ms=DOWN_AFTER_MS,
                 as_shipped=is_ddq,
-                terms=is_ddq or None,
+                terms=is_ddq,
             )
             stack.push_async_callback(cluster.stop)
             await cluster.start()

@@ -1,4 +1,4 @@
-"""The columns of the durability matrix: a durability level, and the rule that confirms a write."""
+"""The columns of the durability matrix: a durability level, and its store."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Column(NamedTuple):
 
     Attributes:
         rule: False for the control, which is a plain ``WAIT`` for a majority.
-        terms: whether the store has terms. Otherwise QUORUM uses the timing rule.
+        terms: whether the store has terms. Otherwise its data nodes are bare servers.
     """
 
     mode: Mode
@@ -32,14 +32,14 @@ class Column(NamedTuple):
     @property
     def heading(self) -> str:
         """Return the column's heading in the table."""
-        if self.mode is not Mode.QUORUM:
-            return self.mode.name
+        if self.terms:
+            return "QUORUM with terms"
         if not self.rule:
             return "plain WAIT"
-        return "QUORUM with terms" if self.terms else "QUORUM with the timing rule"
+        return "ALL, and QUORUM without terms" if self.mode is Mode.ALL else self.mode.name
 
 
 TERMS = Column(Mode.QUORUM, terms=True)
 CONTROL = Column(Mode.QUORUM, rule=False)
-COLUMNS = (TERMS, Column(Mode.QUORUM), CONTROL, Column(Mode.FAST), Column(Mode.ALL))
-"""In the order of the table."""
+COLUMNS = (TERMS, Column(Mode.ALL), CONTROL, Column(Mode.FAST))
+"""In the order of the table. Without terms, QUORUM and ALL use the same code."""

@@ -8,8 +8,7 @@ from functools import partial
 
 from chaos.clusters import Ability
 from chaos.faults import KINDS, Mode
-from chaos.faults.events import Event
-from chaos.faults.model import ALL, EVERY, NO_MODE, QUORUM
+from chaos.faults.model import EVERY, NO_MODE, QUORUM
 from chaos.faults.nemesis import Schedule, Step
 from chaos.measure.matrix.columns import Column
 from chaos.plan.scenarios.scenario import scaled, step
@@ -30,15 +29,12 @@ class MatrixRow:
     """One fault.
 
     Attributes:
-        claimed: modes that promise to lose nothing under it, even without terms.
+        claimed: modes that promise to lose nothing under it.
         tracks: of the step at this share of the row, 0 to 1; times in thousandths of down-after.
         steps: of a cell whose mode does not claim it.
         sharded: on a Cluster instead of Sentinel.
-        fsync: replies wait for the disks too.
         hold_min_ms: the shortest hold, whatever down-after is.
         terms: False if the row's store cannot have terms.
-        down_after_min_ms: the shortest down-after at which the fault can lose writes.
-        watch_s: how long writes go on after the last fault, for a failover that it causes late.
     """
 
     name: str
@@ -47,22 +43,16 @@ class MatrixRow:
     tracks: Tracks
     steps: int = 3
     sharded: bool = False
-    fsync: bool = False
     hold_min_ms: int = 0
     terms: bool = True
-    down_after_min_ms: int = 0
-    watch_s: float = 0.0
 
     def applies_to(self, column: Column) -> bool:
         """Return whether the fault can be played on this column's store."""
-        return self.terms or not column.terms
+        return self.terms if column.terms else Ability.GUARD not in self.needs
 
     def is_claimed_by(self, column: Column) -> bool:
         """Return whether this column promises to lose nothing under the fault."""
-        if column.terms:
-            # Terms cover the same faults as ALL, except a power loss of several hosts.
-            return self.terms and Mode.ALL in self.claimed and not self.fsync
-        return column.rule and column.mode in self.claimed
+        return self.applies_to(column) and column.rule and column.mode in self.claimed
 
     def schedule(self, n: int, of: int, down_after_ms: int) -> Schedule:
         """Of step ``n`` of ``of``."""
@@ -102,17 +92,6 @@ def _cold_start(at: float) -> list[list[Step]]:
     return [[_step("cold-start", "all-hosts", 15.0, order=order, gap_ms=abs(ahead_ms))]]
 
 
-def _crash_then_cut(wait: float, at: float) -> list[list[Step]]:
-    """Crash the master, and cut off a replica's host ``wait`` after the old master has rejoined.
-
-    The cut is long enough for that host's Sentinel to begin an election, and ends in time for the
-    Sentinel to win. A Sentinel that led the failover has no old reports, so the host varies.
-    """
-    crash = replace(_step("kill", "master", 3.0), until=Event.ELECTION, rejoin=True)
-    cut = _step("partition-host", "replica-host", 2.2, wait=wait, direction="both", clients="both")
-    return [[crash, replace(cut, pick=round(at))]]
-
-
 ROWS: tuple[MatrixRow, ...] = (
     MatrixRow(
         "pause",
@@ -140,20 +119,6 @@ ROWS: tuple[MatrixRow, ...] = (
         steps=5,
     ),
     MatrixRow(
-        "pause-then-isolate",
-        "master's host paused until a replica is selected, then that replica's host, with the "
-        "leading Sentinel, cut off for 8 down-afters, at least 30 s",
-        QUORUM,
-        lambda _: [[_step("pause-then-isolate", "master-host", 8.0, second="isolate")]],
-    ),
-    MatrixRow(
-        "pause-then-pause",
-        "master's host paused until a replica is selected, then that replica's host paused for "
-        "3.5 down-afters",
-        QUORUM,
-        lambda _: [[_step("pause-then-pause", "master-host", 3.5, second="pause")]],
-    ),
-    MatrixRow(
         "cut",
         "master's host cut off for 1 to 3 down-afters; clients reach both sides",
         QUORUM,
@@ -167,7 +132,7 @@ ROWS: tuple[MatrixRow, ...] = (
             [_step("partition-short", "master-host", _length(at), clients="both")],
             *_blind(_length(at) + BLIND_FOR),
         ],
-        # Without the rule it loses writes in one step of ten at most.
+        # Plain WAIT loses writes in one step of ten at most.
         steps=20,
     ),
     MatrixRow(
@@ -180,7 +145,7 @@ ROWS: tuple[MatrixRow, ...] = (
     ),
     MatrixRow(
         "kill",
-        "master killed (SIGKILL), started again 5 down-afters later through ddq node",
+        "master killed (SIGKILL), started again 5 down-afters later",
         QUORUM,
         lambda _: [[_step("kill", "master", 5.0)]],
     ),
@@ -214,7 +179,7 @@ ROWS: tuple[MatrixRow, ...] = (
     MatrixRow(
         "failover-plain",
         "SENTINEL FAILOVER",
-        ALL,
+        QUORUM,
         lambda _: [[_step("failover-plain", "master", 0.5, coordinated=False)]],
     ),
     MatrixRow(
@@ -250,16 +215,9 @@ ROWS: tuple[MatrixRow, ...] = (
     ),
     MatrixRow(
         "power-loss-everywhere",
-        "all hosts lose their power at once, with what was not synchronized (appendfsync everysec)",
-        NO_MODE,
+        "all hosts lose their power at once, with what was not synchronized",
+        QUORUM,
         lambda _: [[_step("power-loss-everywhere", "all-hosts", 1.0)]],
-    ),
-    MatrixRow(
-        "power-loss-everywhere-fsync",
-        "the same, where replies wait for the disks (fsync, appendfsync always)",
-        ALL,
-        lambda _: [[_step("power-loss-everywhere", "all-hosts", 1.0)]],
-        fsync=True,
     ),
     MatrixRow(
         "isolate-heal-crash",
@@ -273,41 +231,21 @@ ROWS: tuple[MatrixRow, ...] = (
         ],
     ),
     MatrixRow(
-        "cut-after-failover",
-        "master killed and replaced; as soon as it has rejoined, a replica's host cut off for "
-        "2.2 down-afters",
-        ALL,
-        partial(_crash_then_cut, 0.0),
-        steps=10,
-        down_after_min_ms=2_000,
-        watch_s=6.0,
-    ),
-    MatrixRow(
-        "outdated-report",
-        "the same cut 3 down-afters later, when only a Sentinel of Valkey 9.1 still counts the "
-        "reports about the old master",
-        ALL,
-        partial(_crash_then_cut, 3.0),
-        steps=10,
-        down_after_min_ms=2_000,
-        watch_s=6.0,
-    ),
-    MatrixRow(
         "cut-through-host",
         "{master + one replica} cut from the rest for 6 down-afters",
-        ALL,
+        QUORUM,
         lambda _: [[_step("partition-through", "master", 6.0, sentinels=0, clients="inside")]],
     ),
     MatrixRow(
         "cut-through-host-and-sentinel",
         "{master + one replica + one Sentinel} cut from the rest for 6 down-afters",
-        ALL,
+        QUORUM,
         lambda _: [[_step("partition-through", "master", 6.0, sentinels=1, clients="inside")]],
     ),
     MatrixRow(
         "stray-replica",
         "a replica outside data_nodes attached; a configured one behind; master killed",
-        ALL,
+        QUORUM,
         lambda _: [
             [_step("stray-replica", "master", 8.0)],
             [_step("pause", "replica", 0.6, wait=3.5)],
@@ -317,7 +255,7 @@ ROWS: tuple[MatrixRow, ...] = (
     MatrixRow(
         "unequal-priorities",
         "Sentinel prefers the replica that is behind; master killed",
-        ALL,
+        QUORUM,
         lambda _: [
             [_step("priorities", "replica", 8.0, priority=1)],
             [_step("pause", "replica", 0.6, wait=1.0)],
@@ -333,7 +271,7 @@ ROWS: tuple[MatrixRow, ...] = (
     MatrixRow(
         "cluster-cut",
         "Cluster, {A, A1} cut from {A2, B, C} for 6 node-timeouts",
-        ALL,
+        QUORUM,
         lambda _: [[_step("partition-through", "master", 6.0, sentinels=0, clients="both")]],
         sharded=True,
         terms=False,
@@ -342,14 +280,8 @@ ROWS: tuple[MatrixRow, ...] = (
         "disk-image",
         "master's host cut off and replaced; the other two hosts crash; the replica's host "
         "starts from a disk image taken before the cut, the new master's 5 down-afters later",
-        NO_MODE,
+        QUORUM,
         lambda _: [[_step("disk-image", "master-host", 5.0)]],
-    ),
-    MatrixRow(
-        "disk-image-emptied",
-        "the same, with the restored data folder emptied first, as the runbook says",
-        ALL,
-        lambda _: [[_step("disk-image", "master-host", 5.0, emptied=True)]],
     ),
 )
 """In the order of the table."""

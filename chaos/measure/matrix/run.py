@@ -16,7 +16,6 @@ from rich.console import Console
 from chaos.clusters import ClusterError
 from chaos.clusters.process import ShardedCluster
 from chaos.clusters.resp import ReplyError
-from chaos.faults import Mode
 from chaos.measure.matrix.columns import RULE_OFF, Column
 from chaos.measure.matrix.rows import MatrixRow
 from chaos.measure.matrix.step import StepResult, measure
@@ -56,10 +55,6 @@ class MatrixPlan:
     def of(self, row: MatrixRow, column: Column) -> int:
         """How many steps a cell has."""
         return self.steps or (CLAIMED_STEPS if row.is_claimed_by(column) else row.steps)
-
-    def down_after_ms_of(self, row: MatrixRow) -> int:
-        """Return the down-after of a row's Sentinels."""
-        return max(self.down_after_ms, row.down_after_min_ms)
 
     @property
     def log(self) -> Path:
@@ -125,10 +120,8 @@ async def _run_on_one_deployment(
         "durability-matrix",
         0,
         job.column.mode,
-        # Nothing is synchronized at FAST, and a server refuses fsync there.
-        fsync=job.row.fsync and job.column.mode is not Mode.FAST,
         cluster=plan.cluster,
-        down_after_ms=plan.down_after_ms_of(job.row),
+        down_after_ms=plan.down_after_ms,
         mutation="" if job.column.rule else RULE_OFF,
     ).with_terms(job.column.terms)
     needs = Needs(job.row.needs, sharded=job.row.sharded)
@@ -152,7 +145,7 @@ async def _run_on_one_deployment(
 async def _run_step(
     plan: MatrixPlan, job: _Job, deployment: Deployment, clients: Sequence[Client]
 ) -> StepResult:
-    schedule = job.row.schedule(job.number, job.of, plan.down_after_ms_of(job.row))
+    schedule = job.row.schedule(job.number, job.of, plan.down_after_ms)
     topic = _topic(deployment, f"matrix-{time.monotonic_ns()}")
     problem = ""
     step: StepResult | None = None
@@ -164,7 +157,6 @@ async def _run_step(
             topic,
             job.column.mode,
             rate=plan.rate,
-            watch_s=job.row.watch_s,
         )
         step = _named(step, job)
     except* (ClusterError, DdqError, OSError, ReplyError) as errors:

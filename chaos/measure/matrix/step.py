@@ -192,7 +192,6 @@ async def measure(
     mode: Mode,
     *,
     rate: float,
-    watch_s: float = 0.0,
 ) -> StepResult:
     """Plays one schedule under writes; returns what was seen, without the names.
 
@@ -200,14 +199,13 @@ async def measure(
         ClusterError: the cluster did not recover.
     """
     session = StepSession(deployment, clients, topic, mode, rate)
-    await run_lifecycle(session, _nemesis(schedule, watch_s), TIMING)
+    await run_lifecycle(session, _nemesis(schedule), TIMING)
     return session.result
 
 
-def _nemesis(schedule: Schedule, watch_s: float) -> Driver[StepSession]:
+def _nemesis(schedule: Schedule) -> Driver[StepSession]:
     async def drive(session: StepSession) -> None:
         await play(schedule, session.deployment.context, session.record)
-        await asyncio.sleep(watch_s)
 
     return drive
 

@@ -13,6 +13,7 @@ from chaos.faults import Mode
 from chaos.measure.matrix.columns import COLUMNS, Column
 from chaos.measure.matrix.rows import ROWS, MatrixRow
 from chaos.measure.matrix.step import StepResult
+from ddq import __version__
 
 
 class Cell(msgspec.Struct):
@@ -22,7 +23,7 @@ class Cell(msgspec.Struct):
         lossy_steps: of the steps that happened, those that lost something.
         outage_p50_s, outage_max_s: longest times without an acknowledgement, a step.
         back_p95_s: from a new master's election to the first acknowledgement.
-        kept: nothing was lost, in at least one step.
+        release: the version of ddq that was measured.
     """
 
     row: str
@@ -40,6 +41,7 @@ class Cell(msgspec.Struct):
     did_not_happen: int
     failed: int
     terms: bool = False
+    release: str = ""
 
     @property
     def column(self) -> Column:
@@ -115,6 +117,7 @@ def _cell(row: MatrixRow, column: Column, steps: Sequence[StepResult]) -> Cell:
         back_p95_s=quantile(backs, 0.95) if backs else None,
         did_not_happen=sum(not step.happened and not step.problem for step in steps),
         failed=sum(bool(step.problem) for step in steps),
+        release=__version__,
     )
 
 
@@ -126,7 +129,8 @@ def markdown(found: Sequence[Cell], command: str) -> str:
         f"Measured by `{command}`. A step is one injection of the fault. A cell gives the",
         "confirmed enqueues that were kept or lost, then the longest time without a confirmation",
         "in the median and the worst step. *Back* is the p95 of the time from a new master's",
-        "election to the next confirmation. **Bold**: the mode promises to lose nothing.",
+        "election to the next confirmation. The cell ends with the release that was measured.",
+        "**Bold**: the mode promises to lose nothing.",
         "",
         "| fault | " + " | ".join(column.heading for column in columns) + " |",
         "|---" * (len(columns) + 1) + "|",
@@ -134,11 +138,17 @@ def markdown(found: Sequence[Cell], command: str) -> str:
     for row in ROWS:
         if any(cell.row == row.name for cell in found):
             texts = [
-                _cell_text(at.get((row.name, column))) if row.applies_to(column) else "no terms"
+                _cell_text(at.get((row.name, column)))
+                if row.applies_to(column)
+                else _other_store(column)
                 for column in columns
             ]
             lines.append(f"| {row.name}: {row.doc} | " + " | ".join(texts) + " |")
     return "\n".join([*lines, ""])
+
+
+def _other_store(column: Column) -> str:
+    return "no terms" if column.terms else "needs `ddq node`"
 
 
 def _cell_text(cell: Cell | None) -> str:
@@ -152,5 +162,5 @@ def _cell_text(cell: Cell | None) -> str:
     if cell.kept:
         what = f"{what} ({cell.acked:,} in {cell.steps} steps)"
     what = f"**{what}**" if cell.claimed else what
-    outage = f"{what}; {cell.outage_p50_s:.1f} s, {cell.outage_max_s:.1f} s"
-    return outage if cell.back_p95_s is None else f"{outage}; back {cell.back_p95_s:.1f} s"
+    back = "" if cell.back_p95_s is None else f"; back {cell.back_p95_s:.1f} s"
+    return f"{what}; {cell.outage_p50_s:.1f} s, {cell.outage_max_s:.1f} s{back}; {cell.release}"

@@ -1,8 +1,8 @@
 """Lists every scenario with the claim that it tests, its faults and its gates.
 
 A scenario's modes are the durability levels that promise to survive all of its faults, according to
-the fault catalogue. Unless the user chooses a mode, it runs in QUORUM if that is one of them, or
-else in ALL. Faults that no mode promises to survive run only in the durability matrix.
+the fault catalogue. Unless the user chooses a mode, it runs in QUORUM. Faults that no mode promises
+to survive run only in the durability matrix.
 """
 
 from __future__ import annotations
@@ -106,28 +106,6 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
         failovers=0,
     ),
     ScriptedScenario(
-        "pause-then-isolate",
-        "no confirmed write is lost when an election begins while the master's host is paused, and "
-        "completes on a host that is then cut off",
-        lambda _: [[step("pause-then-isolate", "master-host", 8.0, second="isolate")]],
-        duration_s=30.0,
-    ),
-    ScriptedScenario(
-        "pause-then-pause",
-        "no confirmed write is lost when a replica is paused after Sentinel selects it as the next "
-        "master and before it is promoted",
-        lambda _: [
-            # ``hold`` is in multiples of down-after (2 s by default), so 15.0 is 30 s. After a
-            # master was silent, QUORUM delays writes for 17.8 s anyway. The last pause outlasts
-            # that delay, which could otherwise hide a bug that loses confirmed writes.
-            [
-                step("pause-then-pause", "master-host", hold, second="pause")
-                for hold in (2.0, 3.5, 15.0)
-            ]
-        ],
-        duration_s=30.0,
-    ),
-    ScriptedScenario(
         "master-cut-off",
         "no confirmed write is lost when the master's host is cut off from the other hosts, "
         "briefly or for long, while clients still reach it",
@@ -189,13 +167,13 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "plain-failover",
-        "a failover that Sentinel makes without waiting for the replica loses nothing in ALL",
+        "a failover that Sentinel makes without waiting for the replica loses nothing",
         lambda _: [[step("failover-plain", "master", 0.5, coordinated=False) for _ in range(2)]],
         failovers=2,
     ),
     ScriptedScenario(
         "forced-promotions",
-        "ALL loses no confirmed write when an operator promotes a lagging replica, or promotes a "
+        "no confirmed write is lost when an operator promotes a lagging replica, or promotes a "
         "replica without the Sentinels",
         lambda _: [
             [
@@ -207,7 +185,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "endpoint-moves",
-        "ALL loses no confirmed write behind a redis:// primary endpoint that switches to each new "
+        "no confirmed write is lost behind a redis:// primary endpoint that switches to each new "
         "master after a delay",
         lambda rng: [
             [
@@ -221,8 +199,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "cut-through-a-host",
-        "in ALL, a master confirms no write while it and one replica are cut off from the other "
-        "replica",
+        "no confirmed write is lost when a master and one replica are cut off from the rest",
         lambda rng: [
             [
                 step(
@@ -377,7 +354,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "full-disk",
-        "a node whose disk is full refuses writes, and no request is partly applied",
+        "a node whose disk is full confirms no write, and no request is partly applied",
         lambda rng: [
             [
                 step("full-disk", "replica", rng.uniform(2, 4)),
@@ -433,7 +410,7 @@ REGRESSION: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "unequal-replicas",
-        "ALL loses no confirmed write with unequal replica priorities, or with an extra replica "
+        "no confirmed write is lost with unequal replica priorities, or with an extra replica "
         "that is not listed in data_nodes",
         lambda rng: [
             [
@@ -514,19 +491,19 @@ FAILOVER = ScriptedScenario(
 )
 
 SMOKE = ("master-killed", "scheduler-leader-stopped")
-OF_THE_TIMING_RULE = (
+ON_PLAIN_SENTINEL = (
+    "master-killed",
     "master-paused",
     "old-master-believed",
-    "pause-then-isolate",
-    "pause-then-pause",
-    "returning-master",
+    "master-cut-off",
+    "forced-promotions",
+    "cut-through-a-host",
+    "unequal-replicas",
     "hosts-silent",
-    "cold-start",
-    "sentinels-forget",
-    "host-lost-after-cold-start",
-    "host-lost-just-after-cold-start",
+    "power-lost-everywhere",
+    "hosts-replaced",
 )
-"""These scenarios test the timing rule and its cold start, so they also run without terms."""
+"""The nightly campaign also runs these scenarios on bare servers, which have no terms."""
 SCENARIOS: Mapping[str, Scenario] = {
     each.name: each for each in (*REGRESSION, EXPLORATORY, STORM, FAILOVER)
 }

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from chaos.faults import KINDS, FaultRow
+from chaos.faults.images import OLDER_DISK
 from chaos.faults.model import LEADER_LINK
 from chaos.faults.stranding import STRAND
 
@@ -33,6 +34,8 @@ STORE_CARDS = (
     _card("partition-host partition-through cable", "master master-host"),
     _row(FaultRow.SETTINGS, "master replica"),
     RESTART_THEN_ISOLATE,
+    _card(OLDER_DISK, "master replica"),
+    _card("power-loss-everywhere", "all-hosts"),
 )
 STRANDING = (STRAND, "master-host")
 STRANDINGS_COUNT = 2

@@ -10,7 +10,7 @@ from chaos.plan.scenarios.scenario import ScriptedScenario, step, times
 HOSTS: tuple[ScriptedScenario, ...] = (
     ScriptedScenario(
         "power-lost",
-        "no write that reached a majority of the data nodes is lost when one host loses power",
+        "no confirmed write is lost when one host loses power",
         lambda rng: [
             [
                 step("power-loss", "master-host", rng.uniform(0.5, 3)),
@@ -21,7 +21,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "power-lost-everywhere",
-        "ALL with fsync loses no confirmed write when all hosts lose power at once",
+        "no confirmed write is lost when all hosts lose power at once",
         lambda rng: [
             [
                 *(step("power-loss-everywhere", "all-hosts", t) for t in times(rng, 2, 0.2, 1.5)),
@@ -177,19 +177,9 @@ HOSTS: tuple[ScriptedScenario, ...] = (
         gates={"operations": 400.0},
     ),
     ScriptedScenario(
-        "host-lost-just-after-cold-start",
-        "QUORUM keeps confirming writes, on idle servers too, when a host is lost a few seconds "
-        "after a cold start that kept the same master",
-        lambda _: [
-            [
-                step("replace-host", "replica-host", 0.0),
-                step(
-                    "cold-start", "all-hosts", 0.0, disk="empty", gap_ms=1_500, sentinels_last=True
-                ),
-                step("kill", "replica-host", 1.0, wait=1.5, stays=True),
-            ]
-        ],
-        workload="few-ids",
+        "disk-restored",
+        "a host that starts from an older image of its disk does not revive a deposed leader",
+        lambda _: [[step("disk-image", "master-host", 5.0)]],
         duration_s=45.0,
         gates={"operations": 400.0},
     ),
@@ -262,7 +252,7 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "master-alone",
-        "ALL loses no confirmed write when the master is cut off from all other nodes, or its host "
+        "no confirmed write is lost when the master is cut off from all other nodes, or its host "
         "from one other host",
         lambda rng: [
             [

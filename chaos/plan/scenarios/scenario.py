@@ -100,7 +100,9 @@ class Scenario(ABC):
         """Return the plan's own schedules, or else draw as many as the run may need."""
         count = _SCHEDULES_MAX_COUNT if plan.duration_s else SCHEDULES_FOR_FAILOVERS_MAX_COUNT
         return plan.schedules or (
-            self.schedule(plan.seed + 1_000 * again, plan.down_after_ms, plan.mode, lambda *_: True)
+            self.schedule(
+                plan.seed + 1_000 * again, plan.down_after_ms, plan.effective_mode, lambda *_: True
+            )
             for again in range(count)
         )
 
@@ -110,24 +112,9 @@ class Scenario(ABC):
         claims = (kind(step.kind).targets[step.target] for step in self.required_steps())
         return frozenset(Mode).intersection(*claims)
 
-    @property
-    def modes_with_terms(self) -> frozenset[Mode]:
-        """Return ``modes`` for a store with terms, where QUORUM survives whatever ALL survives."""
-        return self.modes | {Mode.QUORUM} if self.modes else self.modes
-
     def mode(self, asked: Mode | None) -> Mode | None:
-        """Return ``asked``, or else the first of QUORUM and ALL that is in ``modes``, or None."""
-        if asked is not None:
-            return asked
-        for mode in (DEFAULT_MODE, Mode.ALL):
-            if mode in self.modes:
-                return mode
-        return None
-
-    @property
-    def fsync(self) -> bool:
-        """Return whether ddq promises to survive this scenario's faults only with fsync."""
-        return any(kind(step.kind).fsync for step in self.required_steps())
+        """Return ``asked``, or else QUORUM if that is in ``modes``, or None."""
+        return asked or (DEFAULT_MODE if DEFAULT_MODE in self.modes else None)
 
     @property
     def abilities(self) -> frozenset[Ability]:

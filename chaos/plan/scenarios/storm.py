@@ -2,7 +2,7 @@
 
 Three tracks run in parallel: the faults of the store, of the schedulers, and of the servers and
 workers. A track has one fault at a time, and opens each round with a card of its deck (decks.py).
-With terms, a fourth track adds partitions and forced promotions, so two hosts can fail at once, but
+A fourth track adds partitions and forced promotions, so two hosts can fail at once, but
 only one node at a time loses data. The last track has the lasting faults. Some rounds begin with
 a stranded leader, which the first track holds. Times are multiples of Sentinel's down-after.
 """
@@ -17,11 +17,12 @@ from itertools import chain, islice
 from chaos.clusters import Ability
 from chaos.faults import KINDS, FaultRow, Kind, Mode, kind
 from chaos.faults.events import Event
+from chaos.faults.images import OLDER_DISK
 from chaos.faults.model import LEADER_LINK, LINK_TARGETS, PROCESS_TARGETS, Strength
 from chaos.faults.nemesis import Schedule, Step
 from chaos.faults.partitions import SPLIT
 from chaos.faults.stranding import STRAND
-from chaos.plan.features import BEYOND, FEATURES, FIVE_HOSTS, STORM_FEATURES
+from chaos.plan.features import FEATURES, FIVE_HOSTS, STORM_FEATURES
 from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
 from chaos.plan.scenarios import decks
@@ -47,7 +48,8 @@ LIMIT_MS = 3_000
 """How long an injection or a verification may take, beyond a leader lease and two down-afters."""
 FREQUENT_SHARE = 0.75
 """The share of steps that are drawn from the weighted tables below instead of the catalogue."""
-FOLLOWED_SHARE = 0.8
+FOLLOWED_SHARE = 0.2
+"""Few faults of the master are followed on their own track, because the fourth track does that."""
 _LASTING_STRENGTHS: Mapping[str, Strength] = {
     "silent-host": {"replaced": False},
     "slow-disk": {"sleep_ms": 400},
@@ -56,8 +58,8 @@ _LASTING_STRENGTHS: Mapping[str, Strength] = {
 }
 _SCHEDULER_TARGETS = frozenset({"scheduler", "scheduler-leader", "scheduler-store", LEADER_LINK})
 _OF_DDQ = PROCESS_TARGETS | LINK_TARGETS
-_NEED_A_WHOLE_STORE = frozenset({FaultRow.OPERATOR, FaultRow.ELECTION})
-"""These faults wait for a healthy store and restart Sentinels. A storm hits elections by events."""
+_ALONE = frozenset({"disk-image"})
+"""Like an operator's tasks, these faults arrange the whole deployment, and overlap no other."""
 _COSTLY = (Ability.POWER, Ability.FAILPOINT)
 """These abilities slow a whole run down, so only some seeds use each."""
 _COSTLY_SHARE = 1 / 3
@@ -80,11 +82,9 @@ class StormScenario(Scenario):
     """A scenario with one long schedule; chaos/runner/storm.py decides when it ends.
 
     Attributes:
-        beyond: whether to draw the faults that QUORUM survives only with terms.
         leader_lease_ms: the schedulers' setting. Deposing a scheduler takes at least this long.
     """
 
-    beyond: bool = False
     leader_lease_ms: int = 2_000
 
     features = FEATURES + STORM_FEATURES
@@ -101,23 +101,22 @@ class StormScenario(Scenario):
         storm = replace(
             self,
             duration_s=plan.duration_s,
-            beyond=plan.has_terms or BEYOND in plan.variant,
             leader_lease_ms=plan.leader_lease_ms,
         )
-        return (storm.schedule(plan.seed, plan.down_after_ms, plan.mode, possible),)
+        return (storm.schedule(plan.seed, plan.down_after_ms, plan.effective_mode, possible),)
 
     def schedule(self, seed: int, down_after_ms: int, mode: Mode, possible: Possible) -> Schedule:
         """Draw the tracks. FAST gets the faults of QUORUM, which show what FAST loses."""
         rng = random.Random(f"storm/{seed}")
-        covering = Mode.ALL if self.beyond or mode is Mode.ALL else Mode.QUORUM
         unused = {ability for ability in _COSTLY if rng.random() > _COSTLY_SHARE}
-        uncovered = {*decks.SECOND_FAULTS, *decks.RESTART_THEN_ISOLATE} if self.beyond else set()
         choices = [
             (each.name, target)
             for each in KINDS
-            if each.row not in _NEED_A_WHOLE_STORE and not each.needs & unused
+            if each.row is not FaultRow.OPERATOR
+            and each.name not in _ALONE
+            and not each.needs & unused
             for target, modes in each.targets.items()
-            if covering in modes or (each.name, target) in uncovered
+            if Mode.QUORUM in modes
             if possible(each, target) and (each.name, target) != decks.STRANDING
         ]
         limit_ms = LIMIT_MS + self.leader_lease_ms + 2 * down_after_ms
@@ -128,23 +127,18 @@ class StormScenario(Scenario):
         store = [each for each in choices if each[1] not in _OF_DDQ]
         schedulers = [each for each in choices if each[1] in _SCHEDULER_TARGETS]
         servers = [each for each in choices if each[1] in _OF_DDQ - _SCHEDULER_TARGETS]
-        cards = decks.STORE_CARDS + (() if self.beyond else decks.SECOND_CARDS)
-        # With terms, the fourth track has the faults that follow a fault of the master.
-        followed_share = FOLLOWED_SHARE / (4 if self.beyond else 1)
         tracks = [
-            dice.deal(cards, dice.store_steps(store, mode, followed_share)),
+            dice.deal(decks.STORE_CARDS, dice.store_steps(store, mode)),
             dice.deal(decks.SCHEDULER_CARDS, dice.steps(schedulers, decks.OF_SCHEDULERS, 0.1)),
             dice.deal(decks.SERVER_CARDS, dice.steps(servers, decks.OF_SERVERS, 0.1)),
         ]
-        if self.beyond:
-            # Two hosts fail at once, but only the first track can cost a node its data.
-            second = [e for e in store if e in decks.SECOND_FAULTS or e[0] == "partition-host"]
-            # That fault arranges the hosts by itself, and another partition would spoil it.
-            aimed = {s.round for s in tracks[0] if s.kind == "restart-then-isolate"}
-            steps = dice.steps(second, decks.SECOND_FAULTS, 1.0)
-            tracks.append(dice.deal(decks.SECOND_CARDS, steps, skipped=aimed, wait=1.0))
-        # ALL needs every node. Without terms, QUORUM may wait long for a lost host's Sentinel.
-        tracks.append(dice.lasting(of_nodes=self.beyond and mode is not Mode.ALL))
+        # Two hosts fail at once, but only the first track can cost a node its data.
+        second = [e for e in store if e in decks.SECOND_FAULTS or e[0] == "partition-host"]
+        # That fault arranges the hosts by itself, and another partition would spoil it.
+        aimed = {s.round for s in tracks[0] if s.kind == "restart-then-isolate"}
+        steps = dice.steps(second, decks.SECOND_FAULTS, 1.0)
+        tracks.append(dice.deal(decks.SECOND_CARDS, steps, skipped=aimed, wait=1.0))
+        tracks.append(dice.lasting(of_nodes=mode is not Mode.ALL))
         if possible(kind(STRAND), decks.STRANDING[1]):
             tracks[0] = sorted([*dice.strandings(), *tracks[0]], key=lambda step: step.round)
         return Schedule(tuple(map(tuple, tracks)), down_after_ms, seed)
@@ -242,9 +236,7 @@ class _Dice:
         hand = [self.rng.choice(card) for card in playable if card]
         return [self._step(kind(name), target) for name, target in self.rng.sample(hand, len(hand))]
 
-    def store_steps(
-        self, choices: Sequence[Choice], mode: Mode, followed_share: float
-    ) -> Iterator[Step]:
+    def store_steps(self, choices: Sequence[Choice], mode: Mode) -> Iterator[Step]:
         """Yield faults of the master, some of them followed at once by a fault of another node."""
         rng = self.rng
         # ALL confirms nothing while any node is away, so its writes need more room between faults.
@@ -261,7 +253,7 @@ class _Dice:
             until = rng.choice(("", *_FAILOVER_EVENTS))
             wait = EVENT_WAIT * spread if on is Event.WRITE else RETURN_WAIT
             yield replace(first, on=on, wait_ms=self._ms(wait), until=until)
-            if rng.random() < followed_share / spread:
+            if rng.random() < FOLLOWED_SHARE / spread:
                 yield next(seconds)
 
     def steps(
@@ -298,10 +290,9 @@ class _Dice:
         if Ability.REPLIES in chosen.needs:
             shortest, longest = REPLIES_HOLD
         restarts = bool(chosen.needs & _RESTARTING)
-        # A restart takes time of its own.
-        longest = min(
-            longest, 0.25 if restarts and Ability.PARTITION not in chosen.needs else HOLD_MAX
-        )
+        # A restart takes time of its own, but a partition and a disk image need their hold.
+        is_brief = restarts and Ability.PARTITION not in chosen.needs and chosen.name != OLDER_DISK
+        longest = min(longest, 0.25 if is_brief else HOLD_MAX)
         return Step(
             chosen.name,
             target,

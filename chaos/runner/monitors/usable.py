@@ -26,11 +26,12 @@ async def is_usable(cluster: Cluster, mode: Mode) -> bool:
 
 async def _has_replicas(cluster: Cluster, mode: Mode, finding: Awaitable[StoreNode]) -> bool:
     groups = {tuple(cluster.group(node)) for node in cluster.nodes if node.kind is NodeKind.DATA}
+    needs_all = mode is Mode.ALL or (mode is Mode.QUORUM and not has_terms(cluster))
     try:
         elected = await finding
         for group in groups:
             master = elected if elected in group else await _master_of(cluster, group)
-            needed = len(group) - 1 if mode is Mode.ALL else len(group) // 2
+            needed = len(group) - 1 if needs_all else len(group) // 2
             await _wait_for_replicas(cluster, master, needed)
     except (ClusterError, OSError, ReplyError):
         return False

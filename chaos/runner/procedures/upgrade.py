@@ -12,6 +12,8 @@ from chaos.systems.ddq.previous_release import VERSION
 async def upgrade_and_return(session: RecordedSession) -> None:
     """Replace each server, scheduler and data node with this version, and then go back."""
     system, cluster = session.ddq, session.sentinel
+    for node in cluster.data:
+        await cluster.command(node, "CONFIG", "SET", "appendfsync", "always")
     for program in ((), system.program):
         system.program = cluster.program = program
         await restart_ddq(session)

@@ -27,7 +27,7 @@ async def open_store(cluster: Cluster) -> AsyncIterator[Redis]:
             # It answers the commands of one server, each from the master that has the key.
             yield cast("Redis", sharded)
     else:
-        async with Redis(host=node.ip, port=node.port) as store:
+        async with Redis(host=node.ip, port=node.port, password=cluster.password) as store:
             yield store
 
 

@@ -368,7 +368,9 @@ class ProcessSystem:
             else:
                 master = await self._cluster.wait_for_master()
             nodes = self._cluster.group(master)
-            found += await differing_keys(nodes, shard.keys, _EQUAL_TIMEOUT_S)
+            found += await differing_keys(
+                nodes, shard.keys, _EQUAL_TIMEOUT_S, self._cluster.password
+            )
         return found
 
     async def write_journal(self, path: Path, shards: Mapping[str, int]) -> Mapping[str, list[int]]:

@@ -42,7 +42,7 @@ async def digest(store: Any, key: str) -> str:
 
 
 async def differing_keys(
-    nodes: Sequence[StoreNode], keys: Iterable[str], timeout_s: float
+    nodes: Sequence[StoreNode], keys: Iterable[str], timeout_s: float, password: str | None = None
 ) -> list[str]:
     """Keys that do not become equal on all nodes within this time.
 
@@ -51,7 +51,7 @@ async def differing_keys(
     Raises:
         RedisError, OSError: a node does not answer.
     """
-    stores: list[Any] = [Redis(host=node.ip, port=node.port) for node in nodes]
+    stores: list[Any] = [Redis(host=node.ip, port=node.port, password=password) for node in nodes]
     try:
         for store in stores:
             # A replica of a Cluster refuses to be read otherwise; other stores may not know it.

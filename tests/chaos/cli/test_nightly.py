@@ -98,14 +98,14 @@ def test_a_cluster_that_does_not_start_is_no_defect_of_the_chart(output, outcome
 def test_the_workflow_runs_every_job_within_its_timeout_and_chaos_on_four_stores():
     check = yaml.safe_load((ROOT / ".github/workflows/nightly.yaml").read_text())["jobs"]["check"]
     rows = check["strategy"]["matrix"]["include"]
-    # `rest` runs the first three, and barrier.yaml the last.
-    elsewhere = {"failover", "wagtail", "kubernetes", "barrier"}
+    # `rest` runs these.
+    elsewhere = {"failover", "wagtail", "kubernetes"}
     assert {row["job"] for row in rows} == set(nightly.JOBS) - elsewhere
     (step,) = (step for step in check["steps"] if step.get("id") == "run")
     hang_minutes = max(row["minutes"] for row in rows) + nightly.GRACE_S / 60
     assert hang_minutes < step["timeout-minutes"] < check["timeout-minutes"]
     stores = [row["store"].removesuffix("-bookworm") for row in rows if row["job"] == "chaos"]
-    assert stores == ["valkey-9", "valkey-8", "redis:8", "redis:7.2"]
+    assert stores == ["valkey-9", "valkey-8", "valkey/valkey:latest", "redis:latest", "redis:7.2"]
 
 
 @pytest.mark.parametrize(

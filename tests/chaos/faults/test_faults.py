@@ -12,15 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters import Ability, NotAvailableError, Role, StoreNode
-from chaos.clusters.process import FAST_PERIODS_MS, MASTER_NAME, SentinelCluster, ShardedCluster
+from chaos.clusters import Ability, NotAvailableError, StoreNode
+from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedCluster
 from chaos.clusters.process.launch import process_state
-from chaos.clusters.resp import ReplyError, as_info, as_pairs
+from chaos.clusters.resp import ReplyError
 from chaos.eventually import eventually
 from chaos.faults import KINDS, DidNotHappenError, FaultContext, FaultRow, Mode, Target, kind
 from chaos.faults.disks import rewrite_log
-from chaos.faults.elections import elections_are_over, leader_beside_successor
-from chaos.faults.model import ALL, EVERY, PROCESS_TARGETS, QUORUM, Clocked
+from chaos.faults.model import EVERY, PROCESS_TARGETS, QUORUM, Clocked
 from chaos.faults.nemesis import FaultEvent, FaultPhase, Schedule, Step, play
 from chaos.faults.targets import NodeTarget
 from chaos.systems.ddq.process import DdqProcess
@@ -33,11 +32,12 @@ def test_the_catalogue_has_every_row_once_and_says_who_bears_what() -> None:
         assert each.targets
         assert each.hold[0] <= each.hold[1]
         # A mode that waits for more never bears less.
-        assert set(each.targets.values()) <= {frozenset(), ALL, QUORUM, EVERY}, each.name
+        assert set(each.targets.values()) <= {frozenset(), QUORUM, EVERY}, each.name
     # A failover in FAST loses what it has acknowledged, by design.
     assert kind("kill").targets["master"] == {Mode.QUORUM, Mode.ALL}
     assert Mode.FAST in kind("kill").targets["replica"]
-    assert Mode.QUORUM not in kind("partition-through").targets["master"]
+    uncovered = {each.name for each in KINDS if not all(each.targets.values())}
+    assert uncovered == {"returning-master"}
     for target in ("master", "api", "scheduler", "scheduler-leader"):
         assert kind("clock-jump").targets[target] == EVERY
     with pytest.raises(NotAvailableError, match="no fault is called"):
@@ -103,7 +103,6 @@ async def test_faults_of_a_sentinel_cluster_happen_and_are_undone(tmp_path: Path
         Step("stray-replica", "master"),
         Step("writes-rejected", "master", hold_ms=100),
         Step("failover", "master", {"coordinated": True}),
-        Step("truncated-log", "master", {"tail_bytes": 100}),
     ]
     async with running(cluster) as context:
         for each in steps:
@@ -122,7 +121,7 @@ async def test_faults_of_a_sentinel_cluster_happen_and_are_undone(tmp_path: Path
         moved = [
             e.step.kind for e in settled if e.evidence["old_master"] != e.evidence["new_master"]
         ]
-        assert moved == ["failover", "truncated-log"]
+        assert moved == ["failover"]
         # Nothing is left of any of them.
         assert before in cluster.data
         for node in cluster.data:
@@ -133,18 +132,28 @@ async def test_faults_of_a_sentinel_cluster_happen_and_are_undone(tmp_path: Path
 
 
 @pytest.mark.root
+@pytest.mark.timeout(300)
 async def test_damaged_logs_lost_power_and_slow_nodes_happen_and_are_undone(
     tmp_path: Path,
 ) -> None:
     cluster = SentinelCluster(
-        folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS, down_after_ms=3_000, power=True
+        folder=tmp_path,
+        sentinel_periods_ms=FAST_PERIODS_MS,
+        down_after_ms=3_000,
+        power=True,
+        as_shipped=True,
+        terms=True,
+        password="secret",
     )
     steps = [
         Step("stutter", "master", {"pause_ms": 100, "run_ms": 50}, hold_ms=600),
         Step("packet-loss", "replica-host", {"share": 0.5}, hold_ms=500),
         Step("kill-in-rewrite", "replica", hold_ms=100),
         Step("spoilt-log", "replica", hold_ms=100),
+        Step("truncated-log", "master", {"tail_bytes": 100}),
+        Step("older-disk", "master", hold_ms=300),
         Step("power-loss", "master-host", hold_ms=100),
+        Step("power-loss-everywhere", "all-hosts", {"spares_one": True}, hold_ms=100),
         Step("power-loss-everywhere", "all-hosts", hold_ms=100),
     ]
     async with running(cluster) as context:
@@ -170,6 +179,8 @@ async def test_a_node_can_read_its_log_after_a_full_disk_was_healed(tmp_path: Pa
         sentinels=1,
         folder=tmp_path,
         sentinel_periods_ms=FAST_PERIODS_MS,
+        # With always, the server would exit.
+        appendfsync="everysec",
         disk_bytes=8_000_000,
     )
     async with running(cluster) as context:
@@ -195,6 +206,23 @@ async def test_a_node_can_read_its_log_after_a_full_disk_was_healed(tmp_path: Pa
         await cluster.kill(node)
         await cluster.restart(node, guarded=False)
         await write("after the start")
+
+
+async def test_a_node_that_restarts_from_its_image_has_forgotten_what_followed(
+    tmp_path: Path,
+) -> None:
+    cluster = SentinelCluster(data_nodes=1, sentinels=1, folder=tmp_path, password="secret")
+    async with running(cluster) as context:
+        (node,) = cluster.data
+        fault = kind("older-disk").make(context, "master", {})
+        await cluster.command(node, "SET", "before", "1")
+        await fault.inject()
+        await cluster.command(node, "SET", "after", "1")
+        (later := cluster.config(node).with_name("later")).touch()
+        await fault.heal()
+        await cluster.until(lambda: cluster.answers(node), 20.0, "it does not answer")
+        assert await cluster.command(node, "KEYS", "*") == ["before"]
+        assert not later.exists()
 
 
 async def test_a_power_loss_takes_what_was_not_synchronized_and_nothing_else(
@@ -226,82 +254,6 @@ async def test_a_power_loss_takes_what_was_not_synchronized_and_nothing_else(
             await cluster.command(node, "EXISTS", name) for name in ("kept", "synchronized", "lost")
         ]
         assert found == [1, 1, 0]
-
-
-async def test_only_the_sentinel_beside_the_likely_successor_may_lead(tmp_path: Path) -> None:
-    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
-
-    async def held_back() -> list[str]:
-        words = ("SENTINEL", "MASTER", MASTER_NAME)
-        return [
-            node.host
-            for node in cluster.sentinels
-            if as_pairs(await cluster.command(node, *words))["quorum"] != "2"
-        ]
-
-    async with running(cluster):
-        master = await cluster.wait_for_master()
-        hosts = {
-            as_info(await cluster.command(node, "INFO"))["run_id"]: node.host
-            for node in cluster.data
-            if node != master
-        }
-        async with leader_beside_successor(cluster):
-            assert await held_back() == [hosts[max(hosts)]]
-        assert await held_back() == []
-
-
-async def test_an_election_is_not_over_before_its_promotion(tmp_path: Path) -> None:
-    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
-    async with running(cluster):
-        assert await elections_are_over(cluster)
-        for node in cluster.data:
-            await cluster.command(node, "ACL", "SETUSER", "default", "-slaveof", "-replicaof")
-        # It is refused until the Sentinel has received the INFO of a replica.
-        await eventually(
-            lambda: cluster.command(cluster.sentinels[-1], "SENTINEL", "FAILOVER", "mymaster"),
-            30,
-            ignoring=(ReplyError,),
-        )
-        assert not await elections_are_over(cluster)
-
-
-@pytest.mark.parametrize(
-    "name", [pytest.param("pause-then-isolate", marks=pytest.mark.root), "pause-then-pause"]
-)
-async def test_a_second_host_is_hit_between_the_selection_and_the_promotion(
-    tmp_path: Path, name: str
-) -> None:
-    """And the master's own host is back by then: one host at a time."""
-    cluster = SentinelCluster(folder=tmp_path, sentinel_periods_ms=FAST_PERIODS_MS)
-    async with running(cluster) as context:
-        each = kind(name)
-        if why := each.unavailable(context, "master-host"):
-            pytest.skip(why)
-        (second,) = each.strengths["second"]
-        fault = each.make(context, "master-host", {"second": second})
-        try:
-            evidence = await fault.inject()
-            first = [node for node in cluster.nodes if node.host == evidence["paused"]]
-            assert not any(cluster.paused(node) for node in first)
-            assert evidence["second"] != evidence["paused"]
-            selected = next(node for node in cluster.data if node.name == evidence["selected"])
-            assert selected.host == evidence["second"]
-            if second == "isolate":
-                leader = next(n for n in cluster.sentinels if n.name == evidence["leader"])
-                assert leader.host == selected.host
-                # The election continues behind the cut.
-                await cluster.until(
-                    lambda: _is(cluster, selected, Role.MASTER), 30, "nothing was promoted"
-                )
-            await fault.verify()
-        finally:
-            await fault.heal()
-        await cluster.wait_until_in_sync(60)
-
-
-async def _is(cluster: SentinelCluster, node: StoreNode, role: Role) -> bool:
-    return await cluster.role(node) is role
 
 
 async def _write_for_ever(cluster: SentinelCluster) -> None:

@@ -17,20 +17,21 @@ from chaos.cli.app import main
 from chaos.cli.matrix import exit_code
 from chaos.clusters import ClusterError, NodeKind, StoreNode
 from chaos.faults import DidNotHappenError, FaultContext, Mode, disks, kind
-from chaos.faults.model import NO_MODE
+from chaos.faults.model import QUORUM
 from chaos.measure.matrix import run
 from chaos.measure.matrix.columns import COLUMNS, TERMS, Column
 from chaos.measure.matrix.rows import ROWS, row
 from chaos.measure.matrix.run import MatrixPlan, measure_matrix
 from chaos.measure.matrix.step import StepResult
 from chaos.measure.matrix.table import cells, markdown, read_cells, write_cells
+from ddq import __version__
 from tools.repo import ROOT
 
 MATRIX = ROOT / "docs" / "durability-matrix.json"
 
 
 def step(
-    name: str = "pause", mode: str = "quorum", number: int = 0, *, rule: bool = True, **more: object
+    name: str = "pause", mode: str = "all", number: int = 0, *, rule: bool = True, **more: object
 ) -> StepResult:
     seen: dict[str, object] = {"happened": True, "acked": 100, "outage_s": 1.0, **more}
     return StepResult(name, mode, rule, number, 2, **seen)  # type: ignore[arg-type]
@@ -44,16 +45,8 @@ def test_pauses_and_cuts_go_evenly_from_one_to_three_times_down_after() -> None:
     assert row("pause-blind").schedule(4, 5, 2_000).tracks[1][0].hold_ms == 14_000
 
 
-def test_the_rows_are_all_that_the_issue_names_and_claim_what_the_contract_does() -> None:
-    assert {each.name for each in ROWS if each.claimed == NO_MODE} == {
-        "empty-disk-unguarded", "power-loss-everywhere", "disk-image",
-    }  # fmt: skip
-    assert {each.name for each in ROWS if Mode.QUORUM not in each.claimed} == {
-        "failover-plain", "empty-disk-unguarded", "cut-through-host",
-        "cut-through-host-and-sentinel", "stray-replica", "unequal-priorities", "cluster-cut",
-        "power-loss-everywhere", "power-loss-everywhere-fsync",
-        "cut-after-failover", "outdated-report", "disk-image", "disk-image-emptied",
-    }  # fmt: skip
+def test_quorum_and_all_cover_every_row_but_a_disk_lost_without_ddq_node() -> None:
+    assert {each.name for each in ROWS if not each.claimed >= QUORUM} == {"empty-disk-unguarded"}
     with pytest.raises(ValueError, match="no row is called 'x'"):
         row("x")
 
@@ -76,12 +69,12 @@ def test_a_cell_counts_the_steps_that_happened_or_lost_something() -> None:
     assert not control.broken
     assert not unguarded.broken
     text = markdown(found, "make durability-matrix")
-    assert "**lost 7 of 200 in 1 of 2 steps**; 2.0 s, 5.0 s; back 1.5 s |" in text
-    assert "| lost 3 of 100 in 1 of 1 steps; 1.0 s, 1.0 s |" in text
+    assert f"**lost 7 of 200 in 1 of 2 steps**; 2.0 s, 5.0 s; back 1.5 s; {__version__} |" in text
+    assert "| lost 3 of 100 in 1 of 1 steps; 1.0 s, 1.0 s; " in text
 
 
 def test_a_claim_that_is_lost_is_invalid_and_a_control_that_loses_nothing_proves_nothing() -> None:
-    control, blind = step(rule=False, lost=3), step(rule=False)
+    control, blind = step(mode="quorum", rule=False, lost=3), step(mode="quorum", rule=False)
     assert exit_code(cells([step(), control])) == 0
     assert exit_code(cells([step(lost=1), control])) == 1
     assert exit_code(cells([step(), blind])) == 2
@@ -138,12 +131,12 @@ def deployments(monkeypatch: pytest.MonkeyPatch) -> FakeDeployments:
 @pytest.fixture
 def plan(tmp_path: Path) -> MatrixPlan:
     rows = [row("pause"), row("cut"), row("kill")]
-    return MatrixPlan(rows, [Column(Mode.QUORUM)], tmp_path, "make durability-matrix", 2)
+    return MatrixPlan(rows, [Column(Mode.ALL)], tmp_path, "make durability-matrix", 2)
 
 
 def test_every_claimed_cell_has_twenty_steps_by_default(plan: MatrixPlan) -> None:
     whole = replace(plan, steps=0)
-    assert {whole.of(each, Column(mode)) for each in ROWS for mode in each.claimed} == {20}
+    assert {whole.of(each, c) for each in ROWS for c in COLUMNS if each.is_claimed_by(c)} == {20}
     assert whole.of(row("kill"), Column(Mode.FAST)) == 3
 
 
@@ -196,9 +189,11 @@ def test_a_cold_start_varies_the_first_two_boots_and_keeps_the_current_replica_l
 
 
 def test_a_row_that_was_measured_in_one_mode_says_so_for_the_others() -> None:
-    text = markdown(cells([step(mode="fast"), step(), step("cold-start")]), "make")
-    (line,) = (line for line in text.splitlines() if line.startswith("| cold-start: "))
-    assert line.endswith("| **kept (100 in 1 steps)**; 1.0 s, 1.0 s | not measured |")
+    text = markdown(cells([step(mode="fast"), step(), step("kill")]), "make")
+    (line,) = (line for line in text.splitlines() if line.startswith("| kill: "))
+    assert line.endswith(
+        f"| **kept (100 in 1 steps)**; 1.0 s, 1.0 s; {__version__} | not measured |"
+    )
     assert "silent-host" not in text
 
 
@@ -206,16 +201,16 @@ def test_an_update_replaces_only_the_cells_that_were_asked_for_and_measured(
     tmp_path: Path, deployments: FakeDeployments
 ) -> None:
     saved, folder = tmp_path / "saved.json", tmp_path / "run"
-    old = cells([step(), step(mode="all"), step("cut"), step("kill"), step("clock-ahead")])
+    old = cells([step(), step(mode="fast"), step("cut"), step("kill"), step("clock-ahead")])
     write_cells(saved, old)
-    options = ["--column=quorum", "--steps=2", f"--folder={folder}"]
+    options = ["--column=all", "--steps=2", f"--folder={folder}"]
     assert main(["durability-matrix", "kill", *options]) == 0
     deployments.outcomes = {("cut", n): {"happened": False} for n in (0, 1)}
-    rows = ["cold-start", "pause", "cut"]
+    rows = ["silent-host", "pause", "cut"]
     assert main(["durability-matrix", *rows, *options, f"--update={saved}"]) == 2
     assert [(cell.row, cell.mode, cell.steps) for cell in read_cells(saved)] == [
-        ("pause", "quorum", 2), ("pause", "all", 1), ("cut", "quorum", 1), ("kill", "quorum", 1),
-        ("cold-start", "quorum", 2), ("clock-ahead", "quorum", 1),
+        ("pause", "all", 2), ("pause", "fast", 1), ("cut", "all", 1), ("kill", "all", 1),
+        ("silent-host", "all", 2), ("clock-ahead", "all", 1),
     ]  # fmt: skip
 
 
@@ -234,29 +229,16 @@ def test_a_file_that_cannot_be_updated_is_rejected_before_any_step(
     assert not deployments.asked
 
 
-def test_terms_cover_every_choice_of_the_sentinels_but_no_power_loss_of_all_hosts():
-    assert {each.name for each in ROWS if not each.is_claimed_by(TERMS)} == {
-        "power-loss-everywhere", "power-loss-everywhere-fsync", "empty-disk-unguarded",
-        "cluster-cut", "disk-image",
-    }  # fmt: skip
-    assert exit_code(cells([step("outdated-report", lost=1)])) == 0
-    assert exit_code(cells([step("outdated-report", lost=1, terms=True)])) == 1
+def test_terms_cover_every_row_whose_store_can_have_them():
+    uncovered = {each.name for each in ROWS if not each.is_claimed_by(TERMS)}
+    assert uncovered == {"empty-disk-unguarded", "cluster-cut"}
 
 
 def test_only_the_column_for_terms_starts_a_store_with_terms(tmp_path, deployments):
     main(["durability-matrix", "kill", "--steps=1", f"--folder={tmp_path}"])
-    expected = [True, False, False, False, False]
+    expected = [True, False, False, False]
     assert [each.has_terms for each in deployments.plans] == expected
     assert [cell.terms for cell in read_cells(tmp_path / "matrix.json")] == expected
-
-
-def test_a_saved_step_that_does_not_mention_terms_belongs_to_the_timing_rule(tmp_path, deployments):
-    (tmp_path / "steps.jsonl").write_text(
-        '{"row":"kill","mode":"quorum","rule":true,"number":0,"of":1,"happened":true}\n'
-    )
-    options = ["--column=quorum", "--column=terms", "--steps=1", f"--folder={tmp_path}"]
-    assert main(["durability-matrix", "kill", *options]) == 0
-    assert [each.has_terms for each in deployments.plans] == [True]
 
 
 def test_a_row_whose_store_cannot_have_terms_is_not_measured_with_them(
@@ -264,22 +246,19 @@ def test_a_row_whose_store_cannot_have_terms_is_not_measured_with_them(
 ):
     command = ["durability-matrix", "cluster-cut", "--steps=1", f"--folder={tmp_path}"]
     assert main([*command, "--column=terms"]) == 3
-    assert "use --column quorum" in capsys.readouterr().err
-    assert main([*command, "--column=quorum"]) == 0
+    assert "these columns: all, rule-off, fast" in capsys.readouterr().err
+    assert main([*command, "--column=all"]) == 0
     assert main([*command, "kill", "--column=terms"]) == 0
     assert deployments.asked == [("cluster-cut", 0), ("kill", 0)]
-    assert "node-timeouts | no terms | kept" in (tmp_path / "matrix.md").read_text()
+    assert "node-timeouts | no terms | **kept" in (tmp_path / "matrix.md").read_text()
 
 
-def test_a_disk_image_is_covered_only_if_its_data_folder_is_emptied():
-    def covering(name):
-        return [column.name for column in COLUMNS if row(name).is_claimed_by(column)]
-
-    assert covering("disk-image") == []
-    assert covering("disk-image-emptied") == ["terms", "all"]
-    found = cells([step(name, lost=1, terms=True) for name in ("disk-image", "disk-image-emptied")])
+def test_a_lost_or_older_disk_is_covered_only_under_ddq_node():
+    for name in ("disk-image", "empty-disk", "truncated-log"):
+        assert [column for column in COLUMNS if row(name).is_claimed_by(column)] == [TERMS]
+    found = cells([step("disk-image", "quorum", lost=1, terms=True), step()])
     assert [cell.broken for cell in found] == [False, True]
-    assert "later | lost 1 of 100" in markdown(found, "make")
+    assert "| needs `ddq node` |" in markdown(found, "make")
 
 
 async def test_a_full_disk_counts_only_if_a_write_has_failed(monkeypatch):
@@ -288,10 +267,10 @@ async def test_a_full_disk_counts_only_if_a_write_has_failed(monkeypatch):
     cluster.wait_for_master.return_value = StoreNode("d1", NodeKind.DATA, "h1", "127.0.0.1", 1)
     (full,) = row("full-disk").schedule(0, 1, 1_000).steps
     fault = kind(full.kind).make(FaultContext(cluster), full.target, full.strength)
-    cluster.command.return_value = "aof_last_write_status:ok"
+    cluster.alive = lambda _: True
     with pytest.raises(DidNotHappenError, match="no write of d1 failed"):
         await fault.inject()
-    cluster.command.return_value = "aof_last_write_status:err"
+    cluster.alive = lambda _: False
     assert await fault.inject() == {"node": "d1"}
 
 

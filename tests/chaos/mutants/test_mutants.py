@@ -46,7 +46,7 @@ from models.promises import BY_ID
 
 def test_each_mutation_has_a_scenario_that_bears_its_faults_and_promises_that_exist() -> None:
     for each in MUTATIONS.values():
-        assert Mode[each.mode.name] in scenario(each.scenario).modes_with_terms, each.name
+        assert Mode[each.mode.name] in scenario(each.scenario).modes, each.name
         assert each.breaks
         assert each.breaks <= {*BY_ID, "E2E", "CRASH"}
     with pytest.raises(ValueError, match="no mutation is called 'none'"):

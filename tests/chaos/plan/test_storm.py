@@ -31,20 +31,21 @@ def test_storms_draw_exactly_the_faults_that_their_mode_covers(mode):
         (each.name, target)
         for each in KINDS
         for target, modes in each.targets.items()
-        if mode in modes and each.row not in {FaultRow.OPERATOR, FaultRow.ELECTION}
+        if mode in modes and each.row is not FaultRow.OPERATOR and each.name != "disk-image"
     }
     assert {step.on for step in steps} == {"", *Event}
     assert not any(step.settle for step in steps)
 
 
-def test_without_terms_one_host_fails_at_a_time():
-    (track,) = store_tracks(planned("no-terms"))
+def test_a_restarted_node_rejoins_before_the_next_node_loses_data():
+    track, _ = store_tracks(planned())
     assert all(step.rejoin for step in track if Ability.KILL in kind(step.kind).needs)
     assert not any(step.rejoin for step in track if step.kind.startswith(("pause", "partition")))
 
 
-def test_beyond_adds_a_second_failure_that_destroys_no_data():
-    _, second = store_tracks(planned("beyond"))
+@pytest.mark.parametrize("variant", ["plain", "no-terms"])
+def test_a_second_failure_destroys_no_data(variant):
+    _, second = store_tracks(planned(variant))
     assert {step.kind for step in second} >= {"partition-any", "failover-lagging", "promote"}
     assert not any(Ability.KILL in kind(step.kind).needs for step in second)
 
@@ -59,7 +60,7 @@ def test_fast_gets_the_faults_of_quorum():
 
 
 def test_a_saved_storm_keeps_its_hosts_and_its_faults(tmp_path):
-    plan = planned("five-hosts,beyond")
+    plan = planned("five-hosts")
     for played in (plan.schedules, []):
         save_plan(tmp_path / "schedule.json", plan, {}, played)
         assert playable(read_plan(tmp_path / "schedule.json")) == plan
@@ -76,13 +77,10 @@ def test_five_hosts_get_less_traffic_and_the_same_gates():
 def test_the_first_six_rounds_have_every_class_of_faults(seed):
     (schedule,) = complete(replace(planned(), seed=seed)).schedules
     steps = [step for step in schedule.steps if step.round <= 6 and step.tries]
-    assert {kind(s.kind).row for s in steps} == set(FaultRow) - {
-        FaultRow.OPERATOR,
-        FaultRow.ELECTION,
-    }
+    assert {kind(s.kind).row for s in steps} == set(FaultRow) - {FaultRow.OPERATOR}
     killed = {s.target.removesuffix("-host") for s in steps if s.kind == "kill"}
     assert killed == {"master", "replica", "api", "worker", "scheduler-leader"}
-    assert {"restart-then-isolate", "full-disk", "slow-disk", "stop-guard"} < {
+    assert {"restart-then-isolate", "older-disk", "full-disk", "slow-disk", "stop-guard"} < {
         s.kind for s in steps
     }
     assert len({step.round for step in steps if step.kind == "strand"}) == 2
@@ -91,11 +89,13 @@ def test_the_first_six_rounds_have_every_class_of_faults(seed):
     assert "master-host" in {step.target for step in lasting}
 
 
-@pytest.mark.parametrize(("variant", "mode"), [("plain", Mode.ALL), ("no-terms", Mode.QUORUM)])
-def test_no_node_stays_away_if_writes_may_wait_for_it(variant, mode):
+@pytest.mark.parametrize(
+    ("variant", "mode", "more"), [("plain", Mode.ALL, {"guard"}), ("no-terms", Mode.QUORUM, set())]
+)
+def test_no_node_stays_away_if_writes_may_wait_for_it(variant, mode, more):
     (schedule,) = planned(variant, mode).schedules
     lasting = {step.target for step in schedule.steps if step.stays}
-    assert lasting == {"guard", "api", "scheduler-leader"}
+    assert lasting == {"api", "scheduler-leader", *more}
 
 
 def test_a_storm_can_have_large_payloads_despite_its_full_disk():
