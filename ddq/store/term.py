@@ -38,8 +38,6 @@ return stamp[2]
 PRIORITY_MARK = 1_000_000_000
 """Guards add this to the replica-priority of a node that lacks the leader's data."""
 
-ENABLE_ADVICE = "start each data node with `ddq node --peers`, and run `ddq terms enable`"
-
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
@@ -51,7 +49,7 @@ class Stamp:
         members: the run id of each data node when it last joined a term, by ip:port. The id is
             empty for a *newcomer*: a node that was added, and has not joined a term yet.
         store: a random id, which tells the data folders of different stores apart.
-        enabled: whether the store is meant to use terms; None if that was never set.
+        enabled: true in every stamp that a guard writes. ``ddq terms disable`` of 0.10.0 clears it.
     """
 
     term: int = 0
@@ -123,9 +121,10 @@ def awaited(
     return [] if is_majority(intact, members) else sorted(set(members) - set(present))
 
 
-def describe_wait(nodes: Collection[str]) -> str:
-    """Return why the store waits for these nodes, and what an operator can do."""
+def describe_wait(nodes: Collection[str], newest: str = "IP:PORT") -> str:
+    """Return why the store waits for these nodes, and how to go on from the newest running node."""
     return (
         f"the store waits for {', '.join(nodes)}, which may have the only copy of a confirmed "
-        "write; bring each such host back, or if a host is lost for good, see `ddq terms status`"
+        "write; bring each such host back, or give up any such write and continue without the "
+        f"host: run `ddq cold-start elect {newest}` on a data node's host"
     )
