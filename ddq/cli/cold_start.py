@@ -29,8 +29,10 @@ from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
 from ddq.cli.terms import observe, requesting, show
 
 if TYPE_CHECKING:
+    from ddq.node.first_start.survey import Survey
+    from ddq.node.peers import Gates
     from ddq.node.position import Position
-    from ddq.node.without_terms.survey import Survey
+    from ddq.node.terms.observer import Observer
 
 app = typer.Typer(
     no_args_is_help=True, help="Inspect and restart a store whose data nodes were all down."
@@ -57,13 +59,21 @@ def status(
     group = sentinels_of(
         sentinels, master_name, sentinel_username, sentinel_password, sentinel_tls, sentinel_ca
     )
-    store, observer = reach(group, password, peers, config, (guard_username, guard_password))
-    if guarded(observe(observer)).has_terms:
-        guarded(show(observer))
+    gates, observer = reach(group, password, peers, config, (guard_username, guard_password))
+    guarded(_status(gates, observer))
+
+
+async def _status(gates: Gates, observer: Observer) -> None:
+    from ddq.node.first_start import requests  # noqa: PLC0415 - loaded when used
+
+    if (group := await observe(observer)).has_terms:
+        await show(observer)
+        for problem in await requests.closed_nodes(gates, group):
+            output.say(problem)
         return
-    survey = guarded(store.survey())
+    survey = await requests.survey(gates, observer)
     _show(survey)
-    output.say(store.advice(survey))
+    output.say(survey.advice())
 
 
 def elect(
@@ -85,30 +95,24 @@ def elect(
 ) -> None:
     """Restart the store from one waiting node's data. Writes that only other nodes have are lost.
 
-    The command is rejected while the store works, or if a waiting node has newer data. Without
-    terms it needs all data nodes to be waiting or down, and may also order a failover.
+    The command is rejected while the store works, or if a waiting node has newer data.
 
-    With terms, missing nodes remain members of the store. They are removed only if --peers lists
-    exactly the running nodes, at least three, and those nodes have the same --peers and the
+    Missing nodes remain members of the store. They are removed only if --peers lists exactly the
+    running nodes, at least three, and those nodes have the same --peers and the
     min-replicas-to-write of the smaller store.
     """
     group = sentinels_of(
         sentinels, master_name, sentinel_username, sentinel_password, sentinel_tls, sentinel_ca
     )
-    store, observer = reach(group, password, peers, config, (guard_username, guard_password))
+    gates, observer = reach(group, password, peers, config, (guard_username, guard_password))
     # The survey rejects any other text, and lists the waiting nodes.
     with contextlib.suppress(UsageError, ValueError):
         (node,) = parse_peers(node)
 
-    async def check() -> Survey:
-        survey = await store.survey()
-        if objection := survey.objection(node):
-            raise CommandError(objection, ExitCode.CONFLICT)
-        return survey
-
     question = f"Restart the store from {node}, and lose writes that only other nodes have?"
 
     async def confirm() -> str:
+        from ddq.node.first_start import requests as first  # noqa: PLC0415 - loaded when used
         from ddq.node.terms import requests  # noqa: PLC0415 - loaded when used
 
         if (found := await observe(observer)).has_terms:
@@ -117,11 +121,10 @@ def elect(
             sure(_about_unlisted(found.members, parse_peers(peers)) + question, yes=yes)
             with requesting(observer):
                 return await requests.elect(observer, node)
-        await check()
-        sure(question, yes=yes)
-        # Again: a node may have returned while the question was open.
-        if problem := await store.elect(node, await check()):
-            raise CommandError(problem, ExitCode.CONFLICT)
+        with requesting(observer):
+            await first.check_election(gates, observer, node)
+            sure(question, yes=yes)
+            await first.elect(gates, observer, node)
         return node
 
     elected = guarded(confirm())
@@ -150,9 +153,8 @@ def _show(survey: Survey) -> None:
             for node, report in survey.reports.items()
         ),
     )
-    for problem in survey.silent:
-        output.say(f"Sentinel {problem}.")
-    output.say(f"The Sentinels name {survey.master} as master.")
+    if survey.master:
+        output.say(f"The Sentinels name {survey.master} as master.")
 
 
 def _cells(position: Position) -> tuple[int, str, str]:

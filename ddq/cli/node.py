@@ -1,4 +1,4 @@
-"""ddq node: a data node of the store, which asks the Sentinels before it starts."""
+"""ddq node: a data node of the store, with its guard."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from typing import Annotated
 
 import typer
 
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded, reject_on_windows
-from ddq.cli.common.signals import on_hangup
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, reject_on_windows
 from ddq.cli.running import Format, LogFormat
 from ddq.telemetry import logs
 
@@ -24,7 +23,7 @@ SentinelsOption = Annotated[
         "--sentinels",
         envvar="DDQ_NODE_SENTINELS",
         metavar="HOST:PORT,…",
-        help="Addresses of all Sentinels. A majority of them must be reachable.",
+        help="Addresses of all Sentinels.",
     ),
 ]
 PeersOption = Annotated[
@@ -33,8 +32,7 @@ PeersOption = Annotated[
         "--peers",
         envvar="DDQ_NODE_PEERS",
         metavar="IP:PORT,…",
-        help="Addresses of all data nodes, as in their --announce. Terms need this list, and so "
-        "does a cold start after the Sentinels have lost their files.",
+        help="Addresses of all data nodes, as in their --announce. A store has at least three.",
     ),
 ]
 MasterNameOption = Annotated[
@@ -56,7 +54,7 @@ GuardUsernameOption = Annotated[
     str | None,
     typer.Option(
         envvar="DDQ_NODE_GUARD_USERNAME",
-        help="User with administrative rights on all data nodes, for terms. Default: the default "
+        help="User with administrative rights on all data nodes. Default: the default "
         "user, or else the replication user.",
     ),
 ]
@@ -197,17 +195,17 @@ def node(
         typer.Option(
             "--bootstrap",
             envvar="DDQ_NODE_BOOTSTRAP",
-            help="Start as the first master of a new store. Use it on the node that the Sentinels "
-            "are configured to monitor. With --peers it can stay: it has no effect while another "
-            "node may have newer data.",
+            help="Start a new store if all data nodes are empty. One node needs this flag. It can "
+            "stay: it has no effect while any node has data or is missing.",
         ),
     ] = False,
     force_master: Annotated[
         bool,
         typer.Option(
             "--force-master",
-            help="Start as master without the Sentinels' confirmation. Writes that only other "
-            "nodes have are lost. Use it for one recovery; never leave it in a startup script.",
+            help="Start the store from this node's data, without waiting for other nodes. Writes "
+            "that only other nodes have are lost. Use it for one recovery; never leave it in a "
+            "startup script.",
         ),
     ] = False,
     sentinel_username: SentinelUsernameOption = None,
@@ -216,38 +214,35 @@ def node(
     sentinel_ca: SentinelCaOption = None,
     log_format: Format = LogFormat.CONSOLE,
     peers: PeersOption = None,
-    terms: Annotated[
-        bool,
-        typer.Option(
-            "--terms/--no-terms",
-            envvar="DDQ_NODE_TERMS",
-            help="Whether a new store that --bootstrap starts uses terms. For an existing store, "
-            "see `ddq terms`.",
-        ),
-    ] = True,
     guard_username: GuardUsernameOption = None,
     guard_password: GuardPasswordOption = None,
 ) -> None:
     """Start a Valkey or Redis data node under Sentinel, without risking stale data.
 
-    Valkey or Redis replaces this process. In a store with terms, a child process guards the node,
-    so that it copies only a master that has every confirmed write; see `ddq terms status`.
+    Valkey or Redis replaces this process. A child process guards the node, so that it copies only
+    a master that has every confirmed write; see `ddq terms status`.
 
-    Without terms, the node starts as a replica of the master that a majority of the Sentinels
-    reports, and opens its port once it is in sync. If all data nodes were down, the store restarts
-    from the newest data; `ddq cold-start status` shows the comparison.
+    A new store starts once all nodes in --peers are running. So does a stopped store whose data
+    folders have no terms, from the newest data; `ddq cold-start status` shows the comparison.
     """
     reject_on_windows("`ddq node`")
     # Process 1 of a container ignores a signal that has no handler. Nothing needs saving yet.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(ExitCode.OK))
     # Late, so that other commands do not load it.
-    from ddq.node.decision import Follow, Lead  # noqa: PLC0415
-    from ddq.node.run import NodeOptions, NodeStartError, become_server, wait_for_role  # noqa: PLC0415
+    from ddq.node.run import NodeOptions, NodeStartError, become_server, check_force_master  # noqa: PLC0415
     from ddq.node.sentinels import Sentinels  # noqa: PLC0415
+    from ddq.node.terms.membership import NODES_MIN_COUNT  # noqa: PLC0415
     from ddq.store.runtime.binary import find_server  # noqa: PLC0415
 
     logs.configure("info", log_format.value)
     ip, port = _parse_announce(announce)
+    nodes = sorted({f"{ip}:{port}", *parse_peers(peers)})
+    if len(nodes) < NODES_MIN_COUNT:
+        raise UsageError(
+            f"a store needs at least {NODES_MIN_COUNT} data nodes, but --peers and --announce name "
+            f"only {', '.join(nodes)}; list all of them in --peers or DDQ_NODE_PEERS. For a "
+            "single node, run Valkey or Redis without `ddq node`"
+        )
     options = NodeOptions(
         data=data,
         ip=ip,
@@ -265,20 +260,15 @@ def node(
         password=password,
         bootstrap=bootstrap,
         force_master=force_master,
-        peers=parse_peers(peers),
-        terms=terms,
+        peers=nodes,
         guard_login=(guard_username, guard_password),
     )
-
-    async def asked() -> Follow | Lead:
-        try:
-            with on_hangup(lambda: signal.raise_signal(signal.SIGINT)):
-                return await wait_for_role(options, follow_self=True)
-        except NodeStartError as error:
-            raise CommandError(str(error), ExitCode.CONFLICT) from None
-
-    role = guarded(asked())
     try:
-        become_server(options, role)
+        if force_master:
+            check_force_master(options)
+    except NodeStartError as error:
+        raise CommandError(str(error), ExitCode.CONFLICT) from None
+    try:
+        become_server(options)
     except NodeStartError as error:
         raise CommandError(str(error)) from None

@@ -13,9 +13,9 @@ from ddq.cli.node import parse_peers, parse_sentinels
 
 if TYPE_CHECKING:
     from ddq.node.local.config import Login
+    from ddq.node.peers import Gates
     from ddq.node.sentinels import Sentinels
     from ddq.node.terms.observer import Observer
-    from ddq.node.without_terms.recovery import Recovery
 
 NodeConfigOption = Annotated[
     Path | None,
@@ -32,22 +32,21 @@ NodeConfigOption = Annotated[
 
 def reach(
     sentinels: Sentinels, password: str | None, peers: str | None, config: Path | None, login: Login
-) -> tuple[Recovery, Observer]:
-    """Return the means to query a store without terms, and a store with terms."""
+) -> tuple[Gates, Observer]:
+    """Return the means to query the nodes whose ports are closed, and all others."""
     # Late, so that other commands do not load them.
     from ddq.node.local.config import Directives  # noqa: PLC0415
     from ddq.node.local.tls import Tls  # noqa: PLC0415
+    from ddq.node.peers import Gates  # noqa: PLC0415
     from ddq.node.terms.access import Access  # noqa: PLC0415
     from ddq.node.terms.observer import Observer  # noqa: PLC0415
-    from ddq.node.without_terms.recovery import Recovery  # noqa: PLC0415
     from ddq.text import read_text  # noqa: PLC0415
 
-    directives, tls, logins = Directives("", password), None, None
+    directives, tls = Directives("", password), None
     try:
         if config:
             directives = Directives(read_text(config), password)
             password, tls = directives.password, Tls.of(directives, Path())
-            logins = directives.logins
     except (OSError, ValueError) as error:
         # The variable may name a file that only the nodes can read, and that is not needed here.
         complain(f"continuing without {config}: {error}")
@@ -58,8 +57,7 @@ def reach(
     nodes, access = parse_peers(peers), Access(directives, tls, sentinels, login)
     # The file may be a copy from another host.
     access.source_ip = None
-    recovery = Recovery(sentinels, password, nodes, tls, note=complain, logins=logins)
-    return recovery, Observer(access, nodes)
+    return Gates(password, tls), Observer(access, nodes)
 
 
 def sentinels_of(

@@ -1,4 +1,4 @@
-"""Describes how recent a node's data is, so that nodes can be compared. No I/O, no clock.
+"""Describes how recent the data of a node without terms is. Uses no I/O and no clock.
 
 A *position* is the counters of every shard, plus the list of starts. A *start* records that the
 store was started from one node's data, for example after all nodes were down. The writes that
@@ -12,12 +12,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import Enum
 from typing import Any, TypeAlias
-
-STARTS_MAX_COUNT = 200
-"""The number of starts that are kept.
-
-A node that has missed more starts than this needs an operator before it can replicate again.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,13 +78,10 @@ class Position:
         master_since_ms: when the node became master, if it was a master. If neither this nor
             ``followed`` is set, the data folder does not show the node's last role.
         starts: the starts that led to this data, oldest first.
-        ran_here: whether the data folder was last used at this node's address, and so is not a
-            restored copy of another node's folder.
-        peers: the node's ``--peers``.
-        heard: the nodes that contacted this node while neither ``--peers`` nor the Sentinels listed
-            the data nodes.
-        min_replicas_count: the node's ``min-replicas-to-write``, which is a majority minus one.
-        problem: why the node cannot continue without an operator, and what to do.
+        stamp, store: the term and count, and the store id, of a stamp from disabled or requested
+            terms.
+        peers: all data nodes, as the node's ``--peers`` lists them.
+        bootstrap: whether the node has ``--bootstrap``.
     """
 
     shards: Mapping[str, tuple[int, int]] = field(default_factory=dict)
@@ -98,11 +89,10 @@ class Position:
     followed: str | None = None
     master_since_ms: int | None = None
     starts: tuple[Start, ...] = ()
-    ran_here: bool = False
+    stamp: tuple[int, int] = (0, 0)
+    store: str = ""
     peers: tuple[str, ...] = ()
-    heard: tuple[str, ...] = ()
-    min_replicas_count: int = 0
-    problem: str | None = None
+    bootstrap: bool = False
 
     @property
     def calls_count(self) -> int:
@@ -145,7 +135,7 @@ class Position:
         # Never date the start before the last write, even if the clock has been set back.
         at_ms = max([at_ms, *(reach.last_write_ms for reach in reaches)])
         start = Start(start_id, at_ms, self.reach, tuple(reaches), by_operator)
-        return (*self.starts, start)[-STARTS_MAX_COUNT:]
+        return (*self.starts, start)
 
 
 class State(Enum):

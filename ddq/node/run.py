@@ -1,8 +1,9 @@
-"""Waits until a data node may start, then replaces this process with the node's server."""
+"""Prepares a data node's folder, then replaces this process with the node's server."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import re
@@ -14,7 +15,8 @@ from pathlib import Path
 from typing import NoReturn
 
 from ddq.errors import DdqError
-from ddq.node.decision import Follow, Lead, Refuse, Wait, decide, named_master
+from ddq.node.first_start.startup import FirstStart
+from ddq.node.first_start.survey import named_master
 from ddq.node.gate import Gate, listen
 from ddq.node.local.config import (
     DEFAULTS,
@@ -27,13 +29,17 @@ from ddq.node.local.config import (
 )
 from ddq.node.local.file_modes import protect_files, warn_of_exposure
 from ddq.node.local.hidden import HiddenServer
-from ddq.node.local.repair import repair_log
+from ddq.node.local.overrides import overrides
+from ddq.node.local.repair import adopt_snapshot, repair_log
 from ddq.node.local.tls import Tls
-from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
+from ddq.node.peers import Gates
 from ddq.node.sentinels import Sentinels
 from ddq.node.terms.access import Access
+from ddq.node.terms.change import NOWHERE
 from ddq.node.terms.joining import Joining
-from ddq.node.terms.settings import stored_promise
+from ddq.node.terms.observer import Observer
+from ddq.node.terms.settings import obstacles, stored_promise
+from ddq.node.verify import refuse_open_port
 from ddq.store.runtime.append_only import AllZerosError
 from ddq.text import read_text
 
@@ -54,12 +60,12 @@ class NodeOptions:
     Attributes:
         data: the data folder, which is created if it does not exist.
         ip, port: the node's address as the Sentinels know it.
+        peers: the ip:port of all data nodes, including this node.
         server: the path of the Valkey or Redis binary.
         config: the operator's configuration file; None uses the settings of docs/DEPLOY.md.
         password: the password of all data nodes, for clients and for replication.
-        bootstrap, force_master: see ``decide``.
-        peers: the ip:port of all data nodes, if they are configured.
-        terms: whether a store that this node bootstraps gets terms, if its settings allow them.
+        bootstrap: whether a new store may start if all data nodes are empty.
+        force_master: start the store from this node's data, whichever nodes are missing or further.
         guard_login: the guard's user on all data nodes; see Access.
     """
 
@@ -67,13 +73,12 @@ class NodeOptions:
     ip: str
     port: int
     sentinels: Sentinels
+    peers: Sequence[str]
     server: Path
     config: Path | None = None
     password: str | None = field(default=None, repr=False)
     bootstrap: bool = False
     force_master: bool = False
-    peers: Sequence[str] = ()
-    terms: bool = True
     guard_login: Login = field(default=(None, None), repr=False)
 
     @property
@@ -82,42 +87,22 @@ class NodeOptions:
         return f"{self.ip}:{self.port}"
 
 
-async def wait_for_role(options: NodeOptions, *, follow_self: bool = False) -> Follow | Lead:
-    """Query the Sentinels until the node may start, and return its role.
+def check_force_master(options: NodeOptions) -> None:
+    """Raise NodeStartError if --force-master contradicts the Sentinels."""
 
-    Args:
-        follow_self: if the Sentinels report this node as master, return ``Follow(options.own)``
-            instead of waiting. ``become_server`` then lets the node take part in a cold start (see
-            without_terms/cold_start.py).
+    async def ask(access: Access) -> str | None:
+        with contextlib.closing(Observer(access, options.peers)) as observer:
+            return named_master(observer, (await observer.observe())[1])
 
-    Raises:
-        NodeStartError: the node must not start, and waiting will not change that.
-    """
-    log = WaitLog()
-    count = len(options.sentinels.addresses)
-    sentinels = _sentinels(options, _read_settings(options).tls)
-    while True:
-        views, silent = await sentinels.views()
-        decision = decide(
-            views,
-            sentinels_count=count,
-            own=options.own,
-            bootstrap=options.bootstrap,
-            force_master=options.force_master,
+    named = asyncio.run(ask(_access(options, _read_settings(options))))
+    if named not in {None, options.own}:
+        raise NodeStartError(
+            f"the Sentinels name {named} as master; start this node without --force-master, as "
+            "its replica"
         )
-        match decision:
-            case Refuse(why):
-                raise NodeStartError(why)
-            case Wait(why):
-                if follow_self and named_master(views, sentinels_count=count) == options.own:
-                    return Follow(options.own)
-                log.waiting("; ".join([why, *silent]))
-                await asyncio.sleep(ASK_INTERVAL_S)
-            case Follow() | Lead():
-                return decision
 
 
-def become_server(options: NodeOptions, role: Follow | Lead) -> NoReturn:
+def become_server(options: NodeOptions) -> NoReturn:
     """Write the configuration and replace this process with the server.
 
     The server starts with its port closed. A child process opens the port when that is safe; see
@@ -128,11 +113,7 @@ def become_server(options: NodeOptions, role: Follow | Lead) -> NoReturn:
     """
     try:
         data = options.data.absolute()
-        data.mkdir(0o700, parents=True, exist_ok=True)
-        # --bootstrap is not final: the gate decides again after it has seen the other nodes' data.
-        final = options.force_master or not options.bootstrap
-        master = role.master if isinstance(role, Follow) and role.master != options.own else None
-        _fork_gate(options, data, role if final and isinstance(role, Lead) else None, master)
+        _fork_gate(options, data)
         # exec keeps the process id, so a supervisor's signals reach the server, and the supervisor
         # sees the server's exit.
         os.execv(options.server, [str(options.server), str(data / NAME)])  # noqa: S606
@@ -140,6 +121,8 @@ def become_server(options: NodeOptions, role: Follow | Lead) -> NoReturn:
         raise NodeStartError(
             f"cannot start the data node: {error}. An empty node copies the data of the others"
         ) from None
+    except ValueError as error:
+        raise NodeStartError(f"cannot start the data node: {error}") from None
     except OSError as error:
         remedy = f"; free some space in {options.data}" if error.errno == errno.ENOSPC else ""
         raise NodeStartError(f"cannot start the data node: {error}{remedy}") from None
@@ -165,15 +148,16 @@ def _read_settings(options: NodeOptions) -> _Settings:
         raise NodeStartError(f"cannot start the data node: {options.config}: {error}") from None
 
 
-def _sentinels(options: NodeOptions, tls: Tls | None) -> Sentinels:
-    """Return the Sentinel settings, with absolute paths and the node's TLS files as defaults."""
-    sentinels = options.sentinels
+def _access(options: NodeOptions, settings: _Settings) -> Access:
+    """Return the node's logins. For Sentinels, the node's TLS files are the defaults."""
+    sentinels, tls = options.sentinels, settings.tls
     ca_file = sentinels.ca_file or (tls.ca_file if tls else None)
-    return replace(
+    sentinels = replace(
         sentinels,
         ca_file=ca_file and str(Path(ca_file).absolute()),
         identity=sentinels.identity or (tls.client if tls else None),
     )
+    return Access(settings.directives, tls, sentinels, options.guard_login)
 
 
 def _check_tls_support(server: Path) -> None:
@@ -191,71 +175,68 @@ def _check_tls_support(server: Path) -> None:
 def _joining(
     options: NodeOptions, settings: _Settings, data: Path, listeners: Sequence[socket.socket]
 ) -> Joining:
-    sentinels = _sentinels(options, settings.tls)
-    access = Access(settings.directives, settings.tls, sentinels, options.guard_login)
+    access = _access(options, settings)
     # Behind NAT or a Kubernetes Service, a host may be unable to reach its own announced address.
     bound = [listener.getsockname()[0] for listener in listeners]
     if bound and options.ip not in bound and not settings.directives.value("bind-source-addr"):
         local = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound[0], bound[0])  # noqa: S104
         access.routes[options.own] = f"{local}:{options.port}"
-    promise = stored_promise(data)
     return Joining(
         own=options.own,
-        peers={options.own, *options.peers},
+        peers=options.peers,
         data=data,
         directives=settings.directives,
         access=access,
-        promise=promise,
-        for_new_store=options.terms,
-        forced=options.force_master and promise is not None,
+        stored_promise=stored_promise(data) or 0,
+        forced=options.force_master,
     )
 
 
-def _fork_gate(options: NodeOptions, data: Path, forced: Lead | None, master: str | None) -> None:
+def _fork_gate(options: NodeOptions, data: Path) -> None:
     settings = _read_settings(options)
-    tls = settings.tls is not None
+    directives, tls = settings.directives, settings.tls is not None
+    if remedies := obstacles(directives):
+        raise NodeStartError(f"a guard cannot work with these settings; {'; '.join(remedies)}")
+    refuse_open_port(directives, options.ip, tls=tls)
     if tls:
         _check_tls_support(options.server)
+    overriding = overrides(directives, len(options.peers))
 
-    def write(
-        role: Follow | Lead, extra_lines: Sequence[str] = (), template: str = settings.template
-    ) -> None:
+    def write(template: str, extra_lines: Sequence[str], master: str | None = None) -> None:
         write_config(
             data,
             template,
             ip=options.ip,
             port=options.port,
-            role=role,
+            master=master,
             password=options.password,
-            extra_lines=[*extra_lines, *terms.config_lines],
+            extra_lines=[*overriding, *extra_lines],
             tls=tls,
         )
 
     # Bind the port first, so that starting a running node again fails before it changes the data
     # folder.
-    listeners = listen(settings.directives, options.port)
-    protect_files(data, settings.directives)
-    repair_log(settings.directives, settings.tls, data, master)
-    terms = _joining(options, settings, data, listeners)
-    server = HiddenServer(settings.directives, data, tls=tls)
+    listeners = listen(directives, options.port)
+    data.mkdir(0o700, parents=True, exist_ok=True)
+    protect_files(data, directives)
+    adopt_snapshot(directives, data)
+    others = [at for at in options.peers if at != options.own]
+    repair_log(directives, settings.tls, data, others, options.server)
+    joining = _joining(options, settings, data, listeners)
+    origin = replace(
+        keep_origin(data, options.own), peers=tuple(options.peers), bootstrap=options.bootstrap
+    )
+    server = HiddenServer(directives, data, tls=tls)
     gate = Gate(
-        own=options.own,
-        origin=keep_origin(data, options.own),
-        sentinels=_sentinels(options, settings.tls),
-        directives=settings.directives,
+        joining=joining,
+        first_start=FirstStart(joining, Gates(directives.password, settings.tls), origin),
         server=server,
         listeners=listeners,
-        record=write,
-        peers=options.peers,
-        tls=settings.tls,
-        bootstrap=options.bootstrap,
-        forced=forced,
-        terms=terms,
+        record=lambda: write(settings.template, joining.config_lines, NOWHERE),
     )
-    warn_of_exposure(data, settings.directives, options.config)
-    # Start without a master. The gate sets the master after it has read the position of the local
-    # data, which replication would overwrite.
-    write(Lead("hidden"), server.config_lines, server.template(settings.template))
+    warn_of_exposure(data, directives, options.config)
+    # This file gives the node no terms, so a node that never opens can go back to ddq 0.10.
+    write(server.template(settings.template), server.config_lines)
     server_pid = os.getpid()
     if os.fork() == 0:
         os.chdir(data)

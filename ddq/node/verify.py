@@ -1,93 +1,64 @@
-"""Checks a starting node's settings against its running server and the other hosts.
+"""Checks who can log in to a starting node, and logs the settings that hinder a failover.
 
 The configuration text is not enough: an ``aclfile`` or a ``user`` line overrides ``requirepass``,
-for example. Every finding is a warning, because a node that stays down makes the store less safe.
+for example. So the running server is checked too, before its port opens.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Collection, Iterator
 
-from ddq.config import Settings
-from ddq.node import peers as protocol
-from ddq.node.causes import REFUSED
+from ddq.access.exposure import is_loopback
 from ddq.node.local.config import Directives
 from ddq.node.local.hidden import HiddenServer
-from ddq.node.local.tls import Tls
-from ddq.node.position import State
-from ddq.node.sentinels import Sentinels
-from ddq.store.barrier import DataNodes
-from ddq.store.runtime.checks.node_settings import config_set, of_hazards, of_node
-from ddq.store.runtime.checks.server_settings import HAZARDS, QUERIED
-from ddq.store.topology import Node
+from ddq.store.unsafe_settings import config_set
+
+_HARM = "so anyone who reaches its port could read and delete all tasks"
+_SEE = "For a running store, follow docs/SECURITY.md"
 
 _log = logging.getLogger(__name__)
 
 
-async def verify_server(server: HiddenServer, directives: Directives, nodes_count: int) -> None:
-    """Override or log each unsafe setting. Call this before the server replicates.
+class OpenPortError(ValueError):
+    """Other machines could use the node without credentials; the message says what to do."""
+
+
+def refuse_open_port(directives: Directives, ip: str, *, tls: bool) -> None:
+    """Reject settings that have no credentials at all, without waiting for the server.
 
     Args:
-        nodes_count: the number of data nodes; 0 if it is not known.
+        ip: the address that the node announces.
+        tls: whether the data port uses TLS.
+
+    Raises:
+        OpenPortError: other machines can reach the node.
     """
-    config = await server.settings(*QUERIED)
-    for hazard in HAZARDS:
-        if hazard.response == "override" and hazard.is_in(config):
-            await server.call("CONFIG", "SET", hazard.name, hazard.safe)
-            config[hazard.name] = hazard.safe
-            _log.warning(
-                "this data node overrides its configuration with `%(setting)s`, because otherwise "
-                "%(why)s. Set that value on all nodes. If the store has run without it: %(remedy)s",
-                {
-                    "setting": f"{hazard.name} {hazard.safe}",
-                    "why": hazard.why,
-                    "remedy": hazard.repair,
-                },
-            )
-    if not directives.default_password and await _is_open(server, directives):
-        _log.warning(
-            "this data node needs no password, so anyone who reaches its port can read and delete "
-            "all tasks; set DDQ_NODE_PASSWORD. For a running store, follow docs/SECURITY.md"
+    has_login = directives.default_password or directives.every("aclfile", "user")
+    if not has_login and _needs_login(directives, ip, tls=tls):
+        raise OpenPortError(
+            f"the data node at {ip} has no password, {_HARM}; set DDQ_NODE_PASSWORD, or require "
+            f"TLS client certificates. {_SEE}"
         )
-    for problem in [*await _of_logins(server, directives), *_of_settings(config, nodes_count)]:
-        _log.warning("this data node has an unsafe setting: %(problem)s", {"problem": problem})
 
 
-async def _is_open(server: HiddenServer, directives: Directives) -> bool:
-    """Return whether the data port will serve a client with no password and no certificate."""
-    needs_certificate = (directives.value("tls-auth-clients") or "yes").lower() == "yes"
-    return not (server.has_tls and needs_certificate) and await server.is_open_to_anyone()
+async def verify_server(server: HiddenServer, directives: Directives, ip: str) -> None:
+    """Check the running server. Call this before its port opens.
 
-
-def _of_settings(config: dict[str, str], nodes_count: int) -> Iterator[str]:
-    nodes = DataNodes(nodes_count or 2 * int(config["min-replicas-to-write"]) + 1)
-    node = Node("this node")
-    # A node under Sentinels can become a replica, even if its settings suggest a single node.
-    hazards = of_hazards(node, config, has_replicas=True)
-    for finding in dict.fromkeys([*of_node(node, config, nodes, Settings()), *hazards]):
-        remedy = finding.remedy
-        if nodes_count and finding.found.startswith("min-replicas-to-write"):
-            remedy = (
-                f"the number of data nodes in --peers and --announce is {nodes_count}; if that is "
-                f"wrong, correct --peers and keep the setting; otherwise: {remedy}"
-            )
-        yield f"{finding.found}; {finding.why}; {remedy}"
-    if config.get(name := "replica-priority") == "0":
-        yield f"{name} is 0; the Sentinels never promote this node; {config_set(name, 100)}"
-
-
-async def _of_logins(server: HiddenServer, directives: Directives) -> list[str]:
-    problems = []
+    Raises:
+        OpenPortError: other machines can reach the node, and its default user needs no password.
+    """
     file = directives.value("aclfile") or "the configuration file"
-    if directives.default_password and await server.is_open_to_anyone():
-        problems.append(
-            f"a client needs NO PASSWORD, because {file} overrides DDQ_NODE_PASSWORD and "
-            "requirepass; once the Sentinels and all clients log in with a user name and the "
-            "password (`default:PASSWORD@` in a store URL), define the default user there as "
-            "`user default on >PASSWORD ~* &* +@all`, and restart the node"
+    problems = []
+    if await server.is_open_to_anyone():
+        problem = (
+            f"the users in {file} let a client in without a password, {_HARM}; they override "
+            "DDQ_NODE_PASSWORD and requirepass. Define the default user there as "
+            f"`user default on >PASSWORD ~* &* +@all`. {_SEE}"
         )
+        if _needs_login(directives, ip, tls=server.has_tls):
+            raise OpenPortError(problem)
+        if directives.default_password:
+            problems.append(problem)
     user, password = directives.logins[0]
     if await server.rejects(user or "default", password):
         problems.append(
@@ -95,23 +66,18 @@ async def _of_logins(server: HiddenServer, directives: Directives) -> list[str]:
             f"nodes with the same settings cannot replicate from it; correct that user in {file}, "
             "or masteruser and DDQ_NODE_PASSWORD"
         )
-    return problems
+    if (await server.settings(name := "replica-priority"))[name] == "0":
+        problems.append(f"{name} is 0, so no Sentinel promotes it; {config_set(name, 100)}")
+    for problem in problems:
+        _log.warning("this data node has a wrong setting: %(problem)s", {"problem": problem})
 
 
-async def verify_addresses(
-    peers: Collection[str], sentinels: Sentinels, password: str | None, tls: Tls | None
-) -> None:
-    """Log the peers and Sentinels that do not respond, before a cold start needs them."""
-    causes: dict[str, str] = {}
-    reports, (_, silent) = await asyncio.gather(
-        protocol.query_all(peers, password, tls, causes), sentinels.views()
-    )
-    for peer, report in reports.items():
-        if report is State.UNREACHABLE:
-            _log.warning(
-                "--peers lists %(peer)s, which %(cause)s. A cold start would wait for that node; "
-                "if it was replaced, correct --peers in this node's start-up settings",
-                {"peer": peer, "cause": causes.get(peer, REFUSED)},
-            )
-    for problem in silent:
-        _log.warning("a Sentinel in --sentinels cannot be used: %(problem)s", {"problem": problem})
+def _needs_login(directives: Directives, ip: str, *, tls: bool) -> bool:
+    """Return whether other machines can reach the data port without a client certificate."""
+    if tls and (directives.value("tls-auth-clients") or "yes").lower() == "yes":
+        return False
+    bound = (directives.every("bind") or [["*"]])[-1]
+    is_local = all(is_loopback(address.removeprefix("-")) for address in bound)
+    # In protected mode, the server admits only local clients without a password.
+    is_protected = (directives.value("protected-mode") or "yes").lower() == "yes"
+    return not (is_loopback(ip) and (is_local or is_protected))

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
-from ddq.node.decision import Follow, Lead
 from ddq.node.position import Position
 from ddq.store.runtime.server_words import quoted, split_words
 
@@ -65,7 +64,7 @@ def write_config(
     *,
     ip: str,
     port: int,
-    role: Follow | Lead,
+    master: str | None = None,
     password: str | None = None,
     extra_lines: Sequence[str] = (),
     tls: bool = False,
@@ -79,6 +78,7 @@ def write_config(
         ip, port: the node's address as the Sentinels know it. The node announces it to its master.
         The master would otherwise report the connection's source address, which is wrong behind NAT
         or a Kubernetes Service.
+        master: the ip:port that the server copies.
         password: the password for clients and for replication; None keeps the template's, if any.
         extra_lines: settings that override all others.
         tls: whether the port is the server's ``tls-port``. The node then has no plaintext port.
@@ -89,8 +89,8 @@ def write_config(
     lines = [*kept, *ports, f"dir {quoted(str(data))}", *announced]
     if password:
         lines += [f"{name} {quoted(password)}" for name in ("requirepass", "masterauth")]
-    if isinstance(role, Follow):
-        ip, _, master_port = role.master.rpartition(":")
+    if master:
+        ip, _, master_port = master.rpartition(":")
         lines.append(f"replicaof {ip} {master_port}")
     path = data / NAME
     fresh = data / f".{NAME}.new"
@@ -115,7 +115,7 @@ def keep_origin(data: Path, own: str | None = None) -> Position:
     is saved as ``node.conf.previous``, because this start overwrites it.
 
     Args:
-        own: the node's ip:port, for ``Position.ran_here``.
+        own: the node's ip:port, which tells its own folder from a copy of another node's.
     """
     current, previous = data / NAME, data / PREVIOUS_NAME
     if current.exists() and Directives.of_file(current).has_open_port:
@@ -131,10 +131,10 @@ def keep_origin(data: Path, own: str | None = None) -> Position:
         own_lines = _parse(previous.read_text(encoding="utf-8", errors="replace"), depth=0)
         followed = [words[1:] for words in own_lines if words[0].lower() in _ROLE]
     if followed:
-        return Position(followed=":".join(followed[-1]), ran_here=ran_here)
+        return Position(followed=":".join(followed[-1]))
     if directives.value("port") is None:
         return Position()
-    return Position(master_since_ms=previous.stat().st_mtime_ns // 1_000_000, ran_here=ran_here)
+    return Position(master_since_ms=previous.stat().st_mtime_ns // 1_000_000)
 
 
 class Directives:

@@ -1,10 +1,9 @@
-"""Reads how recent a server's data is (its Position), from the local server or the master."""
+"""Reads how recent a server's data is (its Position)."""
 
 from __future__ import annotations
 
-import functools
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
 
 import redis.asyncio
@@ -12,9 +11,8 @@ import redis.exceptions
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from ddq.node.local.config import Directives
 from ddq.node.local.tls import Tls
-from ddq.node.position import Position, Start, State, decode_starts
+from ddq.node.position import Position, Start, decode_starts
 from ddq.store.schema.keys import STARTS, TERM, TOPICS
 
 Connect: TypeAlias = Callable[[int], redis.asyncio.Redis]
@@ -31,23 +29,17 @@ def databases(info: Mapping[str, Any]) -> list[int]:
 
 async def read_position(connect: Connect, info: dict[str, Any]) -> Position:
     """Return the position of the data in all databases that INFO lists."""
-    numbers, starts = databases(info), await _read_starts(connect)
-    keys_count = sum(info[f"db{db}"]["keys"] for db in numbers)
-    empty = keys_count <= bool(starts)
-    if keys_count == bool(starts) + 1:
-        async with connect(0) as client:
-            empty = any(await client.hmget(TERM, ["store"]))
-    return Position(await read_shards(connect, numbers), empty=empty, starts=starts)
-
-
-async def read_shards(connect: Connect, numbers: Iterable[int]) -> dict[str, tuple[int, int]]:
-    """Return ``Position.shards`` for these databases."""
-    found: dict[str, tuple[int, int]] = {}
+    numbers = databases(info)
+    async with connect(0) as client:
+        starts = parse_starts(await client.get(STARTS))
+        own_keys_count = await client.exists(STARTS, TERM)
+    shards: dict[str, tuple[int, int]] = {}
     for db in numbers:
         async with connect(db) as client:
             keys = [key async for key in client.scan_iter("ddq:control:*", _SCAN_COUNT, "hash")]
-            found |= await _read_counters(client, db, keys)
-    return found
+            shards |= await _read_counters(client, db, keys)
+    keys_count = sum(info[f"db{db}"]["keys"] for db in numbers)
+    return Position(shards, empty=keys_count <= own_keys_count, starts=starts)
 
 
 def connect_to(
@@ -69,39 +61,6 @@ def connect_to(
     )
 
 
-async def read_master(
-    master: str, own: Position, directives: Directives, tls: Tls | None
-) -> Position | State:
-    """Return the running master's position, limited to the shards that this node has.
-
-    If the position cannot be read, return the master's State instead. DENIED means that neither the
-    replication user nor the default user may read it.
-    """
-    for login in directives.logins:
-        try:
-            return await _read_for(functools.partial(connect_to, master, tls, *login), own)
-        except redis.exceptions.AuthenticationError:
-            continue
-        except redis.exceptions.ResponseError as error:
-            if str(error).startswith(("BUSY", "MASTERDOWN")):
-                return State.LOADING
-        except (OSError, redis.exceptions.RedisError):
-            return State.UNREACHABLE
-    return State.DENIED
-
-
-async def _read_for(connect: Connect, own: Position) -> Position:
-    keys: dict[int, list[bytes]] = {}
-    for name in own.shards:
-        db, _, key = name.partition(" ")
-        keys.setdefault(int(db), []).extend([] if key == TOPICS else [key.encode()])
-    shards: dict[str, tuple[int, int]] = {}
-    for number, control_keys in keys.items():
-        async with connect(number) as client:
-            shards |= await _read_counters(client, number, control_keys)
-    return Position(shards, starts=await _read_starts(connect))
-
-
 async def _read_counters(
     client: redis.asyncio.Redis, db: int, keys: list[bytes]
 ) -> dict[str, tuple[int, int]]:
@@ -115,18 +74,15 @@ async def _read_counters(
         if isinstance(reply, list):
             name = f"{db} {key.decode(errors='backslashreplace')}"
             found[name] = (_number(reply[0]), 0 if len(reply) == 1 else _number(reply[1]))
-        elif isinstance(reply, redis.exceptions.NoPermissionError) or "BUSY" in str(reply):
-            raise reply
     return found
 
 
-async def _read_starts(connect: Connect) -> tuple[Start, ...]:
-    async with connect(0) as client:
-        stored = await client.get(STARTS)
+def parse_starts(stored: bytes | str | None) -> tuple[Start, ...]:
+    """Return the starts in the value of the key STARTS."""
     try:
         return decode_starts(json.loads(stored or "[]"))
     except (KeyError, TypeError, ValueError):
-        # Treat a damaged list as empty. Every node does the same, and the next cold start
+        # Treat a damaged list as empty. Every node does the same, and the first start
         # overwrites it.
         return ()
 

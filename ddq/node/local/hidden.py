@@ -16,7 +16,7 @@ from redis.backoff import NoBackoff
 
 from ddq.node.local.acl_copy import AclCopy
 from ddq.node.local.config import Directives, inline_includes
-from ddq.node.local.contents import databases, read_position, read_shards
+from ddq.node.local.contents import read_position
 from ddq.node.local.replay_rights import revoking_rules, with_replay_rights
 from ddq.node.position import Position, Start, encode_starts
 from ddq.store.schema.keys import STARTS
@@ -24,7 +24,6 @@ from ddq.store.schema.keys import STARTS
 # Relative to the data folder, because the path of a socket is limited to about 100 bytes.
 _SOCKET = "node.sock"
 _USER = "ddq-node"
-_PAUSE_MS = 365 * 24 * 3_600_000
 # The settings that could block a write: a hidden server has no replicas, and may be out of memory.
 _WRITE_LIMITS = ("min-replicas-to-write", "maxmemory")
 
@@ -108,43 +107,9 @@ class HiddenServer:
             return None
         return None if info["loading"] else info
 
-    async def listens(self) -> bool:
-        """Return whether the server accepts connections."""
-        try:
-            await self._client.info("server")
-        except redis.exceptions.ConnectionError:
-            return False
-        return True
-
-    async def shards(self, info: dict[str, Any]) -> dict[str, tuple[int, int]]:
-        """Return ``Position.shards`` for the databases that INFO lists."""
-        return await read_shards(self._connect, databases(info))
-
-    async def position(self, info: dict[str, Any]) -> Position:
+    async def position(self) -> Position:
         """Return the position of the loaded data."""
-        return await read_position(self._connect, info)
-
-    async def follow(self, master: str | None) -> None:
-        """Replicate from the master at ip:port, or stop replicating if ``master`` is None."""
-        ip, _, port = master.rpartition(":") if master else ("NO", "", "ONE")
-        if master:
-            # After a full sync the server rewrites its append-only file, and its disk has the old
-            # data until that is done. Pausing keeps it from applying and acknowledging further
-            # writes in the meantime.
-            await self._pause("PAUSE", _PAUSE_MS, "WRITE")
-        await self.call("REPLICAOF", ip, port)
-
-    async def _pause(self, *arguments: str | int) -> None:
-        # Ignore errors, because the CLIENT command may be disabled.
-        with contextlib.suppress(redis.exceptions.ResponseError):
-            await self.call("CLIENT", *arguments)
-
-    async def admits_as_default_user(self, password: str | None) -> bool:
-        """Return whether this password logs in the default user with all commands and channels."""
-        user = await self._user("default")
-        if not user or not _admits(user, password):
-            return False
-        return bool(user[b"commands"] == b"+@all" and user[b"channels"] == b"&*")
+        return await read_position(self._connect, await self._client.info("keyspace"))
 
     async def rejects(self, name: str, password: str | None) -> bool:
         """Return whether the server is known to reject this login."""
@@ -186,7 +151,6 @@ class HiddenServer:
 
     async def write(self, *command: str | int) -> None:
         """Run a command that writes. The server must not be replicating."""
-        await self._pause("UNPAUSE")
         limits = await self.call("CONFIG", "GET", *_WRITE_LIMITS)
         await self.call("CONFIG", "SET", *(word for name in _WRITE_LIMITS for word in (name, 0)))
         await self.call(*command)
@@ -197,7 +161,6 @@ class HiddenServer:
         await self._revoke_replay_rights()
         if self._acl_copy is not None:
             self._acl_copy.link_to_original()
-        await self._pause("UNPAUSE")
         await self.call("CONFIG", "SET", "tls-port" if self.has_tls else "port", port)
         # Ignore errors: deleting the user closes this connection, and Sentinel may have closed it
         # already.

@@ -9,13 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import redis.exceptions
-
-from ddq.node.causes import describe
-from ddq.node.local.config import Login
-from ddq.node.local.contents import connect_to
 from ddq.node.local.hidden import has_synchronized
-from ddq.node.local.tls import Tls
 
 _MIB = 1024 * 1024
 # The server deletes a failed copy at once, so a sample seldom shows a disk that is entirely full.
@@ -57,24 +51,3 @@ class DiskWatch:
             )
         else:
             self.problem = "it cannot write its append-only file; the server's log says why"
-
-
-async def login_problem(master: str, login: Login, tls: Tls | None) -> str | None:
-    """Return why the master rejects the replication user, or None."""
-    try:
-        async with connect_to(master, tls, *login) as client:
-            await client.ping()
-    except redis.exceptions.NoPermissionError:
-        # A replica needs no PING.
-        return None
-    except (OSError, redis.exceptions.RedisError) as error:
-        problem = f"the master {master} {describe(error, tls=tls is not None)}"
-        if "without any password configured" in str(error):
-            problem += (
-                "; the master needs no password yet, so add `masteruser default` to this node's "
-                "configuration file and restart this node"
-            )
-        elif isinstance(error, redis.exceptions.AuthenticationError):
-            problem += "; restart this node with the master's DDQ_NODE_PASSWORD and masteruser"
-        return problem
-    return None

@@ -2,22 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from pathlib import Path
 
 from ddq.node.local.config import NAME, PREVIOUS_NAME, Directives
 from ddq.node.terms.access import GUARD_COMMANDS
-from ddq.node.terms.membership import NODES_MIN_COUNT
 from ddq.node.terms.state import term_of
 
-# For each setting, under each of its names: the value that rules terms out.
-_EXCLUDED = {
-    ("daemonize",): "yes",
-    ("repl-diskless-sync",): "no",
-    ("replica-read-only", "slave-read-only"): "no",
-    ("replica-serve-stale-data", "slave-serve-stale-data"): "no",
-    ("min-replicas-max-lag", "min-slaves-max-lag"): "0",
-}
 # Scripts and replicas know these commands by their usual names only.
 _FIXED_NAMES = ("AUTH", "DEL", "EXEC", "INFO", "MULTI", "PSYNC", "SELECT", "SYNC")
 
@@ -36,20 +26,16 @@ def stored_promise(data: Path) -> int | None:
     return None
 
 
-def obstacles(directives: Directives, peers: Collection[str]) -> list[str]:
-    """Return what an operator must change before this node can use terms."""
-    found = [
-        f"remove `{names[0]} {value}`"
-        for names, value in _EXCLUDED.items()
-        if (directives.value(*names) or "").lower() == value
-    ]
-    if len(peers) < NODES_MIN_COUNT:
-        found.append(f"list all data nodes, at least {NODES_MIN_COUNT}, in --peers")
-    if not directives.min_replicas_count:
-        found.append(f"set `min-replicas-to-write {max(1, len(peers) // 2)}`")
+def obstacles(directives: Directives) -> list[str]:
+    """Return what an operator must change before this node can start; see also overrides.py."""
     needed = {command[0] for command in GUARD_COMMANDS}
-    return found + [
+    found = [
         f"remove `rename-command {name}`"
         for name, new_name in directives.renamed.items()
         if name in _FIXED_NAMES or (name in needed and not new_name)
     ]
+    try:
+        f"{directives.password}{directives.default_password}".encode()
+    except UnicodeEncodeError:
+        found.append("use a password that is valid UTF-8")
+    return found

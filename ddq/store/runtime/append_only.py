@@ -4,12 +4,26 @@ from __future__ import annotations
 
 import logging
 import os
-import shlex
+import subprocess
+import tempfile
+import time
 from pathlib import Path
 from typing import BinaryIO
 
-from ddq.store.runtime.open_transaction import BLOCK_BYTES, find_last, open_transaction_at
+import redis
+
+from ddq.store.runtime.open_transaction import BLOCK_BYTES, open_transaction_at
+from ddq.store.runtime.server_words import split_words
 from ddq.store.schema.keys import TOPICS
+
+_POLL_S = 0.02
+_HAS_TOPICS = """
+local db = 0
+while redis.pcall('SELECT', db).ok do
+  if redis.call('EXISTS', KEYS[1]) == 1 then return 1 end
+  db = db + 1
+end
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -19,7 +33,12 @@ class AllZerosError(Exception):
 
 
 def trim_zeros(
-    data: Path, dirname: str | None = None, filename: str | None = None, *, may_empty: bool = False
+    data: Path,
+    server: Path,
+    dirname: str | None = None,
+    filename: str | None = None,
+    *,
+    may_empty: bool = False,
 ) -> None:
     """Remove the zeros at the end of the file that the server last appended to.
 
@@ -29,6 +48,7 @@ def trim_zeros(
 
     Args:
         data: the data folder, which no running server may be using.
+        server: the path of the Valkey or Redis binary.
         dirname, filename: the server's ``appenddirname`` and ``appendfilename``, if they are set.
         may_empty: whether another node has the data, so that none needs to remain.
 
@@ -36,7 +56,7 @@ def trim_zeros(
         OSError: the file cannot be read or shortened.
         AllZerosError: the file has only zeros, and no earlier file has data. Nothing is changed.
     """
-    manifest = _manifest(data, dirname, filename)
+    manifest = manifest_of(data, dirname, filename)
     # Only an increment is trimmed. A base file is binary, and may end in zeros when intact.
     increments = _listed(manifest, "i")
     if not increments or not (path := increments.pop()).exists():
@@ -46,7 +66,7 @@ def trim_zeros(
         end = _end_of_contents(file, size)
         if end == size:
             return
-        if not (end or may_empty or _has_data(_listed(manifest, "b"), increments)):
+        if not (end or may_empty or _has_data(server, _listed(manifest, "b"), increments)):
             raise AllZerosError(
                 f"the append-only file {path} holds only zeros ({size} bytes), so its data is "
                 f"lost; check the disk. To start empty, for example to restore a backup, move "
@@ -68,7 +88,7 @@ def trim_transaction(data: Path, dirname: str | None = None, filename: str | Non
     servers remove only that command, and append to the rest. The start after that would then apply
     the first half of a script.
     """
-    increments = _listed(_manifest(data, dirname, filename), "i")
+    increments = _listed(manifest_of(data, dirname, filename), "i")
     if not increments or not (path := increments[-1]).exists() or not path.stat().st_size:
         return
     with path.open("r+b") as file:
@@ -84,27 +104,46 @@ def trim_transaction(data: Path, dirname: str | None = None, filename: str | Non
     )
 
 
-def _manifest(data: Path, dirname: str | None, filename: str | None) -> Path:
+def manifest_of(data: Path, dirname: str | None, filename: str | None) -> Path:
+    """Return the file that lists the parts of the log; see ``trim_zeros``."""
     return data / (dirname or "appendonlydir") / f"{filename or 'appendonly.aof'}.manifest"
 
 
-def _has_data(bases: list[Path], increments: list[Path]) -> bool:
+def _has_data(server: Path, bases: list[Path], increments: list[Path]) -> bool:
     """Return whether the earlier files hold data. A new store's base has no topics."""
-    # Both encodings keep a short key as it is. The prefixes exclude keys that only contain it.
-    key = TOPICS.encode()
-    marks = bytes([len(key)]) + key, b"\r\n" + key
-    for base in (each for each in bases if each.stat().st_size):
-        with base.open("rb") as file:
-            if any(find_last(file, mark) is not None for mark in marks):
-                return True
-    return any(each.stat().st_size for each in increments)
+    return any(each.stat().st_size for each in increments) or any(
+        _may_have_topics(server, base) for base in bases
+    )
+
+
+def _may_have_topics(server: Path, base: Path) -> bool:
+    """Load a base file in a private server, because its encoding depends on the server."""
+    with tempfile.TemporaryDirectory(prefix="ddq-") as folder:
+        # Without a manifest, a server takes this file as its base.
+        Path(folder, "appendonly.aof").symlink_to(base.absolute())
+        socket = f"{folder}/socket"
+        settings = "--port 0 --appendonly yes --aof-load-truncated no --unixsocket"
+        command = [str(server), *settings.split(), socket]
+        with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
+            try:
+                while process.poll() is None:
+                    try:
+                        with redis.Redis(
+                            unix_socket_path=socket, protocol=2, socket_timeout=None, retry=None
+                        ) as client:
+                            return bool(client.eval(_HAS_TOPICS, 1, TOPICS))
+                    except redis.ConnectionError:
+                        time.sleep(_POLL_S)
+            finally:
+                process.kill()
+    # The file is damaged, or needs the operator's settings. The real start then reports any error.
+    return True
 
 
 def _listed(manifest: Path, kind: str) -> list[Path]:
     """Return the manifest's base files ("b") or incremental files ("i"), oldest first."""
     try:
-        lines = manifest.read_text(encoding="utf-8").splitlines()
-        rows = [shlex.split(line) for line in lines if not line.startswith("#")]
+        rows = map(split_words, manifest.read_text(encoding="utf-8").split("\n"))
         entries = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows]
         names = [entry["file"] for entry in entries if entry.get("type") == kind]
     except (FileNotFoundError, KeyError, ValueError):

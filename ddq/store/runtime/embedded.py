@@ -131,7 +131,7 @@ class EmbeddedStore:
             # Two servers on one append-only file would destroy it.
             self._lock = (self.folder / "lock").open("w")
             await self._wait_for_folder(self._lock)
-            trim_zeros(self.folder)
+            trim_zeros(self.folder, self._server)
             trim_transaction(self.folder)
         except AllZerosError as error:
             self._give_folder_free()

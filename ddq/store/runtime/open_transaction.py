@@ -16,7 +16,7 @@ _LINE_END = b"\r\n"
 
 def open_transaction_at(log: BinaryIO) -> int | None:
     """Return the offset of the log's last MULTI, if no EXEC follows and nothing is malformed."""
-    last, log_bytes = find_last(log, _MULTI), log.seek(0, os.SEEK_END)
+    last, log_bytes = _find_last(log, _MULTI), log.seek(0, os.SEEK_END)
     if last is None or _is_finished(log, last, log_bytes):
         return None
     # A payload can contain the same bytes, so only reading from the start shows a real command.
@@ -38,7 +38,7 @@ def open_transaction_at(log: BinaryIO) -> int | None:
         return None
 
 
-def find_last(file: BinaryIO, mark: bytes) -> int | None:
+def _find_last(file: BinaryIO, mark: bytes) -> int | None:
     """Return the offset of the last occurrence of ``mark`` in the file, or None."""
     for start in reversed(range(0, file.seek(0, os.SEEK_END), BLOCK_BYTES)):
         file.seek(start)

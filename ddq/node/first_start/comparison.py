@@ -1,97 +1,40 @@
-"""Chooses the node for a *cold start*: a restart of the store when no data node is running.
+"""Compares the data of nodes that have no terms. Uses no I/O and no clock.
 
 Each waiting node reports a *position*, which says how recent its data is (position.py). The *named
-master* is the node that a majority of the Sentinels reports as master. This module uses no I/O and
-no clock. ADR 013 gives the reasons for each rule.
+master* is the node that the Sentinels report as master. ADR 013 gives the reasons for each rule.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 
-from ddq.node.decision import Wait
-from ddq.node.position import Position, Report, State
-
-STATUS_HINT = "`ddq cold-start status` shows how recent each node's data is"
+from ddq.node.position import Position, Start, last_id
 
 
-@dataclass(frozen=True, slots=True)
-class Elect:
-    """The decision that this node (ip:port) has every acknowledged write and may open its port."""
-
-    node: str
-
-
-def decide_cold_start(
-    reports: Mapping[str, Report],
-    *,
-    master: str,
-    min_replicas_count: int = 0,
-    peers: Collection[str] = (),
-    elected: bool = True,
-) -> Elect | Wait:
-    """Return the node whose data restarts the store, or the reason why all nodes keep waiting.
+def accounts_for(starts: Sequence[Start], own: Position, *, is_same_store: bool) -> bool:
+    """Return whether a store with terms and these starts has made a node's data obsolete.
 
     Args:
-        reports: the report of every known data node, by ip:port.
-        master: the node that a majority of the Sentinels reports as master.
-        min_replicas_count: the nodes' ``min-replicas-to-write``, which is a majority minus one.
-        peers: the configured data nodes. All of them must report their position.
-        elected: see ``newest``.
+        is_same_store: whether the node's stamp has that store's id.
     """
-    if running := sorted(node for node, report in reports.items() if report is State.RUNNING):
-        return Wait(f"the Sentinels can elect {', '.join(running)}")
-    positions = {node: each for node, each in reports.items() if isinstance(each, Position)}
-    if len(reports) == 1:
-        return Wait("the Sentinels know no replica to compare the data with")
-    if len(positions) < len(reports) and not (
-        positions.keys() >= set(peers) and _is_whole(reports, master, min_replicas_count)
-    ):
-        missing = ", ".join(
-            f"{node} ({report.value})"
-            for node, report in sorted(reports.items())
-            if isinstance(report, State)
-        )
-        return Wait(f"no data node is running, and the newest data may be on {missing}")
-    chosen = newest(positions, master=master, elected=elected)
-    if chosen is None:
-        return Wait("no data node is running, and their data has diverged")
-    empty_count = sum(position.empty for position in positions.values())
-    if chosen != master and empty_count > len(positions) // 2:
-        return Wait("no data node is running, and a majority of them has lost its data")
-    return Elect(chosen)
-
-
-def _is_whole(reports: Mapping[str, Report], master: str, min_replicas_count: int) -> bool:
-    """Return whether enough nodes have data to form a full group, so the rest can be ignored.
-
-    The unreachable nodes are then stale entries: Sentinels remember a replaced node or a temporary
-    replica until SENTINEL RESET.
-    """
-    with_data = [
-        node for node, each in reports.items() if isinstance(each, Position) and not each.empty
-    ]
-    return (
-        min_replicas_count > 0
-        and len(with_data) > max(2 * min_replicas_count, len(reports) // 2)
-        and master in with_data
-        and all(
-            isinstance(each, Position) or each is State.UNREACHABLE for each in reports.values()
-        )
-    )
+    history = last_id(starts)
+    if (history or is_same_store) and history in {last_id(own.starts), own.reach.history}:
+        # The store enabled its terms within this node's history, while all nodes were in sync.
+        return True
+    return any(start.supersedes(own) for start in starts)
 
 
 def newest(positions: Mapping[str, Position], *, master: str, elected: bool = True) -> str | None:
     """Return the node that has every acknowledged write of these nodes; None if that is unclear.
 
     Args:
-        master: the node that a majority of the Sentinels reports as master.
+        master: the node that the Sentinels report as master.
         elected: whether the Sentinels remember electing that master. If not, they may only be
             repeating their initial configuration, which says nothing about the data.
     """
     positions = _without_superseded(positions)
-    if len({each.reach.history for each in positions.values() if not each.empty}) > 1:
+    full = [each for each in positions.values() if not each.empty]
+    if len({each.reach.history for each in full}) > 1 or len({at.store for at in full} - {""}) > 1:
         return None
     return (_newest_by_sentinels if elected else _newest_by_folders)(positions, master)
 
