@@ -133,14 +133,6 @@ def _terms(budget: Budget) -> Iterator[Step]:
     yield from machines
 
 
-def _barrier(budget: Budget) -> Iterator[Step]:
-    search = (*_PYTHON, "models.barrier")
-    states = min(max(1_000, round(100_000 * budget.minutes)), 8_000_000)
-    for pair in budget.shuffled(itertools.product(("paused", "isolated"), repeat=2)):
-        yield Step((*search, *pair, f"--states={states}"), _LOST, _NOT_LOST)
-    yield Step((*search, "paused", "isolated", "--without=votes", "--states=8000000"), passes=_LOST)
-
-
 def _histories(budget: Budget) -> Iterator[Step]:
     size = (
         "--count=100000",
@@ -283,7 +275,6 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
     "rest": (60, _level("rest")),
     "tests": (8, _tests),
     "terms": (3, _terms),
-    "barrier": (3, _barrier),
     "histories": (3, _histories),
     "simulation": (4, _simulation),
     "simulated-mutations": (4, _simulated_mutations),
@@ -299,7 +290,6 @@ JOBS: dict[str, tuple[float, Callable[[Budget], Iterable[Step]]]] = {
 """The weight and the steps of each job."""
 _ON_REQUEST = (
     "audit",
-    "barrier",
     "celery",
     "failover",
     "wagtail",

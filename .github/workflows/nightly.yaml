@@ -1,7 +1,7 @@
 # The checks that take too long for every push. Each job has a time budget, and the seed decides what
 # it spends it on. `make nightly-jobs MINUTES=60` runs the same jobs locally; see tools/nightly.py.
 #
-# The budgets total 1,340 runner-minutes for each branch. To spend less, set the repository variable
+# The budgets total 1,400 runner-minutes for each branch. To spend less, set the repository variable
 # NIGHTLY_SCALE to a fraction, such as 0.25; see docs/VERIFICATION.md.
 name: nightly
 
@@ -74,7 +74,8 @@ jobs:
           - { job: chaos-full, minutes: 30 }
           - { job: chaos, minutes: 60, store: valkey-9 }
           - { job: chaos, minutes: 60, store: valkey-8 }
-          - { job: chaos, minutes: 60, store: "redis:8-bookworm" }
+          - { job: chaos, minutes: 60, store: "valkey/valkey:latest" }
+          - { job: chaos, minutes: 60, store: "redis:latest" }
           - { job: chaos, minutes: 60, store: "redis:7.2-bookworm" }
     env:
       JOB: ${{ matrix.job }}

@@ -29,7 +29,7 @@ def commands(workflow: Path) -> Iterator[str]:
 
 
 def test_there_are_four() -> None:
-    assert [workflow.stem for workflow in WORKFLOWS] == ["barrier", "ci", "nightly", "release"]
+    assert [workflow.stem for workflow in WORKFLOWS] == ["ci", "nightly", "release"]
 
 
 @pytest.mark.parametrize("workflow", WORKFLOWS, ids=lambda path: path.name)
