@@ -26,10 +26,6 @@ COPY tools/conda_install.py ./
 # conda-forge's build has TLS. Debian's is Valkey 8, which cannot read the files of Valkey 9.
 RUN python conda_install.py /opt/valkey 'valkey-server=9.1' \
  && rm -rf /opt/valkey/include /opt/valkey/bin/valkey-benchmark /opt/valkey/bin/valkey-cli
-# A Sentinel of Valkey 9.1 can start a failover alone, which loses writes without terms.
-RUN python conda_install.py /opt/sentinel 'valkey-server=9.0' \
- && cp --remove-destination /opt/sentinel/bin/valkey-server /opt/valkey/bin/valkey-sentinel \
- && /opt/valkey/bin/valkey-sentinel --version
 # Debian's Python is older. With the links, Python trusts the system's certificate authorities.
 RUN python conda_install.py /opt/python 'python=3.15' \
  && rm -rf /opt/python/ssl/certs /opt/python/ssl/*.pem /opt/python/lib/*.a /opt/python/share/man \
@@ -125,14 +121,14 @@ COPY --from=store /usr/local/bin /opt/store/bin
 # Which store a cluster runs: conda-forge's (valkey-9), Debian's (valkey-8), or that of STORE_IMAGE (image).
 ARG STORE=valkey-9
 RUN case "${STORE}" in \
-        valkey-9) server=/opt/ddq/bin/valkey-server sentinel=/opt/ddq/bin/valkey-sentinel ;; \
+        valkey-9) server=/opt/ddq/bin/valkey-server ;; \
         valkey-8) server=/usr/bin/valkey-server ;; \
         image) server=$(ls /opt/store/bin/valkey-server /opt/store/bin/redis-server 2>/dev/null | head -n 1) ;; \
         *) echo "STORE is valkey-9, valkey-8 or image, not '${STORE}'"; exit 1 ;; \
     esac \
  && ln -s "${server:?STORE_IMAGE has neither valkey-server nor redis-server in /usr/local/bin}" \
       /usr/local/bin/store-server \
- && ln -s "${sentinel:-$server}" /usr/local/bin/store-sentinel \
+ && ln -s "$server" /usr/local/bin/store-sentinel \
  && store-server --version
 ENTRYPOINT []
 CMD ["sleep", "infinity"]

@@ -24,7 +24,6 @@ x-data-environment: &data-environment
 # A Sentinel writes what it learns into its configuration, so only the password is replaced at a start.
 # A new Sentinel takes down-after from the running Sentinels, because their values must be equal.
 # Addresses are fixed: a Sentinel that looks up the name of a dead host blocks.
-# valkey-sentinel is Valkey 9.0, which does not know the ACL rule alldbs in a file that Valkey 9.1 wrote.
 x-sentinel: &sentinel
   extends: { file: common.yaml, service: data }
   entrypoint: ["sh", "-c"]
@@ -43,7 +42,6 @@ x-sentinel: &sentinel
       END
       grep -Ev '^(requirepass|user default|sentinel auth-pass) ' sentinel.conf >sentinel.new &&
         printf '%s %s\n' requirepass "$$REDISCLI_AUTH" 'sentinel auth-pass mymaster' "$$REDISCLI_AUTH" >>sentinel.new &&
-        sed -i '/^user /s/ alldbs//' sentinel.new &&
         sync sentinel.new && mv sentinel.new sentinel.conf &&
         exec valkey-sentinel sentinel.conf --sentinel
   healthcheck: { test: ["CMD", "valkey-cli", "-e", "-p", "26379", "ping"] }

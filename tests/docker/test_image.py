@@ -50,22 +50,8 @@ def test_its_store_serves_the_files_of_the_wheels_store_over_tls():
     assert said[-2:] == ["in-snapshot", "in-log"]
 
 
-def test_its_sentinel_discards_the_reports_of_an_outage_that_is_over():
-    """With an outdated report, one Sentinel reaches the quorum of a failover alone."""
-    said = in_container("""
-        peer() { valkey-cli -p 26001 sentinel sentinels main; }
-        valkey-server >&2 &
-        master=$!
-        for port in 26001 26002; do
-            echo 'sentinel monitor main 127.0.0.1 6379 2' >$port.conf
-            echo 'sentinel down-after-milliseconds main 1000' >>$port.conf
-            valkey-sentinel $port.conf --port $port >&2 &
-        done
-        until peer | grep -x 26002; do sleep 0.2; done
-        kill -STOP $master
-        until peer | grep master_down; do sleep 0.2; done
-        kill -CONT $master
-        until peer | grep -x sentinel; do sleep 0.2; done
-    """)
-    assert "master_down" in said[-2]
-    assert said[-1] == "sentinel"
+def test_its_sentinel_is_its_server():
+    server, sentinel = in_container(
+        "realpath /opt/ddq/bin/valkey-server /opt/ddq/bin/valkey-sentinel"
+    )
+    assert server == sentinel

@@ -86,8 +86,3 @@ def test_a_new_file_monitors_the_current_master(start, tmp_path, responses, mast
     for address, response in responses.items():
         (tmp_path / f"response-{address}").write_text(response)
     assert f"sentinel monitor mymaster {master} 6379 2" in start()
-
-
-def test_a_user_that_valkey_9_1_has_saved_is_readable_for_9_0(start, tmp_path):
-    (tmp_path / "sentinel.conf").write_text(f"{LEARNED}user ops on #45 ~* &* alldbs +ping\n")
-    assert "user ops on #45 ~* &* +ping" in start()

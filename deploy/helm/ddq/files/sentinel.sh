@@ -62,8 +62,6 @@ cd /var/lib/ddq
     echo "requirepass $REDISCLI_AUTH"
     echo "sentinel auth-pass mymaster $REDISCLI_AUTH"
 } >sentinel.new
-# valkey-sentinel is Valkey 9.0, which does not know the ACL rule alldbs in a file that Valkey 9.1 wrote.
-sed -i '/^user /s/ alldbs//' sentinel.new
 sync sentinel.new
 mv sentinel.new sentinel.conf
 exec valkey-sentinel sentinel.conf --sentinel
