@@ -6,7 +6,7 @@ examples of each alert deploy/prometheus/ddq.rules.test.yaml for `promtool test 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -397,15 +397,6 @@ ALERTS = (
         quiet={'ddq_store_errors_total{reason="WRITE_OUTCOME_UNKNOWN"}': growing(STEP_S)},
     ),
     Alert(
-        "DdqBarriersBreak", "warning", 0,
-        "sum(increase(ddq_barrier_breaks_total[10m])) > 5",
-        "the master, a replica or a server stalls repeatedly. After each stall, QUORUM writes "
-        "temporarily need every replica instead of a majority",
-        "check for paused hosts, slow disks, and packet loss between the data nodes",
-        fires={"ddq_barrier_breaks_total": growing(1)},
-        quiet={"ddq_barrier_breaks_total": once(4)},
-    ),
-    Alert(
         "DdqBarriersSlow", "warning", 5,
         "histogram_quantile(0.99, sum by (le) (rate(ddq_barrier_seconds_bucket[5m]))) > 1",
         "replicas take more than a second to confirm some writes, which delays requests at QUORUM "
@@ -490,9 +481,9 @@ ALERTS = (
 """Worst first."""
 
 
-def rules() -> str:
-    """deploy/prometheus/ddq.rules.yaml."""
-    return _yaml({"groups": [{"name": "ddq", "rules": [_rule(alert) for alert in ALERTS]}]})
+def rules(alerts: Iterable[Alert] = ALERTS) -> str:
+    """Return the rules for a Prometheus that watches one deployment."""
+    return _yaml({"groups": [{"name": "ddq", "rules": [_rule(alert) for alert in alerts]}]})
 
 
 def rule_tests() -> str:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
@@ -11,9 +12,14 @@ import yaml
 
 from ddq.config import Settings, setting_names
 from ddq.node.local.config import DEFAULTS
+from tools.alerts import ALERTS, rules
 from tools.repo import ROOT
 
 CHART = ROOT / "deploy/helm/ddq"
+RELEASE_LABELS = "namespace, service"
+"""The labels by which the series of one release differ from those of another."""
+ANY_RELEASE = 'namespace=~".+",service=~".+"'
+"""templates/monitoring.yaml replaces these matchers by those of its release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +59,27 @@ def _described(
 def node_config() -> str:
     """The settings of a data node, as `ddq node` gives them where there is no file."""
     return f"# Generated from ddq/node/local/config.py by `make gen`. Do not edit.\n{DEFAULTS}"
+
+
+def release_rules() -> str:
+    """Return the rules for a Prometheus that may watch several releases."""
+    return rules(replace(alert, when=_by_release(alert.when)) for alert in ALERTS)
+
+
+def _by_release(query: str) -> str:
+    """Rewrite a query so that it never combines the series of two releases."""
+    query = re.sub(r"\b(by|on) \(", rf"\1 ({RELEASE_LABELS}, ", query)
+    query = re.sub(r"\b(sum|max|min|avg|count|group)\(", rf"\1 by ({RELEASE_LABELS}) (", query)
+    # absent() alone is silent while any selected release has the metric.
+    scraped = f'group by ({RELEASE_LABELS}) (up{{job=~"ddq.*"}})'
+    query = re.sub(
+        r"absent\((\w+)\)", rf"(\g<0> or {scraped} unless on ({RELEASE_LABELS}) \1)", query
+    )
+    return re.sub(
+        r"\b(ddq_\w+|up)\b(?:\{([^}]*)\})?",
+        lambda found: f"{found[1]}{{{','.join(filter(None, [found[2], ANY_RELEASE]))}}}",
+        query,
+    )
 
 
 def values_schema() -> str:

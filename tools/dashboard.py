@@ -305,11 +305,10 @@ ROWS: Mapping[str, tuple[Chart, ...]] = {
             quantiles("ddq_barrier_held_seconds"), "s",
         ),
         Chart(
-            "Suspected and actual failovers",
-            "Over 5 min: times that a failover could not be ruled out (breaks), and masters that "
-            "were replaced. Also the replies now waiting for replicas.",
+            "Failovers",
+            "Over 5 min: masters that were replaced, and new terms. Also the replies now waiting "
+            "for replicas.",
             {
-                "breaks": f"sum(increase(ddq_barrier_breaks_total{{{CHOSEN}}}[5m]))",
                 "masters lost": f"sum(increase(ddq_masters_lost_total{{{CHOSEN}}}[5m]))",
                 "term changes": f"max(changes(ddq_store_term{{{CHOSEN}}}[5m]))",
                 "replies held now": f"sum(ddq_store_replies_held{{{CHOSEN}}})",

@@ -37,7 +37,7 @@ from models.promises import PROMISES, Scope
 from tests import profiles
 from tests.bugs.registry import BUGS
 from tools.alerts import ALERTS, rule_tests, rules
-from tools.chart import chart_values, node_config, values_schema
+from tools.chart import chart_values, node_config, release_rules, values_schema
 from tools.commands import commands
 from tools.dashboard import dashboard
 from tools.gen import include_paths, sources
@@ -411,7 +411,7 @@ FILES: Mapping[str, Callable[[], str]] = {
     "deploy/grafana/ddq.json": dashboard,
     "docs/reference/cli.md": commands,
     "docs/reference/python.md": python_api,
-    "deploy/helm/ddq/files/ddq.rules.yaml": rules,
+    "deploy/helm/ddq/files/ddq.rules.yaml": release_rules,
     "deploy/helm/ddq/files/node.conf": node_config,
     "deploy/helm/ddq/values.schema.json": values_schema,
 }

@@ -748,31 +748,6 @@ tests:
   - eval_time: 15m
     alertname: DdqOutcomesUnknown
     exp_alerts: []
-- name: DdqBarriersBreak fires
-  interval: 15s
-  input_series:
-  - series: ddq_barrier_breaks_total
-    values: 0+1x60
-  alert_rule_test:
-  - eval_time: 15m
-    alertname: DdqBarriersBreak
-    exp_alerts:
-    - exp_labels:
-        severity: warning
-      exp_annotations:
-        summary: The master, a replica or a server stalls repeatedly. After each stall, QUORUM writes
-          temporarily need every replica instead of a majority.
-        action: Check for paused hosts, slow disks, and packet loss between the data nodes.
-        runbook: docs/OPERATIONS.md#what-to-alert-on
-- name: DdqBarriersBreak does not fire
-  interval: 15s
-  input_series:
-  - series: ddq_barrier_breaks_total
-    values: 0x52 4x8
-  alert_rule_test:
-  - eval_time: 15m
-    alertname: DdqBarriersBreak
-    exp_alerts: []
 - name: DdqBarriersSlow fires
   interval: 15s
   input_series:

@@ -248,15 +248,6 @@ groups:
         do not confirm in time.
       action: Check the store, its replicas and the network.
       runbook: docs/OPERATIONS.md#what-to-alert-on
-  - alert: DdqBarriersBreak
-    expr: sum(increase(ddq_barrier_breaks_total[10m])) > 5
-    labels:
-      severity: warning
-    annotations:
-      summary: The master, a replica or a server stalls repeatedly. After each stall, QUORUM writes temporarily
-        need every replica instead of a majority.
-      action: Check for paused hosts, slow disks, and packet loss between the data nodes.
-      runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqBarriersSlow
     expr: histogram_quantile(0.99, sum by (le) (rate(ddq_barrier_seconds_bucket[5m]))) > 1
     for: 5m

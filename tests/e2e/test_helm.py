@@ -16,7 +16,8 @@ import yaml
 from ddq import __version__
 from ddq.config import ENV_PREFIX, ProcessSettings, Settings, setting_names
 from tests.e2e.conftest import DDQ
-from tools.alerts import rules
+from tests.support.prometheus import program
+from tools.alerts import ALERTS, rule_tests
 from tools.chart import CHART
 from tools.repo import ROOT
 
@@ -65,13 +66,18 @@ def refused(kubernetes: str, objects: list[dict[str, Any]]) -> str:
 
 
 def render(
-    helm: str, *values: str, release: str = "ddq", file: Path | None = None, chart: Path = CHART
+    helm: str,
+    *values: str,
+    release: str = "ddq",
+    namespace: str = "queue",
+    file: Path | None = None,
+    chart: Path = CHART,
 ) -> list[dict[str, Any]]:
     """The objects of a release."""
     given = [word for value in values for word in ("--set", value)]
     given += [] if file is None else ["--values", str(file)]
     ran = subprocess.run(
-        [helm, "template", release, chart, "--namespace", "queue", *given],
+        [helm, "template", release, chart, "--namespace", namespace, *given],
         capture_output=True,
         text=True,
         check=False,
@@ -238,7 +244,8 @@ def test_the_console_reaches_the_servers_that_it_is_for(helm: str) -> None:
 
 def test_prometheus_gets_the_rules_and_a_job_that_they_expect(helm: str) -> None:
     objects = {each["kind"]: each for each in render(helm, *EVERYTHING)}
-    assert objects["PrometheusRule"]["spec"] == yaml.safe_load(rules())
+    (group,) = objects["PrometheusRule"]["spec"]["groups"]
+    assert [rule["alert"] for rule in group["rules"]] == [alert.name for alert in ALERTS]
     monitor = objects["ServiceMonitor"]
     assert monitor["metadata"]["labels"]["release"] == "prometheus"
     services = [each for each in render(helm, *EVERYTHING) if each["kind"] == "Service"]
@@ -247,6 +254,70 @@ def test_prometheus_gets_the_rules_and_a_job_that_they_expect(helm: str) -> None
     assert service["metadata"]["labels"][monitor["spec"]["jobLabel"]] == "ddq"
     (endpoint,) = monitor["spec"]["endpoints"]
     assert endpoint["port"] in {port["name"] for port in service["spec"]["ports"]}
+
+
+def labelled(inputs, release):
+    """Return the input series of a rule's test as Prometheus scrapes them from this release."""
+    own = ", ".join(f'{name}="{value}"' for name, value in release.items())
+    target = {"series": 'up{job="ddq", instance="any"}', "values": "1x100"}
+    found = []
+    for each in (*inputs, target):
+        name, _, labels = each["series"].rstrip("}").partition("{")
+        found.append(each | {"series": f"{name}{{{own}, {labels}}}"})
+    return found
+
+
+def assert_rules_pass(folder, rules, tests):
+    """Run promtool's tests. Each evaluates only its own alert, which saves minutes."""
+    (group,) = rules["groups"]
+    for rule in group["rules"]:
+        own = [test for test in tests if test["alert_rule_test"][0]["alertname"] == rule["alert"]]
+        files = {
+            "rules.yaml": {"groups": [group | {"rules": [rule]}]},
+            "test.yaml": {"rule_files": ["rules.yaml"], "evaluation_interval": "15s", "tests": own},
+        }
+        for name, content in files.items():
+            (folder / name).write_text(yaml.safe_dump(content))
+        command = [program("promtool"), "test", "rules", folder / "test.yaml"]
+        ran = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def release_of(helm, release, namespace):
+    """Return the rules of a release, and the labels that Prometheus gives to its series."""
+    objects = render(helm, *EVERYTHING, release=release, namespace=namespace)
+    (rules,) = specs(objects, "PrometheusRule").values()
+    (service,) = (name for name in specs(objects, "Service") if name.endswith("-metrics"))
+    return rules, {"namespace": namespace, "service": service}
+
+
+@pytest.mark.parametrize("other", [("ddq", "staging"), ("ddq-2", "prod")])
+@pytest.mark.parametrize("is_rendered", [True, False], ids=["rendered", "file"])
+def test_another_release_neither_silences_nor_raises_an_alert(helm, tmp_path, other, is_rendered):
+    (rules, own), (_, foreign) = release_of(helm, "ddq", "prod"), release_of(helm, *other)
+    examples = {test["name"]: test for test in yaml.safe_load(rule_tests())["tests"]}
+    tests = []
+    for alert in ALERTS:
+        fires, quiet = examples[f"{alert.name} fires"], examples[f"{alert.name} does not fire"]
+        (expected,) = fires["alert_rule_test"][0]["exp_alerts"]
+        expected["exp_labels"] |= own
+        # The file serves all releases, so it also reports the other release.
+        for test, beside in [(fires, quiet), (quiet, fires)][: 2 if is_rendered else 1]:
+            series = labelled(test["input_series"], own) + labelled(beside["input_series"], foreign)
+            tests.append(test | {"input_series": series})
+    file = yaml.safe_load((CHART / "files/ddq.rules.yaml").read_text())
+    assert_rules_pass(tmp_path, rules if is_rendered else file, tests)
+
+
+def test_a_release_without_any_pod_is_reported_beside_a_healthy_release(helm, tmp_path):
+    (rules, own), (_, foreign) = release_of(helm, "ddq", "prod"), release_of(helm, "ddq", "staging")
+    examples = {test["name"]: test for test in yaml.safe_load(rule_tests())["tests"]}
+    tests = []
+    for name in ("DdqNoScheduler", "DdqNoServer"):
+        fires, quiet = examples[f"{name} fires"], examples[f"{name} does not fire"]
+        fires["alert_rule_test"][0]["exp_alerts"][0]["exp_labels"] |= own
+        tests.append(fires | {"input_series": labelled(quiet["input_series"], foreign)})
+    assert_rules_pass(tmp_path, rules, tests)
 
 
 def test_the_version_is_that_of_ddq() -> None:

@@ -3,7 +3,8 @@ groups:
 - name: ddq
   rules:
   - alert: DdqNoScheduler
-    expr: absent(ddq_scheduler_shards)
+    expr: (absent(ddq_scheduler_shards{namespace=~".+",service=~".+"}) or group by (namespace, service)
+      (up{job=~"ddq.*",namespace=~".+",service=~".+"}) unless on (namespace, service) ddq_scheduler_shards{namespace=~".+",service=~".+"})
     for: 1m
     labels:
       severity: critical
@@ -13,7 +14,7 @@ groups:
       action: Start `ddq scheduler`, or check that Prometheus scrapes it.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqSchedulerStalled
-    expr: ddq_scheduler_sweep_overdue_seconds > 15
+    expr: ddq_scheduler_sweep_overdue_seconds{namespace=~".+",service=~".+"} > 15
     for: 1m
     labels:
       severity: critical
@@ -24,7 +25,8 @@ groups:
         a damaged key; restart the scheduler if its `/livez` fails.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTasksOverdue
-    expr: max(ddq_scheduler_work_overdue_seconds) > 60
+    expr: max by (namespace, service) (ddq_scheduler_work_overdue_seconds{namespace=~".+",service=~".+"})
+      > 60
     for: 3m
     labels:
       severity: critical
@@ -35,7 +37,8 @@ groups:
         none, check the CPU usage of the schedulers and the store.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqNoServer
-    expr: absent(ddq_serving)
+    expr: (absent(ddq_serving{namespace=~".+",service=~".+"}) or group by (namespace, service) (up{job=~"ddq.*",namespace=~".+",service=~".+"})
+      unless on (namespace, service) ddq_serving{namespace=~".+",service=~".+"})
     for: 1m
     labels:
       severity: critical
@@ -44,7 +47,8 @@ groups:
       action: Start `ddq serve`, or check that Prometheus scrapes it.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqConservationBroken
-    expr: max(ddq_conservation_difference_tasks) > 0
+    expr: max by (namespace, service) (ddq_conservation_difference_tasks{namespace=~".+",service=~".+"})
+      > 0
     labels:
       severity: critical
     annotations:
@@ -53,7 +57,8 @@ groups:
       action: Find the topic with `ddq stats`, keep a copy of the store's files, and report a bug.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqRollback
-    expr: sum(increase(ddq_store_errors_total{reason=~"ROLLBACK_DETECTED"}[5m])) > 0
+    expr: sum by (namespace, service) (increase(ddq_store_errors_total{reason=~"ROLLBACK_DETECTED",namespace=~".+",service=~".+"}[5m]))
+      > 0
     labels:
       severity: critical
     annotations:
@@ -63,7 +68,8 @@ groups:
         store accept-rollback`; see A detected rollback in docs/TROUBLESHOOTING.md.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqClockUnsafe
-    expr: sum(increase(ddq_store_errors_total{reason=~"CLOCK_UNSAFE"}[5m])) > 0
+    expr: sum by (namespace, service) (increase(ddq_store_errors_total{reason=~"CLOCK_UNSAFE",namespace=~".+",service=~".+"}[5m]))
+      > 0
     labels:
       severity: critical
     annotations:
@@ -72,7 +78,7 @@ groups:
       action: Synchronize the clocks of the store and ddq hosts; see Clocks in docs/TROUBLESHOOTING.md.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreAway
-    expr: ddq_serving == 0
+    expr: ddq_serving{namespace=~".+",service=~".+"} == 0
     for: 1m
     labels:
       severity: critical
@@ -81,7 +87,7 @@ groups:
       action: Read the reason at that server's `/readyz`, then check the store and the network.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqDown
-    expr: up{job=~"ddq.*"} == 0
+    expr: up{job=~"ddq.*",namespace=~".+",service=~".+"} == 0
     for: 1m
     labels:
       severity: critical
@@ -90,7 +96,8 @@ groups:
       action: Check that the process is running, and read the end of its log.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTooFewReplicas
-    expr: sum(increase(ddq_store_errors_total{reason=~"NOT_ENOUGH_REPLICAS"}[5m])) > 0
+    expr: sum by (namespace, service) (increase(ddq_store_errors_total{reason=~"NOT_ENOUGH_REPLICAS",namespace=~".+",service=~".+"}[5m]))
+      > 0
     labels:
       severity: critical
     annotations:
@@ -99,7 +106,8 @@ groups:
       action: Restart or reconnect the replicas.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreFull
-    expr: sum(increase(ddq_store_errors_total{reason=~"STORE_FULL"}[5m])) > 0
+    expr: sum by (namespace, service) (increase(ddq_store_errors_total{reason=~"STORE_FULL",namespace=~".+",service=~".+"}[5m]))
+      > 0
     labels:
       severity: critical
     annotations:
@@ -109,7 +117,8 @@ groups:
         an outbox row can take effect twice.'
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreNodeMissing
-    expr: max by (kind) (ddq_store_nodes_missing) > 0
+    expr: max by (namespace, service, kind) (ddq_store_nodes_missing{namespace=~".+",service=~".+"}) >
+      0
     for: 2m
     labels:
       severity: warning
@@ -118,7 +127,8 @@ groups:
       action: Run `ddq store check` to find the node; unless it is sick, restart or replace it.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreNodeSick
-    expr: max by (node, cause) (max_over_time(ddq_store_node_sick[1m])) > 0
+    expr: max by (namespace, service, node, cause) (max_over_time(ddq_store_node_sick{namespace=~".+",service=~".+"}[1m]))
+      > 0
     for: 2m
     labels:
       severity: warning
@@ -127,7 +137,8 @@ groups:
       action: Run `ddq store check`, which gives the remedy for this node and cause.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreWaitsForNode
-    expr: max by (node) (ddq_store_node_awaited) > 0
+    expr: max by (namespace, service, node) (ddq_store_node_awaited{namespace=~".+",service=~".+"}) >
+      0
     for: 1m
     labels:
       severity: critical
@@ -137,7 +148,7 @@ groups:
       action: Bring the host back; if it is lost for good, `ddq terms status` names the override.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqCertificateExpires
-    expr: (ddq_certificate_expire_time_seconds > 0) - time() < 14 * 86400
+    expr: (ddq_certificate_expire_time_seconds{namespace=~".+",service=~".+"} > 0) - time() < 14 * 86400
     labels:
       severity: warning
     annotations:
@@ -145,7 +156,8 @@ groups:
       action: Replace the certificate files; servers reload them without a restart.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTasksReadyLate
-    expr: histogram_quantile(0.999, sum by (le) (rate(ddq_scheduler_lateness_seconds_bucket[5m]))) > 0.25
+    expr: histogram_quantile(0.999, sum by (namespace, service, le) (rate(ddq_scheduler_lateness_seconds_bucket{namespace=~".+",service=~".+"}[5m])))
+      > 0.25
     for: 5m
     labels:
       severity: warning
@@ -156,8 +168,8 @@ groups:
       action: Check `ddq_store_send_seconds` and the schedulers' CPU usage; give busy topics more shards.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTasksDying
-    expr: 9 * max by (topic) (increase(ddq_topic_outcomes_total{outcome="dead"}[5m])) > max by (topic)
-      (increase(ddq_topic_outcomes_total{outcome="succeeded"}[5m]))
+    expr: 9 * max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="dead",namespace=~".+",service=~".+"}[5m]))
+      > max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="succeeded",namespace=~".+",service=~".+"}[5m]))
     for: 2m
     labels:
       severity: warning
@@ -166,8 +178,8 @@ groups:
       action: Read the errors with `ddq dead summary`, fix their cause, and run `ddq dead redrive`.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTasksExpiring
-    expr: 9 * max by (topic) (increase(ddq_topic_outcomes_total{outcome="expired"}[5m])) > max by (topic)
-      (increase(ddq_topic_outcomes_total{outcome="succeeded"}[5m]))
+    expr: 9 * max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="expired",namespace=~".+",service=~".+"}[5m]))
+      > max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="succeeded",namespace=~".+",service=~".+"}[5m]))
     for: 2m
     labels:
       severity: warning
@@ -176,9 +188,10 @@ groups:
       action: Find out why the tasks wait with `ddq stats` and `ddq workers`, or give them later deadlines.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqAttemptsFailing
-    expr: max by (topic) (increase(ddq_topic_outcomes_total{outcome="failed"}[5m])) > 4 + 9 * max by (topic)
-      (increase(ddq_topic_outcomes_total{outcome="succeeded"}[5m])) and 2 * max by (topic) (increase(ddq_topic_outcomes_total{outcome="failed"}[5m]))
-      > sum by (topic) (increase(ddq_topic_promoted_total[5m]))
+    expr: max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="failed",namespace=~".+",service=~".+"}[5m]))
+      > 4 + 9 * max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="succeeded",namespace=~".+",service=~".+"}[5m]))
+      and 2 * max by (namespace, service, topic) (increase(ddq_topic_outcomes_total{outcome="failed",namespace=~".+",service=~".+"}[5m]))
+      > sum by (namespace, service, topic) (increase(ddq_topic_promoted_total{namespace=~".+",service=~".+"}[5m]))
     for: 3m
     labels:
       severity: warning
@@ -189,8 +202,9 @@ groups:
         attempts.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqLeasesAbandoned
-    expr: max by (topic) (ddq_topic_tasks{state="leased"}) > 0 and max by (topic) (ddq_topic_workers)
-      == 0
+    expr: max by (namespace, service, topic) (ddq_topic_tasks{state="leased",namespace=~".+",service=~".+"})
+      > 0 and max by (namespace, service, topic) (ddq_topic_workers{namespace=~".+",service=~".+"}) ==
+      0
     for: 5m
     labels:
       severity: warning
@@ -200,8 +214,9 @@ groups:
       action: Start a worker. A shorter lease makes the next recovery faster.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqNoWorker
-    expr: max by (topic) (ddq_topic_ready_tasks_without_worker unless (ddq_topic_tasks_waiting_for_key
-      == ignoring (state) ddq_topic_tasks{state="ready"})) > 0
+    expr: max by (namespace, service, topic) (ddq_topic_ready_tasks_without_worker{namespace=~".+",service=~".+"}
+      unless (ddq_topic_tasks_waiting_for_key{namespace=~".+",service=~".+"} == ignoring (state) ddq_topic_tasks{state="ready",namespace=~".+",service=~".+"}))
+      > 0
     for: 3m
     labels:
       severity: warning
@@ -211,7 +226,8 @@ groups:
       action: Start a worker; `ddq workers` shows those that are gone, and the topic if the label is `other`.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqTooFewWorkers
-    expr: max by (topic) (ddq_topic_oldest_ready_age_seconds) > 60
+    expr: max by (namespace, service, topic) (ddq_topic_oldest_ready_age_seconds{namespace=~".+",service=~".+"})
+      > 60
     for: 5m
     labels:
       severity: warning
@@ -221,7 +237,8 @@ groups:
         back, and names the topic if the label is `other`.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqKeyStuck
-    expr: max by (topic) (ddq_topic_key_stalled_seconds) > 300
+    expr: max by (namespace, service, topic) (ddq_topic_key_stalled_seconds{namespace=~".+",service=~".+"})
+      > 300
     for: 5m
     labels:
       severity: warning
@@ -231,7 +248,8 @@ groups:
       action: Run `ddq stats`, which names the full keys; see A key is full in docs/TROUBLESHOOTING.md.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqResultsDropped
-    expr: sum by (topic) (increase(ddq_results_dropped_total[5m])) > 0
+    expr: sum by (namespace, service, topic) (increase(ddq_results_dropped_total{namespace=~".+",service=~".+"}[5m]))
+      > 0
     labels:
       severity: warning
     annotations:
@@ -239,7 +257,8 @@ groups:
       action: Return smaller values, or raise `result_budget_bytes`; see A result was dropped in docs/TROUBLESHOOTING.md.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqOutcomesUnknown
-    expr: sum(rate(ddq_store_errors_total{reason="WRITE_OUTCOME_UNKNOWN"}[5m])) > 1
+    expr: sum by (namespace, service) (rate(ddq_store_errors_total{reason="WRITE_OUTCOME_UNKNOWN",namespace=~".+",service=~".+"}[5m]))
+      > 1
     for: 2m
     labels:
       severity: warning
@@ -248,17 +267,9 @@ groups:
         do not confirm in time.
       action: Check the store, its replicas and the network.
       runbook: docs/OPERATIONS.md#what-to-alert-on
-  - alert: DdqBarriersBreak
-    expr: sum(increase(ddq_barrier_breaks_total[10m])) > 5
-    labels:
-      severity: warning
-    annotations:
-      summary: The master, a replica or a server stalls repeatedly. After each stall, QUORUM writes temporarily
-        need every replica instead of a majority.
-      action: Check for paused hosts, slow disks, and packet loss between the data nodes.
-      runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqBarriersSlow
-    expr: histogram_quantile(0.99, sum by (le) (rate(ddq_barrier_seconds_bucket[5m]))) > 1
+    expr: histogram_quantile(0.99, sum by (namespace, service, le) (rate(ddq_barrier_seconds_bucket{namespace=~".+",service=~".+"}[5m])))
+      > 1
     for: 5m
     labels:
       severity: warning
@@ -269,7 +280,8 @@ groups:
         delay of replies that were not confirmed at the first try.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqOverload
-    expr: sum(increase(ddq_store_errors_total{reason="OVERLOADED"}[5m])) > 0 or sum(increase(ddq_calls_refused_total[5m]))
+    expr: sum by (namespace, service) (increase(ddq_store_errors_total{reason="OVERLOADED",namespace=~".+",service=~".+"}[5m]))
+      > 0 or sum by (namespace, service) (increase(ddq_calls_refused_total{namespace=~".+",service=~".+"}[5m]))
       > 0
     labels:
       severity: warning
@@ -280,7 +292,7 @@ groups:
         disk, or more shards on more nodes.'
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqConnectionLimit
-    expr: increase(ddq_connection_limit_seconds_total[5m]) > 0
+    expr: increase(ddq_connection_limit_seconds_total{namespace=~".+",service=~".+"}[5m]) > 0
     labels:
       severity: warning
     annotations:
@@ -290,7 +302,8 @@ groups:
         Behind nginx, each call in flight takes a connection.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqLeasesLost
-    expr: sum(rate(ddq_items_refused_total{reason="LEASE_LOST"}[5m])) > 1
+    expr: sum by (namespace, service) (rate(ddq_items_refused_total{reason="LEASE_LOST",namespace=~".+",service=~".+"}[5m]))
+      > 1
     for: 10m
     labels:
       severity: warning
@@ -300,7 +313,8 @@ groups:
       action: Check the workers' CPU usage and network, or give the topic a longer lease.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqSchedulersDeposeEachOther
-    expr: sum(rate(ddq_scheduler_deposed_total[10m])) > 0.1
+    expr: sum by (namespace, service) (rate(ddq_scheduler_deposed_total{namespace=~".+",service=~".+"}[10m]))
+      > 0.1
     for: 5m
     labels:
       severity: warning
@@ -310,7 +324,8 @@ groups:
       action: Give the schedulers more CPU, or raise `leader_lease_ms`.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqMalformedEntries
-    expr: max(delta(ddq_malformed_entries[1h])) > 0 or sum(increase(ddq_store_errors_total{reason=~"STORE_MALFORMED"}[5m]))
+    expr: max by (namespace, service) (delta(ddq_malformed_entries{namespace=~".+",service=~".+"}[1h]))
+      > 0 or sum by (namespace, service) (increase(ddq_store_errors_total{reason=~"STORE_MALFORMED",namespace=~".+",service=~".+"}[5m]))
       > 0
     labels:
       severity: warning
@@ -320,7 +335,8 @@ groups:
       action: Find the cause and inspect the entries; see Malformed entries in docs/TROUBLESHOOTING.md.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqProcessesEnd
-    expr: sum(increase(ddq_process_ends_total[10m])) > 2
+    expr: sum by (namespace, service) (increase(ddq_process_ends_total{namespace=~".+",service=~".+"}[10m]))
+      > 2
     labels:
       severity: warning
     annotations:
@@ -329,7 +345,8 @@ groups:
         a bug.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqBugs
-    expr: sum by (method) (increase(ddq_rpcs_total{code="INTERNAL"}[5m])) > 0
+    expr: sum by (namespace, service, method) (increase(ddq_rpcs_total{code="INTERNAL",namespace=~".+",service=~".+"}[5m]))
+      > 0
     labels:
       severity: warning
     annotations:

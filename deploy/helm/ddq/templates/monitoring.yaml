@@ -45,5 +45,7 @@ kind: PrometheusRule
 metadata:
   name: {{ $name }}
   labels: {{ merge (fromYaml $labels) .Values.metrics.labels | toYaml | nindent 4 }}
-spec: {{ .Files.Get "files/ddq.rules.yaml" | nindent 2 }}
+{{- /* Prometheus evaluates a rule over the series of all namespaces. */}}
+{{- $own := printf `namespace="%s",service="%s-metrics"` .Release.Namespace $name }}
+spec: {{ .Files.Get "files/ddq.rules.yaml" | replace `namespace=~".+",service=~".+"` $own | nindent 2 }}
 {{- end }}
