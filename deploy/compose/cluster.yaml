@@ -6,7 +6,7 @@
 #   docker compose --file deploy/compose/cluster.yaml up --detach --wait
 #
 # For more tasks than the memory or the processor of one data node can take; else sentinel.yaml has fewer
-# parts. docs/DEPLOY.md says what a Cluster does and does not promise.
+# parts. A Cluster has no terms, so a shard confirms nothing while one of its nodes is down; see docs/DEPLOY.md.
 name: ddq-cluster
 
 # ddq node is for Sentinels. A master that returns before its loss was noticed would stay master with what
@@ -29,7 +29,7 @@ x-node: &node
       masterauth $$REDISCLI_AUTH
       save ""
       appendonly yes
-      appendfsync everysec
+      appendfsync always
       maxmemory-policy noeviction
       min-replicas-to-write 1
       min-replicas-max-lag 2

@@ -13,7 +13,17 @@ fi
 
 compose() { docker compose --file sentinel.yaml "$@"; }
 
+# New servers confirm nothing while a node of 0.10.0 has its default, everysec. Such a node returns to that default
+# when it restarts, so this is repeated before each step. A node that is down is reported at its turn.
+sync_every_write() {
+    local node
+    for node in data1 data2 data3; do
+        compose exec --no-TTY "$node" valkey-cli -p 7000 config set appendfsync always >/dev/null 2>&1 || true
+    done
+}
+
 replace() {
+    sync_every_write
     compose up --detach --wait --no-deps "${@:2}" "$1" 2>.upgrade.log || {
         cat .upgrade.log >&2
         echo "upgrade: $1 is not healthy; what follows it was not replaced" >&2
@@ -91,6 +101,24 @@ hand_over() {
     exit 1
 }
 
+# A node with terms cannot join a running store without them.
+require_terms() {
+    local node stamp
+    for _ in $(seq 60); do
+        for node in data1 data2 data3; do
+            is_master "$node" 2>/dev/null || continue
+            stamp=$(compose exec --no-TTY "$node" valkey-cli -e -p 7000 hmget ddq:term enabled members) || continue
+            [[ $stamp != 1*=* ]] || return 0
+            echo "upgrade: nothing was replaced, because the store has no terms. Enable them, and run upgrade.sh again:" \
+                "docker compose --file $(printf %q "$PWD/sentinel.yaml") exec $node ddq terms enable" >&2
+            exit 1
+        done
+        sleep 1
+    done
+    echo "upgrade: nothing was replaced, because the store has no master. Look at the logs of the data nodes" >&2
+    exit 1
+}
+
 compose config --quiet || {
     echo "upgrade: nothing was replaced. In a new checkout, copy .env and secrets/ from the deployment to $PWD;" \
         "prepare.sh would make new ones that the deployment does not know" >&2
@@ -99,7 +127,9 @@ compose config --quiet || {
 
 # No server is healthy while the store waits for a stopped data node. A node that cannot start is reported at its turn.
 compose up --detach --no-deps --no-recreate data1 data2 data3 2>/dev/null || true
+require_terms
 for _ in $(seq 30); do
+    sync_every_write
     compose ps server scheduler | grep unhealthy >/dev/null || break
     sleep 1
 done

@@ -45,14 +45,15 @@ def with_compose(folder: Path) -> dict[str, str]:
     return {"DOCKER_CONFIG": str(folder / "docker")}
 
 
-def copied(folder: Path, networks: int, networks_count: int = 10) -> None:
+def copied(folder: Path, networks: int, networks_count: int = 10, source: Path = ROOT) -> None:
     """A copy of deploy/compose without secrets, in a network beside that of a deployment in use.
 
     Args:
         networks: the first of the networks of which it takes one, for tests that run beside others.
+        source: the checkout to copy from.
     """
     hidden = shutil.ignore_patterns("secrets", ".env")
-    shutil.copytree(ROOT / "deploy/compose", folder, ignore=hidden, dirs_exist_ok=True)
+    shutil.copytree(source / "deploy/compose", folder, ignore=hidden, dirs_exist_ok=True)
     number = networks + secrets.randbelow(networks_count)
     for page in folder.glob("*.yaml"):
         page.write_text(re.sub(r"198\.18\.20\d\.", f"198.18.{number}.", page.read_text()))

@@ -68,7 +68,7 @@ async def test_tasks_survive_an_update_and_the_loss_of_all_pods(tmp_path: Path) 
             "the store has no terms",
             poll_s=1.0,
         )
-        assert "uses terms" in cluster.execute("ddq-data-0", "ddq", "terms", "enable")
+        assert "is in term" in cluster.execute("ddq-data-0", "ddq", "terms", "status")
         ddq("enqueue", "orders", "1", "--id", "1")
 
         # An update: one after the other, the first master last.

@@ -117,8 +117,8 @@ def test_a_deployment_delivers_with_tls_and_a_token(
 
         if file == "sentinel.yaml":
             assert_monitored(deployment)
-            said = deployment.compose("exec", "--no-TTY", "data1", "ddq", "terms", "enable")
-            assert "already uses terms" in said
+            said = deployment.compose("exec", "--no-TTY", "data1", "ddq", "terms", "status")
+            assert "and confirms writes" in said
             deployment.compose("kill", "data1")
             deliver(deployment, shop, "orders.2")
             # It comes back as a replica.

@@ -89,7 +89,7 @@ def render(
 def containers(objects: list[dict[str, Any]]) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
     """Each container with the pod that it is in."""
     for each in objects:
-        if each["kind"] in {"Deployment", "StatefulSet"}:
+        if each["kind"] in {"Deployment", "StatefulSet", "Job"}:
             pod = each["spec"]["template"]["spec"]
             yield from ((pod, container) for container in pod["containers"])
 
@@ -179,7 +179,7 @@ def test_every_container_is_hardened(helm: str, values: tuple[str, ...]) -> None
             "capabilities": {"drop": ["ALL"]},
         }
         assert container["resources"]["limits"]["memory"]
-        assert container["readinessProbe"]
+        assert pod.get("restartPolicy") == "Never" or container["readinessProbe"]
 
 
 def test_every_process_is_protected_and_allowed_to_move(helm: str) -> None:
@@ -388,7 +388,7 @@ def test_every_file_that_is_read_at_start_restarts_its_readers(helm, tmp_path):
 
 def test_a_probe_restarts_no_process_that_starts_and_no_node_that_waits(helm):
     for _, container in containers(render(helm, *EVERYTHING)):
-        if container["name"] in {"data", "sentinel"}:
+        if container["name"] in {"data", "sentinel", "before-upgrade"}:
             assert not {"startupProbe", "livenessProbe"} & set(container)
         else:
             probe = container["startupProbe"]

@@ -35,6 +35,9 @@ class Producer:
         self._checked_count = 0
         self._delivered = set()
 
+    def delete(self):
+        kubectl("delete", "pod/producer", "secret/client")
+
     def _confirmed(self):
         lines = (line.split() for line in kubectl("logs", "producer").splitlines())
         return [(words[1], float(words[2])) for words in lines if words[:1] == ["confirmed"]]

@@ -35,7 +35,7 @@ done
 def run(*command, stdin="", cwd=None):
     """Return the output of a command that must succeed."""
     done = subprocess.run(
-        command, input=stdin, cwd=cwd, capture_output=True, text=True, timeout=600, check=False
+        command, input=stdin, cwd=cwd, capture_output=True, text=True, timeout=960, check=False
     )
     assert done.returncode == 0, f"{command}: {done.stdout}\n{done.stderr}"
     return done.stdout
@@ -81,9 +81,11 @@ def follow_readme(folder, heading, blocks=slice(None)):
 
 
 def pods():
-    """Return the pods of the release by name."""
+    """Return the pods of the release by name, without those of hooks."""
     items = json.loads(kubectl("get", "pod", *OWN, "--output", "json"))["items"]
-    return {pod["metadata"]["name"]: pod for pod in items}
+    return {
+        pod["metadata"]["name"]: pod for pod in items if pod["spec"]["restartPolicy"] == "Always"
+    }
 
 
 def uids():

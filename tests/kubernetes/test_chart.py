@@ -29,21 +29,10 @@ from tools.chart import CHART
 pytestmark = pytest.mark.timeout(900)
 
 
-@pytest.fixture
-def no_loss(producer, capsys):
-    """Return a context that starts with a healthy release and must end with one, and all tasks."""
-
-    @contextlib.contextmanager
-    def checked():
-        before = until(master)
-        producer.wait_for_writes()
-        yield before
-        until(master)
-        count, pause_s = producer.check_delivery()
-        with capsys.disabled():
-            print(f" {count} tasks delivered, longest pause of writes {pause_s:.1f} s ", end="")
-
-    return checked
+@pytest.fixture(scope="module")
+def install(project):
+    """Return a function that installs the chart by its README."""
+    return lambda: follow_readme(project, "Install", slice(1, 2))
 
 
 def test_a_new_release_starts_without_a_restart_and_delivers(no_loss):

@@ -14,9 +14,13 @@ case "$*" in
 *"--no-recreate data1 data2 data3") ;;
 *" up "*)
     echo "${!#}" >>replaced
+    [ "$(sort -u synced | xargs)" = "data1 data2 data3" ] || echo "${!#}" >>too-early
+    : >synced
     [ ! -e "data2.after-${!#}" ] || cp "data2.after-${!#}" data2
     grep -qs role:master "${!#}" || echo master_link_status:up >"${!#}" ;;
 *"info replication") cat "$6" ;;
+*"hmget ddq:term"*) cat stamp ;;
+*"config set appendfsync always") echo "$6" >>synced ;;
 *"config --quiet") [ -e .env ] ;;
 *"ps --all --quiet server") printf 'server-1\\nserver-2\\n' ;;
 "rm "*) echo "$2" >>replaced ;;
@@ -33,7 +37,13 @@ echo slept >>replaced
 sed -i s/down/up/ data2 data3
 """
 DOWN = "master_link_status:down"
-FILES = {".env": "", "docker": DOCKER, "data1": "role:master", "data2": "master_link_status:up"}
+FILES = {
+    ".env": "",
+    "stamp": "1\n10.0.0.1:7000=abc\n",
+    "docker": DOCKER,
+    "data1": "role:master",
+    "data2": "master_link_status:up",
+}
 
 
 def start_upgrade(folder, files):
@@ -132,3 +142,27 @@ def test_a_new_checkout_needs_the_files_of_the_deployment(tmp_path):
         assert "copy .env and secrets/" in upgrade.communicate()[1]
     assert upgrade.returncode == 1
     assert not (tmp_path / "replaced").exists()
+
+
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ({"stamp": "\n\n"}, "sentinel.yaml exec data1 ddq terms enable"),
+        ({"stamp": "0\n10.0.0.1:7000=abc\n"}, "sentinel.yaml exec data1 ddq terms enable"),
+        ({"stamp": "1\n\n"}, "sentinel.yaml exec data1 ddq terms enable"),
+        ({"data1": DOWN, "sleep": "#!/bin/sh", "seq": "#!/bin/sh\necho 1 2"}, "has no master"),
+    ],
+    ids=["never enabled", "disabled", "only requested", "unknown"],
+)
+def test_nothing_is_replaced_unless_the_store_has_terms(tmp_path, files, message):
+    with start_upgrade(tmp_path, files) as upgrade:
+        assert message in upgrade.communicate()[1]
+    assert upgrade.returncode == 1
+    assert not (tmp_path / "replaced").exists()
+
+
+def test_every_node_syncs_each_write_before_each_step(tmp_path):
+    with start_upgrade(tmp_path, {}) as upgrade:
+        assert upgrade.wait() == 0
+    assert (tmp_path / "replaced").exists()
+    assert not (tmp_path / "too-early").exists()
