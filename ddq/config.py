@@ -296,7 +296,8 @@ class Settings:
     durability: str = described(
         "quorum",
         "default durability of new topics: a write is confirmed by the master alone (fast), a "
-        "majority of the data nodes (quorum) or all of them (all). Existing topics keep theirs",
+        "majority of the data nodes (quorum) or all of them (all). Without `ddq node`, quorum "
+        "also waits for all of them. Existing topics keep theirs",
         choices=DURABILITIES,
     )
     fsync: bool = described(
@@ -315,25 +316,10 @@ class Settings:
         "example behind NAT: HOST:PORT=HOST:PORT,…, or HOST=HOST to keep the ports",
         kind=Kind.LIST,
     )
-    down_after_ms: int = described(
-        0,
-        "how long the master must be unresponsive before the store fails over. 0 reads the value "
-        "from Sentinel or Cluster, and assumes 5 s without either",
-        least=0,
-        most=1 * HOUR_MS,
-    )
-    barrier_keep_ms: int = described(
-        60 * SECOND_MS,
-        "how long to keep sending heartbeats to the store after the last request; longer while a "
-        "replica is down. Once they stop, the next quorum write needs all replicas instead of a "
-        "majority. With Sentinels, a process sends a request of its own every 30 s",
-        least=0,
-        most=1 * DAY_MS,
-    )
     store_checks: bool = described(
         True,
-        "reject a store whose configuration can lose confirmed writes. When off, only log a "
-        "warning",
+        "exit at startup if the store can lose confirmed writes. When off, start anyway; QUORUM "
+        "and ALL are rejected until the store is fixed",
     )
     max_clock_skew_ms: int = described(
         1 * SECOND_MS,
@@ -550,18 +536,15 @@ class ProcessSettings:
     node_password: str | None = described(
         None, "password of the data nodes, used by clients and for replication", secret=True
     )
-    node_bootstrap: bool = described(
-        False, "let this data node start as the first master of a new store"
-    )
+    node_bootstrap: bool = described(False, "let a new store start when all data nodes are empty")
     node_sentinel_username: str | None = described(None, "user name for the Sentinels")
     node_sentinel_password: str | None = described(None, "password for the Sentinels", secret=True)
     node_sentinel_tls: bool = described(False, "connect to the Sentinels with TLS")
     node_sentinel_ca: str | None = described(
         None, "file with the CA certificate that signed the Sentinels' certificates", kind=Kind.PATH
     )
-    node_terms: bool = described(True, "give terms to a new store that this data node starts")
     node_guard_username: str | None = described(
-        None, "user with administrative rights on all data nodes, for terms"
+        None, "user with administrative rights on all data nodes"
     )
     node_guard_password: str | None = described(None, "password of that user", secret=True)
     flask_context: str = described(

@@ -1,18 +1,24 @@
 """Describes the replication that a write must reach before it is confirmed to the client.
 
 A *barrier* is the commands that follow a batch of scripts on the same connection. WAIT counts the
-replicas that have the connection's writes, and ROLE lists the attached replicas. That count alone
-does not show that the next master will have the writes. Terms ensure that; see term.py.
+replicas that have the connection's writes, and ROLE lists the attached replicas. The next master
+has the writes if every replica has them. A majority is enough only with terms; see term.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ddq.store.hosts import canonical_host
 from ddq.task import Durability, TopicSettings
+
+WAYS_OUT = (
+    "bring the node back, run the data nodes with `ddq node` so that a majority is enough, choose "
+    'durability FAST, or follow the runbook "Continue without a node"'
+)
+"""What an operator can do while a store without terms lacks a data node."""
 
 
 class DurabilityLevel(NamedTuple):
@@ -95,8 +101,6 @@ class DataNodes:
         # A master repeats the spelling of each replica's replica-announce-ip.
         return {at for at in attached - self.addresses if _canonical(at) not in self.addresses}
 
-    strays = unconfigured
-
     def has_extra(self, attached_count: int) -> bool:
         """Return whether more replicas are attached than configured, and that is allowed.
 
@@ -111,15 +115,15 @@ class Answer:
     """The result of one barrier.
 
     Attributes:
-        sent_s: when the barrier was sent, in event loop time.
-        answered_s: when its reply arrived, in event loop time.
         acked_count: the number of replicas that have all earlier writes of this connection.
         attached: the addresses of the node's replicas, as ROLE reported them.
         has_shared_address: whether ROLE listed an address more than once.
+        behind: the attached replicas whose offset is known to be short of the writes.
+        before: the reply to the ROLE between the writes and WAIT, if one was sent.
     """
 
-    sent_s: float
-    answered_s: float
     acked_count: int
     attached: AbstractSet[tuple[str, int]]
     has_shared_address: bool = False
+    behind: AbstractSet[tuple[str, int]] = frozenset()
+    before: Any = None

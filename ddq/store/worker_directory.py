@@ -1,7 +1,7 @@
 """Shares the sightings of workers between processes, through one expiring hash (ADR 065).
 
 The directory has a connection of its own, waits for no replica, and never reports a node as
-suspect. So its failures cannot delay a request or break a chain of barriers.
+suspect. So its failures cannot delay a request.
 """
 
 from __future__ import annotations

@@ -204,12 +204,6 @@ class Metrics:
     held: Gauge = metric(
         "ddq_store_replies_held", "replies waiting for confirmation by replicas", "all"
     )
-    chain_breaks: Counter = metric(
-        "ddq_barrier_breaks_total",
-        "times that the process could not rule out a failover, for example after a slow response; "
-        "QUORUM writes then temporarily need every replica instead of a majority",
-        "all",
-    )
     masters_lost: Counter = metric(
         "ddq_masters_lost_total",
         "times that the process stopped using a store node as master, for example in a failover",

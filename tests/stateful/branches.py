@@ -398,7 +398,7 @@ def main() -> int:
     texts, sites = instrumented()
     visits = Visits(Counter(), Counter(), set())
     with asyncio.Runner() as runner, tempfile.TemporaryDirectory() as folder:
-        store = EmbeddedStore(Path(folder), sync_always=False)
+        store = EmbeddedStore(Path(folder))
         runner.run(store.start())
         try:
             socket = str(store.socket_path)

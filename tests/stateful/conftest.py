@@ -27,7 +27,7 @@ def stateful_socket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The socket of a server that only these tests use."""
     folder: Path = tmp_path_factory.mktemp("stateful")
     with asyncio.Runner() as runner:
-        store = EmbeddedStore(folder, sync_always=False)
+        store = EmbeddedStore(folder)
         runner.run(store.start())
         try:
             yield str(store.socket_path)

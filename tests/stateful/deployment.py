@@ -36,7 +36,6 @@ from ddq.server.delivery.notifier import ReadyNotifier
 from ddq.server.services.queue import QueueService
 from ddq.store.schema.keys import HINTS, ShardId
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.without_terms.timing_rule import Timing
 
 TOPIC = "t"
 SHARD = ShardId(TOPIC, 0)
@@ -51,10 +50,7 @@ SETTINGS = {
     "sweep_interval_ms": 300,
     "max_request_age_ms": 10_000,
     "default_request_timeout_ms": 3_000,
-    "barrier_keep_ms": 100,
 }
-TIMING = Timing(window_s=0.060, settle_s=0.080, down_after_s=0.120, election_s=0.280)
-"""The timing rule, scaled down to the pace of the elections in faults.py."""
 _SOCKET = "/valkey.sock"
 
 
@@ -148,7 +144,6 @@ class Deployment:
 
     def _open_store(self, name, **changes):
         store = self.stores[name] = self.world.open_store(**changes)
-        store.router.without_terms.timing = TIMING
         self.spawn(name, store.hints.run())
         return store
 

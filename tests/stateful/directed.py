@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from chaos.simulation.setup import Setup
 from ddq.errors import DdqError, TaskNotFound
-from tests.stateful.deployment import TIMING, deployed, is_hint
+from tests.stateful.deployment import deployed, is_hint
 from tests.stateful.faults import Failover
 
 
@@ -58,25 +56,16 @@ def ask_a_deposed_master(engine, ask):
         return it.finish(ask(it.client("asker", "api1")))
 
 
-def enqueued_during_an_election(engine, scripts=None):
-    """Enqueue at the old master, while an election completes behind a cut.
-
-    The master's host is paused until a replica is selected. It is back, and the host of that
-    replica, which has the leading Sentinel, is cut off. The old master still has another replica.
+def enqueued_beside_a_promotion(engine, scripts=None):
+    """Enqueue at the old master, which still has one replica, after the other replica's promotion.
 
     Returns:
         The producer's result or error, and whether the new master has the task.
     """
     with _deployed(engine, scripts, "quorum") as it:
         failover = Failover(it)
-        resume = failover.pause(failover.old)
-        it.finish(asyncio.sleep(2 * TIMING.down_after_s))
-        failover.elect()
-        resume()
-        heal = failover.isolate(failover.new)
         failover.promote()
         result = it.finish(it.client("producer").add("x", 60_000))
-        heal()
         failover.announce()
         return result, _holds_x(it)
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from chaos.history.notes import LossNote
 from chaos.simulation.store.sentinel import Hello
-from tests.stateful.deployment import BALANCER, TIMING, TOPIC, is_hint
+from tests.stateful.deployment import BALANCER, TOPIC, is_hint
 
 FAULT_EVERY = 5
 """One request or hint in so many has a fault."""
@@ -58,7 +58,7 @@ class MessageFaults:
             if fault != "dropped":
                 sender.later(driver.pick(0.02, 0.08), end.send, message)
             return fault != "doubled"
-        if not (scripts := it.scripts_in(end, message)) or scripts == ["heartbeat"]:
+        if not (scripts := it.scripts_in(end, message)):
             return False
         fault = driver.pick(*_OF_REQUESTS) if driver.once_in(FAULT_EVERY) else "sent"
         self._tell(f"{sender.name}: {' '.join(scripts)} on {receiver.name}:", fault)
@@ -83,7 +83,7 @@ class MessageFaults:
 
 
 class Failover:
-    """The steps of a failover to ``new``. Only the votes wait for the right time."""
+    """The steps of a failover to ``new``."""
 
     def __init__(self, it):
         self._world = world = it.world
@@ -98,40 +98,12 @@ class Failover:
         self._world.network.cut(paths)
         return partial(self._is_back, host, partial(self._world.network.heal, paths))
 
-    def isolate(self, host):
-        hosts = *self._world.ips, *self._world.processes
-        return self.cut(host, *(each for each in hosts if each != host.ip))
-
-    def pause(self, host):
-        """Pause a host, and return the function that resumes it."""
-        self._world.tell(host.ip, "is PAUSED")
-        processes = host.node.process, host.sentinel.process, host.guard
-        for each in processes:
-            each.hold(self._world.loop.now_s + 60)
-        return partial(self._is_back, host, *(each.resume for each in processes))
-
-    def _is_back(self, host, *heal):
+    def _is_back(self, host, heal):
         self._world.tell(host.ip, "is back")
-        for each in heal:
-            each()
-
-    def suspect(self, is_down=True):
-        for host in (self.new, self.other):
-            host.sentinel.master.is_down = is_down
+        heal()
 
     def swap(self):
         self.new, self.other = self.other, self.new
-
-    def elect(self):
-        """Select a replica with the most data. Its Sentinel wins the election."""
-        if self.other.node.data.offset > self.new.node.data.offset:
-            self.swap()
-        self._world.tell(self.new.ip, "is SELECTED")
-        self.new.sentinel.epoch = self._epoch - 1
-        self.new.sentinel.begin("elected")
-        for host in (self.new, self.other):
-            host.sentinel.cast(self.new.sentinel.run_id, self._epoch)
-        self.suspect(False)
 
     def promote(self):
         self._point(self.new, "is PROMOTED", "NO", "ONE")
@@ -185,40 +157,6 @@ async def fail_over_at_will(it, driver):
         else:
             _insert(driver, steps, heal, 1)
     await _take(driver, [*steps, failover.demote])
-    return True
-
-
-async def fail_over_by_election(it, driver):
-    """Fail over as Sentinels may, which the timing rule relies on; return whether they did.
-
-    The master's host is down for down-after. The election then goes on even if that host is back,
-    and even while the host of the selected replica is cut off.
-    """
-    failover = Failover(it)
-    old, replicas = failover.old, (failover.new.ip, failover.other.ip)
-    comes_back = failover.pause(old) if driver.once_in(2) else failover.cut(old, *replicas)
-    kind = driver.pick("plain", "plain", "plain", "hidden", "hidden", "given up", "too short")
-    if kind == "too short":
-        await driver.pause(0.2 * TIMING.down_after_s, 0.9 * TIMING.down_after_s)
-        comes_back()
-        return False
-    await asyncio.sleep(TIMING.down_after_s)
-    failover.suspect()
-    steps = [failover.elect]
-    if kind == "plain":
-        steps += [failover.promote, failover.announce, failover.repoint]
-    _insert(driver, steps, comes_back)
-    await _take(driver, steps)
-    if kind == "hidden":
-        is_back = failover.isolate(failover.new)
-        await _take(driver, [failover.promote])
-        await driver.pause(0.05, 0.3)
-        await _take(driver, [is_back, failover.announce, failover.repoint])
-    if kind == "given up":
-        failover.new.sentinel.abort("the driver says so")
-        return False
-    failover.demote()
-    return True
 
 
 def lose_tail(it, driver, first_offset):

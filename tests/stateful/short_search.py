@@ -100,7 +100,7 @@ def run_crossing(
 def started_store() -> Iterator[str]:
     """Yield the socket of a temporary store."""
     with asyncio.Runner() as runner, tempfile.TemporaryDirectory() as folder:
-        store = EmbeddedStore(Path(folder), sync_always=False)
+        store = EmbeddedStore(Path(folder))
         runner.run(store.start())
         try:
             yield str(store.socket_path)

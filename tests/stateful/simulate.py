@@ -57,8 +57,8 @@ class Scenario:
     """The kind of a simulation.
 
     Attributes:
-        failovers_max_count: how often the store may fork; 0: it is one node. Only "quorum" without
-            terms relies on the Sentinels' elections. Otherwise any replica is promoted at any time.
+        failovers_max_count: how often the store may fork; 0: it is one node. Any replica is
+            promoted at any time.
         rollback: whether all nodes come back without the end of what they had confirmed: a fault
             that no durability claims to survive, and that must not go unnoticed.
         key_limit: see Deployment.
@@ -78,12 +78,11 @@ class Scenario:
 
 
 ONE_NODE = Scenario()
-ANY_FAILOVERS = Scenario("all", failovers_max_count=2)
-HOST_FAILOVERS = Scenario("quorum", failovers_max_count=2)
+PLAIN_FAILOVERS = Scenario("quorum", failovers_max_count=2)
 TERM_FAILOVERS = Scenario("quorum", failovers_max_count=2, has_terms=True)
 ROLLBACK = Scenario("all", failovers_max_count=1, rollback=True)
 WITHOUT_BARRIER = Scenario("fast", failovers_max_count=1)
-SAFE_SCENARIOS = (ONE_NODE, ANY_FAILOVERS, HOST_FAILOVERS, TERM_FAILOVERS)
+SAFE_SCENARIOS = (ONE_NODE, PLAIN_FAILOVERS, TERM_FAILOVERS)
 
 
 @dataclass(frozen=True)
@@ -162,14 +161,12 @@ class _Race:
 
     async def _disturb(self):
         it, scenario, end_s = self._it, self._scenario, self._it.loop.now_s + FAULTS_S
-        is_timed = scenario.durability == "quorum" and not scenario.has_terms
-        fail_over = faults.fail_over_by_election if is_timed else faults.fail_over_at_will
         for number in range(scenario.failovers_max_count):
             if number and (self._have_returned() or not self._driver.once_in(2)):
                 break
             await self._driver.pause(0.0, 0.02, 0.05, 0.1, 0.15, 0.2)
-            if await fail_over(it, self._driver):
-                self.reached.add("failover")
+            await faults.fail_over_at_will(it, self._driver)
+            self.reached.add("failover")
             assert await it.until(lambda: it.world.is_whole), "the store did not become whole"
         await it.until(self._have_returned, limit_s=end_s - it.loop.now_s)
 

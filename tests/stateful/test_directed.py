@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from ddq.errors import DdqError
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.schema.scripts import load_scripts
 from tests.bugs.registry import BUGS, texts_of
 from tests.stateful.directed import (
-    enqueued_during_an_election,
+    enqueued_beside_a_promotion,
     lost_enqueue,
     repeat_of_a_lost_reply,
 )
@@ -38,13 +39,13 @@ def test_a_deposed_master_does_not_deny_what_it_never_had(engine, name):
         assert bug.directed(engine, None), POINTLESS
 
 
-def test_nothing_is_acknowledged_beside_an_election_that_completes_elsewhere(engine):
-    result, is_held = enqueued_during_an_election(engine)
+def test_a_majority_without_terms_confirms_nothing(engine):
+    result, is_held = enqueued_beside_a_promotion(engine)
     assert isinstance(result, DdqError)
     assert not is_held
-    assert "voted in epoch 1, but the master dates from epoch 0" in str(result)
+    assert "needs every data node (not replicating from" in str(result)
 
 
-def test_without_the_question_it_would_be(engine):
-    with BY_NAME["elections are not asked for"].patch():
-        assert lost_enqueue(enqueued_during_an_election, engine, None), POINTLESS
+def test_with_a_majority_the_task_would_be_lost(engine, monkeypatch):
+    monkeypatch.setattr(EveryNodeSender, "_needed_count", lambda *_: 1)
+    assert lost_enqueue(enqueued_beside_a_promotion, engine, None), POINTLESS

@@ -21,7 +21,7 @@ from tests.stateful.simulate import ONE_NODE, ROLLBACK, SAFE_SCENARIOS, WITHOUT_
 
 pytestmark = LONG
 
-FAILOVERS = dict(zip(("all", "quorum", "terms"), SAFE_SCENARIOS[1:], strict=True))
+FAILOVERS = dict(zip(("plain", "terms"), SAFE_SCENARIOS[1:], strict=True))
 through_failovers = pytest.mark.parametrize("scenario", FAILOVERS.values(), ids=list(FAILOVERS))
 CHOICES = st.binary(min_size=600, max_size=600)
 """More choices than most simulations make."""
@@ -74,8 +74,7 @@ def test_promises_hold_on_one_node(engine):
 @pytest.mark.slow
 @through_failovers
 def test_promises_hold_through_failovers(engine, scenario):
-    """The store forks. Replies wait for every replica, for a majority while no failover can be in
-    progress, or for a majority in the leader's term."""
+    """The store forks. Replies wait for every replica, or for a majority in the leader's term."""
     races = simulations(engine, scenario, 0.25)
     assert races["failover"] > races["simulations"] / 4
 
@@ -151,7 +150,7 @@ def test_same_choices_same_trace():
         )
         traces.append(done.stdout.splitlines())
     assert traces[0] == traces[1]
-    assert len(set(traces[0])) == 8, "different choices must give different traces"
+    assert len(set(traces[0])) == 6, "different choices must give different traces"
 
 
 def test_a_simulation_is_replayed_and_shortened(engine):

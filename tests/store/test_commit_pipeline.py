@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 
 import pytest
 import redis.exceptions
@@ -12,21 +11,19 @@ import redis.exceptions
 from ddq.errors import (
     DdqError,
     Overloaded,
-    StoreFull,
     StoreMalformed,
     StoreUnreachable,
     WriteOutcomeUnknown,
 )
 from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, NotSentError, Reply, ReplyLostError
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.group_commit import PIPELINE_MAX_COUNT, ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Committed
 from ddq.store.pipeline.sending import Sender
 from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import default_scripts
-from ddq.store.without_terms.chain_sender import ChainSender
-from ddq.store.without_terms.timing_rule import Policy, Timing
-from ddq.task import Durability
+from ddq.store.topology import Node
 from ddq.telemetry import logs
 
 SCRIPT = default_scripts()["survey"]
@@ -43,20 +40,15 @@ def role(*replicas: str) -> Reply:
     return [b"master", 7, [[name.encode(), b"1", b"7"] for name in replicas]]
 
 
-def policy(mode: Durability, nodes: int, *, fsync: bool = False, window_s: float = 30.0) -> Policy:
-    return Policy(
-        mode,
-        fsync,
-        DataNodes(nodes),
-        Timing(window_s, settle_s=30.0, down_after_s=2 * window_s, election_s=60.0),
-    )
+def guarded(connection, nodes_count, **options):
+    sender = EveryNodeSender(connection, 5, DataNodes(nodes_count), Node("master", 1))
+    return GroupCommit(sender, 100, **options)
 
 
-HEARTBEAT = default_scripts()["heartbeat"]
-
-
-def guarded(connection: FakeConnection, of: Policy, **options) -> GroupCommit:
-    return GroupCommit(ChainSender(connection, 5, of, heartbeat=HEARTBEAT), 100, **options)
+def barrier(acked, master):
+    """Return a store that gives these replies to WAIT and ROLE."""
+    answers = {"WAIT": acked, "ROLE": master}
+    return lambda commands: [answers.get(command[0], command[-1]) for command in commands]
 
 
 class FakeConnection:
@@ -163,8 +155,7 @@ async def test_one_send_takes_so_many_bytes_and_one_larger_request_alone(
 
 
 async def test_a_short_deadline_takes_no_time_from_the_others() -> None:
-    """A send that ended with a caller's deadline would cost its neighbours their answers, and the
-    connection its chain of barriers."""
+    """A send that ended with a caller's deadline would cost its neighbours their answers."""
 
     class Timed(FakeConnection):
         async def send(self, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
@@ -182,10 +173,10 @@ async def test_a_short_deadline_takes_no_time_from_the_others() -> None:
 
 async def test_the_barrier_is_in_the_same_send_and_last() -> None:
     connection = FakeConnection()
-    commit = guarded(connection, policy(Durability.ALL, 2))
+    commit = guarded(connection, 2)
     assert await run(commit, "a") == Committed("a", 1)
     (commands,) = connection.sent
-    assert [command[0] for command in commands] == ["EVALSHA", "WAIT", "ROLE"]
+    assert [command[0] for command in commands] == ["EVALSHA", "WAIT", "ROLE", "INFO"]
     await commit.close()
 
 
@@ -199,18 +190,16 @@ async def test_without_replicas_no_request_waits() -> None:
 
 @pytest.mark.parametrize("acked", [0, 1, redis.exceptions.ResponseError("UNBLOCKED")])
 async def test_too_few_replicas_is_unknown(acked: object) -> None:
-    connection = FakeConnection(
-        lambda commands: [*["done"] * (len(commands) - 2), acked, role("one", "two")]
-    )
-    error = await failure(guarded(connection, policy(Durability.ALL, 3)), timeout_s=0.05)
+    connection = FakeConnection(barrier(acked, role("one", "two")))
+    error = await failure(guarded(connection, 3), timeout_s=0.05)
     assert type(error) is WriteOutcomeUnknown
 
 
 @pytest.mark.parametrize("answer", [[b"slave", b"h", 1, b"connected", 7], RuntimeError("closed")])
 async def test_a_demoted_node_confirms_nothing(answer: object) -> None:
-    connection = FakeConnection(lambda commands: [*["done"] * (len(commands) - 2), 1, answer])
+    connection = FakeConnection(barrier(1, answer))
     troubles: list[str] = []
-    commit = guarded(connection, policy(Durability.ALL, 2), on_trouble=troubles.append)
+    commit = guarded(connection, 2, on_trouble=troubles.append)
     error = await failure(commit)
     assert type(error) is WriteOutcomeUnknown
     assert troubles
@@ -223,11 +212,11 @@ async def test_a_demoted_node_confirms_nothing(answer: object) -> None:
 async def test_a_refusal_of_a_deposed_master_is_definite(refusal: Exception) -> None:
     # A coordinated failover pauses writes, and refuses those that waited when it is over.
     def answer(commands: Sequence[Command]) -> list[Reply]:
-        return ["done", refusal, 0, [b"slave", b"ip", 1, b"connected", 7]]
+        return ["done", refusal, 0, [b"slave", b"ip", 1, b"connected", 7], b""]
 
     connection = FakeConnection(answer)
     connection.free.clear()
-    commit = guarded(connection, policy(Durability.QUORUM, 3))
+    commit = guarded(connection, 2)
     asked = [run(commit, value) for value in ("ran", "refused")]
     await turns()
     connection.free.set()
@@ -237,134 +226,6 @@ async def test_a_refusal_of_a_deposed_master_is_definite(refusal: Exception) -> 
         await asked[1]
     assert len(connection.sent) == 1
     await commit.close()
-
-
-async def test_nothing_is_confirmed_beside_replicas_that_are_not_configured() -> None:
-    """One of them may become the master without what was confirmed. A server whose own durability
-    is FAST starts without data_nodes, and its topics may ask for more."""
-    alone = replace(policy(Durability.QUORUM, 1, window_s=0.01), replaceable=True)
-    attached = ["one", "other"]
-    connection = FakeConnection(
-        lambda commands: [*[command[-1] for command in commands[:-2]], 2, role(*attached)]
-    )
-    commit = guarded(connection, alone)
-    with pytest.raises(WriteOutcomeUnknown, match="has 2 replicas, and data_nodes is not set"):
-        await run(commit, "a", timeout_s=0.05)
-    attached.clear()
-    assert (await run(commit, "b")).reply == "b"
-    await commit.close()
-
-
-async def test_a_reply_is_held_until_a_heartbeat_finds_all_replicas() -> None:
-    """WAIT covers everything that its connection wrote before."""
-    acked = iter([0, 1, 2])
-    connection = FakeConnection(
-        lambda commands: [*[command[-1] for command in commands[:-2]], next(acked), role("a", "b")]
-    )
-    commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.01))
-    assert await run(commit, "x") == Committed("x", 2)
-    kinds = [[command[0] for command in commands] for commands in connection.sent]
-    assert kinds == [[name, "ROLE", "WAIT", "ROLE"] for name in ("EVALSHA", "EVAL", "EVAL")]
-    assert [commands[0][1:] for commands in connection.sent[1:]] == [
-        (HEARTBEAT.source, 1, "ddq:heartbeat:{key}")
-    ] * 2
-    await commit.close()
-
-
-async def test_the_time_of_a_held_reply_is_reported() -> None:
-    acked = iter([2, 0, 2])
-    connection = FakeConnection(
-        lambda commands: [*[command[-1] for command in commands[:-2]], next(acked), role("a", "b")]
-    )
-    held: list[float] = []
-    commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.01), on_held=held.append)
-    await run(commit, "confirmed by its own send")
-    assert held == []
-    connection.free.clear()
-    one = run(commit, "held")
-    await asyncio.sleep(0)
-    connection.free.set()
-    await one
-    assert len(held) == 1
-    assert 0 < held[0] < 30
-    await commit.close()
-
-
-async def test_a_heartbeat_goes_where_the_last_answer_came_from() -> None:
-    """A slot that has moved away would answer every heartbeat with MOVED, and hold all replies."""
-    moved = redis.exceptions.MovedError("1 elsewhere:1")
-
-    def answer(commands: Sequence[Command]) -> list[Reply]:
-        replies = [moved if "{gone}" in str(command) else b"OK" for command in commands[:-2]]
-        return [*replies, 2 if commands[0][0] == "EVAL" else 0, role("a", "b")]
-
-    connection = FakeConnection(answer)
-    commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.01))
-    deadline_s = asyncio.get_running_loop().time() + 30
-    for tag in ("here", "still"):
-        await commit.commit(SCRIPT, [f"ddq:control:{{{tag}}}"], [], deadline_s)
-        (beat, *_) = connection.sent[-1]
-        assert beat == ("EVAL", HEARTBEAT.source, 1, f"ddq:heartbeat:{{{tag}}}")
-        with pytest.raises(NotHereError):
-            await commit.commit(SCRIPT, ["ddq:control:{gone}"], [], deadline_s)
-    await commit.close()
-
-
-async def test_a_held_reply_is_unknown_once_its_connection_is_gone() -> None:
-    """Another connection's WAIT would not speak of it."""
-    sends = iter([0, ReplyLostError("reset"), 2])
-
-    def answer(commands: Sequence[Command]) -> list[Reply]:
-        given = next(sends)
-        if isinstance(given, Exception):
-            raise given
-        return [*[command[-1] for command in commands[:-2]], given, role("a", "b")]
-
-    commit = guarded(FakeConnection(answer), policy(Durability.ALL, 3, window_s=0.01))
-    error = await failure(commit)
-    assert type(error) is WriteOutcomeUnknown
-    assert "reset" in error.message
-
-
-async def test_a_send_that_wrote_nothing_does_not_confirm_that_replicas_follow() -> None:
-    """WAIT then answers for an older write, from memory."""
-
-    def answer(commands: Sequence[Command]) -> list[Reply]:
-        refused = redis.exceptions.ResponseError("OOM command not allowed")
-        replies = [refused if command[-1] == "full" else command[-1] for command in commands[:-2]]
-        return [*replies, 2 if len(connection.sent) > 1 else 0, role("a", "b")]
-
-    connection = FakeConnection(answer)
-    commit = guarded(connection, policy(Durability.ALL, 3, window_s=60))
-    held = run(commit, "held")
-    await turns()
-    with pytest.raises(StoreFull):
-        await run(commit, "full")
-    assert (await held).replicas_acked == 2
-    assert [commands[0][0] for commands in connection.sent] == ["EVALSHA", "EVALSHA", "EVAL"]
-    await commit.close()
-
-
-async def test_a_heartbeat_that_is_refused_is_not_sent_again_at_once() -> None:
-    """Else a store without enough replicas would be asked as fast as it refuses."""
-
-    def answer(commands: Sequence[Command]) -> list[Reply]:
-        if commands[0][0] == "EVALSHA":
-            return ["done", 0, role("a", "b")]
-        beats.set()
-        return [redis.exceptions.ResponseError("NOREPLICAS Not enough"), 0, role("a", "b")]
-
-    beats = asyncio.Event()
-    connection = FakeConnection(answer)
-    commit = guarded(connection, policy(Durability.ALL, 3, window_s=0.04))
-    held = run(commit, "held")
-    await beats.wait()
-    sent = len(connection.sent)
-    await turns()
-    assert len(connection.sent) == sent
-    await commit.close()
-    with pytest.raises(WriteOutcomeUnknown):
-        await held
 
 
 async def test_an_internal_error_leaves_no_request_waiting(
@@ -384,21 +245,27 @@ async def test_an_internal_error_leaves_no_request_waiting(
     await commit.close()
 
 
-async def test_fsync_waits_for_disks_and_the_masters_own_counts() -> None:
+async def test_a_request_that_expires_during_the_check_of_the_node_is_not_sent():
+    async def check(_timeout_s):
+        await asyncio.wait([late])
+        return False
+
     connection = FakeConnection()
-    commit = guarded(connection, policy(Durability.QUORUM, 1, fsync=True))
-    answers = iter([[0, 0], [1, 0]])
-    connection.answer = lambda commands: [
-        *[command[-1] for command in commands[:-2]], next(answers), role()
-    ]  # fmt: skip
-    connection.free.set()
-    commit.sender._policy = policy(Durability.QUORUM, 1, fsync=True, window_s=0.01)
-    assert await run(commit, "a") == Committed("a", 0)
-    # The master asks the replicas only when a WAITAOF arrives, and once a second.
-    steps_ms = (2, 8, 32, 128, 512, 818)
-    assert connection.sent[0][1:-1] == [("WAITAOF", 1, 0, step_ms) for step_ms in steps_ms]
-    assert len(connection.sent) == 2
+    commit = GroupCommit(Sender(connection, 5, check=check), 100)
+    late, patient = run(commit, "late", timeout_s=0.05), run(commit, "patient")
+    assert (await patient).reply == "patient"
+    assert type(late.exception()) is StoreUnreachable
+    assert [command[-1] for commands in connection.sent for command in commands] == ["patient"]
     await commit.close()
+
+
+async def test_a_request_is_moved_if_its_connection_closes_during_the_check_of_the_node():
+    commit = GroupCommit(Sender(FakeConnection(), 5, check=lambda _: asyncio.Event().wait()), 100)
+    asked = run(commit, "a")
+    await turns()
+    await commit.close()
+    with pytest.raises(ConnectionRetiredError):
+        await asked
 
 
 async def test_a_request_that_was_not_sent_is_moved_to_another_connection() -> None:
@@ -528,11 +395,9 @@ async def test_a_request_whose_caller_has_gone_keeps_no_bytes() -> None:
 
 async def test_replies_that_are_held_count_with_their_bytes() -> None:
     def answer(commands: Sequence[Command]) -> list[Reply]:
-        replies = [["OK", b"x" * 1_000, 7] for _ in commands[:-2]]
-        return [*replies, acked, role("a", "b")]
+        return [["OK", b"x" * 1_000, 7], *barrier(0, role("a", "b"))(commands[1:])]
 
-    acked = 0
-    commit = guarded(FakeConnection(answer), policy(Durability.ALL, 3), queue_max_bytes=500)
+    commit = guarded(FakeConnection(answer), 3, queue_max_bytes=500)
     held = run(commit, "a")
     await turns()
     assert commit.unconfirmed_count == 1

@@ -1,4 +1,4 @@
-"""A barrier counts nodes, not replication links, under terms and under the timing rule."""
+"""A barrier counts nodes, not replication links, with and without terms."""
 
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -7,12 +7,12 @@ import pytest
 import redis.exceptions
 
 from ddq.store.barrier import DataNodes, DurabilityLevel
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.topology import Node
 from ddq.store.topology.master import MasterConnection
-from ddq.store.without_terms.chain_sender import ChainSender, no_elections
-from ddq.store.without_terms.timing_rule import Policy, Timing
 from ddq.task import Durability
+from tests.support.store import WRITE
 
 QUORUM, ALL = Durability.QUORUM, Durability.ALL
 
@@ -47,7 +47,7 @@ class Master:
         pass
 
     def answer(self, name):
-        if name == "EVAL":
+        if name.startswith("EVAL"):
             self.offset += 10
             return " ".join(self.members).encode()
         if name.startswith("WAIT"):
@@ -86,17 +86,11 @@ def sender(master, rule, mode, *, fsync=False):
         return TermSender(connection, 5, DurabilityLevel(mode, fsync), nodes, Node("a", 1))
     if rule == "addresses":
         nodes = DataNodes.parse(",".join(master.members))
-    return ChainSender(
-        connection,
-        5,
-        Policy(mode, fsync, nodes, Timing.of(600)),
-        heartbeat=SimpleNamespace(source=""),
-        keep_s=0,
-        on_break=lambda: None,
-        ask_elections=no_elections,
-        trusted_s=0,
-        suspended_s=lambda: 0,
-    )
+    return EveryNodeSender(connection, 5, nodes, Node("a", 1), fsync=fsync)
+
+
+async def write(made):
+    return await made.send([SimpleNamespace(script=WRITE, keys=["key"], args=[])])
 
 
 @pytest.mark.parametrize("has_role", [True, False])
@@ -107,28 +101,48 @@ def sender(master, rule, mode, *, fsync=False):
 async def test_a_reconnected_replica_counts_once(rule, hosts, mode, *, fsync, closes, has_role):
     master = Master(hosts, has_role=has_role)
     made, others = sender(master, rule, mode, fsync=fsync), master.links[1:]
-    assert (await made.send([])).confirmed
+    assert (await write(made)).confirmed
     for link in others:
         link.receives, link.syncs = fsync, False
     master.resets, master.closes = True, closes
-    sent = await made.send([])
+    sent = await write(made)
     assert (sent.confirmed, sent.replicas_acked) == (False, 1)
 
     # The dead link does not delay the next barrier.
     for link in others:
         link.receives = link.syncs = True
-    sent = await made.send([])
+    sent = await write(made)
     assert (sent.confirmed, sent.replicas_acked) == (True, len(hosts))
 
 
 @pytest.mark.parametrize("closes", [False, True])
-@pytest.mark.parametrize("rule", ["terms", "addresses", "count"])
-async def test_a_wait_for_one_replica_needs_no_further_command(rule, closes):
+async def test_a_wait_for_one_replica_needs_no_further_command(closes):
     master = Master("bc")
     master.links[1].receives, master.resets, master.closes = False, True, closes
-    sent = await sender(master, rule, QUORUM).send([])
+    sent = await sender(master, "terms", QUORUM).send([])
     assert master.sent == ["EVAL", "WAIT", "ROLE"]
-    assert (sent.confirmed, sent.replicas_acked) == (rule == "terms", 1)
+    assert (sent.confirmed, sent.replicas_acked) == (True, 1)
+
+
+@pytest.mark.parametrize("rule", ["addresses", "count"])
+async def test_a_repeated_barrier_counts_the_nodes_that_have_the_last_write(rule):
+    """Other connections raise the master's offset, and WAIT does not wait for their writes."""
+    master = Master("bc")
+    made = sender(master, rule, ALL)
+    master.links[1].receives, master.resets = False, True
+    assert not (await write(made)).confirmed
+    written, answer = master.offset, master.answer
+    master.offset += 10
+
+    def wait_for_own_write(name):
+        if name == "WAIT":
+            return sum(link.offset >= written for link in master.links)
+        return answer(name)
+
+    master.answer = wait_for_own_write
+    assert not (await made.send([])).confirmed, "both links belong to b"
+    master.links[1].offset = written
+    assert (await made.send([])).confirmed
 
 
 @pytest.mark.parametrize("fsync", [False, True])
@@ -136,12 +150,12 @@ async def test_a_wait_for_one_replica_needs_no_further_command(rule, closes):
 async def test_replicas_behind_one_address_count_separately(mode, fsync):
     master = Master("nn")
     made = sender(master, "count", mode, fsync=fsync)
-    await made.send([])
-    assert (await made.send([])).confirmed
+    await write(made)
+    assert (await write(made)).confirmed
     master.links[1].receives, master.resets = False, True
-    assert not (await made.send([])).confirmed
+    assert not (await write(made)).confirmed
     master.links[1].receives = True
-    assert (await made.send([])).confirmed
+    assert (await write(made)).confirmed
 
 
 @pytest.mark.parametrize("rule", ["count", "addresses"])
@@ -149,4 +163,4 @@ async def test_replicas_behind_one_address_count_separately(mode, fsync):
 async def test_a_store_may_hide_its_replicas_or_their_offsets(rule, offset):
     master = Master("bc")
     master.listed = lambda: [[host, b"1", offset] for host in (b"b", b"c") if offset]
-    assert (await sender(master, rule, ALL).send([])).confirmed
+    assert (await write(sender(master, rule, ALL))).confirmed

@@ -16,7 +16,6 @@ from ddq.store.pipeline.router import Router, SlotMovingError
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node
-from ddq.store.without_terms.timing_rule import Timing
 from ddq.telemetry.metrics import null_metrics
 from tests.stateful.virtual import run_virtually
 from tests.support.queue import error_of
@@ -52,13 +51,6 @@ class MovingSlot:
     def redirected(self, source: Node, reply: Reply) -> None:
         """See Topology.redirected."""
 
-    def trusted_s(self, node: Node) -> float:
-        """See Topology.trusted_s."""
-        return float("-inf")
-
-    def on_down_after(self, listener: Any) -> None:
-        """See Topology.on_down_after."""
-
     def on_change(self, listener: Any) -> None:
         """See Topology.on_change."""
 
@@ -72,9 +64,7 @@ class MovingSlot:
 async def run(topology: Any, **options: Any) -> float:
     """Runs one script; returns when its reply came."""
     scripts = default_scripts()
-    router = Router(
-        topology, scripts, Settings(), DataNodes.parse(""), Timing.of(5.0), null_metrics()
-    )  # fmt: skip
+    router = Router(topology, Settings(), DataNodes.parse(""), null_metrics())
     try:
         await router.route(scripts["get"], ShardId("a", 0).keys, [], DEADLINE_S, **options)
         return asyncio.get_running_loop().time()

@@ -20,14 +20,12 @@ from ddq.store.pipeline.pending import Committed, UnconfirmedReplies
 from ddq.store.pipeline.router import Router
 from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node
-from ddq.store.without_terms.timing_rule import Timing
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics
 
 SCRIPTS = default_scripts()
 NODES = (Node("a", 1), Node("b", 1))
 BARRIERS = (FAST, DurabilityLevel(Durability.QUORUM))
-TIMINGS = (Timing.of(5.0), Timing.of(6.0))
 ANSWERS: dict[object, Reply] = {"WAIT": 1, "ROLE": [b"master", 1, []]}
 
 
@@ -65,11 +63,8 @@ class FakeTopology:
     def on_change(self, listener: Callable[[Node, str], None]) -> None:
         self._listener = listener
 
-    def on_down_after(self, listener: Any) -> None:
-        """It never changes."""
-
-    def trusted_s(self, node: Node) -> float:
-        return float("-inf")
+    def known_replicas(self, master):
+        return frozenset()
 
     async def node_of(self, key: str, deadline_s: float) -> Node:
         return self.master
@@ -95,9 +90,7 @@ class Scene:
     def __init__(self, metrics: Metrics | None = None) -> None:
         self.topology = FakeTopology()
         self.metrics = metrics or Metrics()
-        self.router = Router(
-            cast(Any, self.topology), SCRIPTS, Settings(), DataNodes(2), TIMINGS[0], self.metrics
-        )
+        self.router = Router(cast(Any, self.topology), Settings(), DataNodes(2), self.metrics)
         self.asked: list[asyncio.Task[Committed]] = []
 
     def ask(self, count: int, barrier: DurabilityLevel = FAST) -> None:
@@ -114,10 +107,12 @@ class Scene:
     def check(self) -> None:
         """Each connection that is open is in the table, under its own node."""
         connections = self.router.connections()
-        held = {
-            commit.sender._connection._inner: node  # type: ignore[attr-defined]
-            for (node, _), commit in connections.items()
-        }
+        held = {}
+        for (node, _), commit in connections.items():
+            connection = commit.sender._connection
+            while not isinstance(connection, FakeConnection):
+                connection = connection._inner
+            held[connection] = node
         assert {each: each.node for each in self.topology.open} == held
         assert len(held) <= len(NODES) * len(BARRIERS)
 
@@ -131,7 +126,7 @@ def test_requests_that_waited_for_a_closed_connection_share_the_next_one() -> No
         scene = Scene()
         scene.ask(3 * PIPELINE_MAX_COUNT)
         await scene.settle()
-        scene.router.without_terms.keep_time(TIMINGS[1])
+        scene.topology.depose(NODES[0])
         await scene.settle()
         scene.check()
         assert len(scene.topology.made) == 2
@@ -150,7 +145,7 @@ def test_requests_that_waited_for_a_closed_connection_share_the_next_one() -> No
 Step = tuple[str, int, int]
 STEPS = st.lists(
     st.tuples(
-        st.sampled_from(["ask", "close", "depose", "answer", "stall", "settle"]),
+        st.sampled_from(["ask", "depose", "answer", "stall", "settle"]),
         st.integers(0, 1),
         st.integers(1, 9),
     ),
@@ -166,8 +161,6 @@ def test_connections_stay_bounded_and_are_closed_with_their_node(steps: list[Ste
         for kind, which, count in steps:
             if kind == "ask":
                 scene.ask(count, BARRIERS[which])
-            elif kind == "close":
-                router.without_terms.keep_time(TIMINGS[which])
             elif kind == "depose":
                 topology.depose(NODES[which])
             elif kind == "answer":
@@ -239,7 +232,7 @@ def test_a_late_request_removes_no_connection_but_the_one_it_had(barrier: Durabi
             scene.ask(1, barrier)
             await scene.settle()
         (old,) = scene.router.connections().values()
-        scene.router.without_terms.keep_time(TIMINGS[1])
+        scene.topology.depose(NODES[0])
         new = scene.router._connect(NODES[0], barrier)
         assert new is not old
         await scene.settle()

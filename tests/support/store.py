@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import random
 import re
@@ -10,6 +11,7 @@ import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
@@ -22,7 +24,7 @@ from ddq.entropy import SystemClock
 from ddq.store.connection import Command, Connection, Reply
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.runtime.open import Store, open_store
-from ddq.store.schema.scripts import Script, load_scripts
+from ddq.store.schema.scripts import Script, default_scripts, load_scripts
 from ddq.store.topology import Node, SingleTopology, StoreUrl
 
 CLOCK_KEY = "ddq:test:clock"
@@ -33,6 +35,14 @@ local function now_ms()
 end
 """
 SET_CLOCK_LUA = "#!lua flags=allow-oom\nredis.call('SET', KEYS[1], ARGV[1])"
+_WRITE_LUA = "#!lua flags=allow-oom\nredis.call('HSET', KEYS[1], 'written', 1) return {}"
+WRITE = replace(
+    default_scripts()["get"],
+    name="write",
+    source=_WRITE_LUA,
+    sha1=hashlib.sha1(_WRITE_LUA.encode(), usedforsecurity=False).hexdigest(),
+)
+"""A script for Router.route that only writes its one key."""
 START_MS = 1_800_000_000_000
 
 
@@ -139,7 +149,7 @@ def run_store(*, maxmemory_bytes: int = 0) -> Iterator[StoreServer]:
         asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner,
     ):
         embedded = EmbeddedStore(
-            Path(folder), maxmemory_bytes=maxmemory_bytes, sync_always=False, server=store_binary()
+            Path(folder), maxmemory_bytes=maxmemory_bytes, server=store_binary()
         )
         runner.run(embedded.start())
         server = StoreServer(embedded.socket_path)
@@ -154,7 +164,7 @@ def run_store(*, maxmemory_bytes: int = 0) -> Iterator[StoreServer]:
 async def own_store() -> AsyncIterator[StoreServer]:
     """The same within a test, which may kill it."""
     with tempfile.TemporaryDirectory(prefix="ddq-test-") as folder:
-        embedded = EmbeddedStore(Path(folder), sync_always=False, server=store_binary())
+        embedded = EmbeddedStore(Path(folder), server=store_binary())
         await embedded.start()
         server = StoreServer(embedded.socket_path)
         try:

@@ -32,7 +32,6 @@ from ddq.store.topology import (
     parse_store_url,
     refresh,
 )
-from ddq.store.without_terms.timing_rule import Timing
 from ddq.telemetry.metrics import null_metrics
 from tests.support.fake_redis import FakeClusterNode, FakeMap, ReplyError, hosts, running, until
 from tests.support.forwarder import forwarding
@@ -472,9 +471,7 @@ async def test_a_script_finds_the_heir_of_a_master_that_is_cut_off(
     scene.fail_over()
     scene.low.role = "master"
     scripts = default_scripts()
-    router = Router(
-        scene.topology, scripts, Settings(), DataNodes(), Timing.of(5.0), null_metrics()
-    )
+    router = Router(scene.topology, Settings(), DataNodes(), null_metrics())
     deadline_s = asyncio.get_running_loop().time() + 20
     keys = ShardId("blue", 0).keys
 

@@ -11,11 +11,11 @@ from ddq.config import Settings
 from ddq.store.barrier import FAST, DurabilityLevel
 from ddq.store.hints import Reset
 from ddq.store.runtime.open import open_store
-from ddq.store.schema.scripts import default_scripts
 from ddq.store.topology import Node, open_topology, parse_store_url, single
 from ddq.task import Durability
 from tests.support.fake_redis import FakeNode, ReplyError, running, until
 from tests.support.forwarder import forwarding
+from tests.support.store import WRITE
 
 ALL = DurabilityLevel(Durability.ALL)
 
@@ -41,7 +41,7 @@ async def behind_endpoint(old, new):
 
         async def write(barrier):
             deadline_s = asyncio.get_running_loop().time() + 30
-            script = default_scripts()["heartbeat"]
+            script = WRITE
             return (await store.router.route(script, ["ddq:a"], [], deadline_s, barrier)).reply
 
         async def move():

@@ -17,11 +17,10 @@ from ddq.store.pipeline import single_node
 from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.lifecycle import check_options, examine_store, working_store
-from ddq.store.schema.scripts import default_scripts
 from ddq.task import Durability, TopicSettings
 from ddq.telemetry.metrics import null_metrics
 from tests.cli.conftest import PROGRAM
-from tests.support.store import needs_waitaof, store_binary
+from tests.support.store import WRITE, needs_waitaof, store_binary
 
 
 def free_port():
@@ -44,7 +43,8 @@ def listens(port):
 def start(tmp_path_factory):
     def spawn(port, options):
         command = [store_binary() or wheel_server(), "--bind", "127.0.0.1", "--port", str(port)]
-        command += ["--appendonly", "yes", "--repl-diskless-sync-delay", "0", *options]
+        command += ["--appendonly", "yes", "--appendfsync", "always"]
+        command += ["--repl-diskless-sync-delay", "0", *options]
         folder = tmp_path_factory.mktemp("node")
         process = subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL)
         stack.callback(stack.enter_context(process).kill)
@@ -89,7 +89,7 @@ async def rejection(url, **changed):
 
 async def write(store, mode=Durability.QUORUM, *, fsync=False, timeout_s=30):
     deadline_s = asyncio.get_running_loop().time() + timeout_s
-    script, barrier = default_scripts()["heartbeat"], DurabilityLevel(mode, fsync)
+    script, barrier = WRITE, DurabilityLevel(mode, fsync)
     return (await store.router.route(script, ["ddq:a"], [], deadline_s, barrier)).replicas_acked
 
 

@@ -420,57 +420,11 @@ def subscriptions(sentinel):
 async def test_the_sentinels_are_queried_when_they_agree_that_the_master_is_down(
     scene, monkeypatch
 ):
-    """The chain on the next master needs to know until when the old master was named."""
     monkeypatch.setattr(sentinel_module.SentinelTopology, "_interval_s", lambda _: 600.0)
     await scene.find()
     with scene.watching():
         await until(lambda: all("+odown" in subscriptions(each) for each in scene.sentinels))
-        published_s = asyncio.get_running_loop().time()
+        asked_count = scene.sentinels[0].commands.count(("SENTINEL", "MYID"))
         scene.sentinels[1].publish("+odown", f"master main 127.0.0.1 {scene.old.node.port} #quorum")
-        await until(lambda: scene.topology.trusted_s(scene.new.node) >= published_s)
+        await until(lambda: scene.sentinels[0].commands.count(("SENTINEL", "MYID")) > asked_count)
     assert scene.changes == []
-
-
-async def test_a_suspension_counts_as_time_since_the_old_master_was_named(scene, monkeypatch):
-    """The event loop's clock stands still meanwhile, and the new master may have been silent."""
-    await scene.find()
-    before_s = scene.topology.trusted_s(scene.new.node)
-    total_s = sentinel_module.suspended_s()
-    monkeypatch.setattr(sentinel_module, "suspended_s", lambda: total_s + 600.0)
-    assert scene.topology.trusted_s(scene.new.node) == pytest.approx(before_s - 600.0, abs=1.0)
-
-
-@pytest.mark.slow
-async def test_without_the_down_event_the_sentinels_are_queried_within_down_after(
-    scene, monkeypatch
-):
-    """An ACL may allow only +switch-master."""
-    monkeypatch.setattr(sentinel_module, "CHECK_INTERVAL_S", 600.0)
-    for sentinel in scene.sentinels:
-        sentinel.denied_channels = {"+odown"}
-    await scene.find()
-    with scene.watching():
-        await until(lambda: all(len(subscriptions(each)) == 2 for each in scene.sentinels))
-        for _ in range(2):
-            seen_s = scene.topology.trusted_s(scene.new.node)
-            await until(lambda seen_s=seen_s: scene.topology.trusted_s(scene.new.node) > seen_s)
-    assert all(each.commands.count(("SUBSCRIBE", "+odown")) == 1 for each in scene.sentinels)
-
-
-async def test_a_vote_is_taken_as_aborted_only_when_it_is_seen_twice(scene, monkeypatch):
-    """Its candidate may have answered the first query just before it began the election."""
-    monkeypatch.setattr(refresh, "GRACE_S", 60.0)
-    await scene.find()
-    voter = scene.sentinels[0]
-    answer = voter.answer
-
-    def vote_again(command):
-        voter.vote_epoch += 2 * (command[1] == "IS-MASTER-DOWN-BY-ADDR")
-        return answer(command)
-
-    deadline_s = asyncio.get_running_loop().time() + 20
-    voter.answer = vote_again
-    assert "has just voted" in (await scene.topology.elections(scene.old.node, deadline_s)).pending
-    voter.answer = answer
-    scene.old.error = ReplyError("NOPERM the record can be neither read nor written")
-    assert (await scene.topology.elections(scene.old.node, deadline_s)).pending == ""

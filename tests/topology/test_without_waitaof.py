@@ -58,4 +58,4 @@ async def test_a_server_that_has_it_is_not_reported(node: FakeNode) -> None:
 def test_a_topic_with_fsync_on_such_a_server_is_reported_by_its_reason() -> None:
     replies = [redis.exceptions.ResponseError("unknown command 'WAITAOF'"), [b"master", 1, []]]
     with pytest.raises(DemotedError, match="does not have WAITAOF"):
-        read_barrier(replies, [], 0.0, 0.0, fsync=True)
+        read_barrier(replies, [], fsync=True)

@@ -3,7 +3,7 @@
 A connection has one pipeline in flight. Requests that arrive meanwhile are queued, and are sent
 together once its replies are in. If the append-only file is synced on every write, a whole pipeline
 costs one sync. It also needs only one *barrier*: the commands that check replication, which the
-sender adds (term_sender.py).
+sender adds (term_sender.py, every_node_sender.py).
 
 If a barrier gets too few confirmations, the pipeline's replies are held as *unconfirmed*. WAIT
 covers all earlier writes of its connection, so the next successful barrier releases them too. If
@@ -77,7 +77,7 @@ class GroupCommit:
         on_trouble: Callable[[str], None] = lambda _: None,
         on_held: Callable[[float], None] = lambda _: None,
     ) -> None:
-        self.sender, sender.retry_now = sender, self._retry_barrier_now
+        self.sender = sender
         self._on_trouble = on_trouble
         self._queue_max_count = queue_max_count
         self._queue_max_bytes = queue_max_bytes
@@ -120,15 +120,12 @@ class GroupCommit:
         if self._closed:
             raise ConnectionRetiredError
         if len(self._queue) + len(self._unconfirmed) >= self._queue_max_count:
-            raise Overloaded(
-                f"{len(self._queue)} requests are already waiting for the store; retry later"
-            )
+            waiting = f"{len(self._queue)} requests are already waiting for the store; retry later"
+            raise Overloaded(self._with_cause(waiting))
         args_bytes = sum(map(length_hint, args, repeat(NUMBER_BYTES)))
         if self._queued_bytes and self._queued_bytes + args_bytes > self._queue_max_bytes:
-            raise Overloaded(
-                f"{self._queued_bytes} bytes of requests and replies are already waiting for "
-                "the store; retry later"
-            )
+            waiting = f"{self._queued_bytes} bytes of requests and replies are already waiting"
+            raise Overloaded(self._with_cause(f"{waiting} for the store; retry later"))
         if self._loop_task is None or self._loop_task.done():
             # Use an empty context. The loop would otherwise inherit this request's context, keep it
             # in memory, and label all its log lines with this request.
@@ -153,21 +150,24 @@ class GroupCommit:
 
     def _expire(self, request: PendingRequest) -> None:
         """Fail a request whose deadline has passed."""
+        name = request.script.name
         if request.sent:
-            cause = self.sender.unconfirmed_because
-            reason = f"; {cause}" if cause else ""
-            request.fail(
-                WriteOutcomeUnknown(
-                    f"the store did not confirm {request.script.name} before the deadline{reason}"
-                )
-            )
+            late = f"the store did not confirm {name} before the deadline"
+            request.fail(WriteOutcomeUnknown(self._with_cause(late)))
+        elif self.sender.is_stalled:
+            self._reject(request)
         else:
-            request.fail(
-                StoreUnreachable(
-                    f"the {request.script.name} request was not sent to the store before the "
-                    "deadline"
-                )
-            )
+            late = f"the {name} request was not sent to the store before the deadline"
+            request.fail(StoreUnreachable(self._with_cause(late)))
+
+    def _reject(self, request: PendingRequest) -> None:
+        """Fail a request that a stalled sender has not run."""
+        unsent = f"the {request.script.name} request was not run"
+        request.fail(NotEnoughReplicas(self._with_cause(unsent)))
+
+    def _with_cause(self, message: str) -> str:
+        cause = self.sender.unconfirmed_because
+        return f"{message}; {cause}" if cause else message
 
     def _on_loop_end(self, loop_task: asyncio.Task[None]) -> None:
         """Fail all requests if the loop has crashed. The next request starts a new loop."""
@@ -204,26 +204,30 @@ class GroupCommit:
         while True:
             if self._unconfirmed:
                 self._unconfirmed.drop_abandoned()
-            due_s = self.sender.next_barrier_s(unconfirmed=bool(self._unconfirmed))
-            timer = None if due_s is None else loop.call_at(due_s, self._arrived.set)
+            timer = None
+            if self._unconfirmed:
+                timer = loop.call_at(self.sender.retry_s, self._arrived.set)
             await self._arrived.wait()
             if timer is not None:
                 timer.cancel()
+            if self.sender.is_stalled and self._queue:
+                await self._reject_unless_recovered()
             batch = self._gather()
             if not self._queue:
                 self._arrived.clear()
-            if batch or self._barrier_is_due():
+            if batch or (self._unconfirmed and loop.time() >= self.sender.retry_s):
                 self._in_flight = batch
                 await self._send(batch)
 
-    def _barrier_is_due(self) -> bool:
-        due_s = self.sender.next_barrier_s(unconfirmed=bool(self._unconfirmed))
-        return due_s is not None and asyncio.get_running_loop().time() >= due_s
+    async def _reject_unless_recovered(self) -> None:
+        """Repeat the barrier, and reject the queued requests if it fails again.
 
-    def _retry_barrier_now(self) -> None:
-        if self._unconfirmed:
-            self.sender.retry_s = asyncio.get_running_loop().time()
-            self._arrived.set()
+        An outage can last for hours. Scripts would meanwhile lease tasks that no worker gets, and
+        so use up their attempts.
+        """
+        await self._send([])
+        while self.sender.is_stalled and self._queue:
+            self._reject(self._queue.popleft())
 
     def _gather(self) -> list[PendingRequest]:
         """Take the next batch, skipping cancelled and expired requests."""
@@ -243,6 +247,9 @@ class GroupCommit:
         """Send a batch, which may be empty, with its barrier, and handle each request's reply."""
         was_open, self._is_open = self._is_open, False
         try:
+            await self.sender.prepare()
+            # A request that has expired meanwhile was reported as not sent.
+            batch = [request for request in batch if not request.future.done()]
             sent = await self.sender.send(batch, sources=sources)
         except DdqError as error:
             waiting = [request for request in batch if not request.future.done()]
@@ -259,7 +266,8 @@ class GroupCommit:
             self._fail(batch, WriteOutcomeUnknown(str(error)))
             return
         except asyncio.CancelledError:
-            for request in batch:
+            self._queue.extend(request for request in batch if not request.sent)
+            for request in (request for request in batch if request.sent):
                 request.fail(WriteOutcomeUnknown("the connection closed before the store answered"))
             raise
         self._is_open = True
@@ -291,6 +299,7 @@ class GroupCommit:
 
     def _fail(self, batch: Sequence[PendingRequest], error: DdqError) -> None:
         """Fail every request of a batch, and all earlier requests that are still unconfirmed."""
+        self.sender.forget_barriers()
         self._unconfirmed.fail(error.message)
         for request in batch:
             request.fail(type(error)(error.message))
@@ -301,9 +310,8 @@ class GroupCommit:
             request.fail(NotHereError(error))
         else:
             failure = store_error(request.script, error)
-            if isinstance(failure, NotEnoughReplicas) and self.sender.lacks_replicas_because:
-                cause = self.sender.lacks_replicas_because
-                failure = NotEnoughReplicas(f"{failure.message}; {cause}")
+            if isinstance(failure, NotEnoughReplicas):
+                failure = NotEnoughReplicas(self._with_cause(failure.message))
             request.fail(failure)
         if is_lost_role(error):
             self._on_trouble(str(error))

@@ -47,6 +47,14 @@ def count_nodes(links_count: int, before: Reply, after: Reply, *, unique_address
     return max(1, min(nodes_count, links_count - duplicates_count))
 
 
+def replicas_behind(before: Reply, after: Reply) -> frozenset[tuple[str, int]]:
+    """Return the replicas that report an offset short of the writes; see ``count_nodes``."""
+    needed = _offset((before or after)[1])
+    links = [((host.decode(), int(port)), _offset(offset)) for host, port, offset in after[2]]
+    reached = {address for address, offset in links if offset >= needed}
+    return frozenset(address for address, offset in links if offset and address not in reached)
+
+
 def _has_offsets(role: Reply) -> bool:
     return any(_offset(offset) for _, _, offset in role[2])
 

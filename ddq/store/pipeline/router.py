@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from redis.exceptions import ClusterDownError
 
@@ -20,16 +21,16 @@ from ddq.errors import NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.spawning import start_soon
 from ddq.store.barrier import FAST, DataNodes, DurabilityLevel
 from ddq.store.connection import MeteredConnection
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.group_commit import ConnectionRetiredError, GroupCommit
 from ddq.store.pipeline.pending import Argument, Committed
+from ddq.store.pipeline.safety import Safety
 from ddq.store.pipeline.sending import Sender
 from ddq.store.pipeline.single_node import SingleNodeCheck, SingleNodeConnection
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.errors import NotHereError
 from ddq.store.schema.scripts import Script
 from ddq.store.topology import Node, SentinelTopology, Topology
-from ddq.store.without_terms.chains import Chains
-from ddq.store.without_terms.timing_rule import Timing
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics
 
@@ -54,17 +55,10 @@ class Router:
 
     Args:
         nodes: the configured data nodes of each master.
-        timing: for a store without terms; see without_terms/chains.py.
     """
 
     def __init__(
-        self,
-        topology: Topology,
-        scripts: Mapping[str, Script],
-        settings: Settings,
-        nodes: DataNodes,
-        timing: Timing,
-        metrics: Metrics,
+        self, topology: Topology, settings: Settings, nodes: DataNodes, metrics: Metrics
     ) -> None:
         self.topology = topology
         self.nodes = nodes
@@ -72,16 +66,13 @@ class Router:
         metrics.held.set_function(
             lambda: sum(group.unconfirmed_count for group in self._connections.values())
         )
+        self.safety = Safety(topology, nodes)
         self.single_node = SingleNodeCheck(declared=bool(settings.data_nodes.strip()))
         # Always replaced, never mutated, because Prometheus reads it from another thread.
         self._connections: Mapping[ConnectionKey, GroupCommit] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._closed = False
         topology.on_change(self._retire)
-        self.without_terms = Chains(
-            topology, scripts["heartbeat"], settings, nodes, timing, metrics, self.route,
-            self._reconnect_without_terms,
-        )  # fmt: skip
 
     @property
     def has_terms(self) -> bool:
@@ -162,9 +153,7 @@ class Router:
         """Close every connection, and the topology; waiting requests get StoreUnreachable."""
         self._closed = True
         connections, self._connections = list(self._connections.values()), {}
-        stopping = self.without_terms.stop()
         await asyncio.gather(*(group.close() for group in connections), *self._closing)
-        await asyncio.gather(*stopping, return_exceptions=True)
         await self.topology.close()
 
     def _drop(self, node: Node, level: DurabilityLevel, group: GroupCommit) -> None:
@@ -179,32 +168,32 @@ class Router:
             raise StoreUnreachable(
                 "the connections to the store are closed: the process is shutting down"
             )
-        settings, is_durable = self._settings, level.mode is not Durability.FAST
-        connection = self.topology.connect(node)
-        if is_durable and not self.nodes.replicas_count:
-            connection = SingleNodeConnection(connection, self.single_node)
-        connection = MeteredConnection(connection, self._metrics)
-        timeout_s = settings.store_timeout_ms / MS_PER_SECOND
-        if not is_durable:
-            sender = Sender(connection, timeout_s)
-        elif self.has_terms:
-            sender = TermSender(connection, timeout_s, level, self.nodes, node)
-        else:
-            sender = self.without_terms.sender(connection, node, level)
+        settings = self._settings
         group = GroupCommit(
-            sender,
+            self._sender(node, level),
             settings.store_queue_max_count,
             queue_max_bytes=settings.store_queue_max_bytes,
-            on_trouble=lambda reason: self._on_trouble(node, level, reason),
+            on_trouble=partial(self.topology.suspect, node),
             on_held=self._metrics.held_seconds.observe,
         )
         self._connections = {**self._connections, (node, level): group}
         return group
 
-    def _on_trouble(self, node: Node, level: DurabilityLevel, reason: str) -> None:
-        self.topology.suspect(node, reason)
-        if group := self._connections.get((node, level)):
-            group.sender.on_failure(is_replaced=False)
+    def _sender(self, node: Node, level: DurabilityLevel) -> Sender:
+        timeout_s = self._settings.store_timeout_ms / MS_PER_SECOND
+        connection = self.topology.connect(node)
+        if level.mode is Durability.FAST:
+            return Sender(MeteredConnection(connection, self._metrics), timeout_s)
+        connection = safe = self.safety.wrap(connection, node)
+        if not self.nodes.replicas_count:
+            connection = SingleNodeConnection(connection, self.single_node)
+        connection = MeteredConnection(connection, self._metrics)
+        if self.has_terms:
+            return TermSender(connection, timeout_s, level, self.nodes, node, check=safe.open)
+        return EveryNodeSender(
+            connection, timeout_s, self.nodes, node, fsync=level.fsync, check=safe.open,
+            known_replicas=partial(self.topology.known_replicas, node),
+        )  # fmt: skip
 
     def _retire(self, node: Node, reason: str) -> None:
         log.warning(
@@ -212,17 +201,6 @@ class Router:
             {"node": node, "reason": reason},
         )
         self._metrics.masters_lost.inc()
-        for (of, _), group in self._connections.items():
-            if of == node:
-                group.sender.on_failure(is_replaced=True)
-        self._close_connections(node)
-
-    def _reconnect_without_terms(self) -> None:
-        if not self.has_terms:
-            for node in {node for node, _ in self._connections}:
-                self._close_connections(node)
-
-    def _close_connections(self, node: Node) -> None:
         closing = [group for (of, _), group in self._connections.items() if of == node]
         self._connections = {
             key: group for key, group in self._connections.items() if key[0] != node

@@ -8,7 +8,7 @@ never reaches a client.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 
@@ -19,16 +19,17 @@ from ddq.errors import StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import Answer
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.pending import PendingRequest, sent_arguments
-from ddq.store.pipeline.replica_count import count_nodes
-from ddq.store.topology import is_lost_role
+from ddq.store.pipeline.replica_count import count_nodes, replicas_behind
+from ddq.store.reply_errors import error_code, is_unknown_command
+from ddq.store.topology import Node, is_lost_role
 
 RETRY_S = 0.25
 """The longest interval between barriers while replies are unconfirmed."""
 ALL_WAIT_S = 1.5
 """The timeout of WAIT or WAITAOF.
 
-Each repeated barrier waits for a newer write, so a replica that lags by more than this never
-confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
+With terms, each repeated barrier waits for a newer tick, so a replica that lags by more than this
+never confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
 """
 FSYNC_FIRST_STEP_MS = 2
 FSYNC_STEP_FACTOR = 4
@@ -38,6 +39,9 @@ TIMEOUT_SHARE = 0.5
 A barrier that gets too few confirmations must return before the connection times out.
 """
 _ROLE = ("ROLE",)
+
+Check = Callable[[float], Awaitable[bool]]
+"""Checks the node within a timeout, and returns whether to use WAITAOF; see SafeConnection.open."""
 
 
 class Sources(IntEnum):
@@ -80,36 +84,42 @@ class Sent:
 class Sender:
     """Sends GroupCommit's batches on one connection, and decides when they are confirmed.
 
-    This class sends no barrier, which suits FAST and a single node. See TermSender for replicas.
+    This class sends no barrier, which suits FAST. See TermSender and EveryNodeSender for the rest.
 
     Args:
         connection: the connection, which this object closes.
         timeout_s: the timeout of one send.
+        fsync: whether the barrier must wait for the disks, whatever ``check`` returns.
+        check: runs before each send.
 
     Attributes:
         retry_s: when to repeat the barrier for unconfirmed replies, in event loop time.
-        retry_now: set by GroupCommit, so that a sender can have the barrier repeated early.
+        unconfirmed_because: why the store confirmed nothing at the last barrier; else empty.
+        is_stalled: whether new scripts must wait until a barrier without a batch has succeeded.
     """
 
-    def __init__(self, connection: Connection, timeout_s: float) -> None:
-        self._connection, self._timeout_s = connection, timeout_s
+    def __init__(
+        self,
+        connection: Connection,
+        timeout_s: float,
+        *,
+        fsync: bool = False,
+        check: Check | None = None,
+    ) -> None:
+        self._connection, self._timeout_s, self._check = connection, timeout_s, check
+        self._fsync = self._always_fsync = fsync
         self.retry_s = float("-inf")
-        self.retry_now: Callable[[], None] = lambda: None
+        self.unconfirmed_because = ""
+        self.is_stalled = False
 
-    @property
-    def broken_because(self) -> str:
-        """Return why a majority of the nodes is not enough for now, or an empty string."""
-        return ""
+    async def prepare(self) -> None:
+        """Check the node before a send.
 
-    @property
-    def unconfirmed_because(self) -> str:
-        """Return the likely cause of an unconfirmed write, or an empty string."""
-        return ""
-
-    @property
-    def lacks_replicas_because(self) -> str:
-        """Return the likely cause of a NotEnoughReplicas error, or an empty string."""
-        return ""
+        Raises:
+            StoreUnreachable: the node did not respond, or the store can lose a confirmed write.
+        """
+        if self._check is not None:
+            self._fsync = await self._check(self._timeout_s) or self._always_fsync
 
     async def send(
         self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
@@ -123,15 +133,8 @@ class Sender:
         replies = await exchange(self._connection, batch, sources, (), self._timeout_s)
         return Sent(replies, 0, confirmed=True)
 
-    def next_barrier_s(self, *, unconfirmed: bool) -> float | None:
-        """Return when a barrier without a batch is due, in event loop time; None for never."""
-        return self.retry_s if unconfirmed else None
-
     def forget_barriers(self) -> None:
-        """Stop relying on earlier barriers."""
-
-    def on_failure(self, *, is_replaced: bool) -> None:
-        """React to a node that has failed, or that another master has replaced."""
+        """Stop relying on earlier barriers, because a send has failed."""
 
     async def close(self) -> None:
         """Close the connection."""
@@ -183,8 +186,14 @@ def wait_commands(
     """
     wait_ms = max(1, round(wait_s * MS_PER_SECOND))
     waits: list[Command] = [("WAIT", replicas_count, wait_ms)]
-    if fsync:
-        waits = [("WAITAOF", 1, replicas_count, ms) for ms in fsync_steps_ms(wait_ms)]
+    if fsync and not replicas_count:
+        waits = [("WAITAOF", 1, 0, wait_ms)]
+    elif fsync:
+        # With `appendfsync always`, a replica's response to WAIT leaves after its sync, so the
+        # first WAITAOF succeeds in one more round trip instead of after a timeout.
+        half_ms = max(1, wait_ms // 2)
+        waits = [("WAIT", replicas_count, half_ms)]
+        waits += [("WAITAOF", 1, replicas_count, ms) for ms in fsync_steps_ms(half_ms)]
     if replicas_count <= 1 and not has_shared_address:
         return [*waits, _ROLE]
     if fsync:
@@ -216,13 +225,13 @@ def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
     """Return the cause and remedy if a master rejected WAIT, or WAITAOF with ``fsync``."""
     if not isinstance(reply, redis.exceptions.ResponseError) or is_lost_role(reply):
         return None
-    text = str(reply)
-    if text.startswith("BUSY"):
+    if error_code(reply) == "BUSY":
         return None
+    text = str(reply)
     command = "WAITAOF" if fsync else "WAIT"
     otherwise = "leave out --fsync" if fsync else "use --durability fast"
     otherwise = f"or {otherwise} for servers and topics"
-    if "unknown command" in text:
+    if is_unknown_command(reply):
         store = "Redis 7.2, Valkey 7.2 or newer" if fsync else "a store that has it"
         return f"the store does not have {command}", f"use {store}, {otherwise}"
     if "appendonly" in text:
@@ -236,17 +245,17 @@ def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
 def read_barrier(
     replies: Sequence[Reply],
     own: Sequence[Reply],
-    sent_s: float,
-    answered_s: float,
     *,
     fsync: bool,
     unique_addresses: bool = False,
+    before: Reply = None,
 ) -> Answer:
     """Parse the replies to ``wait_commands``, which are the last of ``replies``.
 
     Args:
         own: the scripts' replies, to attach to a DemotedError.
         unique_addresses: see ``count_nodes``.
+        before: the Answer.before of the last write, if this send has written nothing.
 
     Raises:
         DemotedError: the node was demoted, rejected the barrier, or sent an unexpected reply.
@@ -260,7 +269,7 @@ def read_barrier(
         # This can happen at run time: the startup checks cover only the default durability, and a
         # topic may need more.
         raise DemotedError("; ".join(problem), own)
-    if isinstance(role, redis.exceptions.NoPermissionError):
+    if error_code(role) == "NOPERM":
         raise DemotedError(
             f"the store rejects ROLE ({role}); add +role to the ACL of ddq's user", own
         )
@@ -271,15 +280,30 @@ def read_barrier(
             own,
         )
     attached = frozenset((host.decode(), int(port)) for host, port, _ in role[2])
+    first_role = next(filter(_is_role, replies[len(own) : -2]), None)
+    before = before or first_role
     if acked > 1:
-        before = next(filter(_is_role, replies[len(own) : -2]), None)
         acked = count_nodes(acked, before, role, unique_addresses=unique_addresses)
-        if fsync and before:
+        if fsync and first_role:
             synced, between = replies[-4:-2]
             first = synced[1] if isinstance(synced, list) and _is_role(between) else 0
             first = count_nodes(first, before, between, unique_addresses=unique_addresses)
             acked = min(acked, first)
-    return Answer(sent_s, answered_s, acked, attached, len(attached) < len(role[2]))
+    behind = replicas_behind(before, role) if acked < len(attached) else frozenset()
+    return Answer(acked, attached, len(attached) < len(role[2]), behind, before)
+
+
+def listed(addresses: Iterable[tuple[str, int]]) -> str:
+    """Return the addresses for a message."""
+    return ", ".join(str(Node(*address)) for address in sorted(addresses))
+
+
+def describe_strays(strays: Iterable[tuple[str, int]]) -> str:
+    """Return why nothing is confirmed beside these replicas, and the remedy."""
+    return (
+        f"a replica is attached that is not a configured data node: {listed(strays)} (detach it, "
+        "or correct --data-nodes)"
+    )
 
 
 def _is_role(reply: Reply) -> bool:

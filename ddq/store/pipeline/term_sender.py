@@ -19,21 +19,25 @@ from ddq.store.pipeline.sending import (
     ALL_WAIT_S,
     RETRY_S,
     TIMEOUT_SHARE,
+    Check,
     DemotedError,
     Sender,
     Sent,
     Sources,
+    describe_strays,
     exchange,
+    listed,
     read_barrier,
     wait_commands,
 )
+from ddq.store.reply_errors import error_code
 from ddq.store.schema.keys import TERM
 from ddq.store.term import TICK, parse_members
 from ddq.store.topology.node import Node
 from ddq.task import Durability
 
 _TICK = ("EVAL", TICK, 1, TERM)
-_PASSING = ("NOREPLICAS", "BUSY", "MISCONF")
+_PASSING = {"NOREPLICAS", "BUSY", "MISCONF"}
 
 
 class TermSender(Sender):
@@ -51,57 +55,37 @@ class TermSender(Sender):
         level: DurabilityLevel,
         nodes: DataNodes,
         leader: Node,
+        *,
+        check: Check | None = None,
     ) -> None:
-        super().__init__(connection, timeout_s)
+        super().__init__(connection, timeout_s, fsync=level.fsync, check=check)
         self._level, self._nodes = level, nodes
         self._leader = (leader.host, leader.port)
         self._tick_reply = b""
         self._members = nodes
-        self._last: Answer | None = None
-
-    @property
-    def unconfirmed_because(self) -> str:
-        """Return the likely cause of an unconfirmed write, or an empty string."""
-        if self._last is None:
-            return ""
-        if strays := self._strays(self._last):
-            return (
-                f"a replica is attached that is not a configured data node: {_listed(strays)} "
-                "(detach it, or correct --data-nodes)"
-            )
-        known = {*self._nodes.addresses, *self._members.addresses}
-        if missing := known - {self._leader, *self._last.attached}:
-            return f"the store waits for {_listed(missing)}; see `ddq terms status`"
-        if self._level.mode is Durability.ALL:
-            return "durability ALL needs every replica, so check that none is down or lagging"
-        return ""
-
-    @property
-    def lacks_replicas_because(self) -> str:
-        """Return the likely cause of a NotEnoughReplicas error, or an empty string."""
-        return self.unconfirmed_because
 
     async def send(
         self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
     ) -> Sent:
         """See Sender.send."""
-        loop, fsync = asyncio.get_running_loop(), self._level.fsync
+        loop, fsync = asyncio.get_running_loop(), self._fsync
         sent_s, wait_s = loop.time(), min(ALL_WAIT_S, TIMEOUT_SHARE * self._timeout_s)
         self.retry_s = sent_s + RETRY_S
         barrier = [_TICK, *wait_commands(self._needed_count(), wait_s, fsync=fsync)]
         replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
         own, tick = replies[: len(batch)], replies[len(batch)]
-        answer = self._last = read_barrier(
-            replies, own, sent_s, loop.time(), fsync=fsync, unique_addresses=True
-        )
+        answer = read_barrier(replies, own, fsync=fsync, unique_addresses=True)
         if isinstance(tick, redis.exceptions.RedisError):
-            if str(tick).startswith(_PASSING):
+            if error_code(tick) in _PASSING:
+                self.unconfirmed_because = self._cause(answer)
                 return Sent(own, 0, confirmed=False)
             raise DemotedError(f"the store node confirms nothing: {tick}", own)
         if tick != self._tick_reply:
             self._members = DataNodes.parse(",".join(parse_members(tick.decode())))
             self._tick_reply = tick
-        return Sent(own, answer.acked_count, confirmed=self._confirms(answer))
+        confirmed = self._confirms(answer)
+        self.unconfirmed_because = "" if confirmed else self._cause(answer)
+        return Sent(own, answer.acked_count, confirmed=confirmed)
 
     def _needed_count(self) -> int:
         nodes_count = max(self._nodes.count, self._members.count)
@@ -115,6 +99,13 @@ class TermSender(Sender):
         # WAIT returns only a count, which an unlisted replica would raise.
         return answer.acked_count >= self._needed_count() and not self._strays(answer)
 
-
-def _listed(addresses: set[tuple[str, int]]) -> str:
-    return ", ".join(str(Node(*address)) for address in sorted(addresses))
+    def _cause(self, answer: Answer) -> str:
+        """Return the likely cause of an unconfirmed write, or an empty string."""
+        if strays := self._strays(answer):
+            return describe_strays(strays)
+        known = {*self._nodes.addresses, *self._members.addresses}
+        if missing := (known - {self._leader, *answer.attached}) | answer.behind:
+            return f"the store waits for {listed(missing)}; see `ddq terms status`"
+        if self._level.mode is Durability.ALL:
+            return "durability ALL needs every replica, so check that none is down or lagging"
+        return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ddq.config import MS_PER_SECOND, SECOND_MS, Settings
+from ddq.config import Settings
 from ddq.entropy import Clock, Entropy, SystemClock, SystemEntropy
 from ddq.store.barrier import DataNodes, DurabilityLevel
 from ddq.store.hints import HintFeed
@@ -22,12 +22,8 @@ from ddq.store.registry.topics import TopicRegistry
 from ddq.store.scheduler_api import SchedulerApi
 from ddq.store.schema.scripts import Script, default_scripts
 from ddq.store.topology import Topology
-from ddq.store.without_terms.timing_rule import Timing
 from ddq.task import Durability
 from ddq.telemetry.metrics import Metrics, null_metrics
-
-DOWN_AFTER_MS = 5 * SECOND_MS
-"""Until the store's own failover was asked for its time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +74,7 @@ def open_store(
     clock = clock or SystemClock()
     entropy = entropy or SystemEntropy()
     scripts = scripts or default_scripts()
-    timing = Timing.of((settings.down_after_ms or DOWN_AFTER_MS) / MS_PER_SECOND)
-    router = Router(
-        topology, scripts, settings, DataNodes.parse(settings.data_nodes), timing, metrics
-    )
+    router = Router(topology, settings, DataNodes.parse(settings.data_nodes), metrics)
     durability = Durability[settings.durability.upper()]
     default = DurabilityLevel(durability, settings.fsync and durability is not Durability.FAST)
     runner = ScriptRunner(router, default, scripts, settings, clock, entropy, metrics)

@@ -112,7 +112,7 @@ def shard_of(task_id: str, shards: int) -> int:
 
 
 def heartbeat_key(key: str) -> str:
-    """Return a key of the heartbeat's own, in the slot of ``key``: on the same node."""
+    """Return the dummy key that servers before 1.0 wrote beside ``key``; old backups have it."""
     start, end = key.find("{"), key.find("}")
     tag = key[start + 1 : end] if 0 <= start < end else key
     return f"ddq:heartbeat:{{{tag}}}"

@@ -32,7 +32,7 @@ def open_topology(url: StoreUrl) -> Topology:
         return SentinelTopology(url)
     if url.kind == "cluster":
         return ClusterTopology(url)
-    return SingleTopology(url.node, url.connector())
+    return SingleTopology(url.node, url.connector(), url.access.username)
 
 
 __all__ = [

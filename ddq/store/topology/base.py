@@ -10,7 +10,6 @@ from redis.asyncio.connection import AbstractConnection
 
 from ddq.store.connection import Connection, Reply
 from ddq.store.reply_errors import error_code
-from ddq.store.topology.election import ElectionAnswer
 from ddq.store.topology.info import info_fields as info_fields  # noqa: PLC0414 - re-exported
 from ddq.store.topology.master import is_from_replica
 from ddq.store.topology.node import Node
@@ -82,6 +81,10 @@ class Topology(Protocol):
     def kind(self) -> str:
         """Return "single", "sentinel" or "cluster"."""
 
+    @property
+    def username(self) -> str | None:
+        """Return the user as which this process logs in to data nodes; None for the default."""
+
     async def node_of(self, key: str, deadline_s: float) -> Node:
         """Return the master that serves a key. Look it up first if it is unknown or suspect.
 
@@ -110,30 +113,18 @@ class Topology(Protocol):
             StoreUnreachable: no node could list them.
         """
 
+    def known_replicas(self, master: Node) -> frozenset[Node]:
+        """Return the nodes that were last listed as a master's replicas, without a query.
+
+        The result includes the nodes that are down. Use it only to name them in messages.
+        """
+
     async def sentinel_settings(self, deadline_s: float) -> tuple[SentinelSettings, ...]:
         """Return the settings of each Sentinel that responds; empty for other kinds of store.
 
         Raises:
             StoreUnreachable: no Sentinel responds.
         """
-
-    async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:
-        """Query whether a Sentinel election to replace this master may be in progress.
-
-        Other kinds of store always report no election. A single server is never replaced. In a
-        Cluster, QUORUM only promises to survive the crash of one node, and a crashed master does
-        not return before its replica has taken over (ADR 018).
-        """
-
-    def trusted_s(self, node: Node) -> float:
-        """Return the event loop time at which a different node was last reported as master.
-
-        Until then this node was not the master, so its silence cannot have triggered an election.
-        The result is -inf if no such time is known.
-        """
-
-    def on_down_after(self, listener: Callable[[int], None]) -> None:
-        """Call ``listener`` with the smallest down-after time, in ms, after each Sentinel query."""
 
     def connect(self, node: Node) -> Connection:
         """Return a new connection to a master, which opens at its first send.

@@ -27,7 +27,6 @@ from ddq.store.topology.base import (
     SentinelSettings,
 )
 from ddq.store.topology.cluster_report import ClusterReport, Link, ask_links, ask_node
-from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.master import MasterConnection, ask_role
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import GAP_S, SharedRefresh, ask_all
@@ -66,7 +65,7 @@ class ClusterTopology:
     def __init__(
         self, url: StoreUrl, *, connect: Callable[[Node], Connection] | None = None
     ) -> None:
-        self._url = url
+        self._url, self.username = url, url.access.username
         self._connect = connect or (lambda node: RedisConnection(lambda: url.connection_to(node)))
         self._shared_refresh = SharedRefresh(self._refresh)
         self._listeners: list[Listener] = []
@@ -78,6 +77,7 @@ class ClusterTopology:
         """Masters that have gained slots through MOVED replies since the last refresh."""
         self._others: tuple[Node, ...] = ()
         """The nodes that the Cluster has reported. They are queried along with the URL's nodes."""
+        self._known_replicas: dict[Node, frozenset[Node]] = {}
         self._retirements = Retirements()
         self._said = ""
         self._suspects: dict[Node, _Suspicion] = {}
@@ -119,6 +119,10 @@ class ClusterTopology:
     async def replicas(self, master: Node, deadline_s: float) -> tuple[Replica, ...]:
         """See Topology.replicas."""
         return await replicas_by_role(self._connect(master), master, deadline_s)
+
+    def known_replicas(self, master: Node) -> frozenset[Node]:
+        """See Topology.known_replicas."""
+        return self._known_replicas.get(master, frozenset())
 
     async def sentinel_settings(
         self,
@@ -225,7 +229,7 @@ class ClusterTopology:
         before = self._epochs
         self._epochs = {same.get(node, node): at for node, at in view.mastery_epochs.items()}
         self._slots, self._epoch = slots, view.epoch
-        self._others = tuple(sorted(view.nodes))
+        self._others, self._known_replicas = tuple(sorted(view.nodes)), view.known_replicas
         for node, epoch in before.items():
             if node not in self._epochs:
                 self._suspects.pop(node, None)
@@ -292,17 +296,6 @@ class ClusterTopology:
             listener(node, reason)
 
     # Connections ---------------------------------------------------------------------------
-
-    async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:  # noqa: ARG002
-        """See Topology.elections."""
-        return NO_ELECTIONS
-
-    def trusted_s(self, node: Node) -> float:  # noqa: ARG002
-        """See Topology.trusted_s."""
-        return float("-inf")
-
-    def on_down_after(self, listener: Callable[[int], None]) -> None:
-        """See Topology.on_down_after. The store checks read the Cluster's node timeout instead."""
 
     def connect(self, node: Node) -> Connection:
         """See Topology.connect."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import redis.exceptions
@@ -35,6 +35,7 @@ class ClusterReport:
         mastery_epochs: maps each master to the epoch of the failover or migration that gave it its
             slots.
         known_count: the number of nodes that it knows, including those that are down.
+        known_replicas: each master's replicas, including those that are down.
     """
 
     ok: bool
@@ -42,6 +43,7 @@ class ClusterReport:
     ranges: tuple[Range, ...]
     mastery_epochs: dict[Node, int]
     known_count: int = 0
+    known_replicas: dict[Node, frozenset[Node]] = field(default_factory=dict)
 
     @property
     def slots_count(self) -> int:
@@ -80,18 +82,19 @@ async def ask_node(connection: Connection, asked: Node) -> ClusterReport:
     slots, info, nodes = replies
     try:
         fields = info_fields(info)
-        epochs = dict(_epochs(nodes.decode()))
+        # The fields: id, address, flags, master, ping, pong, config-epoch, link, slots.
+        lines = [line.split(" ") for line in nodes.decode().splitlines()]
+        epochs = {words[0]: int(words[6]) for words in lines}
         masters = {
-            address: epochs[ids[2].decode()]
-            for _, _, ids, *_ in slots
-            if (address := _address(ids, asked))
+            address: ids[2].decode() for _, _, ids, *_ in slots if (address := _address(ids, asked))
         }
         return ClusterReport(
             ok=fields["cluster_state"] == "ok",
             epoch=int(fields["cluster_current_epoch"]),
             ranges=tuple(_ranges(slots, asked)),
-            mastery_epochs=masters,
+            mastery_epochs={node: epochs[name] for node, name in masters.items()},
             known_count=len(epochs),
+            known_replicas={node: _replicas_of(name, lines) for node, name in masters.items()},
         )
     except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error
@@ -146,11 +149,15 @@ def _address(entry: Sequence[Any], asked: Node) -> Node | None:
     return None if host == "?" else Node(host or asked.host, int(entry[1]))
 
 
-def _epochs(nodes: str) -> Iterator[tuple[str, int]]:
-    """Yield each node's id and configuration epoch from a reply to CLUSTER NODES.
+def _replicas_of(master_id: str, lines: Sequence[Sequence[str]]) -> frozenset[Node]:
+    """Return a master's replicas, given the split lines of CLUSTER NODES.
 
-    A line has these fields: id, address, flags, master, ping, pong, config-epoch, link, slots.
+    A master that has failed and was replaced is listed without slots, and without its shard. So it
+    is included for every master.
     """
-    for line in nodes.splitlines():
-        words = line.split(" ")
-        yield words[0], int(words[6])
+    addresses = (
+        address.partition("@")[0].rpartition(":")
+        for _, address, flags, master, _, _, _, _, *slots in lines
+        if master == master_id or (not slots and {"master", "fail"} <= {*flags.split(",")})
+    )
+    return frozenset(Node(host, int(port)) for host, _, port in addresses if host)

@@ -15,18 +15,14 @@ import itertools
 import logging
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from math import inf
 
 from redis.asyncio.connection import AbstractConnection
 
-from ddq.config import MS_PER_SECOND
 from ddq.errors import DdqError, StoreUnreachable
 from ddq.store.connection import Connection, NotSentError, RedisConnection, Reply
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
-from ddq.store.topology.election import ElectionAnswer
-from ddq.store.topology.election_query import ElectionQuery
 from ddq.store.topology.leader import Terms, ask_term
 from ddq.store.topology.master import MasterConnection, NotMasterError, ask_role
 from ddq.store.topology.node import Node
@@ -35,7 +31,6 @@ from ddq.store.topology.refresh import GAP_S, Answers, SharedRefresh, ask_all
 from ddq.store.topology.retirement import Retirements, is_whole
 from ddq.store.topology.sentinel_events import SentinelEvents
 from ddq.store.topology.sentinel_report import SentinelReport, ask_sentinel, ask_tilt
-from ddq.store.topology.suspension import SUSPENSION_MIN_S, suspended_s
 from ddq.store.topology.url import StoreUrl
 
 log = logging.getLogger(__name__)
@@ -69,7 +64,7 @@ class SentinelTopology:
         connect: Callable[[Node], Connection] | None = None,
         connect_sentinel: Callable[[Node], Connection] | None = None,
     ) -> None:
-        self._url = url
+        self._url, self.username = url, url.access.username
         self._name = url.master_name
         self._connect = connect or (lambda node: RedisConnection(lambda: url.connection_to(node)))
         self._connect_sentinel = connect_sentinel or (
@@ -86,13 +81,9 @@ class SentinelTopology:
         self._asking = asyncio.Lock()
         self._shared_refresh = SharedRefresh(self._refresh)
         self._listeners: list[Listener] = []
-        self._down_after_listeners: list[Callable[[int], None]] = []
-        self._election_query = ElectionQuery(url, self._sentinels, self._asking)
-        self._named_s: dict[Node, tuple[float, float]] = {}
-        """For each node, the event loop time at which a majority last reported it as master.
-
-        The second value is this machine's total suspension time at that moment.
-        """
+        self.silent_sentinels: Mapping[Node, str] = {}
+        """The Sentinels that did not respond to the last query, and why."""
+        self._known_nodes: frozenset[Node] = frozenset()
         self._master: Node | None = None
         self._is_backed = True
         """Whether most Sentinels considered the leader up at the last lookup, and none named
@@ -106,7 +97,6 @@ class SentinelTopology:
         after the refresh began.
         """
         self._wake = asyncio.Event()
-        self._down_after_s = inf
         self._events = SentinelEvents(url, on_down=self._wake.set, on_switch=self._on_switch)
 
     @property
@@ -263,13 +253,8 @@ class SentinelTopology:
         Raises:
             StoreUnreachable: see ``_choose``.
         """
-        asked_s = asyncio.get_running_loop().time(), suspended_s()
         answers = await self._ask_sentinels(needs_majority=needs_majority)
         master, epoch = self._choose(answers)
-        views = _by_run_id(answers)
-        if self._is_majority(sum(view.master == master for view in views), views):
-            # Require a majority: a minority may lag, and report a node that was already replaced.
-            self._named_s[master] = asked_s
         return answers, master, epoch
 
     def _no_report(self, answers: Answers[SentinelReport]) -> StoreUnreachable:
@@ -377,6 +362,7 @@ class SentinelTopology:
                 {node: self._ask(node) for node in self._sentinels},
                 enough_count=len(self._sentinels) // 2 + 1 if needs_majority else 1,
             )
+            self.silent_sentinels = answers.failures
             if answers.given:
                 views = answers.given.values()
                 others = [
@@ -392,10 +378,10 @@ class SentinelTopology:
                     # A Sentinel lists only its peers, so keep the single Sentinel that responded.
                     others += answers.given
                 await self._know_sentinels(others)
-                down_after_ms = min(view.settings.down_after_ms for view in views)
-                self._down_after_s = down_after_ms / MS_PER_SECOND
-                for listener in self._down_after_listeners:
-                    listener(down_after_ms)
+                self._known_nodes = frozenset(
+                    {view.master for view in views}
+                    | {replica.node for view in views for replica in view.replicas}
+                )
         return answers
 
     def _ask(self, sentinel: Node) -> Callable[[], Awaitable[SentinelReport]]:
@@ -461,20 +447,9 @@ class SentinelTopology:
             raise self._no_report(answers)
         return _by_run_id(answers)
 
-    async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:
-        """See Topology.elections."""
-        return await self._election_query.ask(node, self._connect(node), deadline_s)
-
-    def trusted_s(self, node: Node) -> float:
-        """See Topology.trusted_s."""
-        others = (times_s for named, times_s in self._named_s.items() if named != node)
-        named_s, suspended_before_s = max(others, default=(-inf, 0.0))
-        lost_s = suspended_s() - suspended_before_s
-        return named_s - lost_s if lost_s > SUSPENSION_MIN_S else named_s
-
-    def on_down_after(self, listener: Callable[[int], None]) -> None:
-        """See Topology.on_down_after."""
-        self._down_after_listeners.append(listener)
+    def known_replicas(self, master: Node) -> frozenset[Node]:
+        """See Topology.known_replicas."""
+        return self._known_nodes - {master}
 
     # Connections ---------------------------------------------------------------------------
 
@@ -511,18 +486,11 @@ class SentinelTopology:
                     pass
 
     def _interval_s(self) -> float:
-        """Return the time until the next routine check of the master.
-
-        ``trusted_s`` is only useful if a check ran shortly before the Sentinels switch to another
-        master. Their +odown (master is down) event triggers such a check. If that event may not
-        arrive, routine checks must run more often than once per down-after time.
-        """
+        """Return the time until the next routine check of the master."""
         if self.has_terms and not self._is_backed:
             # The guards may replace this leader without an election, and no event would say so.
             return RECHECK_INTERVAL_S
-        if self._events.reports_down:
-            return CHECK_INTERVAL_S
-        return min(CHECK_INTERVAL_S, max(RECHECK_INTERVAL_S, self._down_after_s / 2))
+        return CHECK_INTERVAL_S
 
     async def _check(self) -> bool:
         try:

@@ -34,12 +34,6 @@ class SentinelEvents:
         self._url = url
         self._on_down = on_down
         self._on_switch = on_switch
-        self._subscribed: set[tuple[Node, str]] = set()
-
-    @property
-    def reports_down(self) -> bool:
-        """Return whether +odown would still arrive if one Sentinel failed along with the master."""
-        return sum(channel == DOWN for _, channel in self._subscribed) > 1
 
     async def listen(self, sentinel: Node) -> None:
         """Listen to one Sentinel's events until cancelled."""
@@ -54,7 +48,6 @@ class SentinelEvents:
             try:
                 connection = self._url.connection_to_sentinel(sentinel)
                 async with subscribed(connection, channel) as subscription:
-                    self._subscribed.add((sentinel, channel))
                     async for message in subscription:
                         self._report(channel, message.decode(errors="replace"))
             except (OSError, redis.exceptions.RedisError) as error:
@@ -64,8 +57,6 @@ class SentinelEvents:
                 )
                 if isinstance(error, redis.exceptions.NoPermissionError):
                     pause_s = DENIED_INTERVAL_S
-            finally:
-                self._subscribed.discard((sentinel, channel))
             await asyncio.sleep(pause_s)
 
     def _report(self, channel: str, message: str) -> None:

@@ -1,4 +1,4 @@
-"""Queries one Sentinel for the master that it reports, and for its vote in elections."""
+"""Queries one Sentinel for the master that it reports."""
 
 from __future__ import annotations
 
@@ -9,13 +9,6 @@ import redis.exceptions
 from ddq.config import MS_PER_SECOND
 from ddq.store.connection import Connection, NotSentError, ReplyLostError
 from ddq.store.topology.base import Replica, SentinelSettings
-from ddq.store.topology.election import (
-    QUESTION_COMMAND,
-    QUESTION_EPOCH,
-    QUESTION_NAME,
-    Ballot,
-    read_vote,
-)
 from ddq.store.topology.info import info_fields
 from ddq.store.topology.node import Node
 from ddq.store.topology.refresh import ANSWER_TIMEOUT_S
@@ -27,13 +20,11 @@ class Peer:
 
     Attributes:
         down: whether it has not responded for down-after-milliseconds.
-        reports_master_down: whether the other Sentinel counts it towards the quorum of a failover.
     """
 
     node: Node
     run_id: str
     down: bool
-    reports_master_down: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,52 +138,6 @@ async def ask_sentinel(connection: Connection, sentinel: Node, name: str) -> Sen
         raise _NoReportError(f"its answer cannot be read: {error!r}") from error
 
 
-async def ask_ballot(connection: Connection, sentinel: Node, name: str, node: Node) -> Ballot:
-    """Query one Sentinel for its newest vote, and whether it considers ``node`` down.
-
-    Raises:
-        Exception: the Sentinel does not respond, or its response is unusable.
-    """
-    try:
-        address, state, vote, run_id = await connection.send(
-            [
-                ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name),
-                ("SENTINEL", "MASTER", name),
-                (
-                    "SENTINEL",
-                    QUESTION_COMMAND,
-                    node.host,
-                    node.port,
-                    QUESTION_EPOCH,
-                    QUESTION_NAME,
-                ),
-                ("SENTINEL", "MYID"),
-            ],
-            ANSWER_TIMEOUT_S,
-        )
-    except (NotSentError, ReplyLostError) as error:
-        raise _NoReportError(str(error)) from error
-    for reply in (address, state, vote, run_id):
-        if isinstance(reply, redis.exceptions.RedisError):
-            raise _NoReportError(str(reply)) from reply
-    try:
-        fields = _fields(state)
-        down, vote_epoch = read_vote(vote)
-        return Ballot(
-            run_id=run_id,
-            sentinel=str(sentinel),
-            master=Node(address[0].decode(), int(address[1])),
-            config_epoch=int(fields["config-epoch"]),
-            vote_epoch=vote_epoch,
-            down=down,
-            leads="failover_in_progress" in fields["flags"].split(","),
-            known_count=int(fields["num-other-sentinels"]) + 1,
-            candidate=b"" if vote[1] == b"*" else vote[1],
-        )
-    except (KeyError, ValueError, IndexError, TypeError, AttributeError) as error:
-        raise _NoReportError(f"its answer cannot be read: {error!r}") from error
-
-
 async def ask_tilt(connection: Connection) -> str | None:
     """Return the Sentinel's run id if INFO shows that it is in TILT mode, otherwise None."""
     (reply,) = await connection.send([("INFO", "server", "sentinel")], ANSWER_TIMEOUT_S)
@@ -214,8 +159,7 @@ def _is_down(fields: dict[str, str]) -> bool:
 
 
 def _peer(fields: dict[str, str]) -> Peer:
-    reports = "master_down" in fields.get("flags", "").split(",")
-    return Peer(_node(fields), fields.get("runid", ""), _is_down(fields), reports)
+    return Peer(_node(fields), fields.get("runid", ""), _is_down(fields))
 
 
 def _replica(fields: dict[str, str]) -> Replica:

@@ -12,7 +12,6 @@ from redis.asyncio.connection import AbstractConnection
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, RedisConnection, Reply
 from ddq.store.topology.base import Listener, Redirect, Replica, SentinelSettings
-from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
 from ddq.store.topology.endpoint import Destination, EndpointConnection
 from ddq.store.topology.master import OPEN_TIMEOUT_S, MasterConnection, ask_role
 from ddq.store.topology.node import Node
@@ -35,7 +34,10 @@ class SingleTopology:
 
     kind = "single"
 
-    def __init__(self, node: Node, make: Callable[[], AbstractConnection]) -> None:
+    def __init__(
+        self, node: Node, make: Callable[[], AbstractConnection], username: str | None = None
+    ) -> None:
+        self.username = username
         self._node = node
         self._make = make
         self._was_replica = False
@@ -76,16 +78,9 @@ class SingleTopology:
         """See Topology.sentinel_settings."""
         return ()
 
-    async def elections(self, node: Node, deadline_s: float) -> ElectionAnswer:  # noqa: ARG002
-        """See Topology.elections."""
-        return NO_ELECTIONS
-
-    def trusted_s(self, node: Node) -> float:  # noqa: ARG002
-        """See Topology.trusted_s."""
-        return float("-inf")
-
-    def on_down_after(self, listener: Callable[[int], None]) -> None:
-        """See Topology.on_down_after. Never calls the listener, since there are no Sentinels."""
+    def known_replicas(self, master: Node) -> frozenset[Node]:  # noqa: ARG002
+        """See Topology.known_replicas. Nothing lists the replicas that are down."""
+        return frozenset()
 
     def connect(self, node: Node) -> Connection:
         """See Topology.connect."""

@@ -1,1 +1,0 @@
-"""The timing rule, by which a replicated store without terms confirms writes."""
