@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from chaos.checker.excuses.bystanders import Bystanders
 from chaos.checker.excuses.calm import FREE_SHARE, GATES
+from chaos.checker.excuses.intervals import Stage
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.facts.timeline import MS
 from chaos.history.waits import PERIOD_MS, WaitSample
@@ -131,6 +132,11 @@ class ProcessorWaits:
             drivers = self._processes.get("driver", {}).values()
             unneeded |= {each.name for each in drivers} - {"", *workers}
         return self._waited_ms(tuple(kinds), frozenset(unneeded), begin_ns, end_ns)
+
+    def most_ms(self, stage: Stage, begin_ns: int, end_ns: int) -> int:
+        """Return the most that CPU waits can have delayed a stage: the sum over its processes."""
+        kinds = _PROMOTION if stage is Stage.PROMOTION else _DELIVERY
+        return self._load_ms(kinds, begin_ns, end_ns)
 
     def free_share(self, begin_ns: int, end_ns: int) -> float:
         """Return the share of an interval without CPU waits, for the stage that waited longer.

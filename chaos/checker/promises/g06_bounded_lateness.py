@@ -25,7 +25,7 @@ from functools import partial
 from typing import NamedTuple
 
 from chaos.checker.excuses.excuses import ALL_CAUSES
-from chaos.checker.excuses.intervals import Cause
+from chaos.checker.excuses.intervals import Cause, Stage
 from chaos.checker.excuses.recovery import (
     PROCEDURE_EXTRA_MS,
     PROCEDURE_EXTRA_WITH_TERMS_MS,
@@ -37,6 +37,7 @@ from chaos.checker.facts.cases import Case
 from chaos.checker.facts.spans import Interval
 from chaos.checker.inference.lease_ends import lease_ends_ms
 from chaos.checker.rules.chain import PAST
+from chaos.checker.rules.overload import may_be_overload, overload_doubt
 from chaos.checker.rules.partial_outages import partial_outages
 from chaos.checker.rules.recoveries import missed_deadlines
 from chaos.checker.rules.successors import broken_successions
@@ -240,10 +241,9 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
             "unknown whether ddq or the workers were late"
         )
         return
-    for sample in late:
-        due_ns = view.store_ns(sample.due_ms)
-        found.late_spans.append((due_ns, due_ns + round(sample.late_ms * MS)))
-    for sample in late[:WORST]:
+    found.late_spans += (_span(view, sample) for sample in late)
+    blamed = without_overload(view, found, late)
+    for sample in blamed[:WORST]:
         assert sample.witness is not None
         was_due, became = _wait(sample.witness[1])
         excuse = f", of which {sample.excused_ms:.0f} ms are excused" if sample.excused_ms else ""
@@ -251,9 +251,22 @@ def _too_late(view: RunView, found: Found, late: list[Sample], bound_ms: int) ->
             excuse += f", {sample.waited_ms} ms of it waiting for a CPU"
         summary = (
             f"{was_due} {sample.due_ms} ms and {became} {sample.late_ms:.0f} ms later{excuse}; "
-            f"the limit is {bound_ms} ms, exceeded in {len(late)} case(s)"
+            f"the limit is {bound_ms} ms, exceeded in {len(blamed)} case(s)"
         )
         found.anomalies.append(view.of_entries("G6", summary, sample.witness).as_late())
+
+
+def without_overload(view: RunView, found: Found, late: list[Sample]) -> list[Sample]:
+    """Return the late waits that no overload explains. The others become a doubt in ``found``."""
+    blamed = [one for one in late if not may_be_overload(view, Stage.PROMOTION, *_span(view, one))]
+    if doubted := len(late) - len(blamed):
+        found.unknown.append(overload_doubt(f"{doubted} task(s) waited too long for a scheduler"))
+    return blamed
+
+
+def _span(view: RunView, sample: Sample) -> Interval:
+    due_ns = view.store_ns(sample.due_ms)
+    return due_ns, due_ns + round(sample.late_ms * MS)
 
 
 def _wait(entry: Entry) -> tuple[str, str]:

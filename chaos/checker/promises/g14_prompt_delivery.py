@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from chaos.checker.excuses.excuses import ALL_CAUSES, OUTAGES_AND_PAUSES
-from chaos.checker.excuses.intervals import Cause, Shard
+from chaos.checker.excuses.intervals import Cause, Shard, Stage
 from chaos.checker.excuses.limits import delivery_limits
 from chaos.checker.excuses.workers import STREAM, granted_ns
 from chaos.checker.facts.cases import Case
@@ -37,6 +37,7 @@ from chaos.checker.inference.timing import error_ms, moment_ns
 from chaos.checker.promises.g06_bounded_lateness import quantile
 from chaos.checker.rules.chain import PAST
 from chaos.checker.rules.limits import kept_back
+from chaos.checker.rules.overload import may_be_overload, overload_doubt
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView
 from chaos.history.callers import describe_caller
@@ -94,6 +95,10 @@ def check(view: RunView) -> Found:
     }
     late = [wait for wait in waits if wait.counted_ms > bound_ms]
     found.late_spans = [each.ready for each in waits if each.denied or each.counted_ms > bound_ms]
+    late_count = len(late)
+    late = [wait for wait in late if not may_be_overload(view, Stage.DELIVERY, *wait.ready)]
+    if doubted := late_count - len(late):
+        found.unknown.append(overload_doubt(f"{doubted} ready task(s) reached a worker too late"))
     late.sort(key=lambda wait: -wait.counted_ms)
     for wait in late[:WORST]:
         entry = wait.witnesses[0][1]

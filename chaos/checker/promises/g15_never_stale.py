@@ -14,7 +14,12 @@ from itertools import chain
 from chaos.checker.excuses.excuses import OUTAGES
 from chaos.checker.facts.cases import Case
 from chaos.checker.inference.options import lives
-from chaos.checker.promises.g06_bounded_lateness import WORST, Sample, end_of_run_ms, timed
+from chaos.checker.promises.g06_bounded_lateness import (
+    WORST,
+    end_of_run_ms,
+    timed,
+    without_overload,
+)
 from chaos.checker.rules.chain import PAST, illegal_transitions
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import RunView
@@ -39,7 +44,7 @@ def check(view: RunView) -> Found:
             anomaly = next(chain.from_iterable(rule(view, case) for rule in rules), None)
             if anomaly is not None:
                 found.anomalies.append(anomaly)
-    found.anomalies += _expired_late(view)
+    found.anomalies += _expired_late(view, found)
     return found
 
 
@@ -137,7 +142,7 @@ def _not_as_stored(view: RunView, case: Case) -> Iterator[Anomaly]:
             yield view.anomaly("G15", summary, case, op)
 
 
-def _expired_late(view: RunView) -> Iterator[Anomaly]:
+def _expired_late(view: RunView, found: Found) -> Iterator[Anomaly]:
     bound_ms = view.bounds.lateness_ms
     overdue = [
         (case, witness, wait_ms)
@@ -146,7 +151,7 @@ def _expired_late(view: RunView) -> Iterator[Anomaly]:
         if wait_ms[1] - wait_ms[0] > bound_ms
     ]
     samples = (timed(view, *each, causes=OUTAGES) for each in overdue)
-    late: list[Sample] = [sample for sample in samples if sample.exceeds(bound_ms)]
+    late = without_overload(view, found, [each for each in samples if each.exceeds(bound_ms)])
     late.sort(key=lambda sample: sample.excused_ms - sample.late_ms)
     for sample in late[:WORST]:
         assert sample.witness is not None

@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
+from chaos.checker.excuses.intervals import Stage
 from chaos.checker.excuses.rounds import Round
 from chaos.checker.facts.availability import served
+from chaos.checker.rules.overload import may_be_overload, overload_doubt
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.callers import INSPECTOR, only_server
@@ -53,7 +55,10 @@ def partial_outages(view: RunView, found: Found) -> None:
             )
             events = tuple(op.index for op in failed[:FAILED_MIN_COUNT])
             topic = getattr(failed[0].request, "topic", "")
-            found.anomalies.append(Anomaly("G6", summary, topic, events=events, is_late=True))
+            if _is_outage([op for op in failed if not _timed_out_in_overload(view, op)], len(ops)):
+                found.anomalies.append(Anomaly("G6", summary, topic, events=events, is_late=True))
+            else:
+                found.unknown.append(overload_doubt(summary))
             found.late_spans += ((op.begin_ns, op.closed_ns + 1) for op in failed)
 
 
@@ -93,6 +98,11 @@ def _has_failed(op: Op) -> bool:
         return False
     # Other callers send requests that ddq must reject.
     return not op.ok if op.process.startswith(INSPECTOR) else not served(op)
+
+
+def _timed_out_in_overload(view: RunView, op: Op) -> bool:
+    has_timed_out = op.closed_ns - op.begin_ns >= max(op.timeout_ms, TIMEOUT_MIN_MS) * MS
+    return has_timed_out and may_be_overload(view, Stage.DELIVERY, op.begin_ns, op.closed_ns)
 
 
 def _is_outage(failed: list[Op], count: int) -> bool:

@@ -10,11 +10,13 @@ from collections.abc import Callable, Iterator
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from chaos.checker.excuses.intervals import Stage
 from chaos.checker.excuses.recovery import stalls_during
 from chaos.checker.excuses.rounds import Round
 from chaos.checker.excuses.writes import LONG_NS, SLOW_NS
 from chaos.checker.facts.spans import Interval, Spans
 from chaos.checker.inference.slots import key_waits
+from chaos.checker.rules.overload import may_be_overload, overload_doubt
 from chaos.checker.verdict import Anomaly, Found
 from chaos.checker.view import MS, RunView, seconds
 from chaos.history.callers import INSPECTED, STEADY, describe_caller, only_server
@@ -35,15 +37,26 @@ def missed_deadlines(view: RunView, found: Found) -> None:
     """Report the longest stall of writes in the calm seconds of each round."""
     for number, (each, stalls) in enumerate(_stalls_by_round(view), 1):
         if late := [stall for stall in stalls if _is_late(view, each, stall)]:
-            name, begin_ns, end_ns, op = max(late, key=lambda stall: stall.end_ns - stall.begin_ns)
+            blamed = [
+                stall
+                for stall in late
+                if not may_be_overload(view, Stage.DELIVERY, stall.begin_ns, stall.end_ns)
+            ]
+            name, begin_ns, end_ns, op = max(
+                blamed or late, key=lambda stall: stall.end_ns - stall.begin_ns
+            )
             summary = (
                 f"in round {number} ({each.note.lasting or 'no lasting fault'}), {name} confirmed "
                 f"no write from {seconds(begin_ns)} to {seconds(end_ns)}; the deadline was at "
-                f"{seconds(each.deadline_ns)}; waiting: {describe_caller(op.process)}"
+                f"{seconds(each.deadline_ns)}; waiting: {describe_caller(op.process)}, "
+                f"for its {op.op}"
             )
-            found.anomalies.append(
-                Anomaly("G6", summary, op.request.topic, events=(op.index,), is_late=True)
-            )
+            if blamed:
+                found.anomalies.append(
+                    Anomaly("G6", summary, op.request.topic, events=(op.index,), is_late=True)
+                )
+            else:
+                found.unknown.append(overload_doubt(summary))
             found.late_spans.append((begin_ns, end_ns))
 
 
