@@ -1,15 +1,15 @@
-"""ddq terms: shows, enables and disables the terms of a store with Sentinels."""
+"""ddq terms: shows the terms of a store of `ddq node`, and removes a data node from it."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Coroutine, Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from ddq.cli.common import output
-from ddq.cli.common.exits import CommandError, ExitCode, guarded
+from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded
 from ddq.cli.common.settings_flags import configured
 from ddq.cli.node import (
     GuardPasswordOption,
@@ -22,6 +22,7 @@ from ddq.cli.node import (
     SentinelsOption,
     SentinelTlsOption,
     SentinelUsernameOption,
+    parse_peers,
 )
 from ddq.cli.node_access import NodeConfigOption, reach, sentinels_of
 
@@ -54,10 +55,7 @@ def requesting(observer: Observer) -> Iterator[None]:
 
 
 async def show(observer: Observer) -> None:
-    """Show each data node's term, role and guard, and what to do next.
-
-    Reaches the nodes with the same options and environment variables as `ddq node`.
-    """
+    """Print each data node's term, role and guard, and what to do next."""
     from ddq.node.terms.status import COLUMNS, read_status  # noqa: PLC0415 - loaded when used
 
     with contextlib.closing(observer):
@@ -67,54 +65,65 @@ async def show(observer: Observer) -> None:
         output.say(line)
 
 
-async def _enable(observer: Observer) -> None:
-    """Switch a running store to terms. All data nodes must be in sync, and have the same --peers.
+def status(
+    sentinels: SentinelsOption,
+    peers: PeersOption = None,
+    master_name: MasterNameOption = "mymaster",
+    password: PasswordOption = None,
+    config: NodeConfigOption = None,
+    guard_username: GuardUsernameOption = None,
+    guard_password: GuardPasswordOption = None,
+    sentinel_username: SentinelUsernameOption = None,
+    sentinel_password: SentinelPasswordOption = None,
+    sentinel_tls: SentinelTlsOption = False,
+    sentinel_ca: SentinelCaOption = None,
+) -> None:
+    """Show each data node's term, role and guard, and what to do next.
 
-    Servers reconnect once, and need no restart.
+    Reaches the nodes with the same options and environment variables as `ddq node`.
     """
-    from ddq.node.terms.requests import set_enabled  # noqa: PLC0415 - loaded when used
+    group = sentinels_of(
+        sentinels, master_name, sentinel_username, sentinel_password, sentinel_tls, sentinel_ca
+    )
+    _, observer = reach(group, password, peers, config, (guard_username, guard_password))
+    guarded(show(observer))
 
-    with requesting(observer):
-        has_changed = await set_enabled(observer, enabled=True)
-    output.say(f"the store {'now' if has_changed else 'already'} uses terms")
 
+def remove(
+    node: Annotated[str, typer.Argument(metavar="IP:PORT", help="Data node that has stopped.")],
+    sentinels: SentinelsOption,
+    peers: PeersOption = None,
+    master_name: MasterNameOption = "mymaster",
+    password: PasswordOption = None,
+    config: NodeConfigOption = None,
+    guard_username: GuardUsernameOption = None,
+    guard_password: GuardPasswordOption = None,
+    sentinel_username: SentinelUsernameOption = None,
+    sentinel_password: SentinelPasswordOption = None,
+    sentinel_tls: SentinelTlsOption = False,
+    sentinel_ca: SentinelCaOption = None,
+) -> None:
+    """Remove a stopped data node from a working store. Loses no write, and leaves at least three.
 
-async def _disable(observer: Observer) -> None:
-    """Switch a running store back to the timing rule, which can lose writes in some failovers.
-
-    All data nodes must be in sync.
+    Reaches the nodes with the same options and environment variables as `ddq node`.
     """
-    from ddq.node.terms.requests import set_enabled  # noqa: PLC0415 - loaded when used
+    from ddq.node.terms import requests  # noqa: PLC0415 - loaded when used
 
-    with requesting(observer):
-        has_changed = await set_enabled(observer, enabled=False)
-    output.say(f"the store {'now' if has_changed else 'already'} uses the timing rule")
+    try:
+        (address,) = parse_peers(node)
+    except (UsageError, ValueError):
+        raise UsageError(f"give one data node as IP:PORT, not {node!r}") from None
+    group = sentinels_of(
+        sentinels, master_name, sentinel_username, sentinel_password, sentinel_tls, sentinel_ca
+    )
+    _, observer = reach(group, password, peers, config, (guard_username, guard_password))
 
+    async def run() -> list[str]:
+        with requesting(observer):
+            return await requests.remove(observer, address)
 
-def _add(name: str, run: Callable[[Observer], Coroutine[Any, Any, None]]) -> None:
-    def command(
-        sentinels: SentinelsOption,
-        peers: PeersOption = None,
-        master_name: MasterNameOption = "mymaster",
-        password: PasswordOption = None,
-        config: NodeConfigOption = None,
-        guard_username: GuardUsernameOption = None,
-        guard_password: GuardPasswordOption = None,
-        sentinel_username: SentinelUsernameOption = None,
-        sentinel_password: SentinelPasswordOption = None,
-        sentinel_tls: SentinelTlsOption = False,
-        sentinel_ca: SentinelCaOption = None,
-    ) -> None:
-        group = sentinels_of(
-            sentinels, master_name, sentinel_username, sentinel_password, sentinel_tls, sentinel_ca
-        )
-        _, observer = reach(group, password, peers, config, (guard_username, guard_password))
-        guarded(run(observer))
-
-    command.__doc__ = run.__doc__
-    app.command(name)(configured(command, flag="--ddq-config"))
+    output.say(f"the data nodes are now {', '.join(guarded(run()))}")
 
 
-_add("status", show)
-_add("enable", _enable)
-_add("disable", _disable)
+app.command("status")(configured(status, flag="--ddq-config"))
+app.command("remove")(configured(remove, flag="--ddq-config"))

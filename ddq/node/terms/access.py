@@ -12,6 +12,7 @@ from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, SocketLink, ch
 from ddq.node.terms.memory import Memory
 from ddq.node.terms.state import PREFIX
 from ddq.store.connection import Command
+from ddq.store.reply_errors import error_code
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
 
 GUARD_COMMANDS: tuple[Command, ...] = (
@@ -41,7 +42,6 @@ GUARD_COMMANDS: tuple[Command, ...] = (
 )
 """An example of each command that a guard needs on the data nodes."""
 LOGIN_ADVICE = "give --guard-username and DDQ_NODE_GUARD_PASSWORD of a user with `~ddq:* +@all`"
-_REJECTED = ("invalid username-password", "Authentication required")
 
 
 class RejectedError(LinkError):
@@ -91,6 +91,15 @@ class Access:
         """Also try the passwords that this node's earlier guards have learned."""
         self._passwords = self._learned.read() or self._passwords
 
+    def sentinel_settings(self, node: str) -> list[str] | None:
+        """Return the SENTINEL SET arguments for a node that has admitted the default user."""
+        user, password = self._accepted.get(node, ("", None))
+        if user != "default":
+            return None
+        # With a user name, a server that needs no password accepts any password.
+        login = ["auth-user", "default", "auth-pass", password] if password else []
+        return login + [w for pair in self._renamed.items() for w in ("rename-command", *pair)]
+
     async def to_node(self, address: str) -> Link:
         """Return a link with administrative rights, or raise LinkError."""
         logins = [(user, password) for user in self._users for password in self._passwords]
@@ -137,7 +146,7 @@ class Access:
         for command, reply in zip((*GUARD_COMMANDS, naming), replies, strict=True):
             if reply != b"OK":
                 link.close()
-                if str(reply).startswith("BUSY"):
+                if error_code(reply) == "BUSY":
                     raise LinkError("is busy with a script")
                 raise RejectedError(f"does not let {user} run {command[0]!s}; {LOGIN_ADVICE}")
         return link
@@ -162,7 +171,7 @@ async def _log_in(link: Link, login: Login, advice: str) -> None:
         checked(await link.send(command, timeout_s=QUERY_TIMEOUT_S))
     except BaseException as error:
         link.close()
-        if any(words in str(error) for words in _REJECTED):
+        if isinstance(error, LinkError) and error.code in {"WRONGPASS", "NOAUTH"}:
             raise RejectedError(f"rejects the login; {advice}") from None
         if "closed the connection" in str(error):
             raise LinkError("is still starting, or rejects the TLS settings; see its log") from None

@@ -28,7 +28,7 @@ def problem(observer: Observer, group: Group, choice: Choice) -> str | None:
 
 def confirms_writes(group: Group) -> bool:
     """Return whether the leader has a majority, and nothing keeps servers from using it."""
-    return group.is_working and not _unexpected_replicas(group)
+    return group.is_working and group.stamp.has_terms and not _unexpected_replicas(group)
 
 
 def node_problems(group: Group) -> list[str]:
@@ -58,8 +58,11 @@ def store_problem(observer: Observer, group: Group, choice: Choice) -> str | Non
     own = observer.own
     if own is not None and (own in group.foreign or not group.nodes):
         return f"{own} {observer.cause(own, group)}."
-    if not group.has_terms:
-        return None
+    if group.runs_without_terms:
+        return (
+            "The store runs without terms, so the guards leave it alone. Run `ddq terms enable` "
+            "with ddq 0.10.0, or stop all data nodes, and then start them with this release."
+        )
     if own is not None and own not in group.members:
         return (
             f"{own} is not among the store's data nodes, which are {', '.join(group.members)}. To "

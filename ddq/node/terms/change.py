@@ -3,7 +3,7 @@
 A *guard*, the ddq process beside each data node, runs these steps over one *link* to each node:
 
 1. *Lock*: close all other connections to each node. A link never reconnects, so this stops any
-   earlier guard. Then choose a term above every promise.
+   earlier guard. Then choose a term above every promise, even one that a restart has ended.
 2. *Fence*: make each node *promise* to copy only that term's leader, and end its replication. Then
    read its *position*, the term and count of its last tick. The *furthest* node has the highest
    position among a majority that has lost no data.
@@ -88,6 +88,7 @@ class TermChange:
         forced: start the term however many nodes are missing. This can lose confirmed writes.
         imposed: with ``forced``, let ``wanted`` lead even if another node is further.
         shrinks: with ``forced``, drop the members that are not in ``peers``.
+        leaving: a stopped member that the new term drops; see membership.py.
         sick: the nodes that promise in memory only; see ``Group.can_start``.
     """
 
@@ -99,6 +100,7 @@ class TermChange:
     forced: bool = False
     imposed: bool = False
     shrinks: bool = False
+    leaving: str | None = None
     sick: Collection[str] = ()
     _calls: dict[str, list[int]] = field(default_factory=dict)
     _failures: dict[str, str] = field(default_factory=dict)
@@ -112,8 +114,9 @@ class TermChange:
             ChangeError: too few nodes completed a step, or another guard has taken over.
         """
         locked = self._enough(await self._on_each(nodes, self._lock))
+        if self.leaving and (self.leaving in locked.nodes or not locked.has_settled()):
+            raise ChangeError(f"{self.leaving} has started, or another term change has begun")
         term = self._next_term(locked)
-        await self._mark_master(locked)
         # A new member must not replicate until a majority has the new member list. It promises
         # term 0, which never has a leader.
         terms = {at: 0 if at in locked.held else term for at in locked.nodes}
@@ -125,7 +128,7 @@ class TermChange:
         for node in nodes:
             if node.is_failing_over:
                 await until_sentinels_reconnect(node.link)
-        best = self._next_leader(fenced, locked.master_without_terms)
+        best = self._next_leader(fenced)
         joined = {at: node for at, node in fenced.nodes.items() if node.promise == term}
         try:
             if best.address not in joined:
@@ -162,15 +165,6 @@ class TermChange:
             return (last // FORCED_STEP + 1) * FORCED_STEP
         return last + 1
 
-    async def _mark_master(self, group: Group) -> None:
-        """Raise the count of a master without terms, for a guard that finds it fenced."""
-        if group.has_terms and (master := group.nodes.get(group.master_without_terms or "")):
-            stamp = replace(master.stamp, count=group.stamp.count + 1)
-            try:
-                checked(await master.link.send(("EVAL", STAMP, 1, TERM, *stamp.words())))
-            except LinkError as error:
-                raise ChangeError(f"{master.address} {error}") from error
-
     async def _fence(self, node: NodeState, term: int) -> NodeState:
         settings = promise_settings(term, node.config["masterauth"])
         node = await self._run(
@@ -188,11 +182,11 @@ class TermChange:
         self._calls[node.address] = checked(replies)[-1]
         return await self._run(node)
 
-    def _next_leader(self, group: Group, master_without_terms: str | None) -> NodeState:
+    def _next_leader(self, group: Group) -> NodeState:
         """Return the furthest node that can write, if the term needs no node that is further."""
         if self.forced:
-            return self._furthest(group, master_without_terms)
-        best = self._furthest(replace(group, nodes=group.writable), master_without_terms)
+            return self._furthest(group)
+        best = self._furthest(replace(group, nodes=group.writable))
         reach = (best.position, self._calls[best.address])
         usable = {
             at: node
@@ -203,7 +197,7 @@ class TermChange:
             raise ChangeError("the node with the newest data cannot write to its disk")
         return best
 
-    def _furthest(self, group: Group, master_without_terms: str | None) -> NodeState:
+    def _furthest(self, group: Group) -> NodeState:
         if self.imposed and self.wanted:
             return group.nodes[self.wanted]
         # An intact majority has every confirmed write. A restarted or sick node can be further only
@@ -214,9 +208,6 @@ class TermChange:
             group.nodes.values(),
             key=lambda node: (
                 node.stamp.term,
-                # A failover may have followed an interrupted first change. The old master's
-                # unconfirmed writes can then outnumber the new master's confirmed writes.
-                node.address == master_without_terms,
                 node.address in preferred,
                 node.stamp.count,
                 # Nodes that are equal so far have the same confirmed writes. The rest breaks ties.
@@ -231,12 +222,13 @@ class TermChange:
     def _new_stamp(
         self, term: int, group: Group, best: NodeState, joined: Iterable[NodeState]
     ) -> Stamp:
+        members = {**group.members, **{node.address: node.run_id for node in joined}}
         return Stamp(
             term=term,
             leader="" if self.hands_over and best.address != self.wanted else best.run_id,
-            members={**group.members, **{node.address: node.run_id for node in joined}},
+            members={at: run_id for at, run_id in members.items() if at != self.leaving},
             store=group.stamp.store or secrets.token_hex(8),
-            enabled=best.stamp.enabled,
+            enabled=True,
         )
 
     async def _stamp(self, node: NodeState, stamp: Stamp) -> None:

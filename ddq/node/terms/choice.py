@@ -41,6 +41,7 @@ class Choice:
         replicas: the replicas that it knows, including those that are down.
         is_down: whether that Sentinel considers the named node down, or is about to.
         promoting_s: for how long the guard has seen ``is_promoting``.
+        reports: the reports that were combined.
     """
 
     named: str | None = None
@@ -57,6 +58,14 @@ class Choice:
     idle_hosts: Mapping[str, str] = field(default_factory=dict)
     is_down: bool = False
     promoting_s: float = 0.0
+    reports: tuple[Choice, ...] = ()
+
+    def may_know(self, nodes: Collection[str]) -> bool:
+        """Return False if the Sentinels show their replicas, and none is among these nodes."""
+        return any(
+            not each.run_id or not each.replicas.isdisjoint(nodes)
+            for each in self.reports or [self]
+        )
 
     def sentinel_apart_from(self, nodes: Collection[str]) -> str:
         """Return the Sentinel to ask for a failover; if possible, on no host of these nodes.
@@ -136,6 +145,7 @@ def combine(reports: Collection[Choice], sentinels_count: int) -> Choice:
     agreeing_count = sum(each.named == newest.named and not each.is_down for each in reports)
     return replace(
         newest,
+        reports=tuple(reports),
         idle_hosts={
             each.sentinel: listed.get(each.run_id, each.sentinel).rpartition(":")[0]
             for each in current

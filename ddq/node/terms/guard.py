@@ -21,8 +21,9 @@ from ddq.node.terms.choice import Choice
 from ddq.node.terms.copies import slow_receivers
 from ddq.node.terms.link import QUERY_TIMEOUT_S, LinkError, checked
 from ddq.node.terms.membership import Group
+from ddq.node.terms.monitoring import monitor
 from ddq.node.terms.observer import Observer, unguarded
-from ddq.node.terms.plan import UNBLOCKED_AFTER_S, Action, Change, Failover, Repair, plan
+from ddq.node.terms.plan import UNBLOCKED_AFTER_S, Action, Change, Failover, Monitor, Repair, plan
 from ddq.node.terms.state import NodeState
 from ddq.node.terms.step_down import detach_for_failover, step_down, step_down_for_failover
 from ddq.node.terms.trial import Trial
@@ -103,7 +104,7 @@ class Guard:
         if observer.own in group.foreign or observer.own not in group.members:
             return CALM_INTERVAL_S
         actions = plan(group, choice, observer.access.replication_user)
-        if self._forced or self._has_latecomer(group):
+        if (self._forced or self._has_latecomer(group)) and not group.runs_without_terms:
             actions = [
                 Change("this node was started with --force-master", observer.own, forced=True)
             ]
@@ -112,12 +113,14 @@ class Guard:
             del self._planned_s[action.why]
             if isinstance(action, Repair):
                 await self._repair(action, group)
+            elif isinstance(action, Monitor):
+                await self._monitor(action, group)
             elif await self._replace_term(action, group):
                 break
         if self._is_disk_slow():
             # A calm pause would hide half a second of each sync, so no query might time out.
             return BUSY_INTERVAL_S
-        expects_change = choice.is_promoting or (group.stamp.enabled and not group.is_working)
+        expects_change = choice.is_promoting or (group.stamp.has_terms and not group.is_working)
         is_stuck = bool(group.awaited) or any(self._attempts[each.why] > 1 for each in actions)
         return BUSY_INTERVAL_S if (actions or expects_change) and not is_stuck else CALM_INTERVAL_S
 
@@ -186,8 +189,6 @@ class Guard:
 
     async def _has_guards(self, group: Group) -> bool:
         """Return False for a first term that lacks guards."""
-        if not group.has_terms:
-            return not await unguarded(group)
         if not group.stamp.members and not self._forced:
             # A first term takes its members from --peers, which are outdated on a replaced host.
             return is_majority(group.members.keys() - await unguarded(group), group.members)
@@ -245,6 +246,16 @@ class Guard:
         else:
             _log.info("reconfigured %(node)s, because %(why)s", fields)
 
+    async def _monitor(self, action: Monitor, group: Group) -> None:
+        assert group.leader is not None
+        fields = {"why": action.why, "leader": group.leader.address}
+        try:
+            await monitor(self._observer.access, action.sentinel, action.lost, fields["leader"])
+        except LinkError as error:
+            _log.warning("%(why)s, but it %(error)s", {**fields, "error": error})
+        else:
+            _log.info("had a Sentinel monitor %(leader)s, because %(why)s", fields)
+
     async def _fail_over(self, failover: Failover, group: Group) -> None:
         access = self._observer.access
         name = access.sentinels.master_name
@@ -276,8 +287,6 @@ class Guard:
 
 def _outgoing_master(change: Change, group: Group) -> NodeState | None:
     """Return the master whose clients a planned change interrupts; None in a failover."""
-    if not group.has_terms:
-        return group.nodes.get(change.wanted or "")
     leader = group.leader
     if leader is None or not (group.is_working or leader.is_failing_over):
         return None

@@ -18,6 +18,7 @@ from ddq.store.connection import (
     ReplyLostError,
     packed_commands,
 )
+from ddq.store.reply_errors import error_code
 
 QUERY_TIMEOUT_S = 1.0
 CHANGE_TIMEOUT_S = 5.0
@@ -25,7 +26,15 @@ CHANGE_TIMEOUT_S = 5.0
 
 
 class LinkError(Exception):
-    """A node is unreachable or rejected a command. The text is the rest of a sentence about it."""
+    """A node is unreachable or rejected a command. The text is the rest of a sentence about it.
+
+    Attributes:
+        code: the code of the node's error reply; empty if it sent none.
+    """
+
+    def __init__(self, text: str, code: str = "") -> None:
+        super().__init__(text)
+        self.code = code
 
 
 class Link(Protocol):
@@ -47,7 +56,8 @@ def checked(replies: list[Reply]) -> list[Reply]:
     for reply in replies:
         if isinstance(reply, redis.exceptions.RedisError):
             # The error for an unknown command quotes its arguments, which may include a password.
-            raise LinkError(f"says: {str(reply).partition(', with args')[0]}") from reply
+            text = str(reply).partition(", with args")[0]
+            raise LinkError(f"says: {text}", error_code(reply)) from reply
     return replies
 
 
@@ -63,6 +73,17 @@ def split_address(address: str) -> tuple[str, int]:
     return host, int(port)
 
 
+class _Exchange(Exchange):
+    """Keeps the code of a reply that ends the exchange, such as LOADING or WRONGPASS."""
+
+    code = ""
+
+    def take(self, reply: Reply) -> None:
+        if isinstance(reply, redis.exceptions.ConnectionError):
+            self.code = error_code(reply)
+        super().take(reply)
+
+
 class SocketLink:
     """A Link over TCP or TLS.
 
@@ -72,7 +93,7 @@ class SocketLink:
 
     def __init__(self, transport: asyncio.Transport, renamed: Mapping[str, str]) -> None:
         self._transport, self._renamed = transport, renamed
-        self._exchange = Exchange(transport)
+        self._exchange = _Exchange(transport)
 
     @classmethod
     async def open(
@@ -104,7 +125,8 @@ class SocketLink:
             return await self._exchange.send(packed_commands(named), len(named), timeout_s)
         except (NotSentError, ReplyLostError) as error:
             self.close()
-            raise LinkError(f"cannot be used ({str(error).rstrip('.')})") from error
+            text = f"cannot be used ({str(error).rstrip('.')})"
+            raise LinkError(text, self._exchange.code) from error
 
     def close(self) -> None:
         """See Link.close."""

@@ -4,13 +4,16 @@ The members are in the stamp, so all guards count the same majority, whatever th
 node that is not a member proposes its own ``--peers``, when a host is replaced or the store grows.
 A newcomer may replicate only after a majority has the new list. Otherwise the new members could
 confirm a write while a majority of the old members starts a term without that write.
+
+An operator removes members one at a time, each from a settled term. Any majority of the shorter
+list then shares a node with any majority of the longer list, whichever of them a guard counts.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from ddq.node.terms.state import NodeState
@@ -70,8 +73,8 @@ class Group:
     def can_start(self, storing: Collection[str]) -> bool:
         """Return whether a term can start if only these nodes store their promises.
 
-        The other nodes forget the promise when they restart, and could then copy an old leader, so
-        they count as absent. That risk ends if all members are fenced, since no old leader is left.
+        A node of 0.10.0 restarts with the promise that it has stored, and could then copy an old
+        leader. So the other nodes count as absent, unless all members are fenced.
         """
         best = max((node.position for node in self.writable.values()), default=(-1, -1))
         # No node can copy the further data of a node that cannot write.
@@ -111,13 +114,22 @@ class Group:
         return any(node.promise is not None for node in self.nodes.values())
 
     @property
-    def master_without_terms(self) -> str | None:
-        """Return the master that a majority copies, if that master has made no promise."""
-        for at, node in self.nodes.items():
-            is_master = node.promise is None and node.source is None
-            if is_master and is_majority({at, *node.replicas}, self.members):
-                return at
-        return None
+    def runs_without_terms(self) -> bool:
+        """Return whether an older release runs the store without terms, so guards leave it alone.
+
+        Its writes have no ticks, so the nodes' positions do not tell which node has them all.
+        """
+        has_unpromised = any(node.promise is None for node in self.nodes.values())
+        return has_unpromised and not self.stamp.has_terms
+
+    def has_settled(self) -> bool:
+        """Return whether a majority has the latest stamp, and has promised no later term."""
+        term = self.stamp.term
+        nodes = (self.nodes[at] for at in self.intact)
+        current = [node.address for node in nodes if node.promise == node.stamp.term == term]
+        return self.members.keys() == self.stamp.members.keys() and is_majority(
+            current, self.members
+        )
 
     def is_whole(self, master: str | None) -> bool:
         """Return whether this node is a master, and every other member is in sync with it."""
@@ -144,9 +156,6 @@ def group_of(
     nodes = {at: node for at, node in found.items() if node.stamp.store in {store, ""}}
     stamps = [node.stamp for node in nodes.values()]
     stamp = max(stamps, key=lambda each: (each.term, each.count, each.store), default=Stamp())
-    if stamp.enabled is False and all(node.promise is None for node in nodes.values()):
-        # Nodes may have been replaced or removed since terms were disabled.
-        stamp = replace(stamp, members={})
     members: Mapping[str, str] = stamp.members
     with_stamp = [at for at, node in nodes.items() if node.stamp.term == stamp.term]
     is_committed = all(members.values()) or is_majority(with_stamp, members)
@@ -181,8 +190,8 @@ def _store_id(nodes: Collection[NodeState]) -> str:
 
 def _is_outvoted(stamped: Collection[NodeState], nodes: Collection[NodeState]) -> bool:
     """Return whether these nodes have restarted with foreign disks, in a store without terms."""
-    # A request for terms spreads from one node, and an intact node shows that the store has terms.
-    has_restarted = any(node.stamp.term for node in stamped)
+    # An intact node shows that the store has terms.
+    has_restarted = any(node.stamp.members for node in stamped)
     has_restarted &= not any(node.is_intact for node in stamped)
     members = {at for node in stamped for at in node.stamp.members}
     # A member with the promise 0 has found at its start that its disk is from before the terms.

@@ -67,34 +67,26 @@ class Observer:
         # The --peers of a member may list a replaced host, whose address has another use by now.
         asked = {*roster.members, *(() if self.own in roster.members else self.peers)}
         states, responses = await asyncio.gather(
-            self._poll(asked), self.sentinels.poll(roster.sentinels)
+            self.nodes.poll(asked), self.sentinels.poll(roster.sentinels)
         )
         reports = roster.hear_sentinels(responses)
         choice = combine(reports, roster.sentinels_count)
         if choice.named and len(asked) <= 1:
-            states = await self._poll(asked := {*asked, choice.named})
+            states = await self.nodes.poll(asked := {*asked, choice.named})
             replicas = [at for node in states.values() for at in node.replicas]
             if not self.peers:
-                states = await self._poll(asked := {*asked, *replicas})
+                states = await self.nodes.poll(asked := {*asked, *replicas})
         while True:
             group = group_of(states.values(), self.peers or asked, self.own)
             if states:
                 roster.members = set(self._to_query(group.stamp.members))
             if asked >= roster.members:
                 break
-            states = await self._poll(asked := {*asked, *roster.members})
+            states = await self.nodes.poll(asked := {*asked, *roster.members})
         for node in group.nodes.values():
             self.access.learn([node.config["masterauth"], node.config["requirepass"]])
-        if group.has_terms:
-            roster.nodes.retired.clear()
-        elif self.own:
-            roster.hear_nodes({self.own, *states}, reports)
         roster.save()
-        loading = [at for at, why in self.nodes.failures.items() if "is loading" in why]
-        return replace(group, loading=loading, own=self.own), choice
-
-    async def _poll(self, nodes: set[str]) -> dict[str, NodeState]:
-        return await self.nodes.poll(nodes - self._roster.nodes.retired)
+        return replace(group, loading=sorted(self.nodes.loading), own=self.own), choice
 
     def _to_query(self, members: Collection[str]) -> Collection[str]:
         # A store at entirely new addresses may be a copy, and must leave its original alone.

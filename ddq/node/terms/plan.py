@@ -28,8 +28,8 @@ from ddq.node.terms.copies import (
     waits_for_copy,
 )
 from ddq.node.terms.link import split_address
-from ddq.node.terms.membership import NODES_MIN_COUNT, Group
-from ddq.node.terms.state import PREFIX, NodeState, user_of
+from ddq.node.terms.membership import Group
+from ddq.node.terms.state import NodeState, user_of
 from ddq.store.connection import Command
 from ddq.store.sickness import Sickness
 from ddq.store.term import PRIORITY_MARK, is_majority
@@ -99,19 +99,23 @@ class Failover:
     patience_s: float
 
 
-Action: TypeAlias = Change | Repair | Failover
+@dataclass(frozen=True, slots=True)
+class Monitor:
+    """Have a Sentinel monitor the leader instead of the node ``lost``. See also Change."""
+
+    why: str
+    sentinel: str
+    lost: str
+    patience_s: float
+
+
+Action: TypeAlias = Change | Repair | Failover | Monitor
 
 
 def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
     """Return the actions that the store needs, the most important first."""
-    if len(group.members) < NODES_MIN_COUNT:
-        # An empty node without --peers has not heard of the other nodes yet.
+    if group.runs_without_terms:
         return []
-    if not group.has_terms:
-        return _adoption(group, choice)
-    if _may_release(group):
-        promised = (node for node in group.nodes.values() if node.promise is not None)
-        return [_release(node, replication_user) for node in promised]
     actions: list[Action] = [
         Repair(f"{at} lets nodes without terms replicate", at, [seal(replication_user)], 0.0)
         for at, node in group.nodes.items()
@@ -148,6 +152,7 @@ def _recovery(group: Group, choice: Choice) -> list[Action]:
         *_delayed(filter(None, [change]), delay_s),
         *_delayed(_repairs(group), repair_s),
         *_delayed(failovers, delay_s),
+        *_stranded_sentinels(group, choice),
     ]
 
 
@@ -231,13 +236,15 @@ def _change(group: Group, choice: Choice) -> Change | None:
         return Change(why, None, choice.down_after_s + ELECTION_S)
     if named and named is not leader and (change := _hand_over(group, leader, named, choice)):
         return change
-    if not leader.stamp.leader:
+    if not (leader.stamp.leader and leader.stamp.enabled):
         return Change("the leader confirms nothing", leader.address, CATCH_UP_S)
     return _join(group, leader) or _take_over(group, leader, choice)
 
 
 def _hand_over(group: Group, leader: NodeState, named: NodeState, choice: Choice) -> Change | None:
-    if group.is_working and not leader.sickness and not choice.is_agreed:
+    # Sentinels learn of nodes only from a master, so new ones may be unable to replace a replica.
+    is_replaced = not choice.is_agreed and choice.may_know(group.writable.keys() - {named.address})
+    if group.is_working and not leader.sickness and is_replaced:
         return None
     if named.source is None:
         return Change(f"the Sentinels have promoted {named.address}", named.address)
@@ -409,40 +416,21 @@ def _failovers(group: Group, choice: Choice) -> Iterator[Failover]:
         yield Failover(why, sentinel, PROMOTION_S)
 
 
-# Enabling and disabling terms
+def _stranded_sentinels(group: Group, choice: Choice) -> Iterator[Monitor]:
+    """Point each Sentinel at the leader that has given up its master, and knows no running node.
 
-
-def _adoption(group: Group, choice: Choice) -> list[Action]:
-    named = group.nodes.get(choice.named or "")
-    if named and named.stamp.enabled and named.info.get("master_port") == "0":
-        why = f"{named.address} stepped down for a first term that did not start"
-        return [Repair(why, named.address, [("REPLICAOF", "NO", "ONE")])]
-    # A guard that reaches only nodes without the request would release their new promises.
-    is_enabled = all(node.stamp.enabled for node in group.nodes.values())
-    is_due = is_enabled and group.is_whole(choice.named) and not choice.is_promoting
-    can_write = group.writable.keys() == group.nodes.keys()
-    return [Change("terms were enabled", choice.named)] if is_due and can_write else []
-
-
-def _may_release(group: Group) -> bool:
-    """Return whether terms are disabled, and no leader can confirm a write by terms any more."""
-    if group.stamp.enabled is not False:
-        return False
-    informed = [node for node in group.nodes.values() if node.stamp.enabled is False]
-    has_begun = any(node.promise is None for node in informed)
-    is_whole = group.leader is not None and group.is_whole(group.leader.address)
-    return has_begun or (is_whole and len(informed) == len(group.members))
-
-
-def _release(node: NodeState, replication_user: str) -> Repair:
-    password = "" if node.config["masterauth"].startswith(PREFIX) else node.config["masterauth"]
-    user = replication_user if password else ""
-    commands: list[Command] = [
-        ("ACL", "SETUSER", replication_user, "+psync", "+sync"),
-        ("CONFIG", "SET", "masteruser", user, "masterauth", password),
-        *(("ACL", "DELUSER", name) for name in node.users),
-        ("CONFIG", "REWRITE"),
-    ]
-    # The leader goes last, because deleting its user makes the replicas log in again.
-    patience_s = SETTLE_S if node.users else 0.0
-    return Repair(f"terms were disabled on {node.address}", node.address, commands, patience_s)
+    That happens to a new Sentinel that has never seen its master act as one. A hand-over is the
+    better cure if it is possible, because the Sentinel then keeps all its settings.
+    """
+    leader = group.leader
+    if leader is None or not group.is_working:
+        return
+    absent = group.members.keys() - group.nodes.keys()
+    for report in choice.reports:
+        lost = report.named
+        is_cured = lost == leader.address or (lost == choice.named and lost in group.writable)
+        # A Sentinel that knows other replicas watches another store.
+        knows_none = report.replicas <= absent and not report.may_know(group.nodes)
+        if lost and report.is_down and knows_none and not is_cured:
+            why = f"the Sentinel {report.sentinel} names {lost}, and cannot replace that node"
+            yield Monitor(why, report.sentinel, lost, ELECTION_S)

@@ -22,6 +22,7 @@ class Poller(Generic[T]):
 
     Attributes:
         failures: why each server is left out, as the rest of a sentence about that server.
+        loading: the servers among them that are loading their data.
     """
 
     def __init__(
@@ -30,6 +31,7 @@ class Poller(Generic[T]):
         query: Callable[[str, Link], Awaitable[T]],
     ) -> None:
         self.failures: dict[str, str] = {}
+        self.loading: set[str] = set()
         self._connect, self._query = connect, query
         self._links: dict[str, Link] = {}
         self._retries: dict[str, asyncio.Task[None]] = {}
@@ -51,6 +53,7 @@ class Poller(Generic[T]):
 
     def _forget(self, address: str) -> None:
         self.failures.pop(address, None)
+        self.loading.discard(address)
         if retry := self._retries.pop(address, None):
             retry.cancel()
         if link := self._links.pop(address, None):
@@ -78,6 +81,8 @@ class Poller(Generic[T]):
                 # Sentinels and other guards close the connections of a healthy node.
                 return await self._try(address, retries_count - 1)
             self.failures[address] = str(error)
+            (self.loading.add if error.code == "LOADING" else self.loading.discard)(address)
             return None
         self.failures.pop(address, None)
+        self.loading.discard(address)
         return response

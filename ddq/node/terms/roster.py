@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.link import split_address
@@ -23,23 +23,22 @@ class Roster:
     Attributes:
         sentinels_count: the size of the Sentinels' group, including those that are down.
         members: the data nodes of the last stamp that was read.
-        nodes: the retirements of data nodes, while the store has no terms.
     """
 
     def __init__(self, sentinels: Iterable[str], memory: Memory | None = None) -> None:
         self._known, self._candidates = set(sentinels), set[str]()
         self._retirements, self._memory = Retirements(), memory
         self.sentinels_count = len(self._known)
-        self.members, self.nodes = set[str](), Retirements()
+        self.members = set[str]()
         if memory and (saved := memory.read()):
             self.sentinels_count, *lists = saved
             self._known, self.members, *rest = (set(each) for each in lists)
-            self._retirements, self.nodes = Retirements(*rest[:2]), Retirements(*rest[2:])
+            self._retirements = Retirements(*rest)
 
     def save(self) -> None:
         """Write the roster to its memory, if it has any."""
         if self._memory:
-            rest = [s for r in (self._retirements, self.nodes) for s in (r.announced, r.retired)]
+            rest = [self._retirements.announced, self._retirements.retired]
             self._memory.write([self.sentinels_count, self._known, self.members, *rest])
 
     @property
@@ -61,22 +60,14 @@ class Roster:
             self._retirements.announced |= {a for a in self._known if Node(*split_address(a)).is_ip}
         before = self.sentinels
         self._retirements.update(listed, set(reports), is_complete=is_complete)
-        self._report(before - self.sentinels, "--sentinels")
+        self._report(before - self.sentinels)
         return list(by_id.values())
 
-    def hear_nodes(self, responding: set[str], reports: Collection[Choice]) -> None:
-        """Take in the data nodes of a store without terms, which only the Sentinels list."""
-        lists = [{report.named or "", *report.replicas} for report in reports]
-        listed, before = set[str]().union(*lists), set(self.nodes.retired)
-        is_complete = is_whole(len(listed), [len(each) for each in lists])
-        self.nodes.update(listed, responding, is_complete=is_complete)
-        self._report(self.nodes.retired - before, "--peers")
-
-    def _report(self, retired: set[str], flag: str) -> None:
+    def _report(self, retired: set[str]) -> None:
         # Only a guard has a memory. A command shows the silent address in its own output.
         for address in sorted(retired) if self._memory else ():
             _log.info(
                 "the guard stops contacting %(address)s until the store lists it again; if that "
-                "host is gone for good, remove it from %(flag)s",
-                {"address": address, "flag": flag},
+                "host is gone for good, remove it from --sentinels",
+                {"address": address},
             )

@@ -8,11 +8,9 @@ from typing import TypeAlias
 
 from ddq.errors import Unavailable
 from ddq.node.terms.advice import confirms_writes, node_problems, store_problem
-from ddq.node.terms.choice import Choice
 from ddq.node.terms.link import LinkError, as_pairs, checked
 from ddq.node.terms.membership import Group
 from ddq.node.terms.observer import Observer, connected_guards
-from ddq.node.terms.requests import obstacle
 from ddq.node.terms.state import NodeState
 from ddq.store.sickness import SETTINGS, Sickness, blocked_nodes, diagnose, sickness_of
 from ddq.store.topology.info import info_fields
@@ -55,10 +53,10 @@ async def read_status(observer: Observer) -> tuple[list[Row], list[str]]:
     if (len(missing) - len(loading), len(group.members)) == (2, 5):
         lines.append('If both hosts are lost for good, see the runbook "Lose two of five hosts".')
     step = store_problem(observer, group, choice)
-    if group.has_terms and not guarded:
+    if not (guarded or group.runs_without_terms):
         step = "No guard is connected, so no failover works. If that lasts, restart a replica."
     if step is None or group.is_working:
-        lines.append(await _summary(observer, group, choice))
+        lines.append(_summary(group))
     *details, last = [*causes, *lines, *node_problems(group), *filter(None, [step])]
     return rows, [*(s for s in details if s.removeprefix("Sentinel ")[:-1] not in last), last]
 
@@ -80,25 +78,15 @@ def _state(node: NodeState, group: Group) -> str:
     if node is group.leader:
         return "leader"
     if node.is_connected:
-        return "replica" if node.is_intact or not group.has_terms else "replica, restarted"
-    if not group.has_terms:
+        return "replica" if node.is_intact or group.runs_without_terms else "replica, restarted"
+    if group.runs_without_terms and node.promise is None:
         return "replica, not in sync" if node.source else "master"
-    if group.leader and node.source == group.leader.address:
+    if group.leader and node.source == group.leader.address and node.promise:
         return "not in sync" if node.sickness is Sickness.FAILING_COPY else "copying"
     return "waiting" if node.stamp.store else "waiting, empty"
 
 
-async def _summary(observer: Observer, group: Group, choice: Choice) -> str:
-    if not group.has_terms:
-        found = await obstacle(observer, group, choice, needs_guards=True)
-        step = (
-            f"`ddq terms enable` is not possible yet: {found}"
-            if found
-            else "Run `ddq terms enable`"
-        )
-        return f"The store has no terms, so QUORUM uses the timing rule. {step}."
-    if group.stamp.enabled is False:
-        return "Terms are being disabled. The guards finish once all data nodes are in sync."
+def _summary(group: Group) -> str:
     if group.is_working:
         outcome = "and confirms writes" if confirms_writes(group) else "but confirms nothing"
         return f"The store is in term {group.stamp.term}, {outcome}."

@@ -12,8 +12,9 @@ from dataclasses import replace
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.guard import TURN_S, Guard
 from ddq.node.terms.observer import Observer, guard_name
-from ddq.node.terms.state import user_of
+from ddq.node.terms.state import term_of, user_at_start, user_of
 from ddq.store.sickness import REPORT_SETTING, SLOW_S, Sickness
+from ddq.store.term import Stamp
 from tests.node.terms.fake_access import FakeAccess, address
 from tests.node.terms.fake_nodes import HEALTHY, Data, FakeNode
 from tests.stateful.virtual import VirtualLoop
@@ -55,7 +56,7 @@ class GuardProcess:
 
 
 class FakeStore:
-    """Starts with terms enabled, and A as the leader.
+    """Starts in term 1, with A as the leader.
 
     Attributes:
         members: the hosts that the operator wants as data nodes.
@@ -67,12 +68,9 @@ class FakeStore:
         self.members, self.peers = members, dict.fromkeys(members, members)
         self.nodes, self.guards, self.choices, self.confirmed = {}, {}, {}, {}
         self.down, self.cuts = set(), set()
+        first = Stamp(0, 1, "", {address(host): "-" for host in members}, "store", enabled=True)
         for host in members:
-            self._start(host, [Data()], "default")
-            self.point(host, "A")
-        self.name("A")
-        self.replicate()
-        self.request("A", enabled=True)
+            self._start(host, [Data(first, offset=1) if host == "A" else Data()], user_of(0))
         self.recover("A")
 
     def close(self):
@@ -96,12 +94,20 @@ class FakeStore:
         node.clients, node.streams, node.waiting = [], [], []
         self.down.add(host)
 
-    def restart(self, host, lost_count=0, *, empty=False):
-        self.stop(host)
+    def restart(self, host, lost_count=0, *, empty=False, as_0_10=False):
+        """Restart a node. One of 0.10.0 keeps its stored promise."""
         old = self.nodes[host]
-        kept_count = 1 if empty else max(1, len(old.history) - lost_count)
-        self._start(host, old.history[:kept_count], user_of(0) if empty else old.saved_user)
-        self.nodes[host].disk = old.disk
+        history = [Data()] if empty else old.history[: max(1, len(old.history) - lost_count)]
+        self.restore(host, (history, user_of(0) if empty else old.saved_user), as_0_10=as_0_10)
+
+    def image(self, host):
+        return list(self.nodes[host].history), self.nodes[host].saved_user
+
+    def restore(self, host, image, *, as_0_10=False):
+        self.stop(host)
+        (history, user), disk = image, self.nodes[host].disk
+        self._start(host, list(history), user if as_0_10 else user_at_start(term_of(user) or 0))
+        self.nodes[host].disk = disk
 
     def restart_with(self, host, data, user):
         """Restart a node with another disk."""
@@ -182,11 +188,17 @@ class FakeStore:
         if node.disk.blocks_writes:
             node.blocked_until_s = self.loop.time() + node.disk.sync_s
 
-    def request(self, host, *, enabled):
-        """Write the request of `ddq terms enable` or `ddq terms disable`."""
+    def request_no_terms(self, host):
+        """Write the request of `ddq terms disable` of 0.10.0."""
         stamp = self.nodes[host].data.stamp
-        stamp = replace(stamp, enabled=enabled, store="store", count=stamp.count + 1)
-        self.nodes[host].append(stamp=replace(stamp, members={}, leader="") if enabled else stamp)
+        self.nodes[host].append(stamp=replace(stamp, enabled=False, count=stamp.count + 1))
+
+    def release(self, hosts):
+        """Do what a guard of 0.10.0 does after that request."""
+        for node in map(self.nodes.get, hosts):
+            node.users = {"default": node.users["default"] | {"+psync"}}
+            node.config["masteruser"] = node.saved_user = "default"
+            node.streams = []
 
     def replicate(self, hosts=None, limit=None):
         """Let these nodes connect, and receive at most ``limit`` versions of the data."""
@@ -285,6 +297,7 @@ class FakeStore:
         copying = {leader.address, *(each.replica for each in leader.streams if each.is_up)}
         return (
             stamp.leader == leader.run_id
+            and stamp.enabled
             and stamp.members.keys() == set(map(address, self.members))
             and copying >= set(map(address, running))
             and all(self.is_intact(host) for host in running)
@@ -305,7 +318,3 @@ class FakeStore:
         self.write(named)
         self.replicate()
         assert len(self.confirmed) > confirmed_count
-
-    def disable(self, named):
-        self.request(named, enabled=False)
-        self.run_until(lambda: all(self.nodes[h].saved_user == "default" for h in self.members))

@@ -108,18 +108,3 @@ def test_an_interrupted_election_still_admits_every_waiting_node(store, host, wo
     close_connections_after(store.nodes[host], lambda command: word in command)
     assert finish(store.loop, requests.elect(operator(store), "B:1")) == "B:1"
     store.check_calm("B")
-
-
-def test_a_request_on_a_closed_connection_is_repeated(store, monkeypatch):
-    leader, checks = store.nodes["A"], []
-
-    async def obstacle(*_, **__):
-        checks.append(True)
-        if len(checks) == 1:
-            leader.clients = []
-
-    monkeypatch.setattr(requests, "obstacle", obstacle)
-    monkeypatch.setattr(leader, "_eval", lambda *_: store.request("A", enabled=False))
-    task = store.loop.create_task(requests.set_enabled(operator(store), enabled=False))
-    store.run_until(task.done)
-    assert task.result()

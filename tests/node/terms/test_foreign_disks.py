@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.eventually import eventually
-from ddq.node.terms.state import user_of
+from ddq.node.terms.state import user_at_start, user_of
 from ddq.store.term import Stamp
 from tests import profiles
 from tests.node.terms.fake_access import address
@@ -57,7 +57,7 @@ def test_no_guard_replaces_the_data_of_a_store_without_terms(data, members):
     with contextlib.closing(FakeStore(members)) as store:
         for host, disk in disks.items():
             is_running = host in own and host not in promising
-            user = "default" if is_running else user_of(disk.stamp.term)
+            user = "default" if is_running else user_at_start(disk.stamp.term)
             store.restart_with(host, disk, user)
         play(store, data)
         assert {host: store.nodes[host].data.writes for host in own + foreign} == {

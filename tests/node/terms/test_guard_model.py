@@ -48,6 +48,7 @@ class GuardMachine(RuleBasedStateMachine):
     @initialize(members=st.sampled_from(["ABC", "ABCDE"]), last=HOST)
     def start(self, members, last):
         self.store, self.last = FakeStore(members), last
+        self.images = {host: self.store.image(host) for host in members}
 
     @rule(lagging=HOSTS, ticks=st.booleans())
     def write(self, lagging, ticks):
@@ -118,14 +119,27 @@ class GuardMachine(RuleBasedStateMachine):
     def stop(self, host):
         self.store.stop(self.host(host))
 
-    @rule(host=HOST, lost_count=st.integers(0, 6), empty=st.booleans())
-    def restart(self, host, lost_count, empty):
+    @rule(host=HOST, lost_count=st.integers(0, 6), empty=st.booleans(), as_0_10=st.booleans())
+    def restart(self, host, lost_count, empty, as_0_10):
         host = self.host(host)
-        if (lost_count or empty) and self.damaged in {None, host} and host in self.store.members:
-            self.damaged = host
-            self.store.restart(host, lost_count, empty=empty)
+        if (lost_count or empty) and self._damage(host):
+            self.store.restart(host, lost_count, empty=empty, as_0_10=as_0_10)
         else:
-            self.store.restart(host)
+            self.store.restart(host, as_0_10=as_0_10)
+
+    @rule(host=HOST, replaces_image=st.booleans())
+    def restore_image(self, host, replaces_image):
+        host = self.host(host)
+        image = self.store.image(host)
+        if host in self.images and self._damage(host):
+            self.store.restore(host, self.images[host])
+        if replaces_image or host not in self.images:
+            self.images[host] = image
+
+    def _damage(self, host):
+        if may_lose_data := self.damaged in {None, host} and host in self.store.members:
+            self.damaged = host
+        return may_lose_data
 
     @rule(host=HOST, stays_alive=st.booleans(), budgets=BUDGETS, lagging=HOSTS)
     def replace_host(self, host, stays_alive, budgets, lagging):
@@ -159,19 +173,6 @@ class GuardMachine(RuleBasedStateMachine):
         for host in sorted(self.store.down & set(self.store.members)):
             self.store.restart(host)
         self.store.recover(self.member(named))
-
-    @rule(named=HOST)
-    def disable_and_enable(self, named):
-        """Leave terms and return. No fault strikes meanwhile, because the timing rule applies."""
-        self.calm_down(named)
-        store, named = self.store, self.member(named)
-        store.disable(named)
-        self.write(0, ticks=False)
-        for host in store.members:
-            store.peers[host] = store.members
-            store.restart_guard(host)
-        store.request(named, enabled=True)
-        store.recover(named)
 
     @invariant()
     def no_confirmed_write_is_lost(self):

@@ -10,7 +10,8 @@ import pytest
 from ddq.node.terms import change, membership
 from ddq.node.terms.change import TermChange
 from ddq.node.terms.membership import Group
-from ddq.node.terms.state import NodeState
+from ddq.node.terms.state import NodeState, term_of, user_of
+from tests.node.terms import fake_store
 from tests.node.terms.fake_nodes import SICK_DISKS, FakeNode
 from tests.node.terms.fake_store import FakeStore, LostWriteError
 
@@ -91,16 +92,41 @@ def fenced_leader(store):
 
 def restart_after_promise(store):
     fail_over(store, "B", without="A")
-    store.restart("C")
+    store.restart("C", as_0_10=True)
     store.isolate()
     write(store, "A", "C")
+
+
+def older_image(store):
+    image = store.image("C")
+    fail_over(store, "B", without="A")
+    store.restore("C", image)
+    store.isolate("B")
+    store.name("A")
+    store.act("A")
+    write(store, "A", "C")
+
+
+def disk_that_returns(store):
+    """Only B has term 2, and its disk is missing for a while. No other term may be number 2."""
+    fail_over(store, "B", without="A")
+    store.replicate("C", limit=0)
+    store.nodes["B"].append(stamp=replace(store.nodes["B"].data.stamp, count=9))
+    disk = store.image("B")
+    store.restart("B", empty=True)
+    store.restart("C")
+    store.recover("A")
+    write(store, "A", "C")
+    store.restore("B", disk)
+    store.restart("A")
+    fail_over(store, "B", without="")
 
 
 def restart_after_unstored_promise(store):
     store.set_disk("C", SICK_DISKS["no inodes"])
     fail_over(store, "B", without="A")
     store.set_disk("C")
-    store.restart("C")
+    store.restart("C", as_0_10=True)
     store.isolate()
     write(store, "A", "C")
 
@@ -132,19 +158,29 @@ def _group_without_held(*arguments):
     return replace(membership.group_of(*arguments), held=())
 
 
-def _furthest_without_calls(self, group, master, furthest=TermChange._furthest):
-    return furthest(replace(self, _calls=dict.fromkeys(group.nodes, ())), group, master)
+def _furthest_without_calls(self, group, furthest=TermChange._furthest):
+    return furthest(replace(self, _calls=dict.fromkeys(group.nodes, ())), group)
 
 
 def _counting_all(group, storing, can_start=Group.can_start):
     return can_start(group, group.nodes)
 
 
-def _furthest_writable(self, group, master):
-    return self._furthest(replace(group, nodes=group.writable), master)
+def _promise_in_force(node):
+    user = node.config["masteruser"]
+    return term_of(user) if user == user_of(term_of(user)) else 0
+
+
+def _furthest_writable(self, group):
+    return self._furthest(replace(group, nodes=group.writable))
 
 
 BUGS = {
+    "a node starts with its promise": (older_image, (fake_store, "user_at_start", user_of)),
+    "a start hides the number": (
+        disk_that_returns,
+        (NodeState, "last_promise", property(_promise_in_force)),
+    ),
     "unstored promises count": (
         restart_after_unstored_promise,
         (Group, "can_start", _counting_all),
@@ -228,44 +264,38 @@ def test_newcomers_do_not_count_as_lost_disks(store):
     store.check_calm("A")
 
 
-def test_terms_begin_only_when_every_node_has_the_request(store):
-    """A guard that reaches only B and C would otherwise release B from its new promise."""
-    store.disable("A")
-    store.request("A", enabled=True)
-    store.act("A", {"C": 1})
-    assert store.nodes["B"].saved_user == "default"
+def test_a_restarted_replica_waits_for_a_host_that_is_down(store):
+    store.stop("C")
+    store.restart("B")
+    store.act("A")
+    write(store, "A", "B")
+    assert not store.confirmed
+    store.restart("C")
     store.check_calm("A")
 
 
-@pytest.mark.parametrize("second_budget", [0, 2, 4, 8])
-def test_an_interrupted_first_term_keeps_the_writes_of_the_next_master(store, second_budget):
-    store.disable("A")
-    store.request("A", enabled=True)
+@pytest.mark.parametrize("as_0_10", [False, True])
+def test_a_replica_that_restarts_costs_one_term(store, as_0_10):
+    store.restart("B", as_0_10=as_0_10)
+    store.check_calm("A")
+    assert store.nodes["A"].data.stamp.term == 2
+
+
+def test_a_request_of_0_10_to_disable_terms_is_undone_by_the_next_term(store):
+    write(store, "A", "B")
+    store.request_no_terms("A")
+    store.check_calm("A")
+
+
+@pytest.mark.parametrize("released", ["B", "BC", "ABC"])
+@pytest.mark.parametrize("restarted", ["", "C"])
+def test_guards_leave_a_store_alone_that_guards_of_0_10_release(store, released, restarted):
+    store.request_no_terms("A")
     store.replicate()
-    for _ in range(2):
-        store.write("A", ticks=False)
-    store.act("A", {"B": 1, "C": 1})
-    store.restart_guard("A")
-    fail_over(store, "B", without="A")
-    write(store, "B", "C", ticks=False)
-    assert store.confirmed
-    store.isolate()
+    store.release(released)
+    for host in restarted:
+        store.restart(host)
+    before = [(dict(node.config), node.source, node.data) for node in store.nodes.values()]
     for host in "ABC":
-        store.restart_guard(host)
-    store.step("AC")
-    store.act("B", {"B": second_budget})
-    store.restart_guard("B")
-    store.check_calm("B")
-
-
-def test_a_replaced_host_does_not_choose_the_members_of_a_first_term(store):
-    begin_to_replace_c(store)
-    store.recover("A")
-    store.disable("A")
-    for host in "AB":
-        store.peers[host] = "ABD"
-        store.restart_guard(host)
-    store.request("A", enabled=True)
-    store.replicate()
-    store.act("C")
-    store.check_calm("A")
+        store.act(host)
+    assert [(node.config, node.source, node.data) for node in store.nodes.values()] == before

@@ -7,7 +7,6 @@ from ddq.node.terms import first_sync
 from ddq.node.terms.advice import problem
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import group_of
-from ddq.node.terms.requests import obstacle
 from ddq.node.terms.state import NodeState
 from ddq.store.term import Stamp
 
@@ -22,11 +21,6 @@ def group(stamp, **info):
         for at, run_id in stamp.members.items()
     )
     return group_of(nodes, (), None)
-
-
-async def test_terms_are_not_enabled_while_they_are_being_disabled():
-    ending = group(replace(STAMP, enabled=False))
-    assert "being disabled" in await obstacle(OBSERVER, ending, Choice("a:1"), needs_guards=True)
 
 
 def test_a_node_that_is_cut_off_warns_against_an_election():
@@ -56,10 +50,11 @@ async def test_a_restarted_node_reports_a_full_disk_until_it_is_in_sync(monkeypa
     assert not replies
 
 
-def test_without_terms_the_members_are_the_peers_and_not_those_of_the_last_term():
+def test_a_store_that_an_older_release_runs_without_terms_has_two_ways_out():
     ended = group(replace(STAMP, enabled=False)).nodes.values()
-    released = [replace(node, config={"masteruser": ""}) for node in ended]
-    assert list(group_of(released, ["a:1", "b:1", "d:1"], "a:1").members) == ["a:1", "b:1", "d:1"]
+    released = group_of([replace(node, config={"masteruser": ""}) for node in ended], (), None)
+    said = problem(OBSERVER, released, Choice("a:1"))
+    assert "`ddq terms enable` with ddq 0.10.0, or stop all data nodes" in said
 
 
 def test_an_operator_is_told_to_wait_for_a_node_that_loads_its_data():

@@ -6,7 +6,16 @@ import pytest
 
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.copies import SILENT_COPY_S
-from ddq.node.terms.plan import CATCH_UP_S, HANDSHAKE_S, PROMOTION_S, SETTLE_S, Change, Repair, plan
+from ddq.node.terms.plan import (
+    CATCH_UP_S,
+    HANDSHAKE_S,
+    PROMOTION_S,
+    SETTLE_S,
+    Change,
+    Monitor,
+    Repair,
+    plan,
+)
 from ddq.store.term import PRIORITY_MARK
 from tests.node.terms.observations import TERM, group, leader, node
 
@@ -150,3 +159,33 @@ def test_a_late_election_is_steered_towards_a_working_leader(named, is_agreed, b
     assert [(repair.node, *repair.commands) for repair in repairs] == [
         ("b:1", ("CONFIG", "SET", "replica-priority", priority)) for priority in after
     ]
+
+
+@pytest.mark.parametrize(("known", "count"), [("", 1), ("c", 1), ("a", 0)])
+def test_a_replica_that_the_sentinels_have_given_up_leads_if_they_know_no_other(known, count):
+    seen = group(leader("b"), node("b", "a", IN_SYNC))
+    replicas = frozenset(f"{name}:1" for name in known)
+    changes = planned(Change, seen, "b", is_agreed=False, run_id="x", replicas=replicas)
+    assert [change.wanted for change in changes] == ["b:1"] * count
+
+
+@pytest.mark.parametrize(
+    ("named", "known", "is_down", "count"),
+    [
+        ("c", "", True, 1),
+        ("x", "c", True, 1),
+        ("b", "", True, 1),
+        ("c", "", False, 0),
+        ("c", "b", True, 0),
+        ("x", "y", True, 0),
+        ("a", "", True, 0),
+    ],
+    ids=["lost", "no member", "a replica", "up", "can fail over", "another store", "the leader"],
+)
+def test_only_a_sentinel_that_cannot_help_itself_is_pointed_at_the_leader(
+    named, known, is_down, count
+):
+    seen = group(leader("b"), node("b", "a", IN_SYNC))
+    replicas = frozenset(f"{name}:1" for name in known)
+    report = Choice(f"{named}:1", sentinel="s:2", run_id="s", replicas=replicas, is_down=is_down)
+    assert len(planned(Monitor, seen, reports=(report,))) == count

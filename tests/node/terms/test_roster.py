@@ -1,17 +1,8 @@
 """A guard follows replaced hosts, and leaves their old addresses alone."""
 
-import contextlib
-
-import pytest
-
-from ddq.node.local.config import Directives
-from ddq.node.sentinels import Sentinels
-from ddq.node.terms.access import Access
 from ddq.node.terms.choice import Choice, Peer, combine
 from ddq.node.terms.memory import Memory
-from ddq.node.terms.observer import Observer
 from ddq.node.terms.roster import Roster
-from tests.node.terms.site import PATIENCE_S, running
 
 A, B, C, D, E, F = (f"127.0.0.{n}:1" for n in range(1, 7))
 
@@ -69,32 +60,3 @@ def test_a_sentinel_keeps_its_host_name_and_has_one_vote():
     hear(roster, [A, B, C])
     assert roster.sentinels == {"name:1", A, B, C}
     assert not hear(roster, [A, B, C], down=[B, C], aliases={"name:1": A}).is_agreed
-
-
-@pytest.mark.slow
-async def test_a_guard_without_terms_retires_a_host_that_real_sentinels_forget(tmp_path):
-    async with running(tmp_path, has_terms=False, terms=False, data_nodes=4, sentinels=4) as site:
-        sentinels = Sentinels(
-            [(each.ip, each.port) for each in site.sentinels],
-            site.store.router.topology.master_name,
-        )
-        access = Access(Directives(""), None, sentinels, (None, None))
-        peers, host = site.data_nodes.split(","), (site.data[3], site.sentinels[3])
-
-        async def sees(nodes_count, failures_count):
-            # Each round is that of a restarted guard.
-            with contextlib.closing(Observer(access, peers, peers[0])) as observer:
-                group, _ = await observer.observe()
-                failures = observer.nodes.failures | observer.sentinels.failures
-                return (len(group.nodes), len(failures)) == (nodes_count, failures_count)
-
-        for each in host:
-            await site.kill(each)
-        for _ in range(2):
-            await site.until(lambda: sees(3, 2), PATIENCE_S, "a host that is down was retired")
-        for each in site.sentinels[:3]:
-            await site.command(each, "SENTINEL", "RESET", "*")
-        await site.until(lambda: sees(3, 0), PATIENCE_S, "a retired host is contacted", 0.2)
-        for each in host:
-            await site.restart(each)
-        await site.until(lambda: sees(4, 0), PATIENCE_S, "a returned host is ignored", 0.2)

@@ -31,9 +31,9 @@ def run_slow_guards(store, monkeypatch, round_trip_s, seed, hosts):
         store.replicate()
 
 
-def enable(store):
-    store.disable("A")
-    store.request("A", enabled=True)
+def start_cold(store):
+    for host in store.members:
+        store.restart(host)
     return "A"
 
 
@@ -51,7 +51,7 @@ def promote(store):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("round_trip_s", [0.3, 0.6])
 @pytest.mark.parametrize("members", ["ABC", "ABCDE"])
-@pytest.mark.parametrize("event", [enable, crash, promote])
+@pytest.mark.parametrize("event", [start_cold, crash, promote])
 def test_guards_do_not_interrupt_a_slow_change(monkeypatch, event, members, round_trip_s, seed):
     with contextlib.closing(FakeStore(members)) as store:
         named = event(store)

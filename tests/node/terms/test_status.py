@@ -9,7 +9,7 @@ import pytest
 from ddq.node.terms.advice import problem
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.membership import group_of
-from ddq.node.terms.state import NodeState
+from ddq.node.terms.state import NodeState, user_at_start
 from ddq.node.terms.status import read_status
 from ddq.store.sickness import REPORT_SETTING, Sickness
 from ddq.store.term import Stamp
@@ -102,9 +102,12 @@ async def test_a_node_that_its_disk_blocks_is_named_through_its_guard():
     assert "c:1 needs over 1 s to sync" in await status(observer)
 
 
-async def test_terms_are_not_advised_beside_a_node_that_cannot_store_a_promise():
-    said = await status(store(user="", b={REPORT_SETTING: Sickness.NO_PROMISE.report}))
-    assert "not possible yet: b:1 cannot store a promise" in said
+async def test_a_restarted_node_is_waiting_even_if_a_sentinel_points_it_at_the_leader():
+    restarted = {"masteruser": user_at_start(1), "run_id": "new", "master_link_status": "down"}
+    said = await status(store(running="ab", a={"slave0": ""}, b=restarted))
+    assert "b:1=waiting" in said
+    assert "Start c:1." in said
+    assert "`ddq cold-start elect a:1`" in said
 
 
 async def test_a_failed_snapshot_needs_another_snapshot():
