@@ -382,7 +382,7 @@ def nightly(  # noqa: PLR0917 - typer calls it by name
 
 def _is_default(plan: RunPlan) -> bool:
     usual = plan.mode is scenario(plan.scenario).mode(None) and not plan.fsync
-    return plan.scenario in CORE and usual
+    return plan.scenario in CORE and usual and plan.has_terms
 
 
 def _nightly_order(plans: list[RunPlan], seed: int) -> list[RunPlan]:

@@ -50,6 +50,7 @@ class Loop(Enum):
     STANDBY_HINTS = "the second subscription to hints in a Cluster", OF_READS, 2, "cluster"
     HEALTH = "the health check", OF_WRITES, 1, "endpoint"
     REPLICA_CHECK = "the periodic check of the replicas", OF_READS, 1, "endpoint", 11.0
+    REPLICA_SETTINGS = "the periodic check of the replicas' settings", OF_READS, 1, "sentinel", 11.0
     SENTINEL_CHECK = "the periodic check of the Sentinels", OF_CONNECTIONS, 1, "terms", 11.0
     SETTINGS_CHECK = "the periodic check of the settings", OF_CONNECTIONS, 1, "endpoint", 125.0
     WORKER_REPORTS = "the server's report of its workers", OF_WRITES, 2, "endpoint"
@@ -92,51 +93,40 @@ class Loop(Enum):
 
 
 DOWN_AFTER_S = 2.0
-_SETTLING = 1.8, 2.8
-_ELECTION = 17.8, 19.0
-_AT_ONCE = 0.0, 2.0
-"""The shortest and the longest wait, as the manual states them. The longest includes the
-intervals of ddq's retries. An import from ddq would let a wrong value excuse itself."""
+_AT_ONCE_S = 2.0
+"""This includes the intervals of ddq's retries. An import from ddq would let a wrong value excuse
+itself."""
 
 
 class Event(Enum):
     """An event in the store. During the event no write may be confirmed.
 
     Attributes:
-        wait_min_s, wait_max_s: the limits on the time from its end to the next confirmed write.
+        wait_max_s: the limit on the time from its end to the next confirmed write.
     """
 
-    LOST_HOST = "the loss of a replica's host", *_SETTLING
-    BROKEN_CONNECTION = "a broken connection while a host is down", *_SETTLING
-    SHORT_SILENCE = "a short silence of the master while a host is down", *_SETTLING
-    LONG_SILENCE = "a long silence of the master while a host is down", *_ELECTION
-    SILENCE_WITH_SENTINELS = "a long silence of the master with all Sentinels up", *_SETTLING
-    HOST_LOST_IN_SETTLING = "the loss of a host just after a long silence", *_ELECTION
-    HOST_LOST_AFTER_SETTLING = "the loss of a host 3 s after a long silence", *_SETTLING
-    MASTER_DOUBTED = "a Sentinel that considers the master down", *_AT_ONCE
-    RUNNING_FAILOVER = "a Sentinel that runs a failover", *_AT_ONCE
-    LONE_SENTINEL = "the silence of most Sentinels", *_AT_ONCE
-    VOTE_FOR_LOST_HOST = "a vote for an unreachable Sentinel", *_AT_ONCE
-    ABORTED_ELECTION = "the loss of a host after an aborted election", *_SETTLING
-    ISOLATED_MASTER = "a master that is cut off from its replicas", *_AT_ONCE
-    LAGGING_REPLICA = "a lagging replica at ALL", *_AT_ONCE, "all"
-    UNLISTED_REPLICA = "a replica that is no configured data node", *_AT_ONCE
-    FAILOVER = "a failover from a silent host", *_SETTLING
-    PLANNED_FAILOVER = "a coordinated failover", *_AT_ONCE
-    DEMOTED_PRIMARY = "the demotion of an endpoint's primary", *_AT_ONCE, "all", "endpoint"
-    DEMOTED_AT_FAST = "the demotion of a primary at FAST", *_AT_ONCE, "fast", "endpoint"
-    MOVED_ENDPOINT = "an endpoint that leaves a running primary", 0.0, 5.5, "all", "endpoint"
+    LOST_HOST = "the loss of a replica's host"
+    BROKEN_CONNECTION = "a broken connection while a host is down"
+    ISOLATED_MASTER = "a master that is cut off from its replicas"
+    LAGGING_REPLICA = "a lagging replica"
+    UNLISTED_REPLICA = "a replica that is no configured data node"
+    UNSAFE_MASTER = "a master that does not sync each write"
+    UNSAFE_REPLICA = "a replica that does not sync each write"
+    FAILOVER = "a failover from a silent host"
+    PLANNED_FAILOVER = "a coordinated failover"
+    DEMOTED_PRIMARY = "the demotion of an endpoint's primary", "quorum", "endpoint"
+    DEMOTED_AT_FAST = "the demotion of a primary at FAST", "fast", "endpoint"
+    MOVED_ENDPOINT = "an endpoint that leaves a running primary", "all", "endpoint", 5.5
 
     def __init__(
         self,
         title: str,
-        wait_min_s: float,
-        wait_max_s: float,
         durability: str = "quorum",
         topology: str = "sentinel",
+        wait_max_s: float = _AT_ONCE_S,
     ) -> None:
         self.title = title
-        self.wait_min_s, self.wait_max_s = wait_min_s, wait_max_s
+        self.wait_max_s = wait_max_s
         self.durability = durability
         self.topology = topology
 

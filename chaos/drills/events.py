@@ -1,7 +1,6 @@
-"""Drills when writes are confirmed again after an event in the store: neither sooner nor later.
+"""Drills that no write is confirmed during an event in the store, and that writes then resume.
 
-Virtual time and Sentinels with a set state allow exact limits on both sides, and elections that a
-run meets only by chance. The store has no terms. The limits are in catalogue.py.
+The store has no terms, so QUORUM needs every data node. The limits are in catalogue.py.
 """
 
 from __future__ import annotations
@@ -11,11 +10,11 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 
 from chaos.drills.catalogue import DOWN_AFTER_S, EVENT_PAIRS, Event, Result
 from chaos.drills.stage import Stage, play
 from chaos.simulation.store.engine import Engine, script_of
-from chaos.simulation.store.failover import Failover
 from ddq.errors import DdqError
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.hints import Hint, TopicHint
@@ -27,15 +26,19 @@ from ddq.task import Durability
 _WRITE_INTERVAL_S = 0.2
 _TIMEOUT_S = 5.0
 _HEALTHY_S = 5.5
-"""Longer than the settling time and down-after. An event then begins just after ddq's routine check
-of the master, so that the next check does not hide a missed event."""
+"""An event then begins just after ddq's routine check of the master, so that the next check does
+not hide a missed event."""
+_NOTICED_S = 6.0
+"""The manual's limit for noticing a changed setting, and a second."""
 _OUTAGE_S = 21.0
-"""Longer than any wait that ends by itself, so that a write must not be confirmed meanwhile."""
+"""Longer than any timeout after which ddq might do without a node."""
 _DRILL_MAX_S = 120.0
 _PRECISION_S = 0.001
 _HINT = TopicHint("drill")
 _SOURCE = "#!lua\nredis.call('INCR', KEYS[1]) return redis.call('INFO', 'server')"
-_WRITE = replace(default_scripts()["heartbeat"], source=_SOURCE, sha1=script_of(_SOURCE).digest)
+_WRITE = replace(
+    default_scripts()["registry"], name="drill", source=_SOURCE, sha1=script_of(_SOURCE).digest
+)
 """A script that writes, and returns the run id of its node."""
 
 
@@ -78,11 +81,6 @@ class _Scene:
         """Let the writes count from now on."""
         self._begun_s = _now_s()
 
-    async def silence_master(self, down_afters: float) -> None:
-        """Pause the master for this multiple of down-after."""
-        self.master.process.hold(_now_s() + down_afters * DOWN_AFTER_S)
-        await asyncio.sleep(down_afters * DOWN_AFTER_S)
-
     def promote(self) -> None:
         """Make the second node the master of the others, as a planned failover does."""
         self.master = self.nodes[1]
@@ -94,81 +92,26 @@ _Play = Callable[[_Scene], Awaitable[None]]
 """Plays an event, calls ``begin`` in it, and returns when the event's wait begins."""
 
 
-async def _lost_host(scene: _Scene) -> None:
+async def _lost_host(scene: _Scene, *, disconnects: bool = False) -> None:
     scene.begin()
-    scene.stage.lose_host()
-
-
-async def _recover_without_a_host(scene: _Scene) -> None:
-    scene.stage.lose_host()
+    host = scene.nodes[2].process, scene.sentinels[2].process
+    for process in host:
+        process.hold(math.inf)
     await asyncio.sleep(_HEALTHY_S)
-    scene.begin()
-
-
-async def _broken_connection(scene: _Scene) -> None:
-    await _recover_without_a_host(scene)
-    scene.stage.wire.disconnect()
-
-
-def _silence(down_afters: float) -> _Play:
-    async def event(scene: _Scene) -> None:
-        await _recover_without_a_host(scene)
-        await scene.silence_master(down_afters)
-
-    return event
-
-
-async def _silence_with_all_sentinels(scene: _Scene) -> None:
-    scene.nodes[2].process.kill()
-    scene.begin()
-    await scene.silence_master(1.5)
-
-
-async def _host_lost_in_settling(scene: _Scene) -> None:
-    await scene.silence_master(1.5)
-    scene.begin()
-    scene.stage.lose_host()
-
-
-async def _host_lost_after_settling(scene: _Scene) -> None:
-    await scene.silence_master(1.5)
-    await asyncio.sleep(3.0)
-    await _lost_host(scene)
-
-
-async def _outage(scene: _Scene) -> None:
-    await _lost_host(scene)
+    if disconnects:
+        scene.stage.wire.disconnect()
     await asyncio.sleep(_OUTAGE_S)
+    for process in host:
+        process.resume()
 
 
-async def _master_doubted(scene: _Scene) -> None:
-    scene.sentinels[1].master.is_down = True
-    await _outage(scene)
-    scene.sentinels[1].master.is_down = False
-
-
-async def _running_failover(scene: _Scene) -> None:
-    sentinel = scene.sentinels[1]
-    sentinel.failover, sentinel.vote = Failover(sentinel, "elected"), (sentinel.run_id, 1)
-    await _outage(scene)
-    sentinel.failover, sentinel.vote = None, ("*", 0)
-
-
-async def _lone_sentinel(scene: _Scene) -> None:
-    scene.sentinels[1].process.hold(_now_s() + _OUTAGE_S)
-    await _outage(scene)
-
-
-async def _vote_for_lost_host(scene: _Scene) -> None:
-    scene.sentinels[1].vote = (scene.sentinels[2].run_id, 1)
-    await _outage(scene)
-    scene.sentinels[2].process.resume()
-
-
-async def _aborted_election(scene: _Scene) -> None:
-    for sentinel in scene.sentinels:
-        sentinel.vote = (scene.sentinels[1].run_id, 1)
-    await _lost_host(scene)
+async def _unsafe_node(number: int, scene: _Scene) -> None:
+    config = scene.nodes[number].config
+    config["appendfsync"] = "everysec"
+    await asyncio.sleep(_NOTICED_S)
+    scene.begin()
+    await asyncio.sleep(_OUTAGE_S)
+    config["appendfsync"] = "always"
 
 
 async def _isolated_master(scene: _Scene) -> None:
@@ -196,13 +139,17 @@ async def _unlisted_replica(scene: _Scene) -> None:
 
 
 async def _failover(scene: _Scene) -> None:
-    """Silence the master's host, until the Sentinels have given a new master its replica."""
+    """Silence the master's host until it is replaced. It returns as a replica only later."""
     scene.begin()
-    for server in (scene.master, scene.sentinels[0]):
+    old = scene.master
+    for server in (old, scene.sentinels[0]):
         server.process.hold(math.inf)
     while not (masters := [node for node in scene.nodes[1:] if node.downstream.online()]):  # noqa: ASYNC110
         await asyncio.sleep(_PRECISION_S)
     (scene.master,) = masters
+    await asyncio.sleep(_OUTAGE_S)
+    old.process.resume()
+    old.follow(scene.master.address)
 
 
 async def _planned_failover(scene: _Scene) -> None:
@@ -230,17 +177,9 @@ async def _demoted_primary(scene: _Scene) -> None:
 
 _PLAYS: Mapping[Event, _Play] = {
     Event.LOST_HOST: _lost_host,
-    Event.BROKEN_CONNECTION: _broken_connection,
-    Event.SHORT_SILENCE: _silence(0.6),
-    Event.LONG_SILENCE: _silence(1.1),
-    Event.SILENCE_WITH_SENTINELS: _silence_with_all_sentinels,
-    Event.HOST_LOST_IN_SETTLING: _host_lost_in_settling,
-    Event.HOST_LOST_AFTER_SETTLING: _host_lost_after_settling,
-    Event.MASTER_DOUBTED: _master_doubted,
-    Event.RUNNING_FAILOVER: _running_failover,
-    Event.LONE_SENTINEL: _lone_sentinel,
-    Event.VOTE_FOR_LOST_HOST: _vote_for_lost_host,
-    Event.ABORTED_ELECTION: _aborted_election,
+    Event.BROKEN_CONNECTION: partial(_lost_host, disconnects=True),
+    Event.UNSAFE_MASTER: partial(_unsafe_node, 0),
+    Event.UNSAFE_REPLICA: partial(_unsafe_node, 1),
     Event.ISOLATED_MASTER: _isolated_master,
     Event.LAGGING_REPLICA: _lagging_replica,
     Event.UNLISTED_REPLICA: _unlisted_replica,
@@ -266,6 +205,7 @@ def play_event(pair: str, engine: Engine) -> Result:
         store.hints.listen(hints.append)
         stage.start(store.hints.run())
         stage.start(store.router.topology.run())
+        stage.start(store.router.safety.watch_replicas())
         stage.start(scene.keep_writing() if is_busy else scene.write())
         await asyncio.sleep(_HEALTHY_S)
         await _PLAYS[event](scene)
@@ -293,8 +233,6 @@ def _problem(event: Event, wait_s: float) -> str:
         return f"no write was confirmed within {event.wait_max_s:g} s after the event"
     if wait_s < 0:
         return f"a write was confirmed during the event, {-wait_s:.1f} s before its end"
-    if wait_s < event.wait_min_s:
-        return f"a write was confirmed after {wait_s:.2f} s, and must wait {event.wait_min_s:g} s"
     return ""
 
 

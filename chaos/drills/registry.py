@@ -26,6 +26,7 @@ DRILLS: Mapping[Loop, Drill] = {
     Loop.STANDBY_HINTS: topologies.standby_hints,
     Loop.HEALTH: topologies.health,
     Loop.REPLICA_CHECK: topologies.replica_check,
+    Loop.REPLICA_SETTINGS: topologies.replica_settings,
     Loop.SENTINEL_CHECK: topologies.sentinel_check,
     Loop.SETTINGS_CHECK: topologies.settings_check,
     Loop.WORKER_REPORTS: topologies.worker_reports,

@@ -80,7 +80,6 @@ class Stage:
         world.settings = Settings(
             data_nodes="3",
             durability="quorum" if world.setup.has_terms else "fast",
-            down_after_ms=round(1_000 * DOWN_AFTER_S),
             store_timeout_ms=1_000,
             # The periodic scan would do the work of a retry that was never scheduled.
             sweep_interval_ms=3_600_000,
@@ -108,13 +107,13 @@ class Stage:
         """Run a command on the first master, bypassing the wire."""
         return self.world.hosts[0].command(*words)
 
-    def add_node(self, master: Valkey | None = None, kind: type[Valkey] = Valkey) -> Valkey:
+    def add_node(self, master: Valkey | None = None) -> Valkey:
         """Start an empty data node on a further host, which has no guard and no Sentinel."""
         world, ip = self.world, f"10.0.2.{len(self.nodes)}"
         process = world.processes[ip] = world.network.add(f"node {ip}", ip)
         wall_s, tell = partial(world.wall_s, ip), partial(world.tell, process.name)
         setting = Setting(world.engine, Folder(), {}, world.setup.copy_s, wall_s, tell)
-        node = kind(world.network, process, Disk(), setting, world.run_id(ip))
+        node = Valkey(world.network, process, Disk(), setting, world.run_id(ip))
         node.scripted |= ERROR_REPLIES
         node.follow(master.address if master else None)
         node.listen()
@@ -124,11 +123,6 @@ class Stage:
     def move_endpoint(self, node: Valkey) -> None:
         """Lead new connections to the endpoint to this node."""
         self.world.network.listeners[ENDPOINT] = (node.process, node.accept)
-
-    def lose_host(self) -> None:
-        """Kill the replica of the last host, and silence its Sentinel."""
-        self.nodes[2].process.kill()
-        self.sentinels[2].process.hold(math.inf)
 
     def run(self, drill: Drill, silence_max_s: float) -> Outcome:
         """Run a drill until its loop has resumed, has crashed, or has been silent for too long."""

@@ -11,6 +11,7 @@ from chaos.simulation.store.protocol import Words
 from chaos.simulation.store.valkey import Valkey
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.hints import Hint, Reset, TopicHint
+from ddq.store.pipeline.safety import Reading
 from ddq.store.runtime.health import watch_store
 from ddq.store.runtime.open import Store
 from ddq.store.schema.keys import HINTS
@@ -136,6 +137,18 @@ async def replica_check(stage: Stage) -> None:
     await until(lambda: gauge_value(store.metrics.nodes_missing, "replica") == 1)
 
 
+async def replica_settings(stage: Stage) -> None:
+    """Fail a reading of the replicas' settings, and change one. Confirmations must stop."""
+    safety, master = stage.open().router.safety, Node(*stage.nodes[0].address)
+    stage.start(safety.watch_replicas())
+    await asyncio.sleep(_FIRST_ROUND_S)
+    stage.wire.fail(command("CONFIG"))
+    await stage.wire.failed()
+    stage.nodes[1].config["appendfsync"] = "everysec"
+    await stage.wire.retried()
+    await until(lambda: "appendfsync" in safety.rejection(master, Reading({}, (), math.inf)))
+
+
 async def sentinel_check(stage: Stage) -> None:
     """Fail a check of the Sentinels, and silence a Sentinel. The gauge must count the Sentinel."""
     store = stage.open()
@@ -147,7 +160,7 @@ async def sentinel_check(stage: Stage) -> None:
 
 async def settings_check(stage: Stage) -> None:
     """Fail a check of the settings, and allow evictions. The process must stop being ready."""
-    store = stage.open(durability="quorum", barrier_keep_ms=0)
+    store = stage.open(durability="quorum")
     process = await _fail_check(stage, store, command("CONFIG"))
     stage.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     await stage.wire.retried()

@@ -13,6 +13,7 @@ from unittest import mock
 
 from chaos.mutants.application import APPLICATION_MISTAKES
 from chaos.mutants.defaults import DEFAULT_PATHS
+from chaos.mutants.disks import DISKS
 from chaos.mutants.effects import EFFECTS
 from chaos.mutants.mistakes import MISTAKES, STANDBY_LATE_S, Patch, edited, slow_standby
 from chaos.mutants.operations import OPERATIONS
@@ -28,8 +29,8 @@ from ddq.errors import OutcomeUnknown
 from ddq.node.terms.change import TermChange
 from ddq.node.terms.membership import Group
 from ddq.node.terms.state import NodeState
-from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, Connection, Reply
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.topology import Node, SentinelTopology
 from ddq.task import Durability
@@ -72,34 +73,34 @@ class SeededMutation:
 
 def _rule_off() -> AbstractContextManager[Any]:
     """Accept a majority's confirmation without terms, as plain WAIT does."""
-    return mock.patch.object(DataNodes, "replicas_count", DataNodes.majority_replicas_count)
+
+    def majority(sender: EveryNodeSender, _answer: object) -> int:
+        return sender._nodes.majority_replicas_count  # noqa: SLF001 - the mutation's method
+
+    return mock.patch.object(EveryNodeSender, "_needed_count", majority)
 
 
 def _wanted_leads() -> AbstractContextManager[Any]:
     """Let the node that the Sentinels name lead a new term, however stale its data is."""
     furthest = TermChange._furthest  # noqa: SLF001 - the mutation replaces this method
 
-    def wanted(change: TermChange, group: Group, master: str | None) -> NodeState:
-        return group.nodes.get(change.wanted or "") or furthest(change, group, master)
+    def wanted(change: TermChange, group: Group) -> NodeState:
+        return group.nodes.get(change.wanted or "") or furthest(change, group)
 
     return mock.patch.object(TermChange, "_furthest", wanted)
 
 
-def _ticks_need(replicas_count: int) -> AbstractContextManager[Any]:
-    return mock.patch.object(TermSender, "_needed_count", return_value=replicas_count)
-
-
 @contextmanager
-def _wait_left_out() -> Iterator[None]:
-    """Reply as soon as the master has the write, whatever the topic's durability."""
-    with _ticks_need(0):
-        yield
+def _barrier_needs(replicas_count: int) -> Iterator[None]:
+    """Confirm a write once this many replicas have it, whatever the topic's durability."""
 
+    def needed_count(*_: object) -> int:
+        return replicas_count
 
-@contextmanager
-def _wait_with_too_few() -> Iterator[None]:
-    """Accept the confirmation of a single replica, even in ALL."""
-    with _ticks_need(1):
+    with (
+        mock.patch.object(TermSender, "_needed_count", needed_count),
+        mock.patch.object(EveryNodeSender, "_needed_count", needed_count),
+    ):
         yield
 
 
@@ -196,7 +197,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
     for each in (
         SeededMutation(
             "rule-off",
-            "a majority under WAIT counts at any time",
+            "a majority under WAIT confirms a write without terms",
             frozenset({"G2", "G4", "G7", "G9"}),
             "old-master-believed",
             Durability.QUORUM,
@@ -220,7 +221,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             frozenset({"G2", "G4", "G9"}),
             "old-master-believed",
             Durability.QUORUM,
-            _wait_left_out,
+            partial(_barrier_needs, 0),
         ),
         SeededMutation(
             "wait-with-too-few",
@@ -228,7 +229,7 @@ MUTATIONS: Mapping[str, SeededMutation] = {
             frozenset({"G2", "G4", "G9"}),
             "cut-through-a-host",
             Durability.ALL,
-            _wait_with_too_few,
+            partial(_barrier_needs, 1),
         ),
         SeededMutation(
             "stale-master-believed",
@@ -322,6 +323,12 @@ MUTATIONS: Mapping[str, SeededMutation] = {
         *(
             SeededMutation(name, doc, breaks, "exploratory", Durability.QUORUM, patch)
             for name, (doc, breaks, patch) in {**PROGRESS, **OPTIONS}.items()
+        ),
+        *(
+            SeededMutation(
+                name, doc, frozenset({"G2", "G4", "G9", "E2E"}), scenario, Durability.QUORUM, patch
+            )
+            for name, (doc, scenario, patch) in DISKS.items()
         ),
         *(
             SeededMutation(name, doc, frozenset({"G6"}), "storm", Durability.QUORUM, patch)

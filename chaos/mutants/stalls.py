@@ -27,7 +27,7 @@ def _late_terms() -> Iterator[None]:
     change = guard.Guard._change  # noqa: SLF001 - mutated below
 
     async def delayed(self: guard.Guard, action: Any, group: Group, sick: Collection[str]) -> None:
-        await asyncio.sleep(TERM_DELAY_S if group.has_terms else 0.0)
+        await asyncio.sleep(TERM_DELAY_S if group.stamp.term else 0.0)
         await change(self, action, group, sick)
 
     with mock.patch.object(guard.Guard, "_change", delayed):

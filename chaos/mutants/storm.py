@@ -45,7 +45,7 @@ def _guard_fails() -> Iterator[None]:
 
     async def failing(guard: Guard, action: Any, group: Any, sick: Any) -> None:
         await change(guard, action, group, sick)
-        if group.has_terms:
+        if group.stamp.term:
             asyncio.get_running_loop().call_later(1.0, os._exit, 1)
 
     with mock.patch.object(Guard, "_change", failing):

@@ -31,7 +31,7 @@ _RESUME_TIMEOUT_S = 45.0
 _CONNECT_S = 0.5
 """The time that a Sentinel needs to connect to a node that has begun to listen."""
 _ELECTION_OVER = re.compile(rb"-failover-abort-no-good|\+switch-master")
-_WAITING = re.compile(rb"waiting")
+_WAITING = re.compile(rb"waiting|starting as a replica")
 _ELECT = re.compile(r"`ddq\s+cold-start\s+elect\s+([\d.]+:\d+)`")
 
 

@@ -177,6 +177,20 @@ HOSTS: tuple[ScriptedScenario, ...] = (
         gates={"operations": 400.0},
     ),
     ScriptedScenario(
+        "disks-older",
+        "no confirmed write is lost when a node restarts from an older image or a truncated log, "
+        "even beside a replica that lags",
+        lambda _: [
+            [
+                step("older-disk", "replica", 1.0),
+                step("older-disk", "master", 1.0),
+                step("restart-then-isolate", "replica", 3.0),
+                step("restart-then-isolate", "master", 3.0),
+            ]
+        ],
+        duration_s=60.0,
+    ),
+    ScriptedScenario(
         "disk-restored",
         "a host that starts from an older image of its disk does not revive a deposed leader",
         lambda _: [[step("disk-image", "master-host", 5.0)]],
@@ -252,14 +266,15 @@ HOSTS: tuple[ScriptedScenario, ...] = (
     ),
     ScriptedScenario(
         "master-alone",
-        "no confirmed write is lost when the master is cut off from all other nodes, or its host "
-        "from one other host",
+        "no confirmed write is lost when the master is cut off from all other nodes, its host "
+        "from one other host, or the nodes are split at random",
         lambda rng: [
             [
                 step(
                     "partition-node", "master", rng.uniform(3, 6), direction="both", clients="both"
                 ),
                 step("partition-ring", "master", rng.uniform(3, 6)),
+                step("partition-any", "all-hosts", 3.0, clients="both", seed=rng.randrange(1_000)),
             ]
         ],
         duration_s=45.0,

@@ -143,9 +143,9 @@ def test_a_value_out_of_bounds_is_named_before_anything_starts(
 def test_a_measured_matrix_is_shown_with_the_path_of_its_table(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    step = StepResult("pause", "quorum", True, 0, 1, happened=True, acked=100, outage_s=1.0)
+    step = StepResult("pause", "all", True, 0, 1, happened=True, acked=100, outage_s=1.0)
     (tmp_path / "steps.jsonl").write_bytes(msgspec.json.encode(step) + b"\n")
-    options = ["--column", "quorum", "--steps", "1", "--folder", str(tmp_path)]
+    options = ["--column", "all", "--steps", "1", "--folder", str(tmp_path)]
     assert main(["durability-matrix", "pause", *options]) == 0
     shown = capsys.readouterr().out
     path = shown.rpartition("table: ")[2].strip()

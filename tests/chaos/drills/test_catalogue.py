@@ -95,10 +95,17 @@ def test_a_stop_leaves_no_files(tmp_path):
     assert list(tmp_path.glob("ddq-drills-*")) == []
 
 
+NEEDED_COUNT = "pipeline.every_node_sender.EveryNodeSender._needed_count"
+
+
 @pytest.mark.parametrize(
     ("target", "value", "event", "problem"),
     [
         ("topology.single.CHECK_INTERVAL_S", 20.0, Event.MOVED_ENDPOINT, "no write was confirmed"),
+        ("pipeline.safety.UNSAFE_INTERVAL_S", 60.0, Event.UNSAFE_MASTER, "no write was confirmed"),
+        ("pipeline.safety.Safety.rejection", lambda *_: "", Event.UNSAFE_REPLICA, "during the"),
+        (NEEDED_COUNT, lambda *_: 1, Event.LOST_HOST, "during the event"),
+        (NEEDED_COUNT, lambda *_: 1, Event.FAILOVER, "during the event"),
     ],
 )
 def test_a_wait_that_is_too_short_or_too_long_is_found(

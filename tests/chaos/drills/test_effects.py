@@ -35,6 +35,7 @@ EMPTIED_ACTIONS = [
     (Loop.STANDBY_HINTS, "store.hints._Copies.is_copy", lambda _self, _message, side: side < 0),
     (Loop.HEALTH, "telemetry.health.Health.report", nothing),
     (Loop.REPLICA_CHECK, "telemetry.metrics.Gauge.set", nothing),
+    (Loop.REPLICA_SETTINGS, "store.pipeline.safety.Safety._record", nothing),
     (Loop.SENTINEL_CHECK, "telemetry.metrics.Gauge.set", nothing),
     (Loop.SETTINGS_CHECK, "telemetry.health.Health.report", nothing),
     (Loop.ENDPOINT, "store.topology.endpoint.Destination.replaces", nothing),

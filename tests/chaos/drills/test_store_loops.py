@@ -1,15 +1,13 @@
 """The loops that talk to the store resume in cases that the catalogue of drills does not have."""
 
 import asyncio
-import math
 
 import pytest
 
-from chaos.drills.catalogue import OF_CONNECTIONS, OF_READS, StoreError
+from chaos.drills.catalogue import OF_CONNECTIONS, OF_READS
 from chaos.drills.stage import play
 from chaos.drills.topologies import watching
-from chaos.drills.wire import command, script
-from ddq.store.runtime.lifecycle import store_call
+from chaos.drills.wire import command
 from ddq.store.topology import Node
 
 COUNTS = [1, pytest.param(12, marks=pytest.mark.slow)]
@@ -53,17 +51,3 @@ def test_a_failover_during_the_errors_is_noticed_without_an_event(error, engine)
         assert topology.known_node("") == Node(*stage.nodes[1].address)
 
     assert play(engine, drill, (error, 2), "sentinel").resumed
-
-
-@pytest.mark.parametrize("error", [StoreError.NOREPLICAS, StoreError.OOM, StoreError.BUSY])
-def test_a_held_reply_is_released_after_rejected_heartbeats(error, engine):
-    async def drill(stage):
-        store = stage.open(durability="all", store_timeout_ms=5_000)
-        stage.nodes[2].process.hold(math.inf)
-        stage.wire.fail(script("heartbeat"))
-        request = stage.start(store.topics.version(store_call(store)))
-        await stage.wire.failed()
-        stage.nodes[2].process.resume()
-        await request
-
-    assert play(engine, drill, (error, 3), "sentinel")[:2] == (3, True)

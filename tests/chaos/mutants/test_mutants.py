@@ -23,6 +23,7 @@ from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.rpc.order import TaskLocks
 from ddq.errors import OutcomeUnknown
+from ddq.node.terms import change
 from ddq.node.terms.change import TermChange
 from ddq.node.terms.guard import Guard
 from ddq.node.terms.membership import Group
@@ -31,13 +32,14 @@ from ddq.scheduler.loop import Scheduler
 from ddq.scheduler.visit import Visitor
 from ddq.server.delivery.long_poll import Retrieval
 from ddq.server.delivery.notifier import ReadyNotifier
-from ddq.store.barrier import DataNodes
 from ddq.store.pipeline import runner
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.group_commit import GroupCommit
 from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.term_sender import TermSender
 from ddq.store.schema.scripts import load_scripts
 from ddq.store.topology.sentinel import SentinelTopology
+from ddq.store.unsafe_settings import Hazard
 from ddq.worker import handlers
 from ddq.worker.completer import Completer
 from ddq.worker.heartbeater import Heartbeater
@@ -57,12 +59,14 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
     def seen() -> list[object]:
         spec = convert.task_spec(NewTask(b"", "a", delay=timedelta(seconds=5)), "a")
         return [
-            DataNodes(3).replicas_count,
+            EveryNodeSender._needed_count,
             TermSender._needed_count,
             OutcomeUnknown.definite,
             {name: script.source for name, script in load_scripts().items()},
             TermChange._furthest,
             Guard._change,
+            change.start_settings(7, None),
+            Hazard.is_in,
             Group.can_start,
             NodeState.sickness,
             TermSender._confirms,

@@ -88,7 +88,7 @@ def test_a_run_has_only_faults_that_its_deployment_bears_and_leaves_one_in_place
         assert all(kind(step.kind).last for step in steps[steps.index(stays) + 1 :])
         if any(step.kind == "cold-start" for step in steps):
             assert stays.wait_ms >= 3_000
-        if plan.mode is Mode.ALL:
+        if plan.effective_mode is Mode.ALL:
             assert not stays.target.startswith(("master", "replica"))
         else:
             assert topology(plan) is not Topology.ENDPOINT
@@ -167,9 +167,7 @@ def test_a_cluster_in_containers_is_partitioned_without_root(monkeypatch):
         if topology(plan) is Topology.CLUSTER:
             kinds = (kind(step.kind) for step in faults(plan.schedules))
             drawn[plan.mode] |= {each.name for each in kinds if each.row is FaultRow.PARTITION}
-    # In a Cluster, QUORUM does not promise to survive a partition between nodes.
-    assert drawn[Mode.QUORUM] == {"partition-clients"}
-    assert len(drawn[Mode.ALL]) >= 4
+    assert all(len(kinds) >= 4 for kinds in drawn.values())
 
 
 @pytest.mark.parametrize(

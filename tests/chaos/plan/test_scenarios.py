@@ -52,7 +52,7 @@ def test_every_scenario_draws_equal_faults_from_equal_seeds_and_claims_what_its_
             assert mode in claimed, (each.name, step)
         if each.name in {"master-paused", "everything", "exploratory"}:
             assert one != other
-    assert scenario("cut-through-a-host").mode(None) is Mode.ALL
+    assert scenario("cut-through-a-host").mode(None) is Mode.QUORUM
     assert scenario("cut-through-a-host").mode(Mode.FAST) is Mode.FAST
     assert scenario("master-killed").mode(None) is Mode.QUORUM
     assert set(CORE) | set(SMOKE) <= set(SCENARIOS)
@@ -74,13 +74,6 @@ def test_each_fault_that_a_mode_claims_is_in_a_regression_scenario_for_each_of_i
         (kind.name, target) for kind in KINDS for target, modes in kind.targets.items() if modes
     }
     assert claimed <= played, claimed - played
-
-
-def test_faults_that_are_claimed_with_fsync_are_played_with_it_only() -> None:
-    assert scenario("power-lost-everywhere").fsync
-    assert not any(each.fsync for each in REGRESSION if each.name != "power-lost-everywhere")
-    drawn = scenario("exploratory").schedule(5, 2_000, Mode.ALL, lambda kind, _: not kind.fsync)
-    assert "power-loss-everywhere" not in {step.kind for track in drawn.tracks for step in track}
 
 
 def test_the_pauses_around_down_after_are_spread_over_their_whole_range() -> None:

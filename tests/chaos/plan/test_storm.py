@@ -26,7 +26,7 @@ def store_tracks(plan):
 
 @pytest.mark.parametrize("mode", [Mode.QUORUM, Mode.ALL])
 def test_storms_draw_exactly_the_faults_that_their_mode_covers(mode):
-    steps = [s for n in range(30) for s in STORM.schedule(n, 2_000, mode, lambda *_: True).steps]
+    steps = [s for n in range(60) for s in STORM.schedule(n, 2_000, mode, lambda *_: True).steps]
     assert {(step.kind, step.target) for step in steps} == {
         (each.name, target)
         for each in KINDS
