@@ -20,9 +20,9 @@ from ddq.client import NewTask, SyncClient, TaskCounts
 from ddq.demo import summary
 from ddq.demo.screen import DemoScreen
 from ddq.demo.worker_pool import Member, WorkerPool
+from ddq.node.first_start import requests
+from ddq.node.first_start.survey import Survey
 from ddq.node.position import Position, State
-from ddq.node.without_terms.recovery import Recovery
-from ddq.node.without_terms.survey import Survey
 from tests.cli.conftest import serving
 
 TOPIC = "reminders-for-the-customers-of-the-northern-region"
@@ -91,10 +91,10 @@ def test_a_terminal_shows_every_value_that_a_pipe_gets(cli, places, monkeypatch,
     node = "[2001:db8:aaaa:bbbb:cccc:dddd:eeee:1]:6379"
     position = Position({"a": (123_456_789, 1_700_000_000_000)}, followed=node)
 
-    async def survey(_):
+    async def survey(*_):
         return Survey(node, {node: position, "10.0.0.2:6379": next(iter(State))})
 
-    monkeypatch.setattr(Recovery, "survey", survey)
+    monkeypatch.setattr(requests, "survey", survey)
     arguments = command.format(**places).split()
     piped = cli.ok(*arguments).out
     assert value in words(piped)

@@ -6,18 +6,20 @@ import asyncio
 import ssl
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from chaos.clusters.process.launch import launch
 from ddq.cli.node import parse_peers, parse_sentinels
-from ddq.errors import Unavailable
+from ddq.cli.node_access import reach
 from ddq.node import peers
+from ddq.node.first_start import requests
 from ddq.node.local.config import Directives
 from ddq.node.local.tls import Tls
+from ddq.node.peers import Gates
 from ddq.node.position import State
 from ddq.node.sentinels import Sentinels
-from ddq.node.without_terms.survey import Survey, take_survey
 from ddq.store.runtime.binary import wheel_server
 from tests.node.test_process import tls_lines, until_it_says
 from tests.support.certificates import authority, other_authority
@@ -30,26 +32,18 @@ def patient_peers(monkeypatch):
 
 
 async def failure(sentinels: Sentinels) -> str:
-    with pytest.raises(Unavailable) as raised:
-        await take_survey(replace(sentinels, timeout_s=30), None)
-    return str(raised.value)
+    return (await requests.survey(*reach(sentinels, None, None, None, (None, None)))).advice()
 
 
 @asynccontextmanager
 async def gate(context=None, problem=None):
-    async def handle(_):
-        return State.RUNNING
-
-    async def respond(*ends):
-        await peers.respond(*ends, password=None, handle=handle, problem=problem)
-
+    respond = partial(Gates(None).respond, lambda _: (State.LOADING, problem))
     async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as server:
         yield server.sockets[0].getsockname()[1]
 
 
 async def advice(port, tls=None) -> str:
-    node, causes = f"127.0.0.1:{port}", {}
-    return Survey(node, await peers.query_all([node], None, tls, causes), causes=causes).advice()
+    return (await Gates(None, tls).query(f"127.0.0.1:{port}"))[1] or ""
 
 
 @pytest.mark.slow
@@ -57,23 +51,23 @@ async def test_a_sentinel_that_rejects_a_request_is_not_called_down(tmp_path) ->
     port, config = free_port(), tmp_path / "sentinel.conf"
     monitor = f"sentinel monitor mymaster 127.0.0.1 {free_port()} 1"
     config.write_text(f"bind 127.0.0.1\nport {port}\nrequirepass new\n{monitor}\n")
-    right = Sentinels([("127.0.0.1", port)], "mymaster", password="new", timeout_s=30)
-    assert "(connection refused); start the Sentinels" in await failure(right)
+    right = Sentinels([("127.0.0.1", port)], "mymaster", password="new")
+    assert "(connection refused)" in await failure(right)
     command = [str(wheel_server()), str(config), "--sentinel"]
     sentinel = await launch(command, log=tmp_path / "log", cwd=tmp_path)
     try:
         await until_it_says(sentinel, "+monitor")
-        assert not (await take_survey(right, None)).silent
+        assert "Sentinel 127" not in await failure(right)
         for changed, remedy in [
             ({"password": "old"}, "DDQ_NODE_SENTINEL_PASSWORD"),
             ({"password": None}, "DDQ_NODE_SENTINEL_PASSWORD"),
-            ({"master_name": "other"}, "--master-name"),
+            ({"master_name": "other"}, "No such master with that name"),
             # The empty label fails before any lookup.
             ({"addresses": [("a..b", port)]}, "cannot be resolved"),
         ]:
             said = await failure(replace(right, **changed))
             assert remedy in said
-            assert "start the Sentinels" not in said
+            assert "connection refused" not in said
     finally:
         await sentinel.kill()
 
@@ -99,7 +93,7 @@ async def test_a_rejected_certificate_is_named(tmp_path, issuer, name, expired, 
         assert "TLS" in await advice(port)
 
 
-async def test_a_node_that_is_stuck_after_its_sync_says_why() -> None:
+async def test_a_node_that_is_stuck_says_why() -> None:
     async with gate(problem="its disk is full") as port:
         assert "keeps its port closed: its disk is full" in await advice(port)
 

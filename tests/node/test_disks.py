@@ -15,6 +15,7 @@ from ddq.node.local.repair import repair_log
 from ddq.node.local.sync_watch import DiskWatch
 from ddq.node.terms.change import promise_settings
 from ddq.store.runtime.append_only import AllZerosError, trim_zeros
+from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
 from ddq.store.schema.keys import TERM, TOPICS, TOPICS_CONFIRMED
 from tests.node.test_process import node_command
@@ -35,7 +36,7 @@ def test_only_the_zeros_at_the_end_of_the_last_file_are_removed(tmp_path, conten
     (tmp_path / "log.manifest").write_text(
         'file "a 9" seq 9 type i\nfile "a 10" seq 10 type i\nfile base seq 1 type b\n'
     )
-    trim_zeros(tmp_path.parent, tmp_path.name, "log")
+    trim_zeros(tmp_path.parent, wheel_server(), tmp_path.name, "log")
     assert {name: (tmp_path / name).read_bytes() for name in files} == files
 
 
@@ -108,8 +109,9 @@ async def test_only_a_running_master_with_topics_replaces_a_file_of_zeros(damage
 
     async def is_repaired():
         directives = Directives(DEFAULTS, "secret")
+        others = [f"127.0.0.1:{each}" for each in (free_port(), port)]
         with suppress(AllZerosError):
-            await asyncio.to_thread(repair_log, directives, None, damaged, f"127.0.0.1:{port}")
+            await asyncio.to_thread(repair_log, directives, None, damaged, others, wheel_server())
         return not log.read_bytes()
 
     assert not await is_repaired()

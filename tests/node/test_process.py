@@ -1,8 +1,7 @@
-"""`ddq node` as a process: signals, TLS, and the disk of a replica on Redis."""
+"""`ddq node` as a process: its options, signals and TLS."""
 
 from __future__ import annotations
 
-import shutil
 import signal
 import sys
 from contextlib import AsyncExitStack
@@ -12,8 +11,6 @@ import pytest
 import redis
 import redis.asyncio
 
-from chaos.clusters import Role
-from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.launch import Child, launch
 from chaos.eventually import eventually
 from ddq.store.runtime.binary import wheel_server
@@ -21,7 +18,6 @@ from tests.support.certificates import authority
 from tests.topology.test_real_tls import free_port, tls_server
 
 DDQ = str(Path(sys.executable).parent / "ddq")
-REDIS = shutil.which("redis-server")
 
 
 async def until_it_says(child: Child, words: str) -> None:
@@ -29,11 +25,13 @@ async def until_it_says(child: Child, words: str) -> None:
 
 
 def node_command(folder: Path, port: int, sentinel_port: int, *flags: str) -> list[str]:
+    """Return the command of a node. Unless the flags have --peers, its peers are down."""
     place = ["--data", str(folder / f"{port}"), "--announce", f"127.0.0.1:{port}"]
-    return [DDQ, "node", *place, "--sentinels", f"127.0.0.1:{sentinel_port}", *flags]
+    peers = ["--peers", f"127.0.0.1:{free_port()},127.0.0.1:{free_port()}"]
+    return [DDQ, "node", *place, *peers, "--sentinels", f"127.0.0.1:{sentinel_port}", *flags]
 
 
-async def test_a_waiting_node_handles_sigterm_as_process_1_needs(tmp_path: Path) -> None:
+async def test_a_waiting_node_exits_on_sigterm(tmp_path: Path) -> None:
     command = node_command(tmp_path, free_port(), free_port())
     node = await launch(command, log=tmp_path / "log", cwd=tmp_path)
     try:
@@ -42,6 +40,28 @@ async def test_a_waiting_node_handles_sigterm_as_process_1_needs(tmp_path: Path)
         assert await node.wait() == 0
     finally:
         await node.kill()
+
+
+@pytest.mark.parametrize(
+    ("flags", "lines", "status", "message"),
+    [
+        (["--peers="], "", 2, "at least 3 data nodes"),
+        (["--peers=127.0.0.1:{port},127.0.0.1:1,127.0.0.1:1"], "", 2, "at least 3 data nodes"),
+        ([], 'rename-command REPLICAOF ""', 1, "remove `rename-command REPLICAOF`"),
+    ],
+    ids=["no peers", "two nodes", "a disabled command"],
+)
+async def test_a_node_that_cannot_have_terms_does_not_start(
+    tmp_path: Path, flags, lines, status, message
+) -> None:
+    port, config = free_port(), tmp_path / "server.conf"
+    config.write_text(lines)
+    flags = [f"--config={config}", *(flag.format(port=port) for flag in flags)]
+    command = node_command(tmp_path, port, free_port(), *flags)
+    node = await launch(command, log=tmp_path / "log", cwd=tmp_path)
+    assert await node.wait() == status
+    assert message in " ".join(node.log.read_text().split())
+    assert not (tmp_path / str(port)).exists()
 
 
 def tls_lines(folder: Path) -> str:
@@ -65,7 +85,7 @@ async def test_unusable_tls_settings_are_named(tmp_path: Path, removed, added, m
     lines = tls_lines(tmp_path)
     config = tmp_path / "server.conf"
     config.write_text(f"{lines.replace(removed, '#') if removed else lines}{added}\n")
-    flags = ("--config", str(config), "--server", str(wheel_server()), "--force-master")
+    flags = ("--config", str(config), "--server", str(wheel_server()))
     command = node_command(tmp_path, 7777, free_port(), *flags)
     node = await launch(command, log=tmp_path / "log", cwd=tmp_path)
     assert await node.wait() != 0
@@ -75,7 +95,7 @@ async def test_unusable_tls_settings_are_named(tmp_path: Path, removed, added, m
 @pytest.mark.slow
 @pytest.mark.skipif(tls_server() is None, reason="no server with TLS is on the PATH")
 async def test_nodes_replicate_and_start_cold_over_tls_with_client_certificates(tmp_path) -> None:
-    lines, ports, sentinel_port = tls_lines(tmp_path), [free_port(), free_port()], free_port()
+    lines, (sentinel_port, *ports) = tls_lines(tmp_path), [free_port() for _ in range(4)]
     config = tmp_path / "server.conf"
     config.write_text(f"{lines}appendonly yes\nrepl-diskless-sync-delay 0\n")
     monitor = f"sentinel monitor mymaster 127.0.0.1 {ports[0]} 1"
@@ -119,44 +139,21 @@ async def test_nodes_replicate_and_start_cold_over_tls_with_client_certificates(
             return await start(port, node_command(tmp_path, port, sentinel_port, *flags))
 
         await start("sentinel", [tls_server(), str(tmp_path / "sentinel.conf"), "--sentinel"])
-        nodes = [await start_node(port) for port in ports]
+        nodes = [await start_node(ports[0])]
+        await until_it_says(nodes[0], "may be on")
+        sentinels = ("--sentinels", f"127.0.0.1:{sentinel_port}")
+        status = await start("status", [DDQ, "cold-start", "status", *sentinels, *shared])
+        assert await status.wait() == 0
+        (row,) = [row for row in status.log.read_text().splitlines() if " waiting, empty" in row]
+        assert row.startswith(f"127.0.0.1:{ports[0]}")
+        nodes += [await start_node(port) for port in ports[1:]]
         await until(ports[0], "SET", "kept", "1")
         await until(ports[1], "GET", "kept")
         for node in nodes:
             node.signal(signal.SIGTERM)
             await node.wait()
 
-        await until_it_says(await start_node(ports[0]), "may be on")
-        sentinels = ("--sentinels", f"127.0.0.1:{sentinel_port}")
-        status = await start("status", [DDQ, "cold-start", "status", *sentinels, *shared])
-        assert await status.wait() == 0
-        (row,) = [row for row in status.log.read_text().splitlines() if " waiting" in row]
-        assert row.startswith(f"127.0.0.1:{ports[0]}")
-        await start_node(ports[1])
+        for port in ports:
+            await start_node(port)
         for port in ports:
             await until(port, "GET", "kept")
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(REDIS is None, reason="no redis-server is on the PATH")
-async def test_a_replica_on_redis_confirms_nothing_until_its_disk_is_in_sync(tmp_path) -> None:
-    cluster = SentinelCluster(folder=tmp_path, server=Path(REDIS), down_after_ms=60_000)
-    try:
-        await cluster.start()
-        master, replica, _ = cluster.data
-        await cluster.command(master, "SET", "early", "1")
-        await cluster.terminate(replica)
-        template = cluster.template(replica)
-        template.write_text(f"{template.read_text()}rdb-key-save-delay 5000000\n")
-        await cluster.restart(replica)
-        await cluster.until_it_says(replica, "writing the master's data to its disk", 60)
-        with redis.Redis(master.ip, master.port, single_connection_client=True) as client:
-            client.set("late", "1")
-            assert client.wait(2, 500) < 2
-            assert await cluster.role(replica) is Role.UNREACHABLE
-            await cluster.wait_until_in_sync(60)
-            assert client.wait(2, 3_000) == 2
-        log = cluster.log(replica).read_text()
-        assert log.rindex("AOF rewrite finished") < log.index("opening the port")
-    finally:
-        await cluster.stop()

@@ -69,14 +69,12 @@ class FirstStart:
         """Look at the store once, and return why the port must stay closed, or None."""
         joining = self.joining
         group, choice = await others.observe()
-        joining.problem = about_nodes_without_terms(group)
-        if joining.problem:
-            return joining.problem
-        if group.has_terms:
-            # A store with terms is not this node's to restart.
+        if group.nodes:
+            # An operator's choice must not outlast the writes of a running store.
             joining.forced = False
-            joining.problem = await _objection(own, group)
+            joining.problem = about_nodes_without_terms(group) or await _objection(own, group)
             return joining.problem
+        joining.problem = None
         survey = await take_survey(self.gates, others, choice, {joining.own: own})
         if survey.obstacle or not (joining.forced or survey.winner == joining.own):
             return survey.advice()

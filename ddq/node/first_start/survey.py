@@ -12,6 +12,8 @@ from ddq.node.position import Position, Report, State
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.observer import Observer
 
+_UNLISTED = "is not in --peers; list it, or stop it, or make the Sentinels forget it"
+
 
 @dataclass(frozen=True, slots=True)
 class Survey:
@@ -150,7 +152,7 @@ async def take_survey(
             if isinstance(report, Position):
                 listed.update(report.peers)
             if report is State.RUNNING:
-                unlisted = "is not in --peers" if listed and node not in listed else None
+                unlisted = _UNLISTED if listed and node not in listed else None
                 causes[node] = observer.nodes.failures.get(node) or unlisted
             else:
                 causes[node] = cause

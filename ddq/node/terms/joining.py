@@ -114,6 +114,8 @@ class Joining:
             while True:
                 group, choice = await others.observe()
                 self.problem = about_nodes_without_terms(group)
+                # An operator's choice must not outlast the writes of a running store.
+                self.forced &= not self.problem
                 is_late = loop.time() > began_s + choice.down_after_s + ELECTION_S
                 is_awaited = self.forced or choice.named != self.own or group.awaited
                 if not self.problem and (is_awaited or is_late):

@@ -1,4 +1,4 @@
-"""The choice of a node after a cold start, over all disk states and boot orders."""
+"""The choice of a node at the first start, over all disk states and boot orders."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from ddq.node.decision import Wait
-from ddq.node.without_terms.cold_start import Elect, Position, State, decide_cold_start
-from ddq.node.without_terms.survey import Survey
+from ddq.node.first_start.comparison import accounts_for
+from ddq.node.first_start.survey import Survey
+from ddq.node.position import Position, State
 
 A, B, C, D = (f"10.0.0.{n}:7000" for n in range(1, 5))
 
@@ -39,6 +39,16 @@ class Disk:
 
     def has(self, writes) -> bool:
         return self.writes[: len(writes)] == writes
+
+
+def survey(reports, master=A, **more) -> Survey:
+    """Return the survey of nodes that list each other, unless a position has its own peers."""
+    listing = {
+        node: replace(each, peers=each.peers or tuple(reports))
+        for node, each in reports.items()
+        if isinstance(each, Position)
+    }
+    return Survey(master, reports | listing, **more)
 
 
 def master_disks(acknowledged):
@@ -96,12 +106,12 @@ def test_no_boot_order_elects_a_node_that_lacks_acknowledged_writes(
             for booted in itertools.combinations(disks, size):
                 reports = dict.fromkeys(disks, State.UNREACHABLE)
                 reports |= {node: positions[node] for node in booted}
-                choice = decide_cold_start(reports, master=master, min_replicas_count=count // 2)
-                if isinstance(choice, Elect):
-                    assert disks[choice.node].has(acknowledged), (choice, disks)
+                found = survey(reports, master)
+                if found.winner:
+                    assert disks[found.winner].has(acknowledged), (found.winner, disks)
                     elected += 1
                 elif size == count:
-                    assert any(disk.damaged for disk in disks.values()), (choice, disks)
+                    assert any(disk.damaged for disk in disks.values()), (found.advice(), disks)
     assert elected > 20
 
 
@@ -116,37 +126,52 @@ GONE = State.UNREACHABLE
 @pytest.mark.parametrize(
     ("reports", "expected"),
     [
-        ((MASTER, CURRENT, CURRENT), Elect(A)),
-        ((TRUNCATED, STALE, CURRENT), Elect(C)),
-        ((EMPTY, CURRENT, STALE), Elect(B)),
-        ((EMPTY, EMPTY, EMPTY), Elect(A)),
-        ((MASTER, EMPTY, EMPTY), Elect(A)),
-        ((EMPTY, EMPTY, STALE), "a majority of them has lost its data"),
+        ((MASTER, CURRENT, CURRENT), A),
+        ((TRUNCATED, STALE, CURRENT), C),
+        ((EMPTY, CURRENT, STALE), B),
+        ((EMPTY, EMPTY, EMPTY), f"restart {A} with --bootstrap"),
+        ((EMPTY, replace(EMPTY, bootstrap=True), EMPTY), A),
+        ((replace(EMPTY, bootstrap=True), EMPTY, GONE), "the store would be empty"),
+        ((MASTER, EMPTY, EMPTY), A),
+        ((replace(EMPTY, bootstrap=True), EMPTY, STALE), "Most data nodes are empty"),
         ((EMPTY, CURRENT, Disk(LATE_FORK, master_since_ms=1).position), "diverged"),
         # The Sentinels' files are older than the last failover.
         ((MASTER, CURRENT, Disk(FORK, master_since_ms=150).position), "diverged"),
         # The named master has an old copy of another master's folder, or of its own.
-        ((TRUNCATED, STALE, MASTER), Elect(C)),
+        ((TRUNCATED, STALE, MASTER), C),
         ((TRUNCATED, EMPTY, Disk(NEW, followed=B).position), "diverged"),
-        ((TRUNCATED, STALE, GONE), f"{C} (unreachable)"),
-        ((MASTER, CURRENT, State.LOADING), f"{C} (loading its data)"),
-        # An ordinary failover is the Sentinels' job.
-        ((MASTER, CURRENT, State.RUNNING), f"the Sentinels can elect {C}"),
-        ((MASTER,), "no replica"),
-        # The Sentinels remember a node that has left.
-        ((MASTER, CURRENT, STALE, GONE), Elect(A)),
-        ((TRUNCATED, STALE, EMPTY, GONE), f"{D} (unreachable)"),
-        ((GONE, STALE, STALE, STALE), f"{A} (unreachable)"),
+        ((replace(MASTER, store="one"), replace(STALE, store="other"), EMPTY), "diverged"),
+        ((TRUNCATED, STALE, GONE), f"may be on {C}"),
+        ((MASTER, CURRENT, State.LOADING), f"until the data of {C} is loaded"),
+        ((MASTER, CURRENT, State.DENIED), f"DDQ_NODE_PASSWORD of {C}"),
+        ((MASTER, CURRENT, State.RUNNING), f"{C} is running"),
+        ((MASTER, replace(STALE, peers=(A, B, C)), STALE, STALE), f"--peers of {B} are not"),
     ],
 )
 def test_cases(reports, expected) -> None:
-    by_node = dict(zip((A, B, C, D), reports, strict=False))
-    choice = decide_cold_start(by_node, master=A, min_replicas_count=1)
-    if isinstance(expected, str):
-        assert isinstance(choice, Wait)
-        assert expected in choice.why
-    else:
-        assert choice == expected
+    found = survey(dict(zip((A, B, C, D), reports, strict=False)))
+    assert found.winner == (expected if expected in {A, B, C} else None)
+    assert expected in found.advice()
+
+
+def test_no_node_wins_without_the_sentinels() -> None:
+    found = survey({A: MASTER, B: CURRENT, C: CURRENT}, master=None)
+    assert found.winner is None
+    assert "Most Sentinels cannot be queried" in found.advice()
+
+
+def test_a_node_gives_up_only_data_that_the_store_accounts_for() -> None:
+    earlier = EMPTY.restarted("earlier", 1, [], by_operator=False)
+    stale, current = (replace(each, starts=earlier) for each in (STALE, CURRENT))
+    first = stale.restarted("first", 200, [], by_operator=False)
+    assert accounts_for(first, stale, is_same_store=False)
+    # Its disk was not mounted when the nodes compared their data.
+    assert not accounts_for(first, current, is_same_store=True)
+    # Its disk is from before `ddq terms enable` of ddq 0.10.
+    assert accounts_for(earlier, current, is_same_store=False)
+    # Two stores that began as bare servers have no starts.
+    assert not accounts_for((), CURRENT, is_same_store=False)
+    assert accounts_for((), CURRENT, is_same_store=True)
 
 
 def test_an_operators_choice_holds_although_the_clock_is_behind_the_shards() -> None:
@@ -156,9 +181,9 @@ def test_an_operators_choice_holds_although_the_clock_is_behind_the_shards() -> 
 
 
 def test_an_operator_is_sent_to_the_newest_waiting_node_and_kept_from_the_others() -> None:
-    survey = Survey(A, {A: GONE, B: STALE, C: CURRENT})
-    assert f"`ddq cold-start elect {C}`" in survey.advice()
-    assert survey.objection(C) is None
-    assert f"{C} has newer data" in survey.objection(B)
-    assert "not a waiting data node" in survey.objection(A)
-    assert f"can elect {B}" in Survey(A, {A: MASTER, B: State.RUNNING, C: CURRENT}).objection(A)
+    found = survey({A: GONE, B: STALE, C: CURRENT})
+    assert f"`ddq cold-start elect {C}`" in found.advice()
+    assert found.objection(C) is None
+    assert f"{C} has newer data" in found.objection(B)
+    assert "not a waiting data node" in found.objection(A)
+    assert f"{B} is running" in survey({A: MASTER, B: State.RUNNING, C: CURRENT}).objection(A)
