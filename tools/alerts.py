@@ -81,6 +81,13 @@ def _error(reason: str) -> dict[str, str]:
     return {f'ddq_store_errors_total{{reason="{reason}"}}': once()}
 
 
+def _unreachable(errors: str, *, serving: int, instance: str = "a") -> dict[str, str]:
+    return {
+        f'ddq_store_errors_total{{reason="STORE_UNREACHABLE", instance="{instance}"}}': errors,
+        f'ddq_serving{{instance="{instance}"}}': constant(serving),
+    }
+
+
 def _ready(topic: str, *, ready: int, waiting: int, without_worker: int) -> dict[str, str]:
     return {
         f'ddq_topic_tasks{{topic="{topic}", state="ready"}}': constant(ready),
@@ -174,11 +181,24 @@ ALERTS = (
     Alert(
         "DdqStoreAway", "critical", 1,
         "ddq_serving == 0",
-        "a server cannot reach the store, and fails requests with UNAVAILABLE",
+        "a server cannot reach the store, or the store has a setting that can lose writes, so "
+        "requests fail with UNAVAILABLE",
         "read the reason at that server's `/readyz`, then check the store and the network",
         fires={'ddq_serving{instance="a"}': constant(0), 'ddq_serving{instance="b"}': constant(1)},
         quiet={'ddq_serving{instance="a"}': constant(1)},
         labels={"instance": "a"},
+    ),
+    Alert(
+        "DdqStorePartlyAway", "critical", 5,
+        'sum(increase(ddq_store_errors_total{reason="STORE_UNREACHABLE"}[2m])'
+        " and on (instance) ddq_serving == 1) > 0",
+        "the servers are ready, but some topics keep failing: a Cluster shard is down, or a data "
+        "node has a setting that stops QUORUM and ALL",
+        "run `ddq store check`, which names the node and the remedy",
+        fires=_unreachable(growing(1), serving=1)
+        | {'ddq_serving{instance="b"}': constant(0)},
+        quiet=_unreachable(growing(1), serving=0)
+        | _unreachable(once(), serving=1, instance="b"),
     ),
     Alert(
         "DdqDown", "critical", 1,
@@ -191,9 +211,9 @@ ALERTS = (
     ),
     Alert(
         "DdqTooFewReplicas", "critical", 0, _errors("NOT_ENOUGH_REPLICAS"),
-        "the store rejects writes because fewer replicas are connected than its "
-        "`min-replicas-to-write` requires",
-        "restart or reconnect the replicas",
+        "writes are rejected because too few replicas are in sync. On a store without terms, "
+        "QUORUM needs every data node",
+        "run `ddq store check` to find the node, and restart or reconnect it",
         fires=_error("NOT_ENOUGH_REPLICAS"), quiet=OTHER_ERROR,
     ),
     Alert(
@@ -207,7 +227,8 @@ ALERTS = (
     Alert(
         "DdqStoreNodeMissing", "warning", 2,
         "max by (kind) (ddq_store_nodes_missing) > 0",
-        "a replica is out of sync or a Sentinel is down, so one more failure can stop the queue",
+        "a replica is out of sync or a Sentinel is down, so one more failure can stop the queue. "
+        "Without terms, a missing replica already stops QUORUM",
         "run `ddq store check` to find the node; unless it is sick, restart or replace it",
         fires={
             'ddq_store_nodes_missing{kind="replica", instance="a"}': constant(1),

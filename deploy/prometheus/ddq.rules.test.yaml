@@ -198,7 +198,8 @@ tests:
         instance: a
         severity: critical
       exp_annotations:
-        summary: A server cannot reach the store, and fails requests with UNAVAILABLE.
+        summary: A server cannot reach the store, or the store has a setting that can lose writes, so
+          requests fail with UNAVAILABLE.
         action: Read the reason at that server's `/readyz`, then check the store and the network.
         runbook: docs/OPERATIONS.md#what-to-alert-on
 - name: DdqStoreAway does not fire
@@ -209,6 +210,41 @@ tests:
   alert_rule_test:
   - eval_time: 15m
     alertname: DdqStoreAway
+    exp_alerts: []
+- name: DdqStorePartlyAway fires
+  interval: 15s
+  input_series:
+  - series: ddq_store_errors_total{reason="STORE_UNREACHABLE", instance="a"}
+    values: 0+1x60
+  - series: ddq_serving{instance="a"}
+    values: 1x60
+  - series: ddq_serving{instance="b"}
+    values: '0x60'
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqStorePartlyAway
+    exp_alerts:
+    - exp_labels:
+        severity: critical
+      exp_annotations:
+        summary: 'The servers are ready, but some topics keep failing: a Cluster shard is down, or a data
+          node has a setting that stops QUORUM and ALL.'
+        action: Run `ddq store check`, which names the node and the remedy.
+        runbook: docs/OPERATIONS.md#what-to-alert-on
+- name: DdqStorePartlyAway does not fire
+  interval: 15s
+  input_series:
+  - series: ddq_store_errors_total{reason="STORE_UNREACHABLE", instance="a"}
+    values: 0+1x60
+  - series: ddq_serving{instance="a"}
+    values: '0x60'
+  - series: ddq_store_errors_total{reason="STORE_UNREACHABLE", instance="b"}
+    values: 0x52 1x8
+  - series: ddq_serving{instance="b"}
+    values: 1x60
+  alert_rule_test:
+  - eval_time: 15m
+    alertname: DdqStorePartlyAway
     exp_alerts: []
 - name: DdqDown fires
   interval: 15s
@@ -250,9 +286,9 @@ tests:
     - exp_labels:
         severity: critical
       exp_annotations:
-        summary: The store rejects writes because fewer replicas are connected than its `min-replicas-to-write`
-          requires.
-        action: Restart or reconnect the replicas.
+        summary: Writes are rejected because too few replicas are in sync. On a store without terms, QUORUM
+          needs every data node.
+        action: Run `ddq store check` to find the node, and restart or reconnect it.
         runbook: docs/OPERATIONS.md#what-to-alert-on
 - name: DdqTooFewReplicas does not fire
   interval: 15s
@@ -305,6 +341,7 @@ tests:
         severity: warning
       exp_annotations:
         summary: A replica is out of sync or a Sentinel is down, so one more failure can stop the queue.
+          Without terms, a missing replica already stops QUORUM.
         action: Run `ddq store check` to find the node; unless it is sick, restart or replace it.
         runbook: docs/OPERATIONS.md#what-to-alert-on
 - name: DdqStoreNodeMissing does not fire

@@ -77,8 +77,20 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: A server cannot reach the store, and fails requests with UNAVAILABLE.
+      summary: A server cannot reach the store, or the store has a setting that can lose writes, so requests
+        fail with UNAVAILABLE.
       action: Read the reason at that server's `/readyz`, then check the store and the network.
+      runbook: docs/OPERATIONS.md#what-to-alert-on
+  - alert: DdqStorePartlyAway
+    expr: sum(increase(ddq_store_errors_total{reason="STORE_UNREACHABLE"}[2m]) and on (instance) ddq_serving
+      == 1) > 0
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: 'The servers are ready, but some topics keep failing: a Cluster shard is down, or a data
+        node has a setting that stops QUORUM and ALL.'
+      action: Run `ddq store check`, which names the node and the remedy.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqDown
     expr: up{job=~"ddq.*"} == 0
@@ -94,9 +106,9 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: The store rejects writes because fewer replicas are connected than its `min-replicas-to-write`
-        requires.
-      action: Restart or reconnect the replicas.
+      summary: Writes are rejected because too few replicas are in sync. On a store without terms, QUORUM
+        needs every data node.
+      action: Run `ddq store check` to find the node, and restart or reconnect it.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreFull
     expr: sum(increase(ddq_store_errors_total{reason=~"STORE_FULL"}[5m])) > 0
@@ -115,6 +127,7 @@ groups:
       severity: warning
     annotations:
       summary: A replica is out of sync or a Sentinel is down, so one more failure can stop the queue.
+        Without terms, a missing replica already stops QUORUM.
       action: Run `ddq store check` to find the node; unless it is sick, restart or replace it.
       runbook: docs/OPERATIONS.md#what-to-alert-on
   - alert: DdqStoreNodeSick

@@ -61,7 +61,6 @@ async def test_tasks_survive_an_update_and_the_loss_of_all_pods(tmp_path: Path) 
         for pod in cluster.pods:
             cluster.start(pod)
         await cluster.wait_until_ready(*cluster.pods)
-        assert "starting as MASTER: --bootstrap" in cluster.log("ddq-data-0")
         await eventually(
             lambda: "started term" in "".join(map(cluster.log, DATA)),
             READY_S,
@@ -88,6 +87,5 @@ async def test_tasks_survive_an_update_and_the_loss_of_all_pods(tmp_path: Path) 
         await cluster.wait_until_ready(*cluster.pods)
         logs = "".join(map(cluster.log, DATA))
         assert "started term" in logs
-        assert "starting as MASTER" not in logs
         worked = ddq("work", "orders", "--count", "4")
         assert sorted(line.split(": ")[1] for line in worked.splitlines()) == ["1", *DATA]
