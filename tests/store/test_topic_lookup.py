@@ -29,6 +29,9 @@ class Runner:
         self._all_s = all_s
         self.confirmed = []
 
+    def needs_every_node(self, level):
+        return level.mode is Durability.ALL
+
     async def run_registry(self, args, call, least=None):
         mode = (least or self.default).mode
         needed_s = self._all_s if mode is Durability.ALL else ROUND_TRIP_S

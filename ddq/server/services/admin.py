@@ -137,6 +137,9 @@ class AdminService:
                     hint = "is fixed at creation" if path == "shards" else "is not a topic setting"
                     problems.add("update_mask", f"path {path!r} {hint}")
         problems.raise_if_any()
+        if {*paths} <= {"durability", "fsync"} and _asks_for_fast(request):
+            # This change is a way out of an outage, so it cannot wait for the missing node.
+            call = replace(call, durable=False)
         topic = await self._load_usable(request.name, call)
         if request.HasField("expected_revision") and (request.expected_revision != topic.revision):
             raise RevisionMismatch(
@@ -424,6 +427,11 @@ async def _retry_if_changed(change: Callable[[], Awaitable[V]]) -> V:
         with contextlib.suppress(RevisionMismatch):
             return await change()
     return await change()
+
+
+def _asks_for_fast(request: pb.UpdateTopicRequest) -> bool:
+    is_named = "durability" in request.update_mask.paths
+    return is_named and request.settings.durability == task_pb2.DURABILITY_FAST
 
 
 def _copy_path(source: topic_pb2.TopicSettings, target: topic_pb2.TopicSettings, path: str) -> None:

@@ -156,6 +156,12 @@ class ScriptRunner:
         """Return the default durability of new topics."""
         return self._default
 
+    def needs_every_node(self, level: DurabilityLevel) -> bool:
+        """Return whether nothing is confirmed at this level while any one replica is down."""
+        if level.mode is Durability.QUORUM:
+            return self._router.nodes.replicas_count > 0 and not self._router.has_terms
+        return level.mode is Durability.ALL
+
     def request_memory_ms(self, topic: Topic, store_ms: int) -> int:
         """Return for how long before ``store_ms`` the topic's shards know every request's result.
 

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from ddq.errors import RollbackDetected, TopicChanged, TopicNotFound
+from ddq.errors import DdqError, NotEnoughReplicas, RollbackDetected, TopicChanged, TopicNotFound
 from ddq.store.pipeline.runner import Call, ScriptReply, ScriptRunner, TopicStaleError
 from ddq.store.registry.shard_settings import ShardAhead, ShardSettings
-from ddq.store.schema.keys import shard_id
+from ddq.store.schema.keys import ShardId, shard_id
 from ddq.task import Topic
 
 Args = Sequence[str | bytes | int]
@@ -71,8 +71,8 @@ class ShardScripts:
                 expects after the topic was deleted and recreated. Pass False if the script is meant
                 for exactly this topic and would harm a recreated topic.
             confirms_deletion: False trusts the master that the topic was deleted, without waiting
-                for replicas. If the default durability is ALL, a deletion cannot be confirmed while
-                a replica is down.
+                for replicas. If the default durability needs every node, a deletion cannot be
+                confirmed while a replica is down.
 
         Raises:
             TopicGoneError: the topic was deleted, and ``by_name`` is False.
@@ -90,8 +90,8 @@ class ShardScripts:
             try:
                 own = args(current) if callable(args) else args
                 return await self._runner.run_checked(current, shard, script, own, call)
-            except RollbackDetected:
-                if not await self._runner.is_given_up(current, shard, call):
+            except (RollbackDetected, NotEnoughReplicas) as error:
+                if not await self._is_outdated(current, shard, error, call):
                     raise
             except TopicStaleError:
                 pass
@@ -112,6 +112,17 @@ class ShardScripts:
         raise TopicChanged(
             f"the settings of topic {topic.name!r} keep changing during this request; try again"
         )
+
+    async def _is_outdated(self, topic: Topic, shard: ShardId, error: DdqError, call: Call) -> bool:
+        """Return whether the error concerns only an earlier version of the topic."""
+        if isinstance(error, RollbackDetected):
+            return await self._runner.is_given_up(topic, shard, call)
+        # The script did not run, so it could not notice a change to a weaker durability.
+        try:
+            seen = await self._topics.load(topic.name, replace(call, durable=False))
+        except DdqError:
+            return False
+        return seen is not None and seen.settings.durability != topic.settings.durability
 
     async def _seems_deleted(self, name: str, call: Call) -> bool:
         seen = await self._topics.load(name, replace(call, durable=False))

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from ddq.entropy import Clock, Entropy
 from ddq.errors import (
+    NotEnoughReplicas,
     RevisionMismatch,
     StoreMalformed,
     StoreUnreachable,
@@ -32,14 +33,15 @@ from ddq.store.schema.records import (
     printable,
     unpack_topic,
 )
-from ddq.task import Durability, Topic, TopicSettings
+from ddq.task import Topic, TopicSettings
 
 log = logging.getLogger(__name__)
 
 _COUNTER_FIELD = b"#"
+_UNCONFIRMED = (NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown)
 TAG_BYTES = 8
 ALL_REPLICAS_WAIT_S = 0.5
-"""If the default durability is ALL, how long a probe waits for all replicas before falling back."""
+"""How long a probe waits for all replicas before it falls back to the master alone."""
 LOOKUP_WAIT_S = 0.05
 """How long a topic lookup waits for all replicas. G14 allows a waiting worker only 250 ms."""
 
@@ -98,8 +100,8 @@ class TopicRegistry:
     async def _read(self, name: str, call: Call) -> bytes:
         """Return a topic's record, confirmed at the default durability or at the topic's own.
 
-        A default of ALL confirms nothing while a replica is down. The read then falls back to the
-        topic's own durability, so that FAST and QUORUM topics stay usable.
+        A default that needs every node confirms nothing while a replica is down. The read then
+        falls back to the topic's own durability, so that weaker topics stay usable.
         """
 
         async def read(call: Call, least: DurabilityLevel | None = None) -> bytes:
@@ -107,21 +109,18 @@ class TopicRegistry:
             return record or b""
 
         soon_s = asyncio.get_running_loop().time() + LOOKUP_WAIT_S
-        if (
-            self._runner.default.mode is Durability.ALL
-            and call.durable
-            and soon_s < call.deadline_s
-        ):
+        needs_all = self._runner.needs_every_node
+        if needs_all(self._runner.default) and call.durable and soon_s < call.deadline_s:
             try:
                 return await read(replace(call, deadline_s=soon_s))
-            except (StoreUnreachable, WriteOutcomeUnknown):
+            except _UNCONFIRMED:
                 seen = await read(call, FAST)
             own = (
                 DurabilityLevel.of(unpack_topic(name, seen).settings)
                 if seen
                 else self._runner.default
             )
-            if own.mode is not Durability.ALL and await read(call, own) == seen:
+            if not needs_all(own) and await read(call, own) == seen:
                 return seen
         return await read(call)
 
@@ -133,15 +132,14 @@ class TopicRegistry:
     async def probe(self, call: Call) -> None:
         """Give the store the current format. Raise DdqError unless it can serve this process.
 
-        If the default durability is ALL and the replicas do not confirm in time, the master's reply
-        is enough. While a replica is down the process must still start and serve FAST and QUORUM
-        topics, and no other process could do better. The fallback does not use QUORUM: on a store
-        where QUORUM is unsafe, a probe lost in a failover would be reported as a rollback.
+        If the default durability needs every node and the replicas do not confirm in time, the
+        master's reply is enough. While a replica is down, the process must still start, serve
+        weaker topics, and tell other callers which node is missing.
         """
         args: list[str | int] = ["open", "", "", 0, ""]
-        if self._runner.default.mode is Durability.ALL:
+        if self._runner.needs_every_node(self._runner.default):
             soon_s = asyncio.get_running_loop().time() + ALL_REPLICAS_WAIT_S
-            with suppress(StoreUnreachable, WriteOutcomeUnknown):
+            with suppress(*_UNCONFIRMED):
                 soon = replace(call, deadline_s=min(soon_s, call.deadline_s))
                 await self._runner.run_registry(args, soon)
                 return

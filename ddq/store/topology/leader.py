@@ -86,6 +86,17 @@ class TermSurvey:
         intact = [at for at, each in own.items() if each.stamp.lists(each.run_id)]
         return awaited(self.stamp.members, own, intact)
 
+    @property
+    def newest(self) -> str:
+        """Return the responding node that has the most recent data."""
+        own = self._of_this_store()
+
+        def recency(at: str) -> tuple[int, int, bool]:
+            stamp = own[at].stamp
+            return stamp.term, stamp.count, stamp.lists(own[at].run_id)
+
+        return max(own, key=recency, default="IP:PORT")
+
     def _of_this_store(self) -> dict[str, TermReport]:
         ids = {self.stamp.store, ""}
         return {_address(at): each for at, each in self.reports.items() if each.stamp.store in ids}
@@ -95,7 +106,7 @@ class TermSurvey:
         failures = "; ".join(f"{node}: {why}" for node, why in sorted(self.failures.items()))
         cause = "a failover is in progress; if that lasts, `ddq terms status` names the next step"
         if self.awaited:
-            cause = describe_wait(self.awaited)
+            cause = describe_wait(self.awaited, self.newest)
         elif not self.reports:
             cause = "no data node responds"
         return f"the store has no leader: {cause}{f' ({failures})' if failures else ''}"
@@ -107,22 +118,23 @@ class Terms:
     Attributes:
         stamp: the stamp that was last read; None before the first.
         awaited: the nodes that the store waited for when that was last known.
+        newest: the node with the most recent data at that time.
     """
 
     def __init__(self, connect: Callable[[Node], Connection]) -> None:
         self._connect = connect
         self.stamp: Stamp | None = None
         self.awaited: list[str] = []
+        self.newest = "IP:PORT"
 
     @property
     def wait(self) -> str:
         """Return a message that names the awaited nodes, or an empty string."""
-        return describe_wait(self.awaited) if self.awaited else ""
+        return describe_wait(self.awaited, self.newest) if self.awaited else ""
 
     def with_wait(self, message: str) -> str:
-        """Return an error's message, extended if it does not name each awaited node."""
-        named = message.partition("waits for")[2]
-        return message if all(at in named for at in self.awaited) else f"{message}; {self.wait}"
+        """Return an error's message, extended by the awaited nodes if it lacks them."""
+        return message if self.wait in message else f"{message}; {self.wait}"
 
     @property
     def is_on(self) -> bool:
@@ -143,9 +155,12 @@ class Terms:
     async def find_awaited(self) -> list[str]:
         """Query all members, and return the nodes without which no term can start."""
         members = self.members
-        awaited = (await self.survey(members, len(members))).awaited
-        self.awaited = awaited if self.is_on else []
-        return awaited
+        survey = await self.survey(members, len(members))
+        self._note_wait(survey)
+        return survey.awaited
+
+    def _note_wait(self, survey: TermSurvey) -> None:
+        self.awaited, self.newest = survey.awaited if self.is_on else [], survey.newest
 
     async def _ask(self, node: Node) -> TermReport:
         connection = self._connect(node)
@@ -190,7 +205,7 @@ class Terms:
             self.stamp = survey.stamp
         # A leader ends the survey early, so a node that it lacks may only have responded late.
         if not (self.is_on and survey.leader and survey.awaited):
-            self.awaited = survey.awaited if self.is_on else []
+            self._note_wait(survey)
         return survey
 
 

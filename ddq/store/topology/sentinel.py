@@ -104,11 +104,6 @@ class SentinelTopology:
         """Return the name under which the Sentinels monitor the master."""
         return self._name
 
-    @property
-    def listed_count(self) -> int:
-        """Return the number of Sentinels in the store's URL."""
-        return len(self._url.seeds)
-
     # Finding the master --------------------------------------------------------------------
 
     async def node_of(self, key: str, deadline_s: float) -> Node:  # noqa: ARG002 - see Topology
