@@ -44,7 +44,7 @@ def simulate(
     ] = None,
     durability: Annotated[Mode, typer.Option(help="Durability of the topic.")] = Mode.QUORUM,
     terms: Annotated[
-        bool, typer.Option(help="Without terms, no node restarts and lateness is not judged.")
+        bool, typer.Option(help="Without terms, no disk loses data and lateness is not judged.")
     ] = True,
     mutation: MutationName = "",
     stall: Annotated[

@@ -20,6 +20,9 @@ DEFAULTS_SHARE = 0.25
 """The share of the seeds that have the settings of a new deployment."""
 STORE_TIMEOUT_S = 5.0
 LONG_COPY_S = 25.0
+IN_RECOVERY = (
+    Moment.PROMOTION, Moment.FENCE, Moment.FENCE, Moment.TERM, Moment.COPY, Moment.LOADED,
+)  # fmt: skip
 
 
 class Card(NamedTuple):
@@ -43,10 +46,10 @@ SINGLES = (
     *_cards("pause one-way-cut slow-disk full-disk cut", leader=5, replica=1),
     *_cards("disk-stall dropped-links", leader=4, replica=1),
     *_cards("slow-disk", leader=4),
-    *_cards("empty-disk truncated-log", leader=2, replica=1),
+    *_cards("empty-disk truncated-log older-disk power-loss-everywhere", leader=2, replica=1),
     *_cards("failover failover-plain", leader=5),
     *_cards("no-inodes stop-guard kill-guard sentinel-crash", leader=1, replica=1),
-    *_cards("script-flush client-kill cable power-loss-everywhere", leader=1),
+    *_cards("script-flush client-kill cable", leader=1),
 )
 PROCESS_SINGLES = (
     *_cards("kill dropped-links lost-replies", server=1, active_scheduler=1),
@@ -56,19 +59,20 @@ BLOWS = (
     *_cards("failover-plain", leader=14),
     *_cards("failover", leader=8),
     *_cards("cut", leader=6),
-    *_cards("kill partition-host pause truncated-log", leader=3),
+    *_cards("kill partition-host pause truncated-log older-disk power-loss-everywhere", leader=3),
     *_cards("kill-host silent-host one-way-cut empty-disk restart-then-isolate", leader=1),
     *_cards("failover-lagging", replica=4),
     *_cards("promote", replica=2),
 )
 """The faults that depose a leader."""
 BESIDE = (
-    *_cards("kill truncated-log cut pause", leader=2, replica=2, successor=3),
+    *_cards("kill truncated-log older-disk cut pause", leader=2, replica=2, successor=3),
     *_cards("kill-host silent-host partition-host empty-disk", replica=1, successor=1),
     *_cards("one-way-cut slow-disk full-disk disk-stall dropped-links", leader=1, replica=1),
     *_cards("no-inodes stop-guard kill-guard sentinel-crash", leader=1, replica=1),
     *_cards("clock-jump stutter slow", leader=1, replica=1),
-    *_cards("script-flush client-kill cable power-loss-everywhere writes-rejected", leader=1),
+    *_cards("script-flush client-kill cable writes-rejected", leader=1),
+    *_cards("power-loss-everywhere", leader=3, replica=1),
     *_cards("partition-any cut-links", leader=3),
     *_cards("priorities", replica=1),
 )
@@ -148,7 +152,7 @@ def _draw_setup(rng: random.Random) -> Setup:
         hosts_count=rng.choice((3, 3, 3, 3, 3, 3, 5)),
         down_after_s=rng.choice((1.0, 1.0, 1.0, 1.0, 2.0)),
         leader_lease_s=rng.choice((1.0, 2.0)),
-        syncs_always=rng.random() < 0.3,
+        rewrites_copy=rng.random() < 0.3,
         shares_disk=rng.random() < 0.7,
     )
 
@@ -163,9 +167,6 @@ class _Dealer:
     def single(self) -> Round:
         cards = self._rng.choice((SINGLES, SINGLES, PROCESS_SINGLES))
         fault = self._fault(cards, self._rng.random(), None)
-        if fault.kind == "slow-disk" and self._rng.random() < 0.8:
-            # Only then does a slow disk block a node.
-            self.setup = replace(self.setup, syncs_always=True)
         return Round([fault])
 
     def failovers(self) -> Round:
@@ -288,6 +289,5 @@ class _Dealer:
         if way == "at its end":
             return replace(fault, begin_s=self._after(other))
         if way == "in its recovery" and other.target in HOSTS:
-            moments = (Moment.PROMOTION, Moment.FENCE, Moment.FENCE, Moment.TERM, Moment.COPY)
-            return replace(fault, after=rng.choice(moments))
+            return replace(fault, after=rng.choice(IN_RECOVERY))
         return fault

@@ -120,8 +120,8 @@ class Injection:
         is_active = self.fault.target == "active-scheduler"
         return (is_active and [*self._world.led_counts]) or _NAMES[self.fault.target]
 
-    def _pick(self, choices: Any) -> Any:
-        return choices[self.fault.pick % len(choices)]
+    def _pick(self, choices: Any, step: int = 1) -> Any:
+        return choices[self.fault.pick // step % len(choices)]
 
     def _scaled(self, choices: Any) -> Any:
         return choices[int(self.fault.strength * len(choices))]
@@ -129,8 +129,7 @@ class Injection:
     def _may_lose_data(self) -> bool:
         """Let only one node at a time lose data, as QUORUM requires."""
         for host, run_id in list(self._damaged.items()):
-            has_restarted = host.node.run_id != run_id or not host.node.has_write_error
-            if host.is_intact and has_restarted and not host.disk.is_full:
+            if host.node.run_id != run_id and host.is_intact and host.node.is_on_disk:
                 del self._damaged[host]
         if self._damaged.keys() <= {self._host}:
             self._damaged[self._host] = self._host.node.run_id
@@ -185,21 +184,29 @@ class Injection:
         self._kill_host()
 
     def _power_loss_everywhere(self) -> None:
+        """Cut the power of all hosts, or of all but one. The target's disk may lose data too."""
+        others = [host for host in self._world.hosts if host is not self._host]
+        spared = self._scaled(others) if self.fault.pick % 3 == 0 else None
+        self._detail, self.is_mild = f"except {spared.ip}" if spared else "", False
         for host in self._world.hosts:
-            host.node.process.kill()
-            host.sentinel.process.kill()
-            self._undo.callback(self._revive, host)
-        if self.fault.pick % 2 and self._may_lose_data():
-            self._truncate()
-
-    def _truncate(self) -> None:
-        folder, has_old_log = self._host.folder, self.fault.pick % 5 == 1
-        if not (has_old_log and folder.lose_copy(self._world.loop.now_s)):
-            folder.lose_last(2 * self.fault.strength)
+            if host is not spared:
+                host.node.process.kill()
+                host.sentinel.process.kill()
+                self._undo.callback(self._revive, host)
+        if self.fault.pick % 2 and self._world.setup.has_terms and self._may_lose_data():
+            self._pick((self._truncated_log, self._older_disk, self._empty_disk), 6)()
+            self._detail += f"{', and ' * bool(spared)}its disk loses data"
 
     def _truncated_log(self) -> None:
         self._kill()
-        self._truncate()
+        self._host.folder.lose_last(2 * self.fault.strength)
+
+    def _older_disk(self) -> None:
+        """Restore the data and the promise that the node had before one of its last promises."""
+        self._kill()
+        folder = self._host.folder
+        if images := folder.images[-2:]:
+            folder.data, folder.user = self._scaled([images[0], images[-1], images[-1]])
 
     def _empty_disk(self) -> None:
         self._kill()
@@ -258,8 +265,7 @@ class Injection:
         self._set(self._host.disk, sync_s=sync_s)
         self._detail = f"{sync_s:g} s for a sync"
         # A PING can wait for two syncs, and a Sentinel reconnects after half of down-after.
-        setup = self._world.setup
-        self.is_mild |= sync_s < min(0.5, setup.down_after_s / 4) or not setup.syncs_always
+        self.is_mild |= sync_s < min(0.5, self._world.setup.down_after_s / 4)
 
     def _full_disk(self) -> None:
         self.is_mild = False

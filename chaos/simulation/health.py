@@ -56,7 +56,7 @@ class Health:
 
     def is_slowed(self, host: Host) -> bool:
         """Return whether each write of a node waits for a slow disk."""
-        return self._world.setup.syncs_always and host.disk.sync_s > 0
+        return host.disk.sync_s > 0
 
     def being_promoted(self, within_s: float = math.inf) -> list[Host]:
         """Return the nodes whose promotion a Sentinel has ordered lately, and has yet to see."""
@@ -102,5 +102,5 @@ class Health:
         return host.is_open and host.node.process.runs
 
     def _is_prompt(self, host: Host) -> bool:
-        can_write = not host.disk.is_full and not host.node.has_write_error
+        can_write = not host.disk.is_full and host.node.is_on_disk
         return self._responds(host) and can_write and not self.is_slowed(host)

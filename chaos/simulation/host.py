@@ -36,6 +36,7 @@ _MOMENTS = {
     "promises": Moment.FENCE,
     "leads term": Moment.TERM,
     "begins a full copy": Moment.COPY,
+    "has loaded its copy": Moment.LOADED,
 }
 
 
@@ -51,9 +52,10 @@ class Host:
         own_id = ids.pop((ip, sentinel.PORT))
         self._sentinel_file = SentinelFile(own_id, nodes[0], nodes, ids, world.setup.down_after_s)
         self.config = {
-            "appendfsync": "always" if world.setup.syncs_always else "everysec",
+            "aof-use-rdb-preamble": "no" if world.setup.rewrites_copy else "yes",
             "min-replicas-to-write": str(len(world.ips) // 2),
         }
+        self.folder.source = None if nodes[0] == self.address else nodes[0]
         self.start_sentinel()
         self.start_node(is_first=True)
 
@@ -106,7 +108,7 @@ class Host:
         self.sentinel.listen()
 
     def start_node(self, *, is_first: bool = False) -> None:
-        """Start ``ddq node``. Without terms, the node follows the Sentinels without comparing."""
+        """Start ``ddq node``, or else a bare server in the role that its file gives it."""
         world, setup, name = self._world, self._world.setup, f"node {self.ip}"
         wall_s, tell = partial(world.wall_s, self.ip), partial(self._tell, name)
         setting = Setting(world.engine, self.folder, self.config, setup.copy_s, wall_s, tell)
@@ -119,14 +121,20 @@ class Host:
         self.guard = world.network.add(f"guard {self.ip}", self.ip)
         # The keeper ends the guard with the server.
         process.on_exit.append(lambda: self.guard.kill())  # noqa: PLW0108 - the guard is replaced
-        if is_first or not setup.has_terms:
-            master = self._sentinel_file.master if is_first else world.named.address
-            node.lineage = world if is_first else node.lineage
-            node.follow(None if master == self.address else master)
-            node.listen()
+        if is_first:
+            # The empty nodes then need no full copy.
+            node.lineage = world
         if setup.has_terms:
             self._joining = self._new_joining()
             self.guard.start(self._join(is_first=is_first))
+        elif is_first:
+            self._open_bare()
+        else:
+            node.process.later(START_S, self._open_bare)
+
+    def _open_bare(self) -> None:
+        self.node.follow(self.folder.source)
+        self.node.listen()
 
     def _new_joining(self) -> Joining:
         ips, directives = self._world.ips, Directives(DEFAULTS)
@@ -137,20 +145,20 @@ class Host:
             data=Path(self.ip),
             directives=directives,
             access=Access(directives, None, sentinels, (None, None)),
-            promise=term_of(self.folder.user),
+            stored_promise=term_of(self.folder.user) or 0,
         )
 
     async def _join(self, *, is_first: bool) -> None:
         joining, server = self._joining, _HiddenServer(self)
         if not is_first:
             await asyncio.sleep(START_S)
-            await joining.until_joinable(server, lambda: True)
-            await joining.prepare(server)
-            self.folder.user = self.node.config["masteruser"]
-            self.node.listen()
-            self.node.tell("opens its port")
-        elif self.node.source is None:
-            await joining.request_terms(server)
+        elif self.ip == self._world.ips[0]:
+            await joining.stamp_first(server)
+        await joining.until_joinable()
+        await joining.prepare(server)
+        self.folder.user = self.node.config["masteruser"]
+        self.node.listen()
+        self.node.tell("opens its port")
         await joining.guard(is_first=True)
 
     def replace_guard(self) -> None:

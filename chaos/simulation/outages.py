@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from chaos.simulation.health import Health
 from chaos.simulation.host import Host
 from chaos.simulation.outcome import Finding
+from chaos.simulation.store.valkey import REWRITE_SHARE
 from chaos.simulation.waits import (
     BLOCKING_S,
     CHOICE_S,
@@ -64,7 +65,9 @@ class Outages:
         self._lost_s = None
         # A copy that is in flight may be for a node that does not count, or be lost to the fault.
         count = self._health.needed_count - 1 + any(map(_is_copying, self._world.hosts))
-        self._copies_s = count * (self._world.setup.copy_s + COPY_START_S)
+        setup = self._world.setup
+        rewrite_s = REWRITE_SHARE * setup.copy_s * setup.rewrites_copy
+        self._copies_s = count * (setup.copy_s + rewrite_s + COPY_START_S)
 
     def check(self, *, works: bool) -> None:
         """Take in the present state of the store."""
@@ -133,4 +136,6 @@ class Outages:
 
 
 def _is_copying(host: Host) -> bool:
-    return host.node.process.is_alive and host.node.upstream.state in {"transfer", "loading"}
+    node = host.node
+    is_copying = node.upstream.state in {"transfer", "loading"} or node.rewrite is not None
+    return node.process.is_alive and is_copying

@@ -17,8 +17,15 @@ from chaos.simulation.setup import Setup
 
 LEAD_S = 0.01
 HOSTS = frozenset({"leader", "replica", "successor", "copier"})
-LOSING_DATA = frozenset({"empty-disk", "truncated-log", "full-disk", "restart-then-isolate"})
-_RESTARTING = {*LOSING_DATA, "kill", "kill-host", "silent-host", "power-loss-everywhere"}
+LOSING_DATA = frozenset({"empty-disk", "truncated-log", "older-disk", "restart-then-isolate"})
+_RESTARTING = {
+    *LOSING_DATA,
+    "kill",
+    "kill-host",
+    "silent-host",
+    "full-disk",
+    "power-loss-everywhere",
+}
 
 
 class Moment(StrEnum):
@@ -36,6 +43,8 @@ class Moment(StrEnum):
     """A leader has stamped a new term."""
     COPY = "copy"
     """A replica begins to receive a full copy."""
+    LOADED = "loaded"
+    """A replica has loaded its copy, which may not be on its disk yet."""
 
 
 class Fault(msgspec.Struct, frozen=True):

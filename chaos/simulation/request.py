@@ -6,7 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from chaos.simulation.draw import draw_plan
-from chaos.simulation.plan import Plan
+from chaos.simulation.plan import LOSING_DATA, Plan
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -42,8 +42,9 @@ class Request(msgspec.Struct, frozen=True):
         setup = replace(plan.setup, durability=self.durability, has_terms=self.has_terms)
         plan = replace(plan, setup=setup)
         if not self.has_terms:
-            # Such a node compares its data before it starts, which is not simulated.
-            plan = plan.only([f.number for r in plan.rounds for f in r.faults if not f.restarts])
+            # Only `ddq node` survives the loss of a disk.
+            faults = (fault for each in plan.rounds for fault in each.faults)
+            plan = plan.only([fault.number for fault in faults if fault.kind not in LOSING_DATA])
         return plan if self.faults is None else plan.only(self.faults)
 
     def replay(self, plan: Plan) -> str:

@@ -30,6 +30,7 @@ class Replica:
 
     Attributes:
         state: "online", or "wait_bgsave" before and during the transfer of a full copy.
+        disk_offset: the last offset that it has reported to be on its disk.
         periodic_offset: the offset in its last report of each second. FAILOVER needs such a
             report: a real report for WAIT stops short of the request for that report.
         heard_s: the time of its last report. In a transfer, when it could last take data.
@@ -42,6 +43,7 @@ class Replica:
     heard_s: float
     state: str = "online"
     offset: int = 0
+    disk_offset: int = 0
     periodic_offset: int = 0
 
 
@@ -107,7 +109,8 @@ class Downstream:
     def _begin_copy(self) -> None:
         node = self._node
         waiting = [each for each in self.replicas.values() if each.state != "online"]
-        if waiting and not self._receivers:
+        # A server has only one child process at a time.
+        if waiting and not self._receivers and not node.rewrite:
             self.copy_began_s, self._receivers = node.loop.now_s, waiting
             for replica in waiting:
                 replica.heard_s = node.loop.now_s
@@ -246,8 +249,9 @@ class Upstream:
 
     def acknowledge(self, *, is_periodic: bool = False) -> None:
         """Report the node's offset."""
+        node = self._node
         if self._end and self.state == "up":
-            self._end.send([("REPLCONF", self._node.data.offset, is_periodic)])
+            self._end.send([("REPLCONF", node.data.offset, node.is_on_disk, is_periodic)])
 
     def _receive(self, messages: list[Any]) -> None:
         node = self._node
@@ -292,8 +296,7 @@ class Upstream:
         node = self._node
         node.data, node.lineage, node.previous, self.state = data, lineage, (None, -1), "up"
         self.copied_offset = data.offset
-        node.folder.before_copy = node.folder.data, node.loop.now_s + node.copy_s
-        node.disk.write(node.process, 1)
+        node.store_copy()
         node.tell("has loaded its copy")
         node.receive(self._newest)
         if self._end is None or self._end.is_closed:

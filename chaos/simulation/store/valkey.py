@@ -10,7 +10,7 @@ from typing import Any
 
 from chaos.clusters.resp import ReplyError
 from chaos.simulation.machine.disk import Disk
-from chaos.simulation.machine.loop import Process
+from chaos.simulation.machine.loop import Process, Step
 from chaos.simulation.machine.network import Address, Network
 from chaos.simulation.store.engine import Engine, Entry, Script, script_of
 from chaos.simulation.store.protocol import NO_REPLY, OK, RETRY, Info, Server, Session, Words
@@ -18,12 +18,15 @@ from chaos.simulation.store.replication import Downstream, Upstream
 from ddq.store.schema.keys import TERM
 
 PORT = 6379
+REWRITE_SHARE = 0.5
+"""The duration of the rewrite after a full copy, as a share of that copy's duration."""
 CONFIG = {
     **dict.fromkeys(("masteruser", "masterauth", "requirepass", "cluster-announce-hostname"), ""),
     "save": "",
     "stop-writes-on-bgsave-error": "yes",
     "appendonly": "yes",
-    "appendfsync": "everysec",
+    "appendfsync": "always",
+    "aof-use-rdb-preamble": "yes",
     "maxmemory-policy": "noeviction",
     "min-replicas-to-write": "0",
     "min-replicas-max-lag": "2",
@@ -42,36 +45,26 @@ _ONE_COMMAND = script_of("return redis.pcall(unpack(ARGV))")
 
 @dataclass(slots=True)
 class Folder:
-    """What outlasts a node's process. A kill loses nothing, unless a fault calls a method here.
+    """What outlasts a node's process.
 
     Attributes:
         data: the append-only file.
-        user: the ``masteruser`` in ``node.conf``.
+        user, source: the ``masteruser`` and the ``replicaof`` in the configuration file.
         users: the ``aclfile``. ddq discards the users that CONFIG REWRITE stores.
-        before_copy: the file that predates the last full copy, and when its replacement is ready.
+        images: the data and the user just before each new promise was stored.
     """
 
     data: Entry = field(default_factory=Entry)
     user: str = ""
+    source: Address | None = None
     users: dict[str, set[str]] = field(default_factory=lambda: {"default": {*_DEFAULT_RULES}})
-    before_copy: tuple[Entry, float] | None = None
+    images: list[tuple[Entry, str]] = field(default_factory=list)
 
     def lose_last(self, duration_s: float) -> None:
-        """Lose the last writes of a killed node, which postpones up to 2 s behind a slow sync."""
+        """Lose the last writes of a killed node, as a disk does that has not really synced them."""
         until_s = self.data.at_s - duration_s
         while self.data.parent and self.data.at_s >= until_s:
             self.data = self.data.parent
-
-    def lose_copy(self, now_s: float) -> bool:
-        """Lose a killed node's copy and all later writes; return False if it is too late for that.
-
-        A server that rewrites its file after a copy acknowledges writes during that rewrite.
-        """
-        before, self.before_copy = self.before_copy, None
-        if before is None or now_s >= before[1]:
-            return False
-        self.data = before[0]
-        return True
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +93,8 @@ class Valkey(Server):
         lineage, previous: its replication id; the id before that, and the last offset under it.
         users: the ACL rules of each user.
         successor: the target of a running FAILOVER, and the timeout of its wait for that target.
+        rewrite: the end of the rewrite after a full copy. Until then the node acknowledges writes
+            for WAIT, although a restart would bring back the data from before the copy.
     """
 
     def __init__(
@@ -117,6 +112,8 @@ class Valkey(Server):
         self.previous: tuple[object, int] = (None, -1)
         self.successor: tuple[Address, float] | None = None
         self.has_write_error, self._paused_until_s = False, 0.0
+        self.rewrite: Step | None = None
+        self._appended = self.data
         self.upstream, self.downstream = Upstream(self), Downstream(self)
         process.later(int(run_id[:4], 16) / 0x10000, self._each_second, 1)
 
@@ -148,16 +145,40 @@ class Valkey(Server):
 
     def store_writes(self) -> None:
         """Append to the append-only file, and only then report to the master."""
-        folder, syncs = self.folder, self.config["appendfsync"] == "always"
-        if folder.data.content is not self.data.content:
+        syncs = self.config["appendfsync"] == "always"
+        if self._appended.content is not self.data.content:
             self.has_write_error = self.disk.is_full
             if self.has_write_error and syncs:
                 self._exit("cannot append a write")
                 return
             if not self.has_write_error:
                 self.disk.write(self.process, syncs)
-                folder.data = self.data
+                self._appended = self.data
+                if not self.rewrite:
+                    self.folder.data = self.data
             self.upstream.acknowledge()
+
+    @property
+    def is_on_disk(self) -> bool:
+        """Return whether a restart would find all writes that the node has acknowledged."""
+        return not (self.rewrite or self.has_write_error)
+
+    def store_copy(self) -> None:
+        """Put a loaded copy on disk. Only with the preamble does its file become the new base."""
+        self.disk.write(self.process, 1)
+        if self.config["aof-use-rdb-preamble"] == "no":
+            if self.rewrite:
+                self.rewrite.cancel()
+            self.rewrite = self.process.later(REWRITE_SHARE * self.copy_s, self._end_rewrite)
+
+    def _end_rewrite(self) -> None:
+        if not self.disk.replace_file(self.process):
+            self.rewrite = self.process.later(1.0, self._end_rewrite)
+            return
+        self.rewrite, self.folder.data = None, self._appended
+        self.tell("has its copy on disk")
+        self.upstream.acknowledge()
+        self._retry_waiting()
 
     def _exit(self, why: str) -> None:
         self.tell(f"exits, because it {why}")
@@ -181,6 +202,10 @@ class Valkey(Server):
 
     def _retry_all(self) -> None:
         for session in [each for each in self.sessions if each.pending]:
+            self.retry(session)
+
+    def _retry_waiting(self) -> None:
+        for session in [each for each in self.sessions if each.waits_until_s]:
             self.retry(session)
 
     # Scripts and keys
@@ -269,12 +294,15 @@ class Valkey(Server):
         """Serve a replica's whole handshake."""
         return self.downstream.admit(session, *handshake)
 
-    def do_replconf(self, session: Session, offset: int, is_periodic: object) -> object:
+    def do_replconf(
+        self, session: Session, offset: int, is_on_disk: bool, is_periodic: bool
+    ) -> object:
         """Serve a replica's report."""
         if replica := self.downstream.replicas.get(session):
             replica.offset, replica.heard_s = offset, self.loop.now_s
-            for waiting in [each for each in self.sessions if each.waits_until_s]:
-                self.retry(waiting)
+            if is_on_disk:
+                replica.disk_offset = offset
+            self._retry_waiting()
             if is_periodic:
                 replica.periodic_offset = offset
                 self._continue_failover()
@@ -285,9 +313,21 @@ class Valkey(Server):
         if self.source:
             return ReplyError("ERR WAIT cannot be used with replica instances.")
         count = sum(each.offset >= session.offset for each in self.downstream.online())
-        if count >= int(needed) or self.loop.now_s >= (session.waits_until_s or math.inf):
+        return self._wait(session, timeout_ms, count, is_enough=count >= int(needed))
+
+    def do_waitaof(self, session: Session, local: str, needed: str, timeout_ms: str) -> object:
+        """Serve WAITAOF. The reply leaves only after this instant's writes are stored."""
+        if self.source:
+            return ReplyError("ERR WAITAOF cannot be used with replica instances.")
+        own = int(self.is_on_disk)
+        count = sum(each.disk_offset >= session.offset for each in self.downstream.online())
+        is_enough = own >= int(local) and count >= int(needed)
+        return self._wait(session, timeout_ms, [own, count], is_enough=is_enough)
+
+    def _wait(self, session: Session, timeout_ms: str, reply: object, *, is_enough: bool) -> object:
+        if is_enough or self.loop.now_s >= (session.waits_until_s or math.inf):
             session.waits_until_s = None
-            return count
+            return reply
         if session.waits_until_s is None:
             timer = self.process.later(int(timeout_ms) / 1_000 or math.inf, self.retry, session)
             session.waits_until_s = timer.when_s
@@ -387,6 +427,7 @@ class Valkey(Server):
             master_failover_state=failover if self.successor else "no-failover",
             loading=int(upstream.state == "loading"),
             aof_enabled=1,
+            aof_rewrite_in_progress=int(self.rewrite is not None),
             paused_actions="write" if self.is_paused else "none",
             aof_last_write_status="err" if self.has_write_error else "ok",
             rdb_current_bgsave_time_sec=-1 if copy_began_s is None else int(now_s - copy_began_s),
@@ -442,13 +483,16 @@ class Valkey(Server):
         if verb == "SET":
             user = config["masteruser"]
             config.update(zip(words[::2], words[1::2], strict=True))
-            if config["masteruser"] != user:
+            if config["masteruser"] != user and not config["masteruser"].startswith("ddq-term-0"):
                 self.tell(f"promises {config['masteruser'].replace('ddq-term-', 'term ')}")
             self.downstream.count_good()
         elif verb == "REWRITE":
             if not self.disk.replace_file(self.process):
                 return ReplyError("ERR Rewriting config file: No space left on device")
-            self.folder.user = config["masteruser"]
+            folder = self.folder
+            if folder.user != config["masteruser"]:
+                folder.images.append((folder.data, folder.user))
+            folder.user, folder.source = config["masteruser"], self.source
         return OK
 
     def do_acl(self, _: Session, verb: str, user: str = "", *rules: str) -> object:

@@ -25,15 +25,11 @@ PLANS = {
     # The same holds for the other server.
     "7700076": singles(0, Setup(down_after_s=1.0), Fault("kill", "server", pick=1)),
     # A round that ends before its repair has not waited for a CPU.
-    "7700059": singles(
-        0, Setup(syncs_always=True), Fault("full-disk", "replica"), Fault("kill", "server")
-    ),
+    "7700059": singles(0, Setup(), Fault("full-disk", "replica"), Fault("kill", "server")),
     # A Sentinel points the replica at the new leader before the term's user exists there.
-    "6620420": singles(11, Setup(syncs_always=True), Fault("one-way-cut", begin_s=0.9)),
+    "6620420": singles(11, Setup(), Fault("one-way-cut", begin_s=0.9)),
     # The scheduler retries while the new leader still lacks a replica.
-    "88142090009": singles(
-        3, Setup(down_after_s=1.0, syncs_always=True), Fault("kill-host", begin_s=0.9)
-    ),
+    "88142090009": singles(3, Setup(down_after_s=1.0), Fault("kill-host", begin_s=0.9)),
     # A scheduler returns from a cut, and asks for the shard before it has subscribed to hints.
     "88142090031": singles(
         5,
@@ -62,7 +58,7 @@ PLANS = {
     # A Sentinel's late report on the former master counts as a report that the new master is down.
     "303204933": singles(
         3,
-        Setup(down_after_s=1.0, copy_s=0.1, syncs_always=True),
+        Setup(down_after_s=1.0, copy_s=0.1),
         Fault("slow-disk", strength=0.94, begin_s=0.11),
         Fault("cable", pick=1, number=1),
     ),
@@ -99,7 +95,7 @@ PLANS = {
     # The leader is cut off while one Sentinel names another node, so no election replaces it.
     "200007": storm(
         200007,
-        Setup(down_after_s=1.0, leader_lease_s=1.0, syncs_always=True),
+        Setup(down_after_s=1.0, leader_lease_s=1.0),
         Fault("failover-plain", pick=2113624936, begin_s=0.786, hold_s=1.321),
         Fault("failover-plain", pick=2113624936, begin_s=3.312, hold_s=1.678, number=1),
         Fault("cut", "successor", pick=2113624936, begin_s=4.89, hold_s=2.879, number=2),

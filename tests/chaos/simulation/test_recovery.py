@@ -10,7 +10,6 @@ from chaos.simulation.setup import Setup
 
 pytestmark = pytest.mark.long
 RUNBOOK = Setup(down_after_s=5.0, leader_lease_s=10.0)
-SYNCING = Setup(down_after_s=5.0, syncs_always=True)
 
 
 @pytest.fixture
@@ -25,15 +24,14 @@ def single(engine, tmp_path):
 
 
 def test_a_slow_leader_is_replaced_by_a_sentinel_on_another_disk(single):
-    outcome = single(SYNCING, "slow-disk", strength=0.5)
+    outcome = single(Setup(down_after_s=5.0), "slow-disk", strength=0.5)
     assert outcome.failovers_count == 1
     assert not [line for line in outcome.timeline if "sentinel 10.0.0.1 begins" in line.text]
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("setup", [RUNBOOK, SYNCING], ids=["everysec", "always"])
-def test_one_stall_below_down_after_deposes_no_leader(single, setup, seed):
-    assert not single(setup, "disk-stall", strength=0.99, seed=seed).failovers_count
+def test_one_stall_below_down_after_deposes_no_leader(single, seed):
+    assert not single(RUNBOOK, "disk-stall", strength=0.99, seed=seed).failovers_count
 
 
 @pytest.mark.parametrize("hosts_count", [3, 5])

@@ -84,7 +84,7 @@ def test_the_seeds_deal_every_card():
 def test_a_quarter_of_the_seeds_have_the_default_settings():
     setups = [draw_plan(seed).setup for seed in range(2_000)]
     defaults = (3, 5.0, Settings().leader_lease_ms / 1_000, False)
-    drawn = [(s.hosts_count, s.down_after_s, s.leader_lease_s, s.syncs_always) for s in setups]
+    drawn = [(s.hosts_count, s.down_after_s, s.leader_lease_s, s.rewrites_copy) for s in setups]
     assert 450 < drawn.count(defaults) < 550
 
 

@@ -10,9 +10,8 @@ The simulation is known to be simpler in these ways:
   second, not at once. No test here cuts a link; a pause stands for the cut.
 - A stalled disk stops a transfer at once. A real replica goes on until it next writes out 8 MB, and
   the sockets' buffers can take the rest of a small copy, after which the master lists it as online.
-- A stalled disk blocks the next write at once. With ``appendfsync everysec``, a real server first
-  postpones its writes for up to 2 s. The append-only file is never rewritten. A kill loses
-  postponed writes or a fresh copy only if a fault says so; see Folder.
+- A stalled disk blocks the next write at once, and a kill loses no write, also with ``appendfsync
+  everysec``. The append-only file is rewritten only after a copy, which takes a fixed time.
 - A jump of the clock changes TIME and causes TILT, but moves no timer. The real programs' timeouts
   and ages follow the wall clock, so a jump shortens or extends a CLIENT PAUSE, for example.
 - A Sentinel knows all nodes and Sentinels from the start, and does not crash in a coordinated
