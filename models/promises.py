@@ -70,8 +70,8 @@ PROMISES: tuple[Promise, ...] = (
     Promise(
         "G6",
         "bounded lateness",
-        "A due task is ready within 250 ms when healthy, and within leadership timeout + "
-        "settling time + 2 s after the store accepts writes at its durability again.",
+        "A due task is ready within 250 ms when healthy, and within leadership timeout + 2 s "
+        "after the store accepts writes at its durability again.",
         Scope.LINEAGE,
     ),
     Promise(
@@ -123,8 +123,7 @@ PROMISES: tuple[Promise, ...] = (
         "G14",
         "prompt delivery",
         "A ready task is delivered within 250 ms of a worker waiting for it when healthy, and "
-        "within leadership timeout + settling time + 2 s after the store accepts writes at its "
-        "durability again.",
+        "within leadership timeout + 2 s after the store accepts writes at its durability again.",
         Scope.LINEAGE,
     ),
     Promise(

@@ -13,8 +13,7 @@ class Bounds(msgspec.Struct):
             clock of the controller (the harness's process that records the history). If the run
             shows a smaller error, the checks use that.
         lateness_ms: how late any task may be without an excuse (G6, G14, G15).
-        recovery_ms: time to catch up after an outage: leadership timeout + 2 s, plus the settling
-            time on a store without terms.
+        recovery_ms: time to catch up after an outage: leadership timeout + 2 s.
         takeover_ms: time to catch up after a fault of a scheduler: leadership timeout + 1 s.
         search_nodes: how many partial orderings of one task's operations the search for a valid
             order (chaos/checker/search) may try before it gives up.

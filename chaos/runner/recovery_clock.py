@@ -45,8 +45,8 @@ STARTING = "a restarted node was starting"
 RETURNED = "a node returned"
 COPY = "too few nodes were in sync until a full copy ended"
 SLOW_MASTER = "the Sentinels promoted the node with the slow disk"
-TIMING_RULE = "the timing rule waited for all replicas"
-_RANKED = (SLOW_MASTER, FAILOVER, ORDERED, MASTER_DOWN, STARTING, COPY, RETURNED, TIMING_RULE)
+EVERY_NODE = "the store has no terms, and waited for every node"
+_RANKED = (SLOW_MASTER, FAILOVER, ORDERED, MASTER_DOWN, STARTING, COPY, RETURNED, EVERY_NODE)
 
 
 class RecoveryClock:
@@ -144,7 +144,7 @@ class RecoveryClock:
             try:
                 await cluster.wait_until_in_sync(_ANSWER_TIMEOUT_S)
             except ClusterError:
-                reasons.add(TIMING_RULE)
+                reasons.add(EVERY_NODE)
         elif self._has_passed(ELECTION_MS):
             # By now the guards must choose a leader without the Sentinels.
             reasons -= {MASTER_DOWN, STARTING}

@@ -63,8 +63,6 @@ EFFECTS: Mapping[str, Effect] = {
             "failpoint",
             "pause-until-replaced",
             "silent-host",
-            "pause-then-isolate",
-            "pause-then-pause",
             "partition-host",
             "packet-loss",
             "partition-short",
@@ -99,6 +97,7 @@ EFFECTS: Mapping[str, Effect] = {
             "returning-master",
             "full-disk",
             "disk-image",
+            "older-disk",
             "priorities",
             "stray-replica",
             "writes-rejected",
@@ -167,8 +166,7 @@ def term_changes(run: RunFacts) -> Iterator[Interval]:
 
 def _is_partition(fault: Window) -> bool:
     """Return whether a fault divides the store, and may leave schedulers on either side."""
-    divides = fault.kind.startswith("partition-") or fault.kind == "pause-then-isolate"
-    return divides and fault.target not in _NO_SCHEDULER
+    return fault.kind.startswith("partition-") and fault.target not in _NO_SCHEDULER
 
 
 def _until_failovers(run: RunFacts) -> Iterator[Interval]:

@@ -23,11 +23,8 @@ STORE_HEALTHY = "store_healthy"
 """A metric of the harness, 1 or 0, sampled twice a second."""
 USABLE_IN_PROCEDURE = "store_usable_in_procedure"
 """A metric like ``STORE_HEALTHY``, sampled while an operator's procedure is the only fault."""
-PROCEDURE_EXTRA_MS = 27_000
-"""How much longer a recovery may take during a procedure. A server may be restarted, and then wait
-17.8 s for a missing Sentinel; see docs/reference/timing-rule.md."""
-PROCEDURE_EXTRA_WITH_TERMS_MS = PROCEDURE_EXTRA_MS - 17_800
-"""With terms, no server waits for a Sentinel."""
+PROCEDURE_EXTRA_MS = 9_200
+"""How much longer a recovery may take during a procedure, in which a server may be restarted."""
 SAMPLES_APART_MAX_NS = 1_500 * MS
 """A longer gap between two samples does not count as healthy: the harness itself was stalled."""
 

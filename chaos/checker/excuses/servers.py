@@ -1,7 +1,7 @@
 """Excuses late deliveries to the workers of a server that cannot confirm writes.
 
-One server may be cut off from the master, or have to rule out an election, while the others confirm
-writes. Its shards then have no outage (writes.py), but its workers cannot get a lease.
+One server may be cut off from the master while the others confirm writes. Its shards then have no
+outage (writes.py), but its workers cannot get a lease.
 
 The evidence is a *stall*: during or soon after a fault, a caller kept writing and got no
 confirmation. A stall applies to the workers with the same first server. Clients can move to another

@@ -28,7 +28,6 @@ from chaos.checker.excuses.excuses import ALL_CAUSES
 from chaos.checker.excuses.intervals import Cause, Stage
 from chaos.checker.excuses.recovery import (
     PROCEDURE_EXTRA_MS,
-    PROCEDURE_EXTRA_WITH_TERMS_MS,
     recoveries,
     stalls_in_procedures,
 )
@@ -144,9 +143,8 @@ def _slow_recoveries(view: RunView, found: Found) -> None:
         view, found, recoveries(view.facts), limit_ms
     )
     if stalls := list(stalls_in_procedures(view.facts)):
-        extra_ms = PROCEDURE_EXTRA_WITH_TERMS_MS if view.run.terms else PROCEDURE_EXTRA_MS
         found.figures["recovery during an operator's procedure (ms)"] = _judge_stalls(
-            view, found, stalls, limit_ms + extra_ms
+            view, found, stalls, limit_ms + PROCEDURE_EXTRA_MS
         )
 
 

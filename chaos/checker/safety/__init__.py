@@ -11,7 +11,6 @@ from itertools import islice
 from chaos.checker.facts.nodes import sampled_nodes
 from chaos.checker.safety.copies import missing_copies
 from chaos.checker.safety.masters import wrong_masters
-from chaos.checker.safety.settling import early_confirmations
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
 from chaos.history.reader import Op
@@ -26,7 +25,7 @@ def broken_safety_rules(view: RunView) -> list[Anomaly]:
     if not nodes:
         return []
     writes = _replicated_writes(view)
-    rules = (wrong_masters, missing_copies, early_confirmations)
+    rules = (wrong_masters, missing_copies)
     return [anomaly for rule in rules for anomaly in islice(rule(view, nodes, writes), 1)]
 
 

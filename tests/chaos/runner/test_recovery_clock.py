@@ -83,7 +83,7 @@ async def test_each_postponement_has_a_name_and_a_limit(state, until_s, deadline
     [
         (ELECTING, True, FAILOVER),
         ({"ip": "ip1"}, True, recovery_clock.SLOW_MASTER),
-        ({}, False, recovery_clock.TIMING_RULE),
+        ({}, False, recovery_clock.EVERY_NODE),
     ],
 )
 async def test_a_round_that_stays_postponed_ends_before_its_deadline(state, has_terms, reason):
