@@ -24,7 +24,6 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
 
     async def run() -> bool:
         from ddq.store.runtime.checks import Finding  # noqa: PLC0415 - loaded when used
-        from ddq.store.runtime.checks.log_replay import examine_replay  # noqa: PLC0415
         from ddq.store.runtime.checks.passwords import (  # noqa: PLC0415
             examine_files,
             examine_passwords,
@@ -38,17 +37,14 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
             timeout_s = settings.store_timeout_ms / MS_PER_SECOND
             unprotected = await examine_passwords(url, topology, timeout_s)
             unprotected += await examine_files(topology, timeout_s)
-            replay = await examine_replay(url, topology, timeout_s)
             too_new = await examine_format(topology, timeout_s)
         findings = [*too_new, *examination.findings, *examination.risks]
-        findings += [each for each in replay if not each.advisory]
-        doubts = [*examination.warnings, *(each for each in replay if each.advisory)]
         for reason in examination.masters_away:
             remedy = "bring it back, and check again"
             findings.append(
                 Finding("a master of the Cluster", reason, "its settings are not known", remedy)
             )
-        warnings = [*doubts, *unprotected]
+        warnings = [*examination.warnings, *unprotected]
         for warning in warnings:
             typer.echo(f"warning: {warning}", err=json)
         if json:
@@ -71,7 +67,7 @@ def check(settings: Settings, store: StoreLocation, json: Json = False) -> None:
             for finding in findings:
                 say(str(finding))
             if not findings:
-                caveat = ", apart from the warnings" if doubts else ""
+                caveat = ", apart from the warnings" if examination.warnings else ""
                 say(f"The store's configuration supports the requested durability{caveat}.")
         return not findings
 

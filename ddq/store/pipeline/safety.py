@@ -16,6 +16,7 @@ from math import inf
 from ddq.errors import StoreUnreachable
 from ddq.store.barrier import DataNodes
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
+from ddq.store.pipeline.log_replay import UNSEEN, replay_danger
 from ddq.store.reply_errors import error_code
 from ddq.store.topology import Node, Topology, info_fields
 from ddq.store.topology.master import OPEN_TIMEOUT_S, is_from_replica
@@ -34,8 +35,8 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 5.0
 UNSAFE_INTERVAL_S = 1.0
 """Between the readings of an unsafe node."""
-HIDDEN_INTERVAL_S = 120.0
-"""Between the readings of a node without CONFIG: a provider may log each denied command."""
+DENIED_INTERVAL_S = 120.0
+"""Between queries that a node may deny, and log: CONFIG on a managed store, and ACL DRYRUN."""
 
 _READ = (("CONFIG", "GET", "masteruser", *(each.name for each in UNSAFE_SETTINGS)), ("INFO",))
 _TRY_WAITAOF = ("WAITAOF", 0, 0, 1)
@@ -70,6 +71,13 @@ class Safety:
         self._readings: dict[Node, Reading] = {}
         self._groups: dict[Node, frozenset[Node]] = {}
         """Each master with its replicas."""
+        self._replay_checks: dict[Node, tuple[str, float]] = {}
+        """For each node whose default user passed: its process, and when to ask again."""
+
+    @property
+    def has_dangers(self) -> bool:
+        """Return whether any node was unsafe when it was last read."""
+        return any(reading.dangers for reading in self._readings.values())
 
     def wrap(self, connection: Connection, master: Node) -> SafeConnection:
         """Return the connection to use for QUORUM and ALL."""
@@ -112,11 +120,26 @@ class Safety:
         dangers = [each.danger(config) for each in hazards]
         if APPENDONLY not in hazards and _lacked_log(before) and _is_rewriting(info):
             dangers.append(_FIRST_LOG)
-        interval_s = CHECK_INTERVAL_S if shows_config(config) else HIDDEN_INTERVAL_S
+        dangers += await self._of_default_user(node, config, info, timeout_s)
+        interval_s = CHECK_INTERVAL_S if shows_config(config) else DENIED_INTERVAL_S
         due_s = loop.time() + (UNSAFE_INTERVAL_S if dangers else interval_s)
         reading = Reading(config, tuple(dangers), due_s)
         self._record(node, reading)
         return reading, replies
+
+    async def _of_default_user(
+        self, node: Node, config: Mapping[str, str], info: Mapping[str, str], timeout_s: float
+    ) -> list[Danger]:
+        run_id, now_s = info.get("run_id", ""), asyncio.get_running_loop().time()
+        checked_id, due_s = self._replay_checks.get(node, ("", -inf))
+        if run_id == checked_id and now_s < due_s:
+            return []
+        danger = await replay_danger(self._topology, node, config, info, timeout_s)
+        if danger and danger is not UNSEEN:
+            return [danger]
+        if not APPENDONLY.is_in(config):
+            self._replay_checks[node] = run_id, now_s + DENIED_INTERVAL_S
+        return []
 
     def _record(self, node: Node, reading: Reading) -> None:
         before = self._readings.get(node, _UNREAD).dangers

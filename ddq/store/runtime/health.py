@@ -28,7 +28,7 @@ SETTINGS_INTERVAL_S = 120.0
 SETTINGS_RETRY_S = 2.0
 """Between checks of the settings while the process is not ready."""
 GUARD_RETRY_S = 10.0
-"""The same while a ready process rejects QUORUM and ALL because it has seen a replica."""
+"""The same while a ready process rejects QUORUM and ALL."""
 NODES_INTERVAL_S = 5.0
 SICKNESS_INTERVAL_S = 30.0
 """Each survey opens two connections to every data node, in every process."""
@@ -52,6 +52,7 @@ async def watch_store(
         group.create_task(watcher.watch_settings(), name="ddq store settings")
         group.create_task(_watch_sickness(store), name="ddq sick nodes")
         group.create_task(migrate_all(store), name="ddq migrations")
+        group.create_task(store.router.safety.watch_replicas(), name="ddq safety of replicas")
         if nodes.replicas_count:
             count = partial(count_missing_replicas, topology, nodes)
             group.create_task(_watch_nodes(store, "replica", count), name="ddq replicas")
@@ -116,7 +117,8 @@ class _Watcher:
     def _settings_interval_s(self) -> float:
         if not self._serving:
             return SETTINGS_RETRY_S
-        is_rejecting = self._store.router.single_node.rejection
+        router = self._store.router
+        is_rejecting = router.single_node.rejection or router.safety.has_dangers
         return GUARD_RETRY_S if is_rejecting else SETTINGS_INTERVAL_S
 
     async def _try(self, check: Callable[[], Awaitable[None]]) -> None:
@@ -137,10 +139,16 @@ class _Watcher:
         examination = await examine_store(self._store)
         findings = examination.findings
         for finding in findings if findings != self._findings else ():
-            log.error("the store can lose confirmed writes: %(finding)s", {"finding": finding})
+            log.error(
+                "the check of the store's configuration fails: %(finding)s", {"finding": finding}
+            )
         self._findings = findings
         self._warn((*examination.risks, *examination.warnings))
-        is_ok = not findings or is_warning(self._store.settings, findings)
+        # The other shards of a Cluster still confirm writes.
+        may_serve = (
+            is_warning(self._store.settings) or self._store.router.topology.kind == "cluster"
+        )
+        is_ok = not any(each.fatal or not may_serve for each in findings)
         self._health.report("store settings", None if is_ok else "; ".join(map(str, findings)))
         if is_ok != self._settings_ok:
             self._settings_ok = is_ok

@@ -8,7 +8,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 
 from ddq.config import MS_PER_SECOND, Settings, StartupError
@@ -16,7 +16,7 @@ from ddq.config_loader import check_settings
 from ddq.errors import DdqError, NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import DataNodes
 from ddq.store.pipeline.runner import Call
-from ddq.store.runtime.checks import Examination, Finding, examine
+from ddq.store.runtime.checks import Examination, examine
 from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.topology import StoreUrl, StoreUrlError, open_topology, parse_store_url
@@ -163,12 +163,12 @@ async def _check(store: Store, url: StoreUrl) -> None:
         StartupError: it cannot run ddq with these settings.
         DdqError: it does not answer, or confirms nothing for now.
     """
-    await _check_settings(store, url)
-    await store.topics.probe(store_call(store))
+    can_confirm = await _check_settings(store, url)
+    await store.topics.probe(replace(store_call(store), durable=can_confirm))
 
 
-async def _check_settings(store: Store, url: StoreUrl) -> None:
-    """Reject a store that would not keep what it confirms.
+async def _check_settings(store: Store, url: StoreUrl) -> bool:
+    """Return whether the store can confirm writes, unless that ends or delays the start.
 
     Raises:
         StartupError: the store cannot run ddq with these settings.
@@ -180,17 +180,20 @@ async def _check_settings(store: Store, url: StoreUrl) -> None:
             "the check of the store's configuration warns: %(finding)s", {"finding": warning}
         )
     if not examination.findings:
-        return
+        return True
     said = "".join(f"\n  {finding}" for finding in examination.findings)
-    if is_warning(store.settings, examination.findings):
-        log.warning(
-            "the store at %(store)s can lose confirmed writes:%(findings)s",
-            {"store": url, "findings": said},
-        )
-        return
     if any(finding.fatal for finding in examination.findings):
         raise StartupError(f"the store at {url} cannot be used with these settings:{said}")
-    raise StoreUnreachable(f"it cannot confirm writes at QUORUM or ALL:{said}")
+    if not is_warning(store.settings):
+        raise StoreUnreachable(f"it can lose writes, so none is confirmed at QUORUM or ALL:{said}")
+    log.warning(
+        "the store at %(store)s can lose writes, so none is confirmed at QUORUM or ALL until this "
+        "is fixed:%(findings)s",
+        {"store": url, "findings": said},
+    )
+    # A connection checks only its own master, and the first request must not come before this.
+    await store.router.safety.read_replicas()
+    return False
 
 
 async def examine_store(store: Store) -> Examination:
@@ -211,10 +214,8 @@ async def examine_store(store: Store) -> Examination:
     return examination
 
 
-def is_warning(settings: Settings, findings: Iterable[Finding] = ()) -> bool:
-    """Return whether the findings are only logged."""
-    if any(finding.fatal for finding in findings):
-        return False
+def is_warning(settings: Settings) -> bool:
+    """Return whether a process may serve although QUORUM and ALL are not confirmed."""
     return settings.durability == "fast" or not settings.store_checks
 
 

@@ -9,11 +9,13 @@ from dataclasses import dataclass, field, replace
 from ddq.config import Settings
 from ddq.errors import StoreUnreachable
 from ddq.store.barrier import DataNodes
+from ddq.store.connection import NotSentError, ReplyLostError
+from ddq.store.pipeline.log_replay import UNSEEN, replay_danger
 from ddq.store.pipeline.single_node import replica_evidence
 from ddq.store.runtime.checks.cluster import of_arriving, of_cluster_node, of_masters_count
 from ddq.store.runtime.checks.commands import of_failover_commands
 from ddq.store.runtime.checks.findings import Examination, Finding
-from ddq.store.runtime.checks.node_settings import of_managed_node, of_node, of_priorities
+from ddq.store.runtime.checks.node_settings import of_node, of_priorities
 from ddq.store.runtime.checks.queries import (
     arriving_slots,
     attached_replicas,
@@ -21,7 +23,6 @@ from ddq.store.runtime.checks.queries import (
     query,
     query_each,
     read_config,
-    shows_config,
 )
 from ddq.store.runtime.checks.replicas import (
     ReplicaSet,
@@ -50,6 +51,7 @@ from ddq.store.runtime.checks.terms import of_terms
 from ddq.store.sickness import Sickness
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
 from ddq.store.topology.replica_links import replica_lags_s
+from ddq.store.unsafe_settings import shows_config
 
 
 @dataclass(slots=True)
@@ -94,8 +96,9 @@ async def _examine(
     sentinels: tuple[SentinelSettings, ...],
     deadline_s: float,
 ) -> Examination:
+    silent = topology.silent_sentinels if isinstance(topology, SentinelTopology) else {}
     masters = await topology.masters(deadline_s)
-    examiner = _Examiner(topology, nodes, settings, sentinels, len(masters), deadline_s)
+    examiner = _Examiner(topology, nodes, settings, sentinels, silent, len(masters), deadline_s)
     found = await query_each(map(examiner.examine, masters))
     shards = [each for each in found if isinstance(each, _Shard)]
     away = [each for each in found if isinstance(each, StoreUnreachable)]
@@ -120,6 +123,7 @@ class _Examiner:
     nodes: DataNodes
     settings: Settings
     sentinels: tuple[SentinelSettings, ...]
+    silent_sentinels: Mapping[Node, str]
     masters_count: int
     deadline_s: float
 
@@ -147,7 +151,8 @@ class _Examiner:
             # As the finding will advise. For a store without replicas the remedy would be to
             # switch min-replicas-to-write off, which protects this one.
             nodes = DataNodes(1 + len(replicas))
-        config = await read_config(topology, master, deadline_s)
+        config = await read_config(topology, master, info, deadline_s)
+        findings += await self._of_default_user(master, config, info)
         addresses: tuple[Node, ...] = ()
         if nodes.addresses or topology.kind == "sentinel":
             addresses = await addresses_as_replica(master, config, info, attached)
@@ -190,8 +195,9 @@ class _Examiner:
             if node != found.master or sick[node].sickness is Sickness.NO_WRITES
         )
         findings = of_sick(sick, down_nodes(sentinels))
-        findings += of_replicas(replace(found, sick=hindering), nodes, self.settings)
-        findings += of_failover(sentinels, {}, working, nodes, sick=sick.keys())
+        found = replace(found, sick=hindering, has_terms=bool(members))
+        findings += of_replicas(found, nodes, self.settings)
+        findings += of_failover(sentinels, self.silent_sentinels, working, nodes, sick=sick.keys())
         listed = members or {Node(*address) for address in nodes.addresses}
         for node, info in survey.infos.items():
             if info.get("role") != "master":
@@ -199,6 +205,16 @@ class _Examiner:
                     node, info, listed or survey.infos, stops_writes=bool(listed)
                 )
         return findings
+
+    async def _of_default_user(
+        self, node: Node, config: Mapping[str, str], info: Mapping[str, str]
+    ) -> list[Finding]:
+        timeout_s = self.deadline_s - asyncio.get_running_loop().time()
+        try:
+            danger = await replay_danger(self.topology, node, config, info, timeout_s)
+        except (NotSentError, ReplyLostError) as error:
+            raise StoreUnreachable(f"cannot read the settings of {node}: {error}") from error
+        return [Finding(str(node), *danger, advisory=danger is UNSEEN)] if danger else []
 
     async def _of_commands(
         self, master: Node, info: Mapping[str, str], nodes: DataNodes
@@ -223,8 +239,10 @@ class _Examiner:
 
     async def _read_replicas(self, shard: _Shard, replicas: list[Node]) -> None:
         async def read(node: Node) -> tuple[dict[str, str], list[Finding]]:
-            config = await read_config(self.topology, node, self.deadline_s)
-            return config, await self._of_failover_commands(node, is_master=False)
+            info = info_fields(await query(self.topology, node, ("INFO",), self.deadline_s))
+            config = await read_config(self.topology, node, info, self.deadline_s)
+            findings = await self._of_default_user(node, config, info)
+            return config, findings + await self._of_failover_commands(node, is_master=False)
 
         for node, found in zip(replicas, await query_each(map(read, replicas)), strict=True):
             if isinstance(found, StoreUnreachable):
@@ -246,10 +264,7 @@ class _Examiner:
     ) -> list[Finding]:
         findings = []
         for node, config in configs.items():
-            if shows_config(config):
-                findings += of_node(node, config, nodes, self.settings)
-            else:
-                findings += of_managed_node(self.topology.kind, node, config, nodes)
+            findings += of_node(node, config, nodes, self.topology.kind)
             if self.topology.kind == "cluster":
                 findings += of_cluster_node(node, config, nodes, self.masters_count)
         name = "replica-priority"

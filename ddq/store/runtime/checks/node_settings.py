@@ -4,138 +4,73 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ddq.config import Settings
 from ddq.store.barrier import DataNodes
 from ddq.store.runtime.checks.findings import Finding
-from ddq.store.runtime.checks.server_settings import HAZARDS, NEEDS_RESTART
+from ddq.store.runtime.checks.server_settings import MILD_HAZARDS
 from ddq.store.term import PRIORITY_MARK
 from ddq.store.topology import Node
+from ddq.store.unsafe_settings import (
+    APPENDONLY,
+    config_set,
+    has_terms,
+    hazards_in,
+    shows_config,
+    unsafe_in,
+)
 
-MAX_LAG_S = 2
-
-
-def config_set(name: str, value: object) -> str:
-    """Return the advice to change a node's setting so that it survives a restart."""
-    if name in NEEDS_RESTART:
-        return f"set `{name} {value}` in the node's configuration file, and restart the node"
-    return f"CONFIG SET {name} {value}, and set it in the node's configuration file"
-
-
-def of_managed_node(
-    kind: str, node: Node, config: Mapping[str, str], nodes: DataNodes
-) -> list[Finding]:
-    """Check what a node without CONFIG shows, and name the rest."""
-    wanted = {
-        "appendonly": "yes",
-        "maxmemory-policy": "noeviction",
-        "appendfsync": "everysec or always",
-    }
-    wanted = {name: value for name, value in wanted.items() if name not in config}
-    if nodes.replicas_count:
-        wanted |= {
-            "min-replicas-to-write": str(nodes.majority_replicas_count),
-            "min-replicas-max-lag": str(MAX_LAG_S),
-            "repl-diskless-sync-delay": "0",
-            "replica-priority": "equal on all nodes",
-        }
-    if kind == "cluster":
-        wanted["cluster-node-timeout"] = "at least ddq's --down-after-ms"
-    names = ", ".join(f"{name} ({value})" for name, value in wanted.items())
-    findings = [
-        Finding(
-            str(node), f"cannot verify {names}", "neither CONFIG GET nor INFO shows them",
-            "check them in the provider's settings", advisory=True,
-        )
-    ]  # fmt: skip
-    if (policy := config.get("maxmemory-policy", "noeviction")) != "noeviction":
-        remedy = "set it to noeviction in the provider's settings"
-        findings.append(
-            Finding(str(node), f"maxmemory-policy is {policy}", "the store may evict keys", remedy)
-        )
-    if config.get("appendonly") == "no":
-        # Many providers offer replicas instead of an AOF. Sentinel does not keep a master that
-        # restarts empty from erasing its replicas.
-        replicated = nodes.replicas_count > 0 and kind != "sentinel"
-        findings.append(
-            Finding(
-                str(node), "appendonly is no",
-                "a restart loses all writes since the last snapshot, unless a replica takes over",
-                "enable AOF persistence, or rely on replicas and the provider's automatic failover",
-                advisory=replicated,
-            )
-        )  # fmt: skip
-    return findings
+_ESSENTIAL = {"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}
 
 
 def of_node(
-    node: Node, config: Mapping[str, str], nodes: DataNodes, settings: Settings
+    node: Node, config: Mapping[str, str], nodes: DataNodes, kind: str = "sentinel"
 ) -> list[Finding]:
-    """Check the settings of a node that has CONFIG."""
-    wanted: list[tuple[str, tuple[str, ...], str]] = [
-        ("appendonly", ("yes",), "a restart loses all writes since the last snapshot"),
-        (
-            "maxmemory-policy",
-            ("noeviction",),
-            "the store may evict tasks and leases when its memory is full",
-        ),
-    ]
-    syncs = ("always",) if settings.fsync else ("always", "everysec")
-    wanted.append(
-        ("appendfsync", syncs, "writes reach the disk later than the durability promises")
-    )
-    if nodes.replicas_count == 0:
-        wanted.append(
-            (
-                "min-replicas-to-write",
-                ("0",),
-                "every write is rejected, because there are no replicas",
-            )
-        )
-    else:
-        enough = str(nodes.majority_replicas_count)
-        wanted += [
-            (
-                "min-replicas-to-write", (enough,),
-                "a master that is cut off accepts writes, or a healthy master rejects them",
-            ),
-            (
-                "repl-diskless-sync-delay", ("0",),
-                "a returning replica lacks data for that long, and may be promoted without it",
-            ),
-        ]  # fmt: skip
-    findings = [
-        Finding(
-            str(node), f"{name} is {config[name]}", why,
-            config_set(name, values[0]),
-        )
-        for name, values, why in wanted
-        if name in config and config[name] not in values
-    ]  # fmt: skip
-    lag = config.get("min-replicas-max-lag", "")
-    if nodes.replicas_count and lag.isdecimal() and not 1 <= int(lag) <= MAX_LAG_S:
-        findings.append(
+    """Check the settings that a node shows.
+
+    Args:
+        kind: of the topology.
+    """
+    where, has_replicas = str(node), nodes.replicas_count > 0
+    unsafe = unsafe_in(config, has_replicas=has_replicas, kind=kind)
+    findings = [Finding(where, *each.danger(config)) for each in unsafe]
+    if not shows_config(config):
+        return findings + _of_managed_node(where, config, needs_log=APPENDONLY in unsafe)
+    for each in hazards_in(MILD_HAZARDS, config, has_replicas=has_replicas):
+        findings.append(Finding(where, *each.danger(config), advisory=True))
+    return findings + _of_min_replicas(where, config, nodes)
+
+
+def _of_managed_node(where: str, config: Mapping[str, str], *, needs_log: bool) -> list[Finding]:
+    """Name the settings that a node without CONFIG hides."""
+    hidden = (f"{name} ({value})" for name, value in _ESSENTIAL.items() if name not in config)
+    if APPENDONLY.is_in(config) and not needs_log:
+        return [
             Finding(
-                str(node), f"min-replicas-max-lag is {lag}",
-                "an unreachable replica counts as connected for that many seconds",
-                config_set("min-replicas-max-lag", MAX_LAG_S),
+                where, "appendonly is no", f"{APPENDONLY.why}, unless a replica takes over",
+                "enable AOF persistence, or rely on replicas and the provider's automatic failover",
+                advisory=True,
             )
-        )  # fmt: skip
-    return findings + of_hazards(node, config, has_replicas=nodes.replicas_count > 0)
-
-
-def of_hazards(node: Node, config: Mapping[str, str], *, has_replicas: bool) -> list[Finding]:
-    """Report the values in HAZARDS. None of them stops a server or a scheduler."""
-    has_terms = config.get("masteruser", "").startswith("ddq-term-")
-    has = {None: True, "replicas": has_replicas, "terms": has_terms}
+        ]  # fmt: skip
     return [
         Finding(
-            str(node), f"{each.name} is {config[each.name]}", each.why,
-            "; ".join(filter(None, [config_set(each.name, each.safe), each.repair])),
-            advisory=each.response == "warn", risk=each.response != "warn",
+            where, f"cannot verify {', '.join(hidden)}", "neither CONFIG GET nor INFO shows them",
+            "check them in the provider's settings", advisory=True,
         )
-        for each in HAZARDS
-        if has[each.needs] and each.is_in(config)
     ]  # fmt: skip
+
+
+def _of_min_replicas(where: str, config: Mapping[str, str], nodes: DataNodes) -> list[Finding]:
+    """Check that a master accepts writes if, and only if, it has enough replicas."""
+    name, enough = "min-replicas-to-write", nodes.majority_replicas_count
+    if not config.get(name, "").isdecimal():
+        return []
+    count, found, remedy = int(config[name]), f"{name} is {config[name]}", config_set(name, enough)
+    if count > (enough if has_terms(config) else nodes.replicas_count):
+        why = "the master rejects writes that enough replicas could confirm"
+        return [Finding(where, found, why, remedy, risk=True)]
+    if count < enough:
+        why = "a master that is cut off keeps accepting FAST writes, and loses them"
+        return [Finding(where, found, why, remedy, advisory=True)]
+    return []
 
 
 def of_priorities(priorities: Mapping[Node, str]) -> list[Finding]:
@@ -147,8 +82,8 @@ def of_priorities(priorities: Mapping[Node, str]) -> list[Finding]:
     return [
         Finding(
             "replica-priority", f"differs or is 0: {said}",
-            "the preferred replica is promoted even if it lacks writes that other replicas have",
+            "the preferred replica is promoted even if it is behind, which loses more FAST writes",
             "CONFIG SET replica-priority 100 on every data node, and set it in their "
-            "configuration files",
+            "configuration files", advisory=True,
         )
     ]  # fmt: skip

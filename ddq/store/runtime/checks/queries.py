@@ -11,9 +11,10 @@ from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.reply_errors import error_code
 from ddq.store.runtime.checks.server_settings import QUERIED
-from ddq.store.topology import Node, Topology, importing_slots, info_fields
+from ddq.store.topology import Node, Topology, importing_slots
 from ddq.store.topology.master import ask_role
 from ddq.store.topology.query_connection import QueryConnection
+from ddq.store.unsafe_settings import settings_of
 
 T = TypeVar("T")
 
@@ -72,23 +73,11 @@ async def find_data_nodes(topology: Topology, timeout_s: float) -> list[Node]:
     return nodes
 
 
-async def read_config(topology: Topology, node: Node, deadline_s: float) -> dict[str, str]:
-    """Return the settings that a node shows through CONFIG or, failing that, INFO."""
-    reply = await query(topology, node, ("CONFIG", "GET", *QUERIED), deadline_s)
-    words = [word.decode(errors="replace") for word in reply] if isinstance(reply, list) else []
-    config = dict(zip(words[::2], words[1::2], strict=True))
-    if not {"appendonly", "maxmemory-policy"} <= config.keys():
-        info = info_fields(await query(topology, node, ("INFO",), deadline_s))
-        if "aof_enabled" in info:
-            config["appendonly"] = "no" if info["aof_enabled"] == "0" else "yes"
-        if "maxmemory_policy" in info:
-            config["maxmemory-policy"] = info["maxmemory_policy"]
-    return config
-
-
-def shows_config(config: Mapping[str, str]) -> bool:
-    """Return whether read_config got its result from CONFIG, which providers disable."""
-    return "appendfsync" in config
+async def read_config(
+    topology: Topology, node: Node, info: Mapping[str, str], deadline_s: float
+) -> dict[str, str]:
+    """Return the settings that a node shows through CONFIG or, failing that, in its INFO."""
+    return settings_of(await query(topology, node, ("CONFIG", "GET", *QUERIED), deadline_s), info)
 
 
 async def attached_replicas(topology: Topology, master: Node, deadline_s: float) -> frozenset[Node]:

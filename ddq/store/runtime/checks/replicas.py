@@ -9,11 +9,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from ddq.config import Settings
-from ddq.store.barrier import DataNodes
+from ddq.store.barrier import WAYS_OUT, DataNodes
 from ddq.store.hosts import canonical_host
 from ddq.store.pipeline.single_node import REMEDY
 from ddq.store.runtime.checks.findings import Finding, listed
-from ddq.store.runtime.checks.node_settings import MAX_LAG_S
+from ddq.store.runtime.checks.server_settings import MAX_LAG_S
 from ddq.store.topology import Node
 from ddq.store.topology.replica_links import replica_lags_s
 
@@ -37,6 +37,7 @@ class ReplicaSet:
         lagging: the attached replicas that have stopped reporting to the master.
         evidence: from replica_evidence.
         sick: the nodes whose sickness can keep a replica out of sync.
+        has_terms: whether a majority confirms a write at QUORUM, instead of every node.
     """
 
     kind: str
@@ -46,6 +47,7 @@ class ReplicaSet:
     lagging: frozenset[Node] = frozenset()
     evidence: str = ""
     sick: frozenset[Node] = frozenset()
+    has_terms: bool = False
 
     def data_nodes(self) -> str:
         """Return the value of --data-nodes that describes these nodes."""
@@ -96,7 +98,21 @@ def of_replicas(found: ReplicaSet, nodes: DataNodes, settings: Settings) -> list
         *_of_extra(found, nodes, settings),
         *_of_master_address(found, nodes),
         *_of_missing(found, nodes),
+        *_of_no_terms(found, nodes),
     ]
+
+
+def _of_no_terms(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
+    if found.has_terms or not nodes.replicas_count:
+        return []
+    return [
+        Finding(
+            "the store", "has replicas and no terms",
+            "QUORUM waits for every data node, and confirms nothing while one is down",
+            "for a majority to be enough, run three or more data nodes with `ddq node`",
+            advisory=True,
+        )
+    ]  # fmt: skip
 
 
 def _of_undeclared(found: ReplicaSet, settings: Settings) -> list[Finding]:
@@ -110,7 +126,7 @@ def _of_undeclared(found: ReplicaSet, settings: Settings) -> list[Finding]:
     return [
         Finding(
             "data_nodes", f"is not set, and {evidence}",
-            "ddq cannot count a majority without knowing all data nodes", remedy,
+            "ddq cannot confirm a write without knowing all data nodes", remedy,
             fatal=settings.durability != "fast",
         )
     ]  # fmt: skip
@@ -178,12 +194,12 @@ def _of_missing(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
     present = {(canonical_host(at.host), at.port) for at in (*working, *found.master_addresses)}
     absent = {Node(*each) for each in nodes.addresses - present}
     names = listed(absent or found.lagging)
-    remedy = (
-        "start or replace each missing replica and wait for its sync, or if it is gone for good, "
-        "take it out of --data-nodes"
-    )
-    if found.kind == "sentinel" and (len(working), nodes.count) == (2, 5):
-        remedy += ' as the runbook "Lose two of five hosts" says'
+    why, remedy = "without terms, nothing is confirmed at QUORUM or ALL meanwhile", WAYS_OUT
+    if found.has_terms:
+        why = "writes at ALL stop now, and writes at QUORUM can stop at the next failure"
+        remedy = "start or replace each missing replica, and wait for its sync"
+        if (len(working), nodes.count) == (2, 5):
+            remedy += ', or follow the runbook "Lose two of five hosts"'
     if sick := found.sick - working:
         cure = f"fix each sick node ({listed(sick)}) as its own finding says"
         explains_all = found.master in sick or len(working | sick) >= nodes.replicas_count
@@ -193,8 +209,7 @@ def _of_missing(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
             str(found.master),
             f"{len(working)} of {nodes.replicas_count} replicas are in sync"
             + (f" (missing: {names})" if names else ""),
-            "writes at ALL stop now, and writes at QUORUM can stop at the next failure",
-            remedy, risk=True,
+            why, remedy, risk=True,
         )
     ]  # fmt: skip
 
