@@ -83,8 +83,13 @@ class Safety:
         """Return the connection to use for QUORUM and ALL."""
         return SafeConnection(connection, master, self)
 
-    def rejection(self, master: Node, own: Reading) -> str:
-        """Return why this master may confirm nothing, or an empty string."""
+    def rejection(self, master: Node, own: Reading | None = None) -> str:
+        """Return why this master may confirm nothing, or an empty string.
+
+        Args:
+            own: a connection's reading of the master. Another socket may reach another server.
+        """
+        own = own or self._readings.get(master, _UNREAD)
         found = [(master, danger) for danger in own.dangers]
         for node, reading in self._readings.items():
             if reading.dangers and node != master and node in self._group_of(master):

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ddq.errors import DdqError
-from ddq.store.barrier import DurabilityLevel
+from ddq.store.barrier import FAST, DurabilityLevel
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.checks.queries import query
 from ddq.store.runtime.checks.sick_nodes import SURVEY_TIMEOUT_S, survey_nodes, survey_store
@@ -79,10 +79,12 @@ async def store_status(
     """
     connections = [
         ConnectionStatus(
-            node, level, connection.unconfirmed_count, connection.sender.unconfirmed_because
+            node, level, connection.unconfirmed_count,
+            (level != FAST and router.safety.rejection(node))
+            or connection.sender.unconfirmed_because,
         )
         for (node, level), connection in router.connections().items()
-    ]
+    ]  # fmt: skip
     connections.sort(key=lambda each: (each.node, each.level.mode, each.level.fsync))
     topology, call_deadline_s = router.topology, deadline_s
     deadline_s = min(deadline_s, asyncio.get_running_loop().time() + ANSWER_TIMEOUT_S)

@@ -34,8 +34,8 @@ def of_node(
     findings = [Finding(where, *each.danger(config)) for each in unsafe]
     if not shows_config(config):
         return findings + _of_managed_node(where, config, needs_log=APPENDONLY in unsafe)
-    for each in hazards_in(MILD_HAZARDS, config, has_replicas=has_replicas):
-        findings.append(Finding(where, *each.danger(config), advisory=True))
+    mild = hazards_in(MILD_HAZARDS, config, has_replicas=has_replicas)
+    findings += [Finding(where, *each.danger(config), advisory=True) for each in mild]
     return findings + _of_min_replicas(where, config, nodes)
 
 
