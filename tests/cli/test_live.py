@@ -42,7 +42,7 @@ def test_a_check_of_the_store_names_a_master_that_is_away(
     """Servers do their work without it; whether it is set well has to be checked all the same."""
 
     async def examine(_: object) -> Examination:
-        return Examination((), None, masters_away=("10.0.0.1:6379: refused",))
+        return Examination((), masters_away=("10.0.0.1:6379: refused",))
 
     monkeypatch.setattr("ddq.store.runtime.lifecycle.examine_store", examine)
     for options in ((), ("--json",)):

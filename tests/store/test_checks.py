@@ -13,10 +13,10 @@ import pytest
 from chaos.clusters.process import SentinelCluster
 from ddq.config import Settings
 from ddq.store.barrier import DataNodes
-from ddq.store.runtime.checks import Examination, _of_sentinels, examine
+from ddq.store.runtime.checks import Examination, examine
 from ddq.store.runtime.checks.queries import query_each
+from ddq.store.runtime.checks.sentinels import of_sentinels
 from ddq.store.topology import Node, SentinelSettings, open_topology, parse_store_url
-from ddq.store.without_terms.timing_rule import Timing
 from tests.cli.conftest import PROGRAM
 
 
@@ -50,33 +50,30 @@ async def test_a_cluster_that_is_set_well_and_each_way_in_which_it_is_not(
     nodes = cluster.data_nodes
     well = await look(cluster, nodes)
     assert well.findings == ()
-    assert well.timing(Settings()) == Timing.of(1.0)
-    assert well.timing(Settings(down_after_ms=500)) == Timing.of(0.5)
-    assert well.timing(Settings(down_after_ms=3_000)) == Timing.of(1.0), "a Sentinel is sooner"
+    assert any("confirms nothing while one is down" in each.why for each in well.warnings)
 
     replica = next(node for node in cluster.nodes if node.name == "d2")
-    wrong = {
-        "appendonly": "no",
-        "appendfsync": "no",
-        "maxmemory-policy": "allkeys-lru",
-        "min-replicas-to-write": "2",
-        "min-replicas-max-lag": "10",
-        "repl-diskless-sync-delay": "5",
-        "replica-priority": "50",
-    }
-    for name, value in wrong.items():
+    for name, value, severity in (
+        ("appendonly", "no", "findings"),
+        ("appendfsync", "everysec", "findings"),
+        ("maxmemory-policy", "allkeys-lru", "findings"),
+        ("min-replicas-to-write", "3", "risks"),
+        ("min-replicas-to-write", "0", "warnings"),
+        ("min-replicas-max-lag", "10", "warnings"),
+        ("repl-diskless-sync-delay", "5", "warnings"),
+        ("replica-priority", "50", "warnings"),
+    ):
         reply = await cluster.command(replica, "CONFIG", "GET", name)
         assert isinstance(reply, list)
         before = reply[1]
         await cluster.command(replica, "CONFIG", "SET", name, value)
-        (finding,) = (await look(cluster, nodes)).findings
-        assert name in str(finding)
+        found = await look(cluster, nodes)
+        (finding,) = (each for each in getattr(found, severity) if name in str(each))
+        assert found.findings in {(), (finding,)}
         assert value in finding.found
         assert "SET" in finding.remedy
         await cluster.command(replica, "CONFIG", "SET", name, str(before))
 
-    unsynced = (await look(cluster, nodes, fsync=True)).findings
-    assert sum("appendfsync is everysec" in finding.found for finding in unsynced) == 3
     (unnamed,) = (await look(cluster, "")).findings
     assert (unnamed.where, "data-nodes" in unnamed.remedy) == ("data_nodes", True)
     two = ",".join(nodes.split(",")[:2])
@@ -108,13 +105,12 @@ def of_sentinel(**changed: int) -> SentinelSettings:
     [
         ((of_sentinel(failover_timeout_ms=180_000),), "failover-timeout"),
         ((of_sentinel(sentinels_count=2),), "2 Sentinels"),
-        ((of_sentinel(), of_sentinel(down_after_ms=2_000)), "differs"),
     ],
 )
 def test_sentinels_that_are_set_badly(sentinels: tuple[SentinelSettings, ...], word: str) -> None:
-    (finding,) = _of_sentinels(sentinels)
-    assert word in finding.found
-    assert _of_sentinels((of_sentinel(), of_sentinel())) == []
+    (finding,) = of_sentinels(sentinels)
+    assert (word in finding.found, finding.risk) == (True, True)
+    assert of_sentinels((of_sentinel(), of_sentinel(down_after_ms=2_000))) == []
 
 
 async def test_queries_that_are_cancelled_before_they_start_are_closed():

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-import shlex
 import subprocess
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -15,7 +14,7 @@ from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedClus
 from chaos.eventually import eventually
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.config import Settings
-from ddq.store.barrier import DataNodes
+from ddq.store.barrier import WAYS_OUT, DataNodes
 from ddq.store.runtime.checks import examine
 from ddq.store.runtime.checks.cluster import of_cluster_node, of_masters_count
 from ddq.store.runtime.checks.outage import CLIENT_TIMEOUT_MS
@@ -26,18 +25,15 @@ from ddq.store.runtime.checks.replicas import (
     of_replicas,
 )
 from ddq.store.runtime.checks.sentinels import missing_sentinels_count, of_failover
-from ddq.store.runtime.checks.topics import examine_topics
 from ddq.store.runtime.health import watch_store
-from ddq.store.runtime.lifecycle import check_options, examine_store, store_call, working_store
+from ddq.store.runtime.lifecycle import check_options, examine_store, working_store
 from ddq.store.schema.keys import TOPICS_CONFIRMED
 from ddq.store.schema.records import FORMAT
 from ddq.store.topology import Node, open_topology, parse_store_url
-from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
-from ddq.store.topology.sentinel_report import Peer, SentinelState, _peer
+from ddq.store.topology.sentinel_report import Peer, SentinelState
 from ddq.telemetry.health import Health
 from ddq.telemetry.metrics import Metrics
 from tests.cli.conftest import PROGRAM
-from tests.support.server import serving
 from tests.topology.test_managed import attach, promote, start, until  # noqa: F401 - a fixture
 
 DEADLINE_S = 60
@@ -216,33 +212,14 @@ async def endpoint(start):  # noqa: F811
     return master
 
 
-@pytest.mark.slow
-async def test_topics_that_stay_at_quorum_behind_an_endpoint_are_named(endpoint, caplog):
-    (finding,) = (await look(endpoint.url, "3")).risks
-    assert "--durability all" in finding.remedy
-    options = ("store", "check", "--store", endpoint.url, "--data-nodes", "3")
-    async with serving(endpoint, Settings(data_nodes="3", durability="all", drain_ms=1)) as server:
-        address = ("--address", server.address)
-        assert (await ddq("topics", "create", "orders", "--durability", "quorum", *address))[0] == 0
-        status, said = await ddq(*options, "--durability", "all")
-        assert status == 1
-        async with serving(endpoint, Settings(data_nodes="3", durability="all", drain_ms=1)):
-            await until(lambda: "topic orders" in caplog.text)
-        advice = re.search(r"ddq (topics update .*)", said)[1]
-        assert (await ddq(*shlex.split(advice), *address))[0] == 0
-        assert (await ddq(*options, "--durability", "all"))[0] == 0
-
-
-async def test_all_topics_are_read_and_the_first_are_named(endpoint, monkeypatch):
-    monkeypatch.setattr("ddq.store.runtime.checks.topics.NAMED_MAX_COUNT", 2)
-    async with watched(endpoint.url, monkeypatch, data_nodes="3") as server:
-        store = server.store
-        await store.topics.find_or_create("a", store_call(store))
-        record = endpoint.client.hget("ddq:topics", "a")
-        endpoint.client.hset("ddq:topics", mapping={f"t{n}": record for n in range(300)})
-        found = await examine_topics(store.router.topology, DataNodes(3), store.settings)
-        assert [each.where for each in found] == ["topic a", "topic t0", "299 more topics"]
-        assert await examine_topics(store.router.topology, DataNodes(2), store.settings) == ()
+async def test_the_start_and_the_check_say_that_quorum_needs_every_node(
+    endpoint, monkeypatch, caplog
+):
+    notice = "QUORUM waits for every data node, and confirms nothing while one is down"
+    status, said = await ddq("store", "check", "--store", endpoint.url, "--data-nodes", "3")
+    assert (status, notice in said) == (0, True)
+    async with watched(endpoint.url, monkeypatch, data_nodes="3"):
+        assert notice in caplog.text
 
 
 async def test_an_extra_replica_is_only_a_warning_and_a_list_is_verified(endpoint):
@@ -297,7 +274,7 @@ A, B, C = (Node(f"127.0.0.{n}", 7000) for n in (1, 2, 3))
 async def test_a_master_that_is_known_by_name_attaches_by_its_address():
     named, replicas = Node("localhost", 7000), frozenset({B, C})
     addresses = await addresses_as_replica(named, {}, {}, replicas)
-    found = ReplicaSet("sentinel", named, addresses, replicas)
+    found = ReplicaSet("sentinel", named, addresses, replicas, has_terms=True)
 
     def check(text):
         return of_replicas(found, DataNodes.parse(text), Settings(data_nodes=text))
@@ -317,7 +294,8 @@ def test_a_replica_that_is_attached_but_silent_is_missing():
         "slave_priority": "100",
     }
     found = ReplicaSet("single", A, (), frozenset({B, C}), lagging_replicas(info))
-    (finding,) = of_replicas(found, DataNodes(3), Settings(data_nodes="3"))
+    finding, _ = of_replicas(found, DataNodes(3), Settings(data_nodes="3"))
+    assert finding.remedy == WAYS_OUT
     assert (finding.risk, f"(missing: {C})" in finding.found) == (True, True)
 
 
@@ -335,17 +313,8 @@ def sentinels(count=3, **changed):
     ]  # fmt: skip
 
 
-def judged(states, election=NO_ELECTIONS):
-    return of_failover(states, election, {B, C}, DataNodes(3))
-
-
-def test_a_report_that_outlasts_the_masters_outage_is_a_warning():
-    first, second, third = sentinels()
-    peer = _peer({"ip": "s", "port": "2", "runid": "2", "flags": "sentinel,master_down"})
-    first = replace(first, peers=(peer, first.peers[1]))
-    (finding,) = judged([first, second, third])
-    assert (finding.where, finding.advisory) == ("Sentinel s:1", True)
-    assert finding not in judged([first, replace(second, master_down=True), third])
+def judged(states, silent=None):
+    return of_failover(states, silent or {}, {B, C}, DataNodes(3))
 
 
 @pytest.mark.parametrize(("count", "safe"), [(3, {2}), (4, {3}), (5, {3, 4})])
@@ -371,10 +340,10 @@ def test_what_one_sentinel_sees(changed, words, is_risk):
     assert (words in finding.found, finding.risk) == (True, is_risk)
 
 
-def test_a_sentinel_is_missing_if_it_answers_neither_query():
+def test_a_sentinel_that_is_only_slow_is_not_missing():
     two = sentinels()[:2]
-    assert judged(two) == []
-    (finding,) = judged(two, ElectionAnswer(complete=False))
+    assert judged(two, {Node("s", 3): "no answer in time"}) == []
+    (finding,) = judged(two, {Node("s", 3): "Connection refused"})
     assert finding.where == "Sentinel s:3"
     assert (missing_sentinels_count(two), missing_sentinels_count(sentinels())) == (1, 0)
 

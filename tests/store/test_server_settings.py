@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from ddq.config import Settings
 from ddq.node.terms.link import as_pairs
 from ddq.node.terms.state import user_of
 from ddq.store.barrier import DataNodes
-from ddq.store.runtime.checks.node_settings import of_hazards, of_node, of_priorities
+from ddq.store.runtime.checks.node_settings import of_node, of_priorities
 from ddq.store.runtime.checks.queries import read_config
-from ddq.store.runtime.checks.server_settings import HARMLESS, HAZARDS, NEEDS_RESTART, QUERIED
+from ddq.store.runtime.checks.server_settings import HARMLESS, MILD_HAZARDS, QUERIED
 from ddq.store.term import PRIORITY_MARK
 from ddq.store.topology import Node, open_topology, parse_store_url
+from ddq.store.unsafe_settings import UNSAFE_SETTINGS, unsafe_in
 from tests.node.terms.bare import PORT, PROGRAMS, servers
 from tools.repo import ROOT
 
@@ -45,6 +45,9 @@ UNSAFE = {
     "flush.*": ("flush-before-load", "flushdb"),
     ".*force.*": ("nosave force",),
     "[1-9].*": ("4096",),
+    "everysec|no": ("everysec", "no"),
+    "(?!noeviction).+": ("allkeys-lru", "volatile-ttl"),
+    "(?![12]$).+": ("0", "10"),
 }
 each_server = pytest.mark.parametrize("program", PROGRAMS, ids=PROGRAMS.values())
 
@@ -57,15 +60,31 @@ def test_a_guards_mark_is_no_difference_in_priority() -> None:
 
 def test_the_manual_lists_every_hazard() -> None:
     page = (ROOT / "docs/reference/stores.md").read_text()
-    for hazard in HAZARDS:
-        verdict = "warns" if hazard.response == "warn" else "fails"
-        assert re.search(rf"`{hazard.name}\b.*\| {verdict}", page), hazard.name
+    unsafe, mild = page.split("\n## Other settings\n")
+    for hazards, section in ((UNSAFE_SETTINGS, unsafe), (MILD_HAZARDS, mild)):
+        for hazard in hazards:
+            assert re.search(rf"^\|.*`{hazard.name}[ `]", section, re.MULTILINE), hazard.name
 
 
 def test_a_hazard_is_reported_only_where_it_applies() -> None:
     config = {DUAL_CHANNEL: "yes", "repl-diskless-sync": "no", "no-appendfsync-on-rewrite": "yes"}
-    assert len(of_hazards(Node("a"), config, has_replicas=False)) == 1
-    assert len(of_hazards(Node("a"), config, has_replicas=True)) == 2
+    assert len(unsafe_in(config, has_replicas=False, kind="sentinel")) == 1
+    assert len(unsafe_in(config, has_replicas=True, kind="sentinel")) == 2
+
+
+@pytest.mark.parametrize(
+    ("shown", "has_replicas", "kind", "stops"),
+    [
+        ({}, True, "single", False),
+        ({}, True, "cluster", False),
+        ({}, True, "sentinel", True),
+        ({}, False, "single", True),
+        ({"appendfsync": "always"}, True, "single", True),
+    ],
+)
+def test_only_a_replicated_managed_store_needs_no_log(shown, has_replicas, kind, stops) -> None:
+    found = unsafe_in({"appendonly": "no", **shown}, has_replicas=has_replicas, kind=kind)
+    assert bool(found) == stops
 
 
 def words_of(program):
@@ -92,7 +111,7 @@ async def findings(server):
         open_topology(parse_store_url(f"redis://{server.address}")),
     )
     try:
-        return of_node(node, await read_config(topology, node, inf), DataNodes(3), Settings())
+        return of_node(node, await read_config(topology, node, {}, inf), DataNodes(3), "sentinel")
     finally:
         await topology.close()
 
@@ -100,16 +119,23 @@ async def findings(server):
 @pytest.mark.slow
 @each_server
 async def test_each_hazard_is_reported_until_the_advice_is_followed(program) -> None:
-    safe = ("appendonly yes", "min-replicas-to-write 1", "min-replicas-max-lag 2")
+    safe = (
+        "appendonly yes",
+        "appendfsync always",
+        "min-replicas-to-write 1",
+        "min-replicas-max-lag 2",
+    )
     async with servers(program) as start:
         server = await start(*safe, f"masteruser {user_of(1)}")
-        for hazard in (each for each in HAZARDS if each.name not in NEEDS_RESTART):
+        for hazard in (
+            each for each in (*UNSAFE_SETTINGS, *MILD_HAZARDS) if not each.needs_restart
+        ):
             for value in UNSAFE.get(hazard.unsafe, (hazard.unsafe,)):
                 (reply,) = await server.send(("CONFIG", "SET", hazard.name, value))
                 if re.search("Unknown option|must be one of", str(reply)):
                     continue
                 (finding,) = await findings(server)
-                assert finding.risk != finding.advisory, "a server must still start"
+                assert (finding.risk, finding.advisory) == (False, hazard in MILD_HAZARDS)
                 await server(*finding.remedy.partition(",")[0].split())
                 assert await findings(server) == []
         (finding,) = await findings(await start(*safe, "rdbchecksum no"))

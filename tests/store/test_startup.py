@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
-from ddq.config import Settings, StartupError
+from ddq.config import StartupError
 from ddq.errors import (
     ClockUnsafe,
     DdqError,
@@ -19,10 +17,7 @@ from ddq.errors import (
     StoreUnreachable,
     WriteOutcomeUnknown,
 )
-from ddq.store.runtime import lifecycle
-from ddq.store.runtime.checks import Examination, Finding
 from ddq.store.runtime.lifecycle import SAY_AGAIN_S, TRY_AGAIN_S, wait_for_store
-from ddq.store.topology import parse_store_url
 from tests.stateful.virtual import run_virtually
 
 
@@ -102,21 +97,3 @@ def test_a_wait_ends_when_the_process_is_to_stop() -> None:
     ended_s, said, _ = run_virtually(outcome(StoreUnreachable("no"), until_s=1e9, stop_s=3.2))
     assert ended_s == 3.2
     assert "stopped while it waited" in said
-
-
-@pytest.mark.parametrize(
-    ("passing", "kind"), [([True], StoreUnreachable), ([True, False], StartupError)]
-)
-async def test_a_finding_that_a_starting_store_loses_is_waited_for(
-    monkeypatch: pytest.MonkeyPatch, passing: list[bool], kind: type[Exception]
-) -> None:
-    """Three new Sentinels know only themselves until they have asked the master for the others."""
-    findings = tuple(Finding("s", "found", "why", "remedy", may_pass=each) for each in passing)
-
-    async def examine(store: object) -> Examination:
-        return Examination(findings, None)
-
-    monkeypatch.setattr(lifecycle, "examine_store", examine)
-    store: Any = SimpleNamespace(settings=Settings())
-    with pytest.raises(kind, match="could lose confirmed writes"):
-        await lifecycle._check_settings(store, parse_store_url("redis://store"))

@@ -82,7 +82,7 @@ async def opened(url, **changed):
 
 async def rejection(url, **changed):
     with pytest.raises(StartupError) as caught:
-        async with opened(url, **changed):
+        async with opened(url, store_wait_ms=1, **changed):
             pass
     return str(caught.value)
 

@@ -21,9 +21,7 @@ from ddq.store.unsafe_settings import (
 _ESSENTIAL = {"appendonly": "yes", "appendfsync": "always", "maxmemory-policy": "noeviction"}
 
 
-def of_node(
-    node: Node, config: Mapping[str, str], nodes: DataNodes, kind: str = "sentinel"
-) -> list[Finding]:
+def of_node(node: Node, config: Mapping[str, str], nodes: DataNodes, kind: str) -> list[Finding]:
     """Check the settings that a node shows.
 
     Args:
