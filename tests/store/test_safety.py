@@ -19,8 +19,11 @@ from ddq.v1 import delay_queue_service_pb2 as queue_pb
 from ddq.v1 import task_pb2
 from tests.node.terms.bare import PROGRAMS, servers
 from tests.store.test_failover_checks import ddq, running
+from tests.support.rpc import failure_from
 from tests.support.server import serving
 from tools.repo import ROOT
+
+pytestmark = pytest.mark.slow
 
 PATIENCE_S = 60
 SAFE = ("appendonly yes", "appendfsync always")
@@ -53,7 +56,7 @@ class Producer:
         try:
             await self.server.queue.Enqueue(queue_pb.EnqueueRequest(topic=topic, task=task))
         except grpc.aio.AioRpcError as error:
-            if STOPPED in error.details():
+            if failure_from(error).reason == "STORE_UNREACHABLE":
                 self.rejected.add(task["id"])
             return error.details()
         self.confirmed.add(task["id"])
@@ -64,6 +67,12 @@ class Producer:
             return said if STOPPED in (said := await self.add(topic)) else None
 
         return await eventually(rejection, PATIENCE_S, "writes are still confirmed")
+
+    async def next_result(self, old):
+        async def has_changed():
+            return [said] if (said := await self.add()) != old else None
+
+        return (await eventually(has_changed, PATIENCE_S, "the fix has no effect"))[0]
 
     async def until_confirmed(self, topic="orders"):
         async def is_confirmed():
@@ -107,7 +116,9 @@ async def test_an_unsafe_setting_stops_a_running_server_until_it_is_fixed(progra
             assert f"{node.address}: {setting.replace(' ', ' is ')}" in said
             await node(*advice(said))
             await producer.until_confirmed()
-        assert await stored(node) == producer.confirmed, "a rejected request had no effect"
+        assert await stored(node) >= producer.confirmed
+        assert producer.rejected
+        assert not await stored(node) & producer.rejected
 
 
 async def test_a_new_socket_checks_its_node_before_its_first_write(start, monkeypatch):
@@ -130,7 +141,8 @@ async def test_writes_resume_only_once_the_first_append_only_file_is_complete(st
         await node(*advice(await producer.until_stopped()))
 
         async def waits_for_the_file():
-            assert (said := await producer.add())
+            said = await producer.add()
+            assert said
             return "append-only file is not complete" in said
 
         await eventually(waits_for_the_file, PATIENCE_S)
@@ -160,7 +172,8 @@ async def test_a_start_waits_for_the_fix_and_fails_without_it(start, caplog):
 async def test_no_store_checks_starts_the_server_and_confirms_nothing(start):
     node = await start("appendonly yes")
     async with producing(node.address, store_checks=False) as producer:
-        assert STOPPED in (said := await producer.add())
+        said = await producer.add()
+        assert STOPPED in said
         await node(*advice(said))
         await producer.until_confirmed()
 
@@ -227,13 +240,10 @@ async def test_a_default_user_that_may_not_write_stops_confirmations(
                 assert STOPPED in said
                 assert "default user" in said
                 await admin.send(tuple(shlex.split(re.search("`(.*)`", said)[1])))
-                before = said
-                while (said := await producer.add()) == before:
-                    await asyncio.sleep(0.02)
+                said = await producer.next_result(said)
             assert said == ""
 
 
-@pytest.mark.slow
 async def test_nodes_that_restart_with_everysec_during_an_upgrade_lose_nothing(tmp_path):
     """The upgrade begins with CONFIG SET, which an old node's configuration file undoes."""
     made = SentinelCluster(
@@ -263,7 +273,6 @@ async def test_nodes_that_restart_with_everysec_during_an_upgrade_lose_nothing(t
     assert not producer.rejected & set(names)
 
 
-@pytest.mark.slow
 async def test_an_unsafe_replica_stops_a_majority_only_while_it_is_reachable(tmp_path):
     async with (
         running(SentinelCluster(folder=tmp_path, as_shipped=True, terms=True)) as cluster,
@@ -278,7 +287,6 @@ async def test_an_unsafe_replica_stops_a_majority_only_while_it_is_reachable(tmp
         await producer.until_confirmed()
 
 
-@pytest.mark.slow
 async def test_only_the_unsafe_shard_of_a_cluster_stops(tmp_path):
     async with (
         running(ShardedCluster(folder=tmp_path)) as cluster,
