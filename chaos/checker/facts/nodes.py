@@ -81,16 +81,12 @@ class SampledNode:
         earlier = (each for each in reversed(self.samples) if each.answered_ns <= before_ns)
         return next((each for each in earlier if each.run_id), None)
 
-    def terms(self) -> Iterator[tuple[Sample, list[Sample]]]:
-        """Yield the samples that follow each promotion, or each restart as master.
-
-        Yields:
-            The node's last answer before that event, and its first stretch of samples as master.
-        """
+    def terms(self) -> Iterator[list[Sample]]:
+        """Yield the first stretch of samples after each promotion, or each restart as master."""
         for term in self.stretches(lambda sample: sample.state == "master"):
             before = self.last_answer(term[0].asked_ns)
             if before is not None and (before.state, before.run_id) != ("master", term[0].run_id):
-                yield before, term
+                yield term
 
 
 def _are_close(first: Sample, second: Sample) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import islice
 
 from chaos.checker.facts.nodes import sampled_nodes
-from chaos.checker.safety.copies import missing_copies
+from chaos.checker.safety.copies import mere_majorities, missing_copies
 from chaos.checker.safety.masters import wrong_masters
 from chaos.checker.verdict import Anomaly
 from chaos.checker.view import RunView
@@ -25,7 +25,7 @@ def broken_safety_rules(view: RunView) -> list[Anomaly]:
     if not nodes:
         return []
     writes = _replicated_writes(view)
-    rules = (wrong_masters, missing_copies)
+    rules = (wrong_masters, missing_copies, mere_majorities)
     return [anomaly for rule in rules for anomaly in islice(rule(view, nodes, writes), 1)]
 
 

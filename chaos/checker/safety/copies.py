@@ -1,6 +1,6 @@
-"""Finds writes that fewer data nodes had than their receipts state.
+"""Finds writes that fewer data nodes had than their receipts state, or than the store needs.
 
-Whether a receipt states enough replicas is checked in cross_checks/replies/receipts.py.
+Whether a receipt fits its durability is checked in cross_checks/replies/receipts.py.
 """
 
 from __future__ import annotations
@@ -29,6 +29,19 @@ def missing_copies(
             summary = (
                 f"the {op.op} at {view.at(op)} was confirmed with {op.reply.replicas_acked} of "
                 f"{view.run.replicas} replicas, but {' and '.join(lacking)}"
+            )
+            yield Anomaly("G2", summary, op.request.topic, events=(op.end,))
+
+
+def mere_majorities(
+    view: RunView, _nodes: Sequence[SampledNode], writes: Sequence[Op]
+) -> Iterator[Anomaly]:
+    """Yield each write that a store without terms has confirmed without some replica."""
+    for op in () if view.run.terms else writes:
+        if op.reply.replicas_acked < view.run.replicas:
+            summary = (
+                f"the {op.op} at {view.at(op)} was confirmed with {op.reply.replicas_acked} of "
+                f"{view.run.replicas} replicas, but a store without terms needs every data node"
             )
             yield Anomaly("G2", summary, op.request.topic, events=(op.end,))
 

@@ -23,7 +23,7 @@ def wrong_masters(
 ) -> Iterator[Anomaly]:
     """Yield an anomaly for each node that led the store and should not have."""
     for node in nodes:
-        for _, term in node.terms():
+        for term in node.terms():
             first = term[0]
             if _has_led(view, node, term) and (
                 reason := _lacks_confirmed_write(view, nodes, writes, first)

@@ -10,7 +10,6 @@ HEALTHY = ("master d2 d3", "replica d1", "replica d1")
 WITHOUT_D3 = ("master d2", "replica d1", "stopped")
 PROMOTED = ("stopped", "master", "replica")
 FAILED_OVER = ("stopped", "master d3", "replica d2")
-PAUSED = ("paused", "replica d1", "replica d1")
 SHUT_DOWN = ("stopped",) * 3
 
 
@@ -54,64 +53,22 @@ def history():
 
 @pytest.fixture
 def expect(history, tmp_path):
-    def check(report):
-        results = judged(tmp_path, history, replicas=2, down_after_ms=2_000)
+    def check(report, *, terms=True):
+        results = judged(tmp_path, history, replicas=2, terms=terms)
         assert results.verdict == ("INVALID" if report else "VALID"), explanation(results)
         assert report in explanation(results)
 
     return check
 
 
-@pytest.mark.parametrize("is_early", [True, False])
 @pytest.mark.parametrize(
-    ("during", "after", "event"),
-    [
-        (PROMOTED, FAILED_OVER, "after d2 began to serve as master"),
-        (HEALTHY, WITHOUT_D3, "after d1 lost its replica d3"),
-        (PAUSED, HEALTHY, "after d1 resumed from a pause"),
-    ],
+    ("terms", "replicas_acked", "report"),
+    [(True, 1, ""), (False, 2, ""), (False, 1, "without terms needs every data node")],
 )
-def test_a_majority_counts_only_after_the_settling_time(
-    history, expect, *, during, after, event, is_early
-):
-    history.stay(during, 2)
-    history.stay(after, 1 if is_early else 1.5)
-    history.write(1)
-    history.stay(after)
-    history.stay(("unknown",) * 3)  # On a busy machine, some samples time out.
-    history.stay(after, 1)
-    expect(event if is_early else "")
-
-
-@pytest.mark.parametrize(
-    ("during", "seconds", "fault", "replicas_acked"),
-    [
-        pytest.param(PAUSED, 2, "pause", 2, id="all replicas confirm"),
-        pytest.param(PAUSED, 1, "pause", 1, id="a short pause"),
-        pytest.param(PAUSED, 2, "stutter", 1, id="a stutter"),
-        pytest.param(PAUSED, 2, "clock-jump", 1, id="a wrong clock"),
-        pytest.param(("unknown",) * 3, 2, "slow", 1, id="no answers"),
-        pytest.param(("master d2", "replica d1", "replica"), 0.25, "slow", 1, id="a reconnect"),
-    ],
-)
-def test_these_confirmations_need_no_settling_time(
-    history, expect, *, during, seconds, fault, replicas_acked
-):
-    history.fault(fault, "master", "inject")
-    history.stay(during, seconds)
-    history.fault(fault, "master", "heal")
-    history.stay(HEALTHY)
+def test_a_majority_confirms_only_under_terms(history, expect, terms, replicas_acked, report):
     history.write(replicas_acked)
-    history.stay(HEALTHY, 2)
-    expect("")
-
-
-def test_the_return_of_an_old_master_does_not_delay_the_new_master(history, expect):
-    history.stay(("paused", *FAILED_OVER[1:]), 4)
-    history.stay(both := (HEALTHY[0], *FAILED_OVER[1:]))
-    history.write(1, "d2 d3")
-    history.stay(both)
-    expect("")
+    history.stay(HEALTHY)
+    expect(report, terms=terms)
 
 
 @pytest.mark.parametrize("replicas_acked", [1, 2])
@@ -184,7 +141,7 @@ def test_a_cold_start_compares_all_nodes(history, expect, *, ahead, after, detai
 
 
 @pytest.mark.parametrize(("reaches", "verdict"), [("d1 d2", "VALID"), ("d1 d3", "INVALID")])
-def test_with_terms_a_leader_needs_the_data_but_no_settling_time(
+def test_a_leader_needs_the_data_whichever_node_the_sentinels_promote(
     history, tmp_path, reaches, verdict
 ):
     history.write(1, reaches)
@@ -194,5 +151,5 @@ def test_with_terms_a_leader_needs_the_data_but_no_settling_time(
     history.stay(FAILED_OVER)
     history.write(1)
     history.stay(FAILED_OVER, 2)
-    results = judged(tmp_path, history, replicas=2, down_after_ms=2_000, terms=True)
+    results = judged(tmp_path, history, replicas=2, terms=True)
     assert results.verdict == verdict, explanation(results)
