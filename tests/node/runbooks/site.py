@@ -11,6 +11,7 @@ import signal
 import socket
 import sys
 import textwrap
+from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
 from pathlib import Path
 
@@ -99,13 +100,6 @@ class Site:
         for child in children:
             await child.wait()
 
-    async def write_through(self) -> None:
-        """Make SIGKILL of all hosts lose nothing: everysec postpones writes during a slow sync."""
-        await self.until_settled()
-        for host in self.running.keys() & self.hosts:
-            login = f"-h {host} -p 7000 -a {self.password}"
-            assert "OK" in await self.run(f"valkey-cli {login} config set appendfsync no")
-
     async def master(self) -> str:
         """Wait until the running Sentinels agree on a running master, and return its host.
 
@@ -122,11 +116,11 @@ class Site:
 
         return await eventually(agreed, PATIENCE_S, "the Sentinels do not agree", poll_s=0.5)
 
-    async def until_settled(self) -> None:
+    async def until_settled(self, also: Sequence[str] = ()) -> None:
         """Wait for the last term change, which would close the connection of valkey-cli."""
 
         async def is_settled() -> bool:
-            states = dict.fromkeys(self.running.keys() & self.hosts, "replica")
+            states = dict.fromkeys(self.running.keys() & {*self.hosts, *also}, "replica")
             states[await self.master()] = "leader"
             said = await self.run("ddq terms status || :")
             if dict(re.findall(r"(\S+):7000 +(leader|replica) +\d", said)) != states:
@@ -151,6 +145,20 @@ class Site:
             return True
 
         await eventually(enqueued, PATIENCE_S, "no write", ignoring=(DdqError,), poll_s=1)
+
+    @contextlib.asynccontextmanager
+    async def traffic(self) -> AsyncIterator[None]:
+        done = asyncio.Event()
+
+        async def write() -> None:
+            while not done.is_set():
+                await self.assert_writable()
+                await asyncio.sleep(0.05)
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(write())
+            yield
+            done.set()
 
     async def create(self) -> None:
         """Start a new store on all hosts."""

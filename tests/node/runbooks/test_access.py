@@ -35,7 +35,7 @@ async def change_the_password(site: Site) -> None:
 
 async def move(site: Site, folders: dict[str, str | None]) -> None:
     """Start the store on the hosts that are the keys, with the data of the hosts that they name."""
-    await site.write_through()
+    await site.until_settled()
     await site.switch_off(*site.running)
     site.hosts = list(folders)
     for new, old in folders.items():

@@ -29,7 +29,7 @@ def restore_image(site: Site, host: str) -> None:
 
 async def restore_beside_a_deposed_leader(site: Site) -> None:
     """Restore a host while its only peer is a leader that has not heard of the next term."""
-    empty, check = blocks("Restore a host from a disk image")
+    (check,) = blocks("Restore a host from a disk image")
     deposed = await site.master()
     sentinel, _ = site.running[deposed]
     # Without its listener and links, the node receives no command of the next term.
@@ -40,16 +40,15 @@ async def restore_beside_a_deposed_leader(site: Site) -> None:
     site.running["cut off"] = site.running.pop(deposed)
     await site.until_settled()
     await site.assert_writable()
-    await site.write_through()
+    await site.until_settled()
     leader = await site.master()
     (restored,) = set(site.hosts) - {deposed, leader}
     await site.switch_off("server", leader, restored)
-    await site.run(f"{cli} -p 7001 config set port 7000 appendfsync everysec")
+    await site.run(f"{cli} -p 7001 config set port 7000")
     site.running[deposed] = site.running.pop("cut off")
     await site.start(blocks("Add a host")[1], deposed)
 
     restore_image(site, restored)
-    await site.run(empty, restored)
     await site.boot(restored)
 
     async def has_started() -> bool:
@@ -60,7 +59,7 @@ async def restore_beside_a_deposed_leader(site: Site) -> None:
     await asyncio.sleep(3)
     said = await site.run("ddq terms status || :")
     assert re.search(rf"{deposed}:7000 +leader", said), said
-    assert re.search(rf"{restored}:7000 +waiting, empty", said), said
+    assert re.search(rf"{restored}:7000 +waiting +\d", said), said
     await site.boot(leader)
     await site.run(check)
     await site.serve()
@@ -68,7 +67,7 @@ async def restore_beside_a_deposed_leader(site: Site) -> None:
 
 async def test_restore_one_host_and_then_all(site: Site) -> None:
     await site.open()
-    await site.write_through()
+    await site.until_settled()
     master = await site.master()
     # The last image must have the last task, which a replica may lack.
     for host in sorted(site.hosts, key=lambda host: host == master):

@@ -51,7 +51,7 @@ async def grow(site: Site, new_hosts: list[str]) -> None:
 async def cold_start_without_the_master(site: Site) -> None:
     status, elect, check = blocks("Cold start")
     late = await site.master()
-    await site.write_through()
+    await site.until_settled()
     await site.switch_off(*site.hosts)
     for host in site.hosts:
         if host != late:
@@ -77,6 +77,39 @@ async def continue_with_three(site: Site) -> None:
     said = await site.run(check + status)
     assert not any(host in said for host in lost)
     await site.serve()
+
+
+async def test_shrink_to_three_under_traffic_and_the_loss_of_a_leader(site: Site) -> None:
+    remove, lower, check = blocks("Shrink from five to three nodes")
+    site.hosts += site.spare[:2]
+    await site.open()
+    await site.until_settled()
+    leader = await site.master()
+    *others, first, second = (host for host in site.hosts if host != leader)
+    site.hosts = [leader, *others]
+    assert "is running" in await site.run(f"! {remove}", OLD_HOST=first)
+
+    async def stop_and_remove(host: str) -> None:
+        node = site.running[host].pop()
+        node.signal(signal.SIGTERM)
+        await node.wait()
+        assert host not in await site.run(remove, OLD_HOST=host)
+
+    async with site.traffic():
+        await stop_and_remove(first)
+        # Four nodes survive the loss of one. The leaving node must not be promoted.
+        await site.run(f"valkey-cli -e -h {second} -p 7000 config set replica-priority 0")
+        await site.switch_off(leader)
+        await site.master()
+        await site.boot(leader)
+        await site.until_settled(also=[second])
+        await stop_and_remove(second)
+        for host in site.hosts:
+            await site.run(lower, host)
+        await site.switch_off(first, second)
+        await site.run(blocks("Replace a host")[1] + check)
+    await site.serve()
+    await lose(site, 1)
 
 
 async def test_replace_a_host_grow_to_five_and_start_cold(site: Site) -> None:

@@ -1,10 +1,7 @@
 """The runbook that replaces the system's Redis by the bundled Valkey, and its ways back."""
 
-import asyncio
-import contextlib
 import shutil
 import signal
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -17,14 +14,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SENTINEL, NODE = 0, 1
 WAIT, HAND_OVER, BACK_UP, RESTORE = blocks("Upgrade the store's server")
-EMPTY = blocks("Restore a host from a disk image")[0]
+EMPTY = blocks("Empty a data folder")[0]
 
 
 def install(site: Site, program: Path | str) -> None:
     """Choose the program of the Sentinels and data nodes that start from now on."""
-    for name in ("valkey-server", "valkey-sentinel"):
-        (site.folder / "bin" / name).unlink(missing_ok=True)
-        (site.folder / "bin" / name).symlink_to(program)
+    (site.folder / "bin/valkey-server").unlink()
+    (site.folder / "bin/valkey-server").symlink_to(program)
 
 
 async def restart(site: Site, host: str, part: int, meanwhile: str = "", **variables: str) -> None:
@@ -43,21 +39,6 @@ async def count_valkeys(site: Site) -> int:
     return (await site.run(script)).count("valkey_version:")
 
 
-@contextlib.asynccontextmanager
-async def traffic(site: Site) -> AsyncIterator[None]:
-    done = asyncio.Event()
-
-    async def write() -> None:
-        while not done.is_set():
-            await site.assert_writable()
-            await asyncio.sleep(0.05)
-
-    async with asyncio.TaskGroup() as group:
-        group.create_task(write())
-        yield
-        done.set()
-
-
 async def test_upgrade_under_traffic_and_go_back(site: Site) -> None:
     old, new = shutil.which("redis-server"), str(wheel_server())
     assert old, "this runbook needs an older server; install redis-server"
@@ -67,7 +48,7 @@ async def test_upgrade_under_traffic_and_go_back(site: Site) -> None:
     master = await site.master()
     first, second = (host for host in site.hosts if host != master)
 
-    async with traffic(site):
+    async with site.traffic():
         await restart(site, first, NODE, DDQ_NODE_SERVER=new)
         await restart(site, first, NODE, EMPTY, DDQ_NODE_SERVER=old)
         for host in (first, second):

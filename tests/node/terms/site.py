@@ -27,7 +27,7 @@ class Site(SentinelCluster):
     failover_wait_s = PATIENCE_S
 
     def __init__(self, folder, **options):
-        usual = {"down_after_ms": 2_000, "failover_timeout_ms": 4_000, "appendfsync": "no"}
+        usual = {"down_after_ms": 2_000, "failover_timeout_ms": 4_000}
         super().__init__(
             folder=folder, as_shipped=True, sentinel_periods_ms=FAST_PERIODS_MS, **usual | options
         )
@@ -109,8 +109,7 @@ class Site(SentinelCluster):
                 stamp = await self.stamp(node)
                 run_id = as_info(await self.command(node, "INFO", "server"))["run_id"]
                 field = "leader" if node == master else "members"
-                has_terms = stamp.get("enabled") == "1" and stamp.get("members")
-                if has_terms and run_id not in stamp[field]:
+                if run_id not in stamp.get(field, ""):
                     raise NotYetError(f"{node.name} is not in the field {field} of {stamp}")
             return await self.in_sync(master, [node for node in self.data if node != master])
 
@@ -173,7 +172,7 @@ class Site(SentinelCluster):
 
 
 @contextlib.asynccontextmanager
-async def running(folder, *, has_terms=True, kind=Site, **options):
+async def running(folder, *, kind=Site, **options):
     site = kind(folder, **options)
 
     async def have_stamps():
@@ -182,8 +181,7 @@ async def running(folder, *, has_terms=True, kind=Site, **options):
     await site.start()
     watch = asyncio.create_task(site.store.router.topology.run())
     try:
-        if has_terms:
-            await site.until(have_stamps, PATIENCE_S, "the store has no terms", 0.1)
+        await site.until(have_stamps, PATIENCE_S, "the store has no terms", 0.1)
         await site.until_written(3)
         await site.until_settled()
         await site.until_saved()

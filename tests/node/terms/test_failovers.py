@@ -15,6 +15,7 @@ import pytest
 
 from chaos.clusters.process.launch import process_state
 from chaos.clusters.process.sentinel import MASTER_NAME
+from chaos.clusters.resp import as_pairs
 from chaos.eventually import eventually
 from chaos.runner.sentinel_rest import until_elections_end
 from ddq.errors import StoreUnreachable
@@ -162,28 +163,50 @@ async def test_a_killed_guard_returns_and_no_process_outlives_its_node(tmp_path)
         await eventually(lambda: {process_state(pid) for pid in pids} <= {None, "Z"}, PATIENCE_S)
 
 
-async def test_a_store_changes_to_terms_and_back_under_traffic(tmp_path):
-    async with running(tmp_path, has_terms=False, node_flags=["--no-terms"]) as site:
-        await site.until_it_says(site.data[1], "run `ddq terms enable`")
-        _, said = await site.ddq("store", "check")
-        assert "run `ddq terms enable`" in said
-        assert "down-after-milliseconds is 2000" in said
-        with site.writing():
-            for verb in ("enable", "disable", "enable"):
-                status, said = await site.ddq("terms", verb)
-                assert status == 0
-                assert "now uses" in said
-                master, *_ = await site.roles()
-                await site.kill(master)
-                await site.restart(master)
-                await site.assert_whole()
-                assert site.store.router.has_terms == (verb == "enable")
-                _, user = await site.command(master, "CONFIG", "GET", "masteruser")
-                assert user.startswith("ddq-term-") == (verb == "enable")
-        assert "already uses terms" in (await site.ddq("terms", "enable"))[1]
-        _, said = await site.ddq("store", "check")
-        assert "terms enable" not in said
-        assert "down-after" not in said
+async def test_a_restart_while_a_host_is_down_stops_writes_until_the_errors_command(tmp_path):
+    async with running(tmp_path) as site:
+        leader, restarted, lost = await site.roles()
+        await site.kill(lost)
+        await site.until_written()
+        await site.kill(restarted)
+        await site.restart(restarted)
+        await site.until_it_says(restarted, f"Start {lost.address}.", PATIENCE_S)
+        watch = asyncio.create_task(watch_store(site.store, Health()))
+        await site.until_rejected(f"the store waits for {lost.address}, which")
+        watch.cancel()
+        advice = re.search(r"`ddq (cold-start elect \S+)`", site.error)[1]
+        assert advice.endswith(leader.address)
+        assert (await site.ddq(*advice.split(), "--yes"))[0] == 0
+        await site.until_written()
+        await site.restart(lost)
+        await site.assert_whole()
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["a replica", "a lost host"])
+async def test_new_sentinels_learn_the_leader_whichever_node_they_monitor(tmp_path, is_lost):
+    async with running(tmp_path) as site:
+        leader, watched, other = await site.roles()
+        for sentinel in site.sentinels:
+            await site.kill(sentinel)
+        await (site.kill if is_lost else site.pause)(watched)
+        for sentinel in site.sentinels:
+            text = re.sub(r"(?m)^sentinel known-.*\n", "", site.config(sentinel).read_text())
+            text = re.sub(r"(monitor \S+) \S+ \d+", rf"\1 {watched.ip} {watched.port}", text)
+            site.config(sentinel).write_text(text)
+            await site.restart(sentinel)
+        await site.until_it_says(site.sentinels[0], "+sdown master", PATIENCE_S)
+        if is_lost:
+            await site.until_it_says(site.sentinels[0], f"+slave slave {other.address}", PATIENCE_S)
+            assert await site.wait_for_master(watched, PATIENCE_S) == leader
+            reply = await site.command(site.sentinels[0], "SENTINEL", "MASTER", MASTER_NAME)
+            assert as_pairs(reply)["down-after-milliseconds"] == "2000"
+        await (site.restart if is_lost else site.resume)(watched)
+        await site.assert_whole()
+        await site.until_sentinels_agree(PATIENCE_S)
+        master, *_ = await site.roles()
+        await site.kill(master)
+        await site.wait_for_master(master, PATIENCE_S)
+        await site.until_written()
 
 
 async def test_a_copy_at_new_addresses_starts_beside_its_original(tmp_path):

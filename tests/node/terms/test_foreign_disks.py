@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.eventually import eventually
 from ddq.node.terms.state import user_at_start, user_of
 from ddq.store.term import Stamp
 from tests import profiles
@@ -85,12 +84,12 @@ def test_disks_from_before_the_terms_are_brought_up_to_date(data, members):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", [0, 2], ids=["master", "replica"])
-async def test_a_store_without_terms_goes_on_beside_a_foreign_disk(tmp_path, role):
+async def test_a_store_goes_on_beside_a_foreign_disk(tmp_path, role):
     for name in "other", "own":
         (tmp_path / name).mkdir()
     async with running(tmp_path / "other") as other:
         disk = other.config(other.data[0]).parent
-    async with running(tmp_path / "own", has_terms=False, terms=False) as site:
+    async with running(tmp_path / "own") as site:
         await site.until_written(20)
         node = (await site.roles())[role]
         folder = site.config(node).parent
@@ -98,20 +97,14 @@ async def test_a_store_without_terms_goes_on_beside_a_foreign_disk(tmp_path, rol
         shutil.rmtree(folder)
         shutil.copytree(disk, folder)
         await site.restart(node)
-
-        async def is_explained():
-            return FOREIGN in site.log(node).read_text()
-
-        await eventually(is_explained, PATIENCE_S, "the node's log does not name the cause")
+        await site.until_it_says(node, FOREIGN, PATIENCE_S)
         await site.until_written(3)
         _, status = await site.ddq("cold-start", "status")
         assert FOREIGN in status
-        assert "loading" not in status
-        assert "elect" not in (await site.ddq("terms", "status"))[1]
+        assert "elect" not in status
 
         await site.kill(node)
         shutil.rmtree(folder)
         folder.mkdir()
         await site.restart(node)
         await site.assert_whole()
-        assert not (await site.stamp(node)).get("members")

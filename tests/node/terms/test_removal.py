@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 from hypothesis import settings
-from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule, run_state_machine_as_test
 
 from ddq.node.terms import requests

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from chaos.clusters.resp import ReplyError
-from chaos.eventually import eventually
 from ddq.config import Settings
 from ddq.node.local.config import DEFAULTS, Directives
 from ddq.node.terms.link import LinkError, SocketLink
@@ -191,7 +190,7 @@ async def change_password(site):
 @pytest.mark.parametrize("name", ["EXEC", "MULTI"])
 def test_a_command_of_the_replication_stream_must_keep_its_name(name):
     directives = Directives(f"{DEFAULTS}rename-command {name} OTHER")
-    assert obstacles(directives, ["a:1", "b:1", "c:1"]) == [f"remove `rename-command {name}`"]
+    assert obstacles(directives) == [f"remove `rename-command {name}`"]
 
 
 @pytest.mark.skipif(tls_server() is None, reason="no server with TLS is on the PATH")
@@ -230,31 +229,20 @@ async def test_restricted_users_and_fsync_with_a_reloaded_and_a_saved_acl_file(t
             objects = {e[e.index("object") + 1] for e in denied if {"ddq", "guard"} & set(e)}
             # redis-py ignores the error of CLIENT SETINFO.
             assert objects <= {"client|setinfo"}
-
-        # The saved file still denies replication to the operator's user.
-        assert (await site.ddq("terms", "disable"))[0] == 0
-        await site.kill(leader)
-        await site.restart(leader)
-        await site.until_it_says(leader, "`ACL SETUSER copier +psync +sync`", PATIENCE_S)
         site.assert_no_password_is_logged()
 
 
 @pytest.mark.usefixtures("_logins")
-async def test_nodes_that_cannot_use_terms_start_and_say_what_to_change(tmp_path):
-    settings = {"rename-command": 'ACL ""', "replica-serve-stale-data": "no"}
-    options = {"options": {"d1": settings}, "without_guard_user": ["d2"]}
-    async with running(tmp_path, has_terms=False, kind=WithUsers, **options) as site:
-        restricted, locked_out, _ = site.data
-        await site.until_it_says(locked_out, "give --guard-username and DDQ_NODE_GUARD_PASSWORD")
+async def test_a_guard_that_cannot_log_in_says_what_to_change(tmp_path):
+    async with running(tmp_path, kind=WithUsers) as site:
+        _, node, _ = await site.roles()
+        site.without_guard_user.add(node.name)
+        await site.kill(node)
+        await site.restart(node)
+        advice = "give --guard-username and DDQ_NODE_GUARD_PASSWORD"
+        await site.until_it_says(node, advice, PATIENCE_S)
         site.without_guard_user.clear()
-        log, template = site.log(restricted), site.template(restricted)
-        lines = await eventually(lambda: re.findall(r"remove `(.*?)`", log.read_text()), PATIENCE_S)
-        template.write_text(re.sub(rf"(?m)^({'|'.join(lines)}).*", "", template.read_text()))
-        for node in (locked_out, restricted):
-            await site.kill(node)
-            await site.restart(node)
-            await site.assert_whole()
-        assert await site.ddq("terms", "enable") == (0, "the store now uses terms")
+        await site.kill(node)
+        await site.restart(node)
         await site.assert_whole()
-        assert site.store.router.has_terms
         site.assert_no_password_is_logged()
