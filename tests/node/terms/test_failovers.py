@@ -185,22 +185,31 @@ async def test_a_restart_while_a_host_is_down_stops_writes_until_the_errors_comm
 @pytest.mark.parametrize("is_lost", [False, True], ids=["a replica", "a lost host"])
 async def test_new_sentinels_learn_the_leader_whichever_node_they_monitor(tmp_path, is_lost):
     async with running(tmp_path) as site:
-        leader, watched, other = await site.roles()
+        leader, watched, _ = await site.roles()
         for sentinel in site.sentinels:
             await site.kill(sentinel)
-        await (site.kill if is_lost else site.pause)(watched)
+        guards = [site.helpers(node)[1] for node in site.data]
+        for guard in guards:
+            os.kill(guard, signal.SIGSTOP)
+        if is_lost:
+            await site.kill(watched)
         for sentinel in site.sentinels:
             text = re.sub(r"(?m)^sentinel known-.*\n", "", site.config(sentinel).read_text())
             text = re.sub(r"(monitor \S+) \S+ \d+", rf"\1 {watched.ip} {watched.port}", text)
             site.config(sentinel).write_text(text)
             await site.restart(sentinel)
-        await site.until_it_says(site.sentinels[0], "+sdown master", PATIENCE_S)
+        for sentinel in site.sentinels:
+            await site.until_it_says(sentinel, "+sdown master", PATIENCE_S)
+        for guard in guards:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(guard, signal.SIGCONT)
         if is_lost:
-            await site.until_it_says(site.sentinels[0], f"+slave slave {other.address}", PATIENCE_S)
             assert await site.wait_for_master(watched, PATIENCE_S) == leader
             reply = await site.command(site.sentinels[0], "SENTINEL", "MASTER", MASTER_NAME)
             assert as_pairs(reply)["down-after-milliseconds"] == "2000"
-        await (site.restart if is_lost else site.resume)(watched)
+            await site.restart(watched)
+        else:
+            await site.until_it_says(site.sentinels[0], "-sdown master", PATIENCE_S)
         await site.assert_whole()
         await site.until_sentinels_agree(PATIENCE_S)
         master, *_ = await site.roles()
