@@ -299,7 +299,8 @@ test-docker: $(READY) image compose ## test the cluster and the deployments in c
 .PHONY: test-kubernetes
 test-kubernetes: $(READY) ## test the Helm chart under faults in a temporary cluster (needs Docker, and Go or root)
 	@tools/image.sh ddq=ddq:local
-	@tools/kubernetes/with_cluster.sh $(BIN)/python -m pytest tests/kubernetes $(ARGS)
+	@$(BIN)/python -m tests.docker.last_release
+	@IMAGES='ddq:local ddq:last-release' tools/kubernetes/with_cluster.sh $(BIN)/python -m pytest tests/kubernetes $(ARGS)
 
 .PHONY: bugs
 bugs: $(READY) ## insert each known bug into the code and check that a test catches it (minutes)
@@ -312,10 +313,6 @@ counterexamples: $(READY) #+ print the shortest simulated runs that break a guar
 .PHONY: terms-model
 terms-model: $(READY) #+ search an untimed model of terms for a lost write; ARGS=--help lists the options
 	@$(BIN)/python -m models.terms $(ARGS)
-
-.PHONY: barrier-model
-barrier-model: $(READY) #+ search a model of Sentinel for faults that lose a confirmed write; ARGS=--help lists the options
-	@$(BIN)/python -m models.barrier $(ARGS)
 
 .PHONY: branches
 branches: $(READY) #+ list the code branches that the stateful tests never reach, with the reason for each

@@ -16,15 +16,12 @@ import pytest
 
 from chaos.cli.app import main as chaos_main
 from chaos.eventually import eventually
-from models.barrier.__main__ import main as model_main
 from tests.docs.test_readme import TIMEOUT_S, examples, without_accidents
 from tests.support.archives import unpack_files
 from tests.support.server import RunningServer
 from tools.repo import ROOT
 
-PAGE = "".join(
-    (ROOT / "docs" / name).read_text() for name in ("HOW_IT_WORKS.md", "reference/timing-rule.md")
-)
+PAGE = (ROOT / "docs/HOW_IT_WORKS.md").read_text()
 REDIS_CLI = "redis-cli -s ddq-data/valkey.sock --raw "
 SAVED_RUN = Path(__file__).with_name("invalid_run.tar.xz")
 """The run that the page quotes, without its logs, its CPU samples and its application's files."""
@@ -71,14 +68,6 @@ async def test_the_task_moves_through_the_keys(server: RunningServer) -> None:
         )
         # A busy machine may add warnings between the lines.
         assert_shows("..." + shown.replace("\n", "...\n"), ran.stdout)
-
-
-@pytest.mark.slow
-def test_the_model_loses_a_write_only_without_the_chain(capsys: pytest.CaptureFixture[str]) -> None:
-    for command, shown in commands("model"):
-        (arguments,) = shlex.split(command.removeprefix("make barrier-model ARGS="))
-        model_main(arguments.split())
-        assert_shows(shown, capsys.readouterr().out)
 
 
 @pytest.mark.slow

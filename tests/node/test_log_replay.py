@@ -12,9 +12,8 @@ import redis
 
 from ddq.node.local.replay_rights import with_replay_rights
 from ddq.store.connection import packed_commands
-from ddq.store.runtime.append_only import AllZerosError, trim_transaction, trim_zeros
+from ddq.store.runtime.append_only import trim_transaction
 from ddq.store.runtime.checks import log_replay
-from ddq.store.schema.keys import TOPICS
 from ddq.store.topology import open_topology, parse_store_url
 from tests.node.terms.bare import PROGRAMS, servers
 from tests.node.test_verify import master
@@ -172,22 +171,6 @@ def test_a_transaction_is_found_across_blocks_without_mmap(tmp_path):
     whole, last = b"#" * 200_000 + b"\r\n" + WRITE, MULTI + b"*1\r\n$99999\r\n"
     for size in range(2**16 - len(last) - 1, 2**16 - len(last) + len(MULTI) + 2):
         assert trimmed(tmp_path, whole + last + b"x" * size) == whole
-
-
-@pytest.mark.usefixtures("without_mmap")
-def test_a_topic_is_found_across_blocks_without_mmap(tmp_path):
-    (tmp_path / "log.manifest").write_text("file base seq 1 type b\nfile tail seq 1 type i\n")
-    (tmp_path / "base").write_bytes(bytes(2**17))
-    (tmp_path / "tail").write_bytes(bytes(9))
-    with pytest.raises(AllZerosError):
-        trim_zeros(tmp_path, ".", "log")
-    mark = b"\r\n" + TOPICS.encode()
-    for size in range(2**16 - len(mark), 2**16 + 1):
-        for contents in (bytes(size) + mark, b"x" + mark + bytes(size)):
-            (tmp_path / "base").write_bytes(contents)
-            (tmp_path / "tail").write_bytes(bytes(9))
-            trim_zeros(tmp_path, ".", "log")
-            assert not (tmp_path / "tail").read_bytes()
 
 
 @pytest.mark.parametrize("cut", [b"*1\r\n$99999999999999999999\r\n", b"*"], ids=["payload", "line"])

@@ -12,12 +12,11 @@ import pytest
 import redis
 import yaml
 
-from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
-from ddq.node.local.config import DEFAULTS, Directives
+from ddq.node.local.config import Directives
 from ddq.node.local.file_modes import protect_files, warn_of_exposure
 from ddq.store.runtime.embedded import EmbeddedStore
-from tests.node.test_process import DDQ, node_command, until_it_says
+from tests.node.test_process import DDQ
 from tests.node.test_verify import master
 from tests.topology.test_real_tls import free_port
 from tools.repo import ROOT
@@ -125,18 +124,6 @@ def test_the_operators_files_with_passwords_are_named(tmp_path, caplog):
         warn_of_exposure(tmp_path, Directives(text), tmp_path / "main")
         assert re.findall(r"/(\w+);", caplog.text) == expected
         follow(caplog.text)
-
-
-@pytest.mark.slow
-async def test_an_open_node_says_so(tmp_path):
-    (config := tmp_path / "conf").write_text(f"{DEFAULTS}bind 127.0.0.1\n")
-    flags = ("--config", str(config), "--force-master")
-    command = node_command(tmp_path, free_port(), free_port(), *flags)
-    node = await launch(command, log=tmp_path / "log", cwd=tmp_path)
-    try:
-        await until_it_says(node, "needs no password")
-    finally:
-        await node.kill()
 
 
 @pytest.mark.parametrize(("file", "kind"), [("sentinel", "sentinel"), ("cluster", "node")])

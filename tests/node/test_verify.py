@@ -1,4 +1,4 @@
-"""A starting node checks its running server and its addresses."""
+"""A starting node overrides unsafe settings, and checks who can log in."""
 
 from __future__ import annotations
 
@@ -9,12 +9,9 @@ from math import inf
 import pytest
 import redis
 
-from chaos.clusters.process import SentinelCluster
 from chaos.clusters.process.launch import launch
 from chaos.eventually import eventually
 from ddq.errors import StoreUnreachable
-from ddq.node import peers
-from ddq.node.decision import Lead, SentinelAnswer
 from ddq.node.local.config import (
     DEFAULTS,
     Directives,
@@ -22,33 +19,58 @@ from ddq.node.local.config import (
     keep_origin,
     write_config,
 )
-from ddq.node.local.sync_watch import login_problem
-from ddq.node.position import Position, State
-from ddq.node.verify import _of_settings
-from ddq.node.without_terms.survey import Survey
+from ddq.node.local.overrides import overrides
+from ddq.node.verify import OpenPortError, refuse_open_port
 from ddq.store.runtime.checks.passwords import examine_passwords
 from ddq.store.topology import open_topology, parse_store_url
-from tests.node.test_cold_start_decision import A, B, C, D
-from tests.node.test_process import node_command
+from ddq.store.unsafe_settings import UNSAFE_SETTINGS
+from tests.node.terms.bare import PROGRAMS
+from tests.node.test_process import node_command, until_it_says
 from tests.topology.test_real_tls import free_port
+
+PUBLIC = "192.0.2.1"
+"""Only announced: the tests' nodes listen on the loopback, and reach themselves there."""
+UNSAFE = {
+    "appendonly": "no",
+    "appendfsync": "EverySec",
+    "no-appendfsync-on-rewrite": "yes",
+    "maxmemory-policy": "allkeys-lru",
+    "slave-ignore-maxmemory": "no",
+    "replica-ignore-disk-write-errors": "yes",
+    "slave-read-only": "no",
+    "shutdown-on-sigterm": "nosave force",
+    "shutdown-on-sigint": "force",
+    "repl-diskless-sync": "no",
+    "min-slaves-to-write": "0",
+    "min-replicas-max-lag": "0",
+    "replica-serve-stale-data": "no",
+    "daemonize": "yes",
+}
+UNSAFE_IN_VALKEY = {
+    "dual-channel-replication-enabled": "yes",
+    "repl-diskless-load": "flush-before-load",
+}
 
 
 @asynccontextmanager
-async def master(folder, port, lines):
-    """Run a node with the password `secret`, and yield its log up to the opening of its port."""
+async def master(folder, port, lines, login=("default", "secret")):
+    """Run a lone node that accepts writes, and yield its log. Its password is `secret`."""
     config, log = folder / "server.conf", folder / "log"
     config.write_text(f"{DEFAULTS}bind 127.0.0.1\n{lines}\n")
     log.unlink(missing_ok=True)
     flags = ("--config", str(config), "--password", "secret", "--force-master")
     node = await launch(node_command(folder, port, free_port(), *flags), log=log, cwd=folder)
 
-    async def is_open() -> bool:
+    async def leads() -> bool:
         assert node.alive, log.read_text()
-        report = await peers.query(f"127.0.0.1:{port}", "secret")
-        return report is State.RUNNING and not (folder / f"{port}/node.sock").exists()
+        with redis.Redis("127.0.0.1", port, username=login[0], password=login[1]) as client:
+            info, leader = client.info(), client.hget("ddq:term", "leader")
+            return leader == info["run_id"].encode() and client.config_set(
+                "min-replicas-to-write", 0
+            )
 
     try:
-        await eventually(is_open, 60)
+        await eventually(leads, 60, ignoring=(redis.RedisError,))
         yield log.read_text()
     finally:
         await node.kill()
@@ -65,30 +87,96 @@ async def unprotected(url_text):
 
 
 @pytest.mark.slow
-async def test_overridden_settings_are_reported_until_the_advice_is_followed(tmp_path) -> None:
+@pytest.mark.parametrize("program", PROGRAMS, ids=PROGRAMS.get)
+async def test_unsafe_settings_are_overridden_in_an_included_file(program, tmp_path, monkeypatch):
+    monkeypatch.setenv("DDQ_NODE_SERVER", program)
+    port, included = free_port(), tmp_path / "base.conf"
+    unsafe = UNSAFE | (UNSAFE_IN_VALKEY if PROGRAMS[program] == "wheel" else {})
+    included.write_text("".join(f"{name} {value}\n" for name, value in unsafe.items()))
+    async with master(tmp_path, port, f"include {included}") as log:
+        assert log.count("instead of the configured value") == len(unsafe)
+        with redis.Redis("127.0.0.1", port, password="secret") as client:
+            config = client.config_get("*")
+    assert not [each.name for each in UNSAFE_SETTINGS if each.is_in(config)]
+    assert (config["min-replicas-max-lag"], config["replica-serve-stale-data"]) == ("2", "yes")
+
+
+def test_unsafe_defaults_are_overridden_without_a_warning(caplog):
+    lines = ["appendonly yes", "appendfsync always", "min-replicas-to-write 2"]
+    assert overrides(Directives(""), 5) == lines
+    assert overrides(Directives(DEFAULTS), 3) == []
+    assert not caplog.text
+
+
+@pytest.mark.parametrize(
+    ("ip", "lines", "tls", "is_refused"),
+    [
+        (PUBLIC, "", False, True),
+        ("10.0.0.1", "protected-mode yes", False, True),
+        ("2001:db8::1", 'requirepass ""', False, True),
+        (PUBLIC, "masterauth secret", False, True),
+        (PUBLIC, "tls-auth-clients optional", True, True),
+        (PUBLIC, "tls-auth-clients yes", False, True),
+        ("127.0.0.1", "protected-mode no", False, True),
+        ("127.0.0.1", "protected-mode no\nbind 127.0.0.1 -10.0.0.1", False, True),
+        ("127.0.0.1", "protected-mode no\nbind 127.0.0.1 -::1", False, False),
+        ("127.0.0.1", "", False, False),
+        (PUBLIC, "requirepass secret", False, False),
+        (PUBLIC, "", True, False),
+    ],
+)
+def test_a_node_that_others_can_reach_needs_credentials(ip, lines, tls, is_refused):
+    directives = Directives(DEFAULTS + lines)
+    if is_refused:
+        with pytest.raises(OpenPortError, match="set DDQ_NODE_PASSWORD"):
+            refuse_open_port(directives, ip, tls=tls)
+    refuse_open_port(Directives(DEFAULTS + lines, "secret" * is_refused), ip, tls=tls)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_aclfile", [False, True])
+async def test_a_public_node_starts_once_the_advice_is_followed(tmp_path, has_aclfile):
+    port, acl, config, log = free_port(), tmp_path / "acl", tmp_path / "conf", tmp_path / "log"
+    acl.write_text("user ddq on >secret ~* &* +@all\n")
+    config.write_text("bind 127.0.0.1\n" + f"aclfile {acl}\n" * has_aclfile)
+    flags = ("--announce", f"{PUBLIC}:{port}", "--config", str(config))
+    command = node_command(tmp_path, port, free_port(), *flags)
+    command[command.index("--announce") : command.index("--announce") + 2] = []
+    password = ["--password", "secret"]
+    node = await launch(command + password * has_aclfile, log=log, cwd=tmp_path)
+    assert await node.wait()
+    assert "could read and delete all tasks" in log.read_text()
+    if has_aclfile:
+        line = re.search(r"`(user default .*)`", log.read_text())[1]
+        acl.write_text(line.replace("PASSWORD", "secret"))
+    node = await launch(command + password, log=log, cwd=tmp_path)
+    try:
+        await until_it_says(node, "is waiting")
+    finally:
+        await node.kill()
+
+
+@pytest.mark.slow
+async def test_a_local_node_reports_wrong_logins_until_the_advice_is_followed(tmp_path) -> None:
     port, acl, included = free_port(), tmp_path / "users.acl", tmp_path / "base.conf"
     address = f"127.0.0.1:{port}"
     acl.write_text("user ddq on >secret ~* &* +@all\n")
-    unsafe = "maxmemory-policy allkeys-lru\nreplica-priority 0\nmasteruser misspelled"
-    included.write_text(f"replicaof 127.0.0.1 {free_port()}\n{unsafe}\n")
-    async with master(tmp_path, port, f"aclfile {acl}\ninclude {included}") as log:
-        for words in ("NO PASSWORD", "allkeys-lru", "replica-priority is 0", "user misspelled"):
-            assert words in log
-        assert "began to replicate" not in log
-        assert await unprotected(f"redis://ddq:secret@{address}") == [address]
-        assert "`masteruser default`" in await login_problem(address, (None, "secret"), None)
-        assert await login_problem(address, ("default", "secret"), None) is None
-        login = re.search(r"`(\S+@)` in a store URL", log)[1].replace("PASSWORD", "secret")
-        assert await unprotected(f"redis://{login}{address}") == [address]
+    included.write_text("replica-priority 0\nmasteruser misspelled\n")
+    config, log = tmp_path / "conf", tmp_path / "first.log"
+    config.write_text(f"bind 127.0.0.1\naclfile {acl}\ninclude {included}")
+    flags = ("--config", str(config), "--password", "secret")
+    node = await launch(node_command(tmp_path, port, free_port(), *flags), log=log, cwd=tmp_path)
+    try:
+        for words in ("without a password", "user misspelled", "replica-priority is 0"):
+            await until_it_says(node, words)
+    finally:
+        await node.kill()
 
-    line = re.search(r"`(user default .*)`", log)[1].replace("PASSWORD", "secret")
+    line = re.search(r"`(user default .*)`", log.read_text())[1].replace("PASSWORD", "secret")
     acl.write_text(f"{acl.read_text()}{line}\n")
     async with master(tmp_path, port, f"aclfile {acl}") as log:
-        assert "unsafe setting" not in log
+        assert "wrong setting" not in log
         assert await unprotected(f"redis://ddq:secret@{address}") == []
-        assert await unprotected(f"redis://{login}{address}") == []
-        assert await login_problem(address, (None, "secret"), None) is None
-        assert "DDQ_NODE_PASSWORD" in await login_problem(address, (None, "old"), None)
 
 
 def test_no_included_file_sets_the_role(tmp_path) -> None:
@@ -98,7 +186,7 @@ def test_no_included_file_sets_the_role(tmp_path) -> None:
     template = f"include {tmp_path}/outer"
 
     def write(text):
-        return write_config(tmp_path, text, ip="::1", port=7, role=Lead("test")).read_text()
+        return write_config(tmp_path, text, ip="::1", port=7).read_text()
 
     written = write(inline_role_includes(template))
     values = [Directives(written).value(name) for name in ("slaveof", "maxmemory", "requirepass")]
@@ -107,52 +195,3 @@ def test_no_included_file_sets_the_role(tmp_path) -> None:
     # A master's stored file may still have the include.
     write(template)
     assert keep_origin(tmp_path, "::1:7").master_since_ms
-
-
-@pytest.mark.slow
-async def test_a_replica_names_a_stale_peer_when_it_joins(tmp_path, monkeypatch) -> None:
-    store = SentinelCluster(folder=tmp_path, data_nodes=2, sentinels=1, down_after_ms=60_000)
-    try:
-        await store.start()
-        replica, gone = store.data[1], f"{store.data[1].ip}:7001"
-        monkeypatch.setenv("DDQ_NODE_PEERS", f"{store.data_nodes},{gone}")
-        await store.kill(replica)
-        await store.restart(replica)
-        await store.until_it_says(replica, f"--peers lists {gone}", 60)
-        await store.wait_until_in_sync(60)
-        assert store.log(replica).read_text().count("--peers lists") == 1
-    finally:
-        await store.stop()
-
-
-def test_status_names_the_node_that_lists_a_stale_peer() -> None:
-    views = [SentinelAnswer(A, 2, 1, frozenset({B, C}))] * 3
-    down = dict.fromkeys((C, D), State.UNREACHABLE)
-    waiting = {A: Position(peers=(A, B, C)), B: Position(peers=(A, B, D))}
-    (fault,) = Survey(A, waiting | down, views).faults()
-    assert fault.startswith(D)
-    assert f"correct the --peers of {B}," in fault
-    running = dict.fromkeys((A, B), State.RUNNING)
-    assert Survey(A, running | down, views, peers=(A, B, D)).advice().startswith(D)
-
-
-def test_advice_that_depends_on_the_peers_says_so() -> None:
-    config = {"min-replicas-to-write": "1", "min-replicas-max-lag": "2"}
-    (problem,) = _of_settings(config, 4)
-    assert "is 4; if that is wrong, correct --peers and keep the setting" in problem
-    assert not list(_of_settings(config, 3))
-
-
-def test_status_does_not_promise_that_a_node_with_another_password_joins() -> None:
-    advice = Survey(A, {A: State.RUNNING, B: State.DENIED}).advice()
-    assert advice.startswith(f"The password is rejected by {B}.")
-
-
-@pytest.mark.slow
-async def test_dual_channel_replication_is_turned_off_in_an_included_file_too(tmp_path) -> None:
-    port, name = free_port(), "dual-channel-replication-enabled"
-    (tmp_path / "base.conf").write_text(f"{name} yes\n")
-    async with master(tmp_path, port, f"include {tmp_path}/base.conf") as log:
-        assert re.search(f"`{name} no`, because .* BGREWRITEAOF", log)
-        with redis.Redis("127.0.0.1", port, password="secret") as client:
-            assert client.config_get(name) == {name: "no"}
