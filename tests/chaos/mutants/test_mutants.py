@@ -65,7 +65,7 @@ def test_a_mutation_changes_something_while_it_is_applied() -> None:
             {name: script.source for name, script in load_scripts().items()},
             TermChange._furthest,
             Guard._change,
-            change.start_settings(7, None),
+            change.start_settings(7, None)["masteruser"],
             Hazard.is_in,
             Group.can_start,
             NodeState.sickness,
