@@ -4,7 +4,6 @@ import asyncio
 import socket
 import subprocess
 from contextlib import ExitStack, asynccontextmanager, nullcontext
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -14,10 +13,9 @@ from ddq.config import Settings, StartupError
 from ddq.errors import StoreUnreachable, Unavailable, WriteOutcomeUnknown
 from ddq.store.barrier import DurabilityLevel
 from ddq.store.pipeline import single_node
-from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.binary import wheel_server
 from ddq.store.runtime.lifecycle import check_options, examine_store, working_store
-from ddq.task import Durability, TopicSettings
+from ddq.task import Durability
 from ddq.telemetry.metrics import null_metrics
 from tests.cli.conftest import PROGRAM
 from tests.support.store import WRITE, needs_waitaof, store_binary
@@ -242,18 +240,12 @@ async def test_the_password_file_is_read_for_each_connection(start, tmp_path):
         assert await write(store, Durability.ALL) == 0
 
 
-async def test_with_a_default_of_all_a_quorum_topic_changes_while_a_replica_is_down(start):
-    master, replica = await start(), await start()
-    await attach(replica, master)
-
-    def within(seconds):
-        return Call(asyncio.get_running_loop().time() + seconds)
-
-    async with opened(master.url, data_nodes="3", durability="all") as store:
-        settings = TopicSettings(durability=Durability.QUORUM)
-        topic, _ = await store.topics.create("orders", 1, settings, within(20))
-        assert (await store.topics.update(topic, replace(topic, paused=True), within(20))).paused
-        for durability in (Durability.FAST, Durability.ALL):
-            settings = TopicSettings(durability=durability)
-            with pytest.raises(Unavailable):
-                await store.topics.create(durability.name, 1, settings, within(0.3))
+async def test_quorum_behind_an_endpoint_needs_every_node(start):
+    master, first, second = await start(), await start(), await start()
+    await attach(first, master)
+    async with opened(master.url, data_nodes="3") as store:
+        with pytest.raises(Unavailable, match="needs every data node"):
+            await write(store, timeout_s=3)
+        second.client.replicaof("127.0.0.1", master.port)
+        await until(lambda: str(master.client.info("replication")).count("online") == 2)
+        assert await write(store) == 2
