@@ -118,6 +118,8 @@ def draw_plan(seed: int) -> Plan:
         dealer.single: 20,
         dealer.late_election: 3,
         dealer.long_copy: 5,
+        dealer.revival: 3,
+        dealer.fresh_copy: 3,
     }
     (theme,) = rng.choices([*themes], [*themes.values()])
     drawn = theme()
@@ -231,6 +233,29 @@ class _Dealer:
         second = self._fault(_cards("kill", replica=1), begin_s + rng.uniform(0, 6), 0.2)
         beside = rng.choice(([], [], [self._beside(BESIDE, hit)], [second]))
         return Round([cause, hit, *beside], is_storm=True)
+
+    def revival(self) -> Round:
+        """Let a deposed leader meet only a node that has restarted from an older disk image."""
+        rng, pick = self._rng, self._shared_pick
+        end_s = self.setup.down_after_s + rng.uniform(3.0, 4.5)
+        faults = [
+            Fault("partition-host", pick=pick, begin_s=0.5, hold_s=end_s - 0.5),
+            self._fault(_cards("older-disk", successor=1), end_s - rng.uniform(0.1, 0.5), 0.1),
+            Fault("partition-host", pick=pick + 1, begin_s=end_s - 0.1, hold_s=rng.uniform(3, 8)),
+        ]
+        return Round(faults, is_storm=True)
+
+    def fresh_copy(self) -> Round:
+        """Cut the power while writes depend on a replica whose copy is not on its disk yet."""
+        rng, pick = self._rng, self._shared_pick
+        self.setup = replace(self.setup, hosts_count=3, copy_s=4.0, rewrites_copy=True)
+        lost_s = rng.uniform(5.3, 7.5)
+        faults = [
+            Fault("kill", "replica", pick, begin_s=0.5, hold_s=0.2),
+            Fault("cable", pick=pick + 1, begin_s=4.5, hold_s=lost_s - 4.4),
+            self._fault(_cards("power-loss-everywhere", leader=1), lost_s, self._hold_s()),
+        ]
+        return Round(faults, is_storm=True)
 
     def _deposal(self, begin_s: float) -> list[Fault]:
         """Hold up the active scheduler, and hit its successor just before it returns."""
