@@ -66,12 +66,12 @@ class Wait(Enum):
     COPY = Row(
         "No majority is up and in sync. For example, a host is down and the remaining replica is "
         "stale, or a plain `SENTINEL FAILOVER` has left both other nodes with a full copy.",
-        "when enough replicas have copied the leader's data. The leader sends one copy at a time.",
+        "when enough replicas have a copy of the leader's data on disk. The leader sends one copy "
+        "at a time.",
     )
     MISSING = Row(
-        "A new term is needed while one host is down, and another has restarted and not caught up. "
-        "With five hosts, that takes three such hosts. The missing host may hold a write's only "
-        "copy.",
+        "One host is down, and another node restarts, or has restarted and not caught up. With "
+        "five hosts, that takes three such hosts. The missing host may hold a write's only copy.",
         "when the missing host returns, or an operator "
         f"[continues without it](RUNBOOKS.md#cold-start). The guards notice within {RETURN_S:g} s "
         "that a cut-off host is back.",
@@ -85,9 +85,13 @@ class Wait(Enum):
         f"within {OVERLAP_S:g} s, unless another row applies. A step of the guards may first have "
         "to time out.",
     )
-    SENTINELS = Row(
-        "A node that writes need restarts while most Sentinels are down",
-        "when a majority of the Sentinels is back, because `ddq node` needs them to start",
+    EVERY_NODE = Row(
+        "A data node is down or out of sync, at ALL or on a store without terms",
+        "when every data node is in sync again",
+    )
+    UNSAFE = Row(
+        "A data node has a setting that can lose a confirmed write",
+        "when an operator has run the command that the error gives",
     )
     STRAY = Row(
         "An [unexpected replica](reference/stores.md#unexpected-replicas) is attached",
