@@ -30,7 +30,7 @@ class FixedNet:
 class Nodes(SentinelCluster):
     """Runs `ddq node` of one version, with further flags."""
 
-    def __init__(self, version, folder, *, terms, flags):
+    def __init__(self, version, folder, *, terms=True, flags=()):
         super().__init__(
             folder=folder,
             bootstrap=True,
@@ -48,8 +48,7 @@ class Nodes(SentinelCluster):
     def entrypoint(self, node):
         if (command := super().entrypoint(node)) is None:
             return None
-        flags = [each.format(peers=self.data_nodes) for each in self.flags]
-        return [sys.executable, "-P", "-c", CLI, *command[1:], *flags]
+        return [sys.executable, "-P", "-c", CLI, *command[1:], *self.flags]
 
     def write_config(self, node, lines):
         """Keep the configuration that `ddq node` has left in a recorded folder."""

@@ -65,16 +65,11 @@ class Recorder:
 
     def nodes(self):
         """Record the folders of three data nodes, as `ddq node` makes them by default."""
-        has_terms = "--no-terms" in self._node_help()
-        asyncio.run(self._record_nodes("nodes", has_terms, ["--peers={peers}"] * has_terms))
+        asyncio.run(self._record_nodes("nodes", terms=True, flags=[]))
 
     def nodes_without_terms(self):
-        """Record them with --no-terms."""
-        flags = ["--peers={peers}", "--no-terms"]
-        asyncio.run(self._record_nodes("nodes-without-terms", False, flags))
-
-    def _node_help(self):
-        return self.version.run("help", "-c", CLI, "node", "--help")
+        """Record them with --no-terms, which only ddq 0.10 has."""
+        asyncio.run(self._record_nodes("nodes-without-terms", terms=False, flags=["--no-terms"]))
 
     async def _record_nodes(self, name, terms, flags):
         old, folder = self.version.at(WRITTEN), self.scratch / name
@@ -122,10 +117,10 @@ def without_logs(member):
 
 
 def main():
-    usual = ["store", "nodes", "nodes_without_terms", "calls", "library_values", "outbox"]
+    usual = ["store", "nodes", "calls", "library_values", "outbox"]
     parser = argparse.ArgumentParser(description="Record what the code of a commit stores.")
     parser.add_argument("commit")
-    parser.add_argument("parts", nargs="*", choices=[*usual, "half_moved"])
+    parser.add_argument("parts", nargs="*", choices=[*usual, "half_moved", "nodes_without_terms"])
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="ddq-record-") as folder:
         version = unpack(arguments.commit, Path(folder), "ddq", "deploy")

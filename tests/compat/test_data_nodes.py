@@ -1,4 +1,4 @@
-"""`ddq node` starts a store from the recorded folders of its data nodes, with new Sentinels."""
+"""`ddq node` starts a store with terms from recorded folders, under new Sentinels."""
 
 import asyncio
 from types import SimpleNamespace
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.timeout(300)
 async def test_a_store_starts_from_its_folders(recording, tmp_path):
     report = report_of(recording)
     extract(recording, tmp_path)
-    nodes = Nodes(TODAY, tmp_path, terms=report["terms"], flags=["--peers={peers}"])
+    nodes = Nodes(TODAY, tmp_path)
     settings = Settings(drain_ms=1, data_nodes=nodes.data_nodes)
     async with (
         running(nodes),

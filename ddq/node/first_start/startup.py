@@ -109,7 +109,10 @@ async def _objection(own: Position, group: Group) -> str | None:
         return None
     best = group.nodes[newest(group)]
     if not best.stamp.has_terms:
-        return "the data node that has the store's terms is not running; start all data nodes"
+        return (
+            "the data node from which the store's first term starts is not running. Start it; if "
+            "its disk is lost, restart all data nodes"
+        )
     try:
         (stored,) = checked(await best.link.send(("GET", STARTS)))
     except LinkError as error:

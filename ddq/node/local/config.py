@@ -208,12 +208,6 @@ class Directives:
         announced = self.value("replica-announce-port")
         return self.value("port") != "0" or (self.value("tls-port") or "0") == announced
 
-    @property
-    def min_replicas_count(self) -> int:
-        """Return the value of ``min-replicas-to-write``."""
-        value = self.value("min-replicas-to-write", "min-slaves-to-write") or ""
-        return int(value) if value.isdecimal() else 0
-
 
 def _parse(text: str, depth: int) -> Iterator[list[str]]:
     for words in map(split_words, text.split("\n")):
