@@ -15,7 +15,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ddq.node.local.config import Directives, quoted
+from ddq.node.local.config import Directives
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.reasons import ASK_INTERVAL_S, WaitLog
 from ddq.node.terms.access import Access
@@ -27,6 +27,7 @@ from ddq.node.terms.observer import Observer, guard_name
 from ddq.node.terms.plan import ELECTION_S
 from ddq.node.terms.self_check import SelfCheck
 from ddq.node.terms.state import READ_COPY, term_of
+from ddq.store.runtime.server_words import quoted
 from ddq.store.schema.keys import TERM
 from ddq.store.term import Stamp
 
