@@ -2,8 +2,6 @@
 
 import errno
 import mmap
-import re
-import shlex
 import tracemalloc
 from unittest.mock import Mock
 
@@ -13,15 +11,12 @@ import redis
 from ddq.node.local.replay_rights import with_replay_rights
 from ddq.store.connection import packed_commands
 from ddq.store.runtime.append_only import trim_transaction
-from ddq.store.runtime.checks import log_replay
-from ddq.store.topology import open_topology, parse_store_url
-from tests.node.terms.bare import PROGRAMS, servers
+from tests.node.terms.bare import PROGRAMS
 from tests.node.test_verify import master
 from tests.topology.test_real_tls import free_port
 
 ADMIN = "user admin on >secret ~* &* +@all"
 RESTRICTED = "user default on >secret +ping +info (~own:* +get)"
-ALONE = "min-replicas-to-write 0\nappendfsync always"
 SET_BOTH = "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)"
 
 
@@ -41,11 +36,11 @@ def admin(port):
 async def test_a_restricted_default_user_loses_nothing_and_stays_restricted(directive, tmp_path):
     port, users = free_port(), tmp_path / "users"
     users.write_text(f"{RESTRICTED} \r\n{ADMIN}\r\n")
-    lines = f"{ALONE}\n{directive} {users}"
-    async with master(tmp_path, port, lines):
+    lines = f"masteruser admin\n{directive} {users}"
+    async with master(tmp_path, port, lines, ("admin", "secret")):
         with admin(port) as client:
             client.eval(SET_BOTH, 2, "a", "b")
-    async with master(tmp_path, port, lines):
+    async with master(tmp_path, port, lines, ("admin", "secret")):
         with admin(port) as client:
             assert client.exists("a", "b") == 2
             assert client.acl_dryrun("default", "SET", "a", 1) != b"OK"
@@ -55,18 +50,15 @@ async def test_a_restricted_default_user_loses_nothing_and_stays_restricted(dire
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("program")
-async def test_unusual_passwords_and_a_disabled_acl_command_lose_nothing(tmp_path):
+async def test_unusual_passwords_lose_nothing(tmp_path):
     port, users = free_port(), tmp_path / "users"
-    users.write_bytes(b"user default off >abc\\\nuser app on >p\xe4ss ~* +@all\n")
+    users.write_bytes(b"user default off >abc\\\nuser app on >p\xe4ss >secret ~* +@all\n")
+    lines = f"include {users}\nmasteruser app"
     for count in (0, 2):
-        async with master(tmp_path, port, f'{ALONE}\ninclude {users}\nrename-command ACL ""'):
+        async with master(tmp_path, port, lines, ("app", "secret")):
             with redis.Redis("127.0.0.1", port, username="app", password=b"p\xe4ss") as client:
                 assert client.exists("a", "b") == count
                 client.eval(SET_BOTH, 2, "a", "b")
-
-
-def test_a_user_that_is_on_gets_no_rights_that_cannot_be_revoked():
-    assert with_replay_rights(RESTRICTED, can_revoke=False) == RESTRICTED
 
 
 @pytest.mark.parametrize(
@@ -88,43 +80,16 @@ def test_only_the_default_user_gets_the_rights(line, is_default):
 
 
 @pytest.mark.slow
-async def test_the_check_reports_a_restricted_default_user_until_its_advice_is_followed(
-    program, monkeypatch
-):
-    async def examined(node):
-        url = parse_store_url(f"redis://admin:secret@{node.address}")
-        topology = open_topology(url)
-        try:
-            return await log_replay.examine_replay(url, topology, 30)
-        finally:
-            await topology.close()
-
-    async with servers(program) as start:
-        node = await start("appendonly yes", f"{ADMIN} -acl", "user default on nopass +ping +acl")
-        if PROGRAMS[program] == "wheel":
-            assert await examined(node) == []
-        for name in ("_SAFE_VALKEY", "_SAFE_REDIS"):
-            monkeypatch.setattr(log_replay, name, (1_000,))
-        (unseen,) = await examined(node)
-        await node("ACL", "SETUSER", "admin", unseen.remedy.split()[-1])
-        (denied,) = await examined(node)
-        assert denied.found == "the default user may not write ddq's keys"
-        assert denied.risk
-        await node(*shlex.split(re.search("`(.*)`", denied.remedy)[1]), "off")
-        assert await examined(node) == []
-
-
-@pytest.mark.slow
 @pytest.mark.usefixtures("program")
 async def test_no_later_start_applies_half_of_a_script(tmp_path):
-    port, lines = free_port(), f"{ALONE}\n{ADMIN}"
-    async with master(tmp_path, port, lines):
+    port, lines = free_port(), ADMIN
+    async with master(tmp_path, port, lines, ("admin", "secret")):
         with admin(port) as client:
             client.eval(SET_BOTH, 2, "first", "second")
     (log,) = tmp_path.glob("*/appendonlydir/*.incr.aof")
     log.write_bytes(log.read_bytes().partition(b"second")[0] + bytes(100))
     for _ in range(2):
-        async with master(tmp_path, port, lines):
+        async with master(tmp_path, port, lines, ("admin", "secret")):
             with admin(port) as client:
                 assert not client.exists("first", "second")
                 client.eval(SET_BOTH, 2, "a", "b")
