@@ -1,7 +1,6 @@
 #!lua flags=no-writes
--- Measures how far a node's data is between two ticks. Writes at FAST have no tick, and neither have the writes of a
--- server that still uses the timing rule. Only a leader accepts writes, because no other node has the replicas that
--- min-replicas-to-write demands.
+-- Measures how far a node's data is between two ticks. Writes at FAST have no tick. Only a leader accepts
+-- writes, because no other node has the replicas that min-replicas-to-write demands.
 --
 -- Returns five totals over all databases. Compared in this order, they grow with every script: the changes of the
 -- registry, the calls on the shards of its topics, the time of the last call on the registry, those calls, and the

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from ddq.config import MS_PER_SECOND
-from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, as_pairs, checked, split_address
+from ddq.node.terms.link import QUERY_TIMEOUT_S, Link, LinkError, as_pairs, checked, split_address
 from ddq.store.topology.info import info_fields
 
 _DOWN = frozenset({"s_down", "disconnected"})
@@ -88,6 +88,8 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
         ("SENTINEL", "REPLICAS", master_name),
         timeout_s=QUERY_TIMEOUT_S,
     )
+    if address is None:
+        raise LinkError(f"monitors no master named {master_name}; check --master-name")
     state = as_pairs(*checked([reply]))
     run_id, others, replicas = "", [], []
     # The guard's user may lack the permission for the last four queries.

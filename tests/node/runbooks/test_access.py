@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import signal
 
 import pytest
 
@@ -71,3 +72,22 @@ async def test_change_the_password_and_move_to_new_addresses(site: Site) -> None
     await move(site, dict(zip(new[:3], reversed(old), strict=True)))
     await site.run(CHECK)
     await move(site, {new[3]: None, new[1]: new[1], new[4]: None})
+
+
+async def test_move_a_single_server_with_only_a_snapshot_to_ddq_node(site: Site) -> None:
+    (check,) = blocks("Move a store to `ddq node`")
+    old = site.hosts[1]
+    (site.folder / old / "data").mkdir(parents=True)
+    flags = '--bind "$HOST" --port 7000 --requirepass "$PASSWORD" --dir "$DIR/data" --save ""'
+    await site.start(f"valkey-server {flags} --appendonly yes --appendfsync always", old)
+    await site.run('until valkey-cli -e -h "$HOST" -p 7000 ping; do sleep 1; done', old)
+    await site.serve(f'env -u DDQ_DATA_NODES DDQ_STORE="redis://:$PASSWORD@{old}:7000" {SERVE}')
+    await site.switch_off("server", how=signal.SIGTERM)
+    await site.run('valkey-cli -e -h "$HOST" -p 7000 save', old)
+    await site.switch_off(old, how=signal.SIGTERM)
+    shutil.rmtree(site.folder / old / "data/appendonlydir")
+
+    for host in site.hosts:
+        await site.add(host, old)
+    await site.run(check)
+    await site.serve()

@@ -11,8 +11,8 @@ from chaos.simulation.store.valkey import Folder
 from chaos.simulation.world import World, simulated
 from ddq.errors import DdqError
 from ddq.store.barrier import DurabilityLevel
-from ddq.store.schema.scripts import default_scripts
 from ddq.task import Durability
+from tests.support.store import WRITE
 
 TICK_S = 0.125
 SICK_DISKS = {
@@ -73,7 +73,7 @@ class RunningStore:
     async def _write(self):
         store, loop = self.world.open_store(), self.world.loop
         loop.current.start(store.router.topology.run())
-        script, barrier = default_scripts()["heartbeat"], DurabilityLevel(Durability.QUORUM)
+        script, barrier = WRITE, DurabilityLevel(Durability.QUORUM)
         while True:
             with suppress(DdqError):
                 key = f"write {loop.now_s}"

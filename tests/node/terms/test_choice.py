@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 from ddq.node.terms.choice import Choice, Peer, combine, read_choice
+from ddq.node.terms.link import LinkError
 from tests.node.terms.fake_nodes import encoded
 
 
@@ -62,3 +63,9 @@ async def test_the_sentinels_agree_only_on_a_node_that_most_consider_up(views, i
 
     choice = combine([await report(*view) for view in views], 3)
     assert (choice.named, choice.is_agreed) == ("a:1", is_agreed)
+
+
+async def test_a_wrong_master_name_is_explained():
+    link = mock.Mock(send=mock.AsyncMock(return_value=[None, Exception("No such master"), b""]))
+    with pytest.raises(LinkError, match="no master named other; check --master-name"):
+        await read_choice("other", "sentinel:1", link)

@@ -249,6 +249,7 @@ async def test_a_term_starts_during_either_phase_of_a_failover(start):
 
 @contextlib.asynccontextmanager
 async def new_queue(node, database, shards=1):
+    await node("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always")
     server = StoreServer(node.folder / "s", database)
     with server.sync:
         server.sync.flushdb()
@@ -297,8 +298,7 @@ async def test_the_calls_grow_with_every_script(start, monkeypatch):
         keys = [*queue.shard.keys, *(f"{key}:staged" for key in queue.shard.keys)]
         arguments = [reserved.uid, reserved.revision, 0, *["EXISTS", 0] * len(queue.shard.keys)]
         await queue.store.router.route(scripts["restore"], keys, arguments, call().deadline_s, FAST)
-    # A heartbeat stores nothing that a failover must keep.
-    assert (stuck, scripts.keys() - grown) == (set(), {"heartbeat"})
+    assert (stuck, scripts.keys() - grown) == (set(), set())
 
 
 async def test_the_calls_can_be_read_whichever_key_is_damaged(start):
