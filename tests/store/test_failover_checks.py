@@ -274,7 +274,7 @@ A, B, C = (Node(f"127.0.0.{n}", 7000) for n in (1, 2, 3))
 async def test_a_master_that_is_known_by_name_attaches_by_its_address():
     named, replicas = Node("localhost", 7000), frozenset({B, C})
     addresses = await addresses_as_replica(named, {}, {}, replicas)
-    found = ReplicaSet("sentinel", named, addresses, replicas, has_terms=True)
+    found = ReplicaSet("sentinel", named, addresses, replicas)
 
     def check(text):
         return of_replicas(found, DataNodes.parse(text), Settings(data_nodes=text))
@@ -294,7 +294,7 @@ def test_a_replica_that_is_attached_but_silent_is_missing():
         "slave_priority": "100",
     }
     found = ReplicaSet("single", A, (), frozenset({B, C}), lagging_replicas(info))
-    finding, _ = of_replicas(found, DataNodes(3), Settings(data_nodes="3"))
+    (finding,) = of_replicas(found, DataNodes(3), Settings(data_nodes="3"))
     assert finding.remedy == WAYS_OUT
     assert (finding.risk, f"(missing: {C})" in finding.found) == (True, True)
 

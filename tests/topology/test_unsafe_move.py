@@ -56,7 +56,7 @@ async def test_the_settings_that_ddq_asks_for_make_the_target_refuse_and_the_che
             found = await examine(topology, DataNodes.parse("3"), SETTINGS, deadline_s)
         finally:
             await topology.close()
-        (finding,) = found.findings
+        (finding,) = (each for each in found.risks if "slots" in each.found)
         assert (finding.where, f"({slot}) while 0 of its 2" in finding.found) == (
             target.address, True
         )  # fmt: skip

@@ -47,7 +47,7 @@ from ddq.store.runtime.checks.sick_nodes import (
     survey_nodes,
     term_members,
 )
-from ddq.store.runtime.checks.terms import of_terms
+from ddq.store.runtime.checks.terms import NO_TERMS, of_terms
 from ddq.store.sickness import Sickness
 from ddq.store.topology import Node, SentinelSettings, SentinelTopology, Topology, info_fields
 from ddq.store.topology.replica_links import replica_lags_s
@@ -159,6 +159,8 @@ class _Examiner:
         found = ReplicaSet(topology.kind, master, addresses, replicas, lagging, evidence)
         if isinstance(topology, SentinelTopology) and topology.has_terms:
             findings += await of_terms(topology, master, nodes, deadline_s)
+        elif nodes.replicas_count:
+            findings.append(NO_TERMS)
         findings += await self._of_commands(master, info, nodes)
         if topology.kind == "cluster":
             findings += await self._of_slots(master, nodes)

@@ -98,21 +98,7 @@ def of_replicas(found: ReplicaSet, nodes: DataNodes, settings: Settings) -> list
         *_of_extra(found, nodes, settings),
         *_of_master_address(found, nodes),
         *_of_missing(found, nodes),
-        *_of_no_terms(found, nodes),
     ]
-
-
-def _of_no_terms(found: ReplicaSet, nodes: DataNodes) -> list[Finding]:
-    if found.has_terms or not nodes.replicas_count:
-        return []
-    return [
-        Finding(
-            "the store", "has replicas and no terms",
-            "QUORUM waits for every data node, and confirms nothing while one is down",
-            "for a majority to be enough, run three or more data nodes with `ddq node`",
-            advisory=True,
-        )
-    ]  # fmt: skip
 
 
 def _of_undeclared(found: ReplicaSet, settings: Settings) -> list[Finding]:

@@ -1,4 +1,4 @@
-"""Checks that a store's next term can start."""
+"""Checks that a store with replicas has terms, and that its next term can start."""
 
 from __future__ import annotations
 
@@ -10,6 +10,12 @@ from ddq.store.runtime.checks.queries import query
 from ddq.store.topology import Node, SentinelTopology
 
 _GUARD = re.compile(rb" name=ddq-guard/([^/ ]+)/")
+
+NO_TERMS = Finding(
+    "the store", "has replicas and no terms",
+    "QUORUM waits for every data node, and confirms nothing while one is down",
+    "for a majority to be enough, run three or more data nodes with `ddq node`", advisory=True,
+)  # fmt: skip
 
 
 async def awaited_nodes(topology: SentinelTopology) -> list[str]:
@@ -52,7 +58,8 @@ async def of_terms(
             Finding(
                 "the store", f"waits for {listed(awaited)}",
                 "too few other nodes have run without a restart, so no new term can start",
-                "bring each such host back, or if a host is lost for good, see `ddq terms status`",
+                "bring each such host back, or give up the writes that only it has: run "
+                f"`ddq cold-start elect {topology.terms.newest}`",
                 risk=True,
             )
         )  # fmt: skip
