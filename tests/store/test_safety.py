@@ -152,7 +152,7 @@ async def test_writes_resume_only_once_the_first_append_only_file_is_complete(st
 
 
 async def test_a_start_waits_for_the_fix_and_fails_without_it(start, caplog):
-    node = await start("appendonly yes")
+    node = await start("appendonly yes", "rdbchecksum no")
     with pytest.raises(StartupError, match="CONFIG SET appendfsync always"):
         async with producing(node.address, store_wait_ms=1):
             pass
@@ -163,10 +163,12 @@ async def test_a_start_waits_for_the_fix_and_fails_without_it(start, caplog):
         await eventually(lambda: "waiting for the store" in caplog.text, PATIENCE_S)
         await node(*advice(caplog.text))
 
+    caplog.clear()
     async with asyncio.TaskGroup() as group:
         group.create_task(fix())
         async with producing(node.address) as producer:
             assert await producer.add() == ""
+    assert caplog.text.count("rdbchecksum is no") == 1, "a retry repeats no warning"
 
 
 async def test_no_store_checks_starts_the_server_and_confirms_nothing(start):

@@ -44,7 +44,7 @@ async def roles(group):
 @pytest.mark.slow
 async def test_a_single_node_that_cannot_write(monkeypatch):
     async with servers(PROGRAM) as start:
-        node = await start("appendonly yes", "save 1 1")
+        node = await start("appendonly yes", "appendfsync always", "save 1 1")
         url = f"redis://{node.address}"
         async with watched(url, monkeypatch) as server:
             (node.folder / "dump.rdb").mkdir()
@@ -61,12 +61,12 @@ async def test_a_single_node_that_cannot_write(monkeypatch):
 async def test_a_disk_error_is_not_blamed_on_the_network(cluster, monkeypatch):  # noqa: F811
     master, sick, other = await roles(cluster)
     dump = Path((await cluster.command(sick, "CONFIG", "GET", "dir"))[1]) / "dump.rdb"
-    dump.unlink(missing_ok=True)
-    dump.mkdir()
-    await cluster.command(
-        sick, "CONFIG", "SET", "save", "1 0", "replica-ignore-disk-write-errors", "yes"
-    )
     async with watched(cluster.store_url, monkeypatch, data_nodes=cluster.data_nodes) as server:
+        dump.unlink(missing_ok=True)
+        dump.mkdir()
+        await cluster.command(
+            sick, "CONFIG", "SET", "save", "1 0", "replica-ignore-disk-write-errors", "yes"
+        )
 
         async def seems_down():
             deadline_s = asyncio.get_running_loop().time() + PATIENCE_S
@@ -74,7 +74,8 @@ async def test_a_disk_error_is_not_blamed_on_the_network(cluster, monkeypatch): 
             return all(view.replicas_down for view in views)
 
         await eventually(seems_down, PATIENCE_S, "the Sentinels see the node", poll_s=0.1)
-        await risks(cluster, f"{sick.address}: cannot write to its disk", "disk-write-errors")
+        (risk,) = (await look(cluster.store_url, cluster.data_nodes)).risks
+        assert f"{sick.address}: cannot write to its disk" in str(risk)
         for node in (other, master):
             await cluster.child(node).kill()
         with pytest.raises(StoreUnreachable, match=f"{sick.address} cannot write to its disk"):

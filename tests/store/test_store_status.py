@@ -48,15 +48,20 @@ class FakeTopology:
 def router(*nodes: Node) -> Router:
     connections = {
         (B, QUORUM): SimpleNamespace(
-            unconfirmed_count=3, sender=SimpleNamespace(broken_because="a replica has left")
+            unconfirmed_count=3, sender=SimpleNamespace(unconfirmed_because="a replica has left")
         ),
         (A, QUORUM): SimpleNamespace(
-            unconfirmed_count=0, sender=SimpleNamespace(broken_because="")
+            unconfirmed_count=0, sender=SimpleNamespace(unconfirmed_because="")
         ),
-        (A, FAST): SimpleNamespace(unconfirmed_count=0, sender=SimpleNamespace(broken_because="")),
+        (A, FAST): SimpleNamespace(
+            unconfirmed_count=0, sender=SimpleNamespace(unconfirmed_because="")
+        ),
     }
     fake: Any = SimpleNamespace(
-        topology=FakeTopology(*nodes), nodes=DataNodes(2), connections=lambda: connections
+        topology=FakeTopology(*nodes),
+        nodes=DataNodes(2),
+        connections=lambda: connections,
+        safety=SimpleNamespace(rejection=lambda node: "unsafe" if node == A else ""),
     )
     return cast(Router, fake)
 
@@ -75,7 +80,11 @@ async def test_masters_replicas_and_connections() -> None:
     assert [(each.node, each.level) for each in found.connections] == [
         (A, FAST), (A, QUORUM), (B, QUORUM),
     ]  # fmt: skip
-    assert found.connections[2].broken_because == "a replica has left"
+    assert [each.broken_because for each in found.connections] == [
+        "",
+        "unsafe",
+        "a replica has left",
+    ]
 
 
 async def test_a_store_that_is_away_still_has_a_status() -> None:

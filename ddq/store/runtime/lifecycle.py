@@ -16,7 +16,7 @@ from ddq.config_loader import check_settings
 from ddq.errors import DdqError, NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 from ddq.store.barrier import DataNodes
 from ddq.store.pipeline.runner import Call
-from ddq.store.runtime.checks import Examination, examine
+from ddq.store.runtime.checks import Examination, Finding, examine
 from ddq.store.runtime.embedded import EmbeddedStore, StoreStartError
 from ddq.store.runtime.open import Store, open_store
 from ddq.store.topology import StoreUrl, StoreUrlError, open_topology, parse_store_url
@@ -64,10 +64,11 @@ async def working_store(
             lease_ms = min(settings.leader_lease_ms, EMBEDDED_LEADER_LEASE_MS)
             settings = replace(settings, leader_lease_ms=lease_ms)
         store = open_store(open_topology(reachable), settings, metrics=metrics)
+        warned: set[Finding] = set()
         try:
             async with _watched(store):
                 await wait_for_store(
-                    lambda: _check(store, url),
+                    lambda: _check(store, url, warned),
                     str(url),
                     settings.store_wait_ms / MS_PER_SECOND,
                     stop,
@@ -156,18 +157,21 @@ async def _started(embedded: EmbeddedStore, stop: asyncio.Event) -> None:
     start.result()
 
 
-async def _check(store: Store, url: StoreUrl) -> None:
+async def _check(store: Store, url: StoreUrl, warned: set[Finding]) -> None:
     """Ask the store once, so that a wrong address is reported at the start and not at first use.
+
+    Args:
+        warned: the findings that earlier attempts have logged.
 
     Raises:
         StartupError: it cannot run ddq with these settings.
         DdqError: it does not answer, or confirms nothing for now.
     """
-    can_confirm = await _check_settings(store, url)
+    can_confirm = await _check_settings(store, url, warned)
     await store.topics.probe(replace(store_call(store), durable=can_confirm))
 
 
-async def _check_settings(store: Store, url: StoreUrl) -> bool:
+async def _check_settings(store: Store, url: StoreUrl, warned: set[Finding]) -> bool:
     """Return whether the store can confirm writes, unless that ends or delays the start.
 
     Raises:
@@ -176,6 +180,9 @@ async def _check_settings(store: Store, url: StoreUrl) -> bool:
     """
     examination = await examine_store(store)
     for warning in (*examination.risks, *examination.warnings):
+        if warning in warned:
+            continue
+        warned.add(warning)
         log.warning(
             "the check of the store's configuration warns: %(finding)s", {"finding": warning}
         )
