@@ -79,8 +79,8 @@ def _settings(
     durability: Annotated[
         DurabilityChoice | None,
         typer.Option(
-            help="Nodes that must have a write before it is confirmed: the master, a majority, or "
-            "all."
+            help="Nodes that must have a write before it is confirmed: the master, a majority "
+            "(all, on a store without terms), or all."
         ),
     ] = None,
     fsync: Annotated[

@@ -82,7 +82,7 @@ async def embedded_store() -> AsyncIterator[Store]:
     """Yield ddq's store layer on an empty Valkey, without a gRPC server or a scheduler's loop."""
     async with AsyncExitStack() as stack:
         folder = _new_folder(stack)
-        valkey = EmbeddedStore(folder, sync_always=False, ready_timeout_s=TIMEOUT_S)
+        valkey = EmbeddedStore(folder, ready_timeout_s=TIMEOUT_S)
         await valkey.start()
         stack.push_async_callback(valkey.stop)
         settings = Settings(store_timeout_ms=TIMEOUT_S * 1000, max_clock_skew_ms=TIMEOUT_S * 1000)

@@ -47,7 +47,7 @@ class Served:
 async def embedded_store() -> AsyncIterator[tuple[EmbeddedStore, str]]:
     """A Valkey, and its URL."""
     with TemporaryDirectory(prefix="ddq-bench-") as folder:
-        embedded = EmbeddedStore(Path(folder), sync_always=False)
+        embedded = EmbeddedStore(Path(folder))
         await embedded.start()
         try:
             yield embedded, str(StoreUrl("unix", path=embedded.socket_path))

@@ -106,7 +106,7 @@ async def bench(options: argparse.Namespace) -> str:
     """Measures."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="ddq-bench-")))
-        embedded = EmbeddedStore(folder, sync_always=False)
+        embedded = EmbeddedStore(folder)
         await embedded.start()
         stack.push_async_callback(embedded.stop)
         client = stack.enter_context(redis.Redis(unix_socket_path=str(embedded.socket_path)))

@@ -116,7 +116,7 @@ async def store(folder: Path, *options: str) -> AsyncIterator[tuple[int, int]]:
     data.mkdir()
     command = [
         str(find_server()), "--port", str(port), "--bind", "127.0.0.1", "--dir", str(data),
-        "--save", "", "--appendonly", "yes", "--appendfsync", "everysec", *options,
+        "--save", "", "--appendonly", "yes", "--appendfsync", "always", *options,
     ]  # fmt: skip
     async with running(command, data / "log", port=port) as pid:
         yield port, pid

@@ -92,7 +92,7 @@ def markdown(run: Run, workloads: Sequence[Workload]) -> str:
     """The whole report."""
     about = (
         f"{run.machine}; {run.seconds:,.0f} s. Up to {run.sizes.tasks:,} tasks of 256 B, "
-        "store with appendfsync everysec. Median (lowest to highest) of the repetitions; µs are "
+        "store with appendfsync always. Median (lowest to highest) of the repetitions; µs are "
         "CPU time per task of the producer or worker process, of the server, and of the store."
     )
     lines = ["# Benchmark", "", about]

@@ -75,7 +75,7 @@ def main() -> int:
         asyncio.Runner() as runner,
         tempfile.TemporaryDirectory() as folder,
     ):
-        store = EmbeddedStore(Path(folder), sync_always=False)
+        store = EmbeddedStore(Path(folder))
         runner.run(store.start())
         socket = str(store.socket_path)
         try:

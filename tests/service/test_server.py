@@ -306,7 +306,7 @@ def listening_to_log() -> Iterator[Said]:
 @pytest.mark.parametrize("program", [run_server, run_scheduler])
 async def test_a_program_that_starts_before_its_store_waits_for_it(program: Any) -> None:
     with TemporaryDirectory(prefix="ddq-test-") as folder, listening_to_log() as said:
-        embedded = EmbeddedStore(Path(folder), sync_always=False)
+        embedded = EmbeddedStore(Path(folder))
         url, settings = f"unix://{embedded.socket_path}", Settings(drain_ms=1)
         options: Any = (
             ServerOptions("127.0.0.1:0", url, settings=settings)
