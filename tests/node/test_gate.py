@@ -27,7 +27,7 @@ def test_role_of_a_node_does_not_come_from_its_file(tmp_path: Path) -> None:
         "# a remark",
         "",
         "port 7000",
-        f'dir "{tmp_path}/with \\"quotes\\""',
+        f'dir "{tmp_path}/with \\x22quotes\\x22"',
         "replica-announce-ip 10.0.0.1",
         "replica-announce-port 7000",
         "replicaof 10.0.0.2 7000",
@@ -36,7 +36,7 @@ def test_role_of_a_node_does_not_come_from_its_file(tmp_path: Path) -> None:
     # The next life has nothing of the last one in it.
     path = write_config(data, DEFAULTS, ip="10.0.0.1", port=7, password='a"b')
     assert "replicaof" not in path.read_text()
-    assert path.read_text().endswith('requirepass "a\\"b"\nmasterauth "a\\"b"\n')
+    assert path.read_text().endswith('requirepass "a\\x22b"\nmasterauth "a\\x22b"\n')
 
 
 def test_the_origin_survives_starts_that_never_opened_the_port(tmp_path: Path) -> None:

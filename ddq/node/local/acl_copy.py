@@ -31,14 +31,14 @@ class AclCopy:
         self._folder = data / FOLDER
         self.path = f"{FOLDER}/{self._original.name}"
 
-    def write(self, user_line: str, *, can_revoke: bool = True) -> None:
+    def write(self, user_line: str) -> None:
         """Write the copy, with one more user and the change of ``with_replay_rights``.
 
         Raises:
             OSError: the original cannot be read, or the copy cannot be written.
         """
         original = self._original.read_bytes().decode("latin-1")
-        users = with_replay_rights(original, can_revoke=can_revoke).encode("latin-1")
+        users = with_replay_rights(original).encode("latin-1")
         self._remove()
         self._folder.mkdir(mode=0o700)
         copy = self._folder / self._original.name

@@ -54,12 +54,11 @@ class HiddenServer:
         aclfile = directives.value("aclfile")
         has_default = any(words[:1] == ["default"] for words in directives.every("user"))
         self._has_replay_rights = bool(aclfile or has_default)
-        self._can_revoke = self.renamed.get("ACL") != ""
         self._acl_copy = AclCopy(data, aclfile) if aclfile else None
         if self._acl_copy is None:
             self.config_lines.append(user)
         else:
-            self._acl_copy.write(user, can_revoke=self._can_revoke)
+            self._acl_copy.write(user)
             self.config_lines.append(f'aclfile "{self._acl_copy.path}"')
         self._client = self._connect(0)
 
@@ -69,10 +68,10 @@ class HiddenServer:
             return template
         # A password may have any bytes.
         inlined = inline_includes(template, ["user"], "surrogateescape")
-        return with_replay_rights(inlined, can_revoke=self._can_revoke)
+        return with_replay_rights(inlined)
 
     async def _revoke_replay_rights(self) -> None:
-        if self._has_replay_rights and self._can_revoke:
+        if self._has_replay_rights:
             rules = revoking_rules(await self.call("ACL", "LIST"))
             await self.call("ACL", "SETUSER", "default", *rules)
             self._has_replay_rights = False
@@ -112,17 +111,9 @@ class HiddenServer:
         return await read_position(self._connect, await self._client.info("keyspace"))
 
     async def rejects(self, name: str, password: str | None) -> bool:
-        """Return whether the server is known to reject this login."""
-        user = await self._user(name)
-        return user is not None and not _admits(user, password)
-
-    async def _user(self, name: str) -> dict[bytes, Any] | None:
-        """Return a user's rules, which are empty for an unknown user; None if ACL is disabled."""
-        try:
-            reply = await self.call("ACL", "GETUSER", name) or []
-        except redis.exceptions.ResponseError:
-            return None
-        return dict(zip(reply[::2], reply[1::2], strict=True))
+        """Return whether the server rejects this login."""
+        reply = await self.call("ACL", "GETUSER", name) or []
+        return not _admits(dict(zip(reply[::2], reply[1::2], strict=True)), password)
 
     async def is_open_to_anyone(self) -> bool:
         """Return whether a client without a password can read ddq's keys."""

@@ -18,20 +18,9 @@ _DEFAULT_USER = re.compile(
 _SELECTOR = re.compile(rb"(?<= )\(.*?\)(?= \(|$)")
 
 
-def with_replay_rights(text: str, *, can_revoke: bool = True) -> str:
-    """Add the selector to the default user, if this configuration or aclfile defines that user.
-
-    Args:
-        can_revoke: False if ACL is disabled. Then only a user that is off gets the selector.
-    """
-
-    def extended(line: re.Match[str]) -> str:
-        is_on = "on" in (word.strip("\"'") for word in line[1].lower().split())
-        if is_on and not can_revoke:
-            return line[0]
-        return f"{line[1]} (~* resetchannels {_MARK} +@write +select)"
-
-    return _DEFAULT_USER.sub(extended, text)
+def with_replay_rights(text: str) -> str:
+    """Add the selector to the default user, if this configuration or aclfile defines that user."""
+    return _DEFAULT_USER.sub(rf"\1 (~* resetchannels {_MARK} +@write +select)", text)
 
 
 def revoking_rules(users: Iterable[bytes]) -> list[bytes]:
