@@ -251,8 +251,7 @@ class StoreConnection:
 
     Attributes:
         unconfirmed_replies: the number of replies waiting for confirmation by replicas.
-        broken_because: if not empty, the reason why writes at QUORUM temporarily need confirmation
-            by every replica instead of a majority, for example after a failover.
+        broken_because: if not empty, why writes on this connection are not confirmed now.
     """
 
     address: str

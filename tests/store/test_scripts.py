@@ -57,9 +57,7 @@ def test_every_status_that_a_script_answers_is_in_its_header(name: str) -> None:
     assert words <= set(statuses(default_scripts()[name]))
 
 
-@pytest.mark.parametrize(
-    "name", [name for name in NAMES if name not in {"registry", "heartbeat", "restore"}]
-)
+@pytest.mark.parametrize("name", [name for name in NAMES if name not in {"registry", "restore"}])
 def test_every_script_begins_with_the_checks_and_ends_with_a_write(name: str) -> None:
     """ADR 008: finish() advances the sequence, also for a script that only reads."""
     lines = [line for line in code(body(name)).splitlines() if line.strip()]
@@ -147,7 +145,7 @@ def test_the_prelude_declares_the_keys_in_the_order_in_which_they_are_sent() -> 
 def test_the_clock_can_be_replaced_and_nothing_that_is_not_there() -> None:
     other = load_scripts({"clock": "local function now_ms() return 1 end\n"})
     assert all(
-        other[name].source != script.source or name in {"heartbeat", "registry", "restore"}
+        other[name].source != script.source or name in {"registry", "restore"}
         for name, script in default_scripts().items()
     )
     with pytest.raises(ValueError, match="no such script: clocks"):
@@ -175,9 +173,7 @@ def test_the_prelude_consists_of_definitions(name: str) -> None:
     assert all(line.startswith("local ") for line in starts)
 
 
-@pytest.mark.parametrize(
-    "name", [name for name in NAMES if name not in {"registry", "heartbeat", "restore"}]
-)
+@pytest.mark.parametrize("name", [name for name in NAMES if name not in {"registry", "restore"}])
 def test_scripts_reach_tasks_only_through_what_knows_the_changes_to_come(name: str) -> None:
     """A command of its own would not see what the script has changed, and has yet to write."""
     assert re.findall(r"redis\.p?call\('\w+', (?!K\.control\b)", code(body(name))) == []

@@ -180,7 +180,6 @@ class FakeSentinel(FakeRedis):
         master, epoch: what it says.
         monitored: the master in SENTINEL MASTER, which is the old master until a failover has
             re-pointed the replicas.
-        vote_epoch: in which it voted last.
         others: the Sentinels that it knows.
         replicas: with their flags.
     """
@@ -190,7 +189,7 @@ class FakeSentinel(FakeRedis):
         self.name = name
         self.master = Node("127.0.0.1", 1)
         self.monitored = Node("192.0.2.1", 1)
-        self.epoch = self.vote_epoch = 0
+        self.epoch = 0
         self.others: Sequence[Node] = ()
         self.replicas: dict[Node, str] = {}
 
@@ -199,9 +198,6 @@ class FakeSentinel(FakeRedis):
         if command == ("SENTINEL", "MYID"):
             return f"id-{self.node.port}"
         assert command[0] == "SENTINEL", command
-        if command[1] == "IS-MASTER-DOWN-BY-ADDR":
-            assert command[4] == "0", "another epoch would make it vote"
-            return [0, "*", self.vote_epoch]
         if command[2] != self.name:
             if command[1] == "GET-MASTER-ADDR-BY-NAME":
                 return None

@@ -489,7 +489,7 @@ async def test_a_script_finds_the_heir_of_a_master_that_is_cut_off(
 
 GOOD = {
     "appendonly": "yes",
-    "appendfsync": "everysec",
+    "appendfsync": "always",
     "maxmemory-policy": "noeviction",
     "min-replicas-to-write": "1",
     "min-replicas-max-lag": "2",

@@ -49,15 +49,21 @@ async def write(router, timeout_s):
     await router.route(WRITE, ["ddq:a"], [], deadline_s, DurabilityLevel(Durability.QUORUM))
 
 
+async def stamp(cluster):
+    """Make the master the leader of a term, as far as a server can tell."""
+    master = cluster.data[0]
+    run_id = as_info(await cluster.command(master, "INFO", "server"))["run_id"]
+    members = {node.address: run_id for node in cluster.data}
+    words = Stamp(1, 0, run_id, members, "store", enabled=True).words()
+    await cluster.command(master, "HSET", TERM, *map(str, words))
+
+
 async def need_a_fresh_replica(cluster, has_terms):
     """Return a replica that QUORUM needs, and whose rewrite after a full sync takes a minute."""
     master, other, fresh = cluster.data
     await cluster.command(master, "DEBUG", "POPULATE", "60")
     if has_terms:
-        run_id = as_info(await cluster.command(master, "INFO", "server"))["run_id"]
-        members = {node.address: run_id for node in cluster.data}
-        words = Stamp(1, 0, run_id, members, "store", enabled=True).words()
-        await cluster.command(master, "HSET", TERM, *map(str, words))
+        await stamp(cluster)
     await cluster.command(fresh, "CONFIG", "SET", "rdb-key-save-delay", "1000000")
     # Valkey 9.1 would otherwise keep the received snapshot as its file, and need no rewrite.
     await cluster.command(fresh, "CONFIG", "SET", "aof-use-rdb-preamble", "no")

@@ -10,13 +10,15 @@ from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster, ShardedClus
 from chaos.clusters.resp import ReplyError, as_list, as_pairs, as_text
 from ddq.client import Client
 from ddq.config import Settings
+from ddq.errors import NotEnoughReplicas, WriteOutcomeUnknown
 from ddq.store.barrier import WAYS_OUT
-from ddq.store.schema.keys import ShardId
+from ddq.store.schema.keys import TERM, ShardId
 from ddq.v1 import delay_queue_admin_service_pb2 as admin_pb
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import task_pb2
 from tests.support.rpc import DEADLINE_S, Producer, failure_of
 from tests.support.server import serving
+from tests.topology.test_fsync import opened, stamp, write
 
 pytestmark = pytest.mark.slow
 NAME = "mymaster"
@@ -107,6 +109,24 @@ async def test_a_server_starts_during_the_outage_and_a_topic_can_choose_fast(sen
             await late.admin.UpdateTopic(request, timeout=DEADLINE_S)
             for server in (early, late):
                 await enqueue(server, server.address)
+
+
+async def test_a_majority_confirms_only_while_both_the_store_and_the_server_use_terms(sentinels):
+    master, _, replica = sentinels.data
+    async with opened(sentinels) as router:
+        await write(router, DEADLINE_S)
+        await sentinels.kill(replica)
+        await stamp(sentinels)
+        with pytest.raises(WriteOutcomeUnknown, match="needs every data node"):
+            await write(router, 2)
+        router.topology.suspect(router.topology.known_node(""), "the periodic check")
+        await write(router, DEADLINE_S)
+
+        await sentinels.command(master, "HSET", TERM, "enabled", "0")
+        with pytest.raises(WriteOutcomeUnknown, match="not the leader"):
+            await write(router, DEADLINE_S)
+        with pytest.raises((WriteOutcomeUnknown, NotEnoughReplicas), match="needs every data node"):
+            await write(router, 4)
 
 
 async def remove_from_sentinels(cluster, left, lost):

@@ -109,6 +109,7 @@ async def peer(tmp_path: Path) -> AsyncIterator[Peer]:
     cert, key = authority().issue("ddq").write(tmp_path, "client")
     options = f"ca_file={tmp_path}/ca.pem&cert_file={cert}&key_file={key}"
     more = ("--requirepass", PASSWORD, "--save", "", "--appendonly", "yes")
+    more += ("--appendfsync", "always")
     async with running(tmp_path, *more, port=port):
         yield Peer(port, tmp_path, options)
 

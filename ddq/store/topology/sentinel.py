@@ -227,11 +227,11 @@ class SentinelTopology:
             if demoted and master == self._master:
                 self._master = None
                 self._tell(master, str(error))
-            advice = (
-                "check the user and password in the store's URL"
-                if _CREDENTIALS_REJECTED.search(str(error))
-                else "if that lasts, `ddq cold-start status` names the next step"
-            )
+            advice = "if that lasts, run `ddq store check`"
+            if _CREDENTIALS_REJECTED.search(str(error)):
+                advice = "check the user and password in the store's URL"
+            elif self.terms.stamp is None:
+                advice += ", or with `ddq node`, `ddq cold-start status`"
             raise StoreUnreachable(
                 f"the master that the Sentinels name cannot be used: {error} ({answers}); {advice}"
             ) from error
