@@ -89,7 +89,7 @@ async def read_choice(master_name: str, sentinel: str, link: Link) -> Choice:
         timeout_s=QUERY_TIMEOUT_S,
     )
     if address is None:
-        raise LinkError(f"monitors no master named {master_name}; check --master-name")
+        raise LinkError(f"says: {reply}; check --master-name")
     state = as_pairs(*checked([reply]))
     run_id, others, replicas = "", [], []
     # The guard's user may lack the permission for the last four queries.

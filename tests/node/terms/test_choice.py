@@ -67,5 +67,5 @@ async def test_the_sentinels_agree_only_on_a_node_that_most_consider_up(views, i
 
 async def test_a_wrong_master_name_is_explained():
     link = mock.Mock(send=mock.AsyncMock(return_value=[None, Exception("No such master"), b""]))
-    with pytest.raises(LinkError, match="no master named other; check --master-name"):
+    with pytest.raises(LinkError, match="No such master; check --master-name"):
         await read_choice("other", "sentinel:1", link)
