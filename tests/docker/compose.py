@@ -62,12 +62,12 @@ def copied(folder: Path, networks: int, networks_count: int = 10, source: Path =
 def free_ports() -> int:
     """The first of two free ports of the loopback that follow each other."""
     while True:
-        with socket.socket() as first, socket.socket() as second:
-            first.bind(("127.0.0.1", 0))
-            port: int = first.getsockname()[1]
-            with contextlib.suppress(OSError, OverflowError):
-                second.bind(("127.0.0.1", port + 1))
-                return port
+        # Below the range of outgoing connections, which could take a port before Docker binds it.
+        port = 10_000 + secrets.randbelow(10_000)
+        with socket.socket() as first, socket.socket() as second, contextlib.suppress(OSError):
+            first.bind(("127.0.0.1", port))
+            second.bind(("127.0.0.1", port + 1))
+            return port
 
 
 @dataclass(frozen=True, slots=True)
