@@ -68,8 +68,8 @@ async def test_faults_of_processes_and_hosts_are_injected_one_at_a_time_and_remo
         assert await cluster.role(beside) is Role.SENTINEL
         second = await cluster.wait_for_master(other_than=first)
         await cluster.restart(first)
-        await cluster.until_it_says(first, "starting as a replica of")
         await cluster.wait_until_in_sync()
+        assert await cluster.role(first) is Role.REPLICA
 
         assert not cluster.paused(second)
         await cluster.pause(second)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from chaos.plan.needs import Needs
 from chaos.plan.plan import RunPlan
 from chaos.runner.deployment import Deployment, open_deployment
 from chaos.systems.ddq.processes import ProcessSystem
-from ddq.errors import OutcomeUnknown, StoreUnreachable
+from ddq.errors import DdqError, OutcomeUnknown, StoreUnreachable
 
 # Starting the 13 containers takes more than a minute while other tests use the CPUs.
 pytestmark = pytest.mark.timeout(400)
@@ -160,8 +161,16 @@ async def test_ddq_starts_with_a_seeded_mutation(tmp_path: Path) -> None:
 
 
 async def test_the_first_process_of_a_container_dies_at_a_failpoint(tmp_path: Path) -> None:
-    # Without terms, the heartbeats of an idle server reach the failpoint.
-    plan = PLAN.with_terms(False)
-    async with open_deployment(plan, tmp_path, Needs(frozenset({Ability.FAILPOINT}))) as deployment:
+    async def produce(client):
+        while True:
+            with contextlib.suppress(DdqError):  # The server dies under the request.
+                await client.enqueue("orders", b"x", timeout_s=2)
+            await asyncio.sleep(0.2)
+
+    async with open_deployment(PLAN, tmp_path, Needs(frozenset({Ability.FAILPOINT}))) as deployment:
         await enqueue(deployment)
-        await inject(deployment, "failpoint", "api", failpoint="before-send")
+        async with deployment.system.connect() as clients, asyncio.TaskGroup() as group:
+            producers = [group.create_task(produce(client)) for client in clients]
+            await inject(deployment, "failpoint", "api", failpoint="before-send")
+            for producer in producers:
+                producer.cancel()
