@@ -149,10 +149,10 @@ def restore(
 ) -> None:
     """Restore topics from a backup file.
 
-    The topics must not exist in the store. Servers may keep running. The file is verified before
-    any topic changes. If the command is interrupted, run it again to resume. Use the same
-    --data-nodes as the servers, so that replicas confirm the restore. A topic's backup in JSON is
-    accepted too.
+    The topics must not exist in the store, which may be any supported Valkey or Redis. Servers may
+    keep running. The file is verified before any topic changes. The command succeeds once the
+    attached replicas have the topics. If it is interrupted, run it again to resume. Backups of
+    every earlier version of ddq are accepted.
     """
 
     async def run() -> None:

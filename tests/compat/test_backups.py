@@ -1,4 +1,8 @@
-"""Each recorded backup is restored whole, however long ago it was made."""
+"""Each recorded backup is restored whole, however long ago it was made.
+
+A file named store.SERVER-backup.xz was saved from that server by the folder's commit, after a
+restore of store.backup.xz. Its journals also have two consumer groups with pending entries.
+"""
 
 import asyncio
 import lzma
@@ -27,6 +31,11 @@ async def test_a_backup_is_restored_whole(recording, store_server, tmp_path):
         assert await asyncio.to_thread(main, command) == 0
         found = await asyncio.to_thread(read, server.address, journal=has_journal(content))
         assert_same(found, content)
+        if "redis" in recording.name:
+            journals = store_server.sync.keys("ddq:journal:*")
+            groups = [group for key in journals for group in store_server.sync.xinfo_groups(key)]
+            assert len(groups) == 2 * len(journals) > 0
+            assert all(group["pending"] for group in groups)
 
         for number in range(12):
             options = {"key": "new", "expire_after": DAY, "delay": HOUR}

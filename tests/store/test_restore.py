@@ -15,6 +15,7 @@ from ddq.errors import StoreUnreachable
 from ddq.store.pipeline.router import Router
 from ddq.store.runtime.backup.archive import MANIFEST
 from ddq.store.runtime.backup.commands import PERMISSIONS
+from ddq.store.runtime.backup.entries import encode
 from ddq.store.schema.keys import KEY_TYPES, ROOTS, TOPICS, TOPICS_CONFIRMED, ShardId, shard_of
 from ddq.store.schema.records import FORMAT
 from ddq.store.schema.scripts import script_texts
@@ -28,6 +29,7 @@ from tests.topology.test_permissions import documented
 from tools.repo import ROOT
 
 NOT_OF_A_SHARD = {TOPICS, TOPICS_CONFIRMED, CLOCK_KEY}
+DEAD = "topic-jobs/0/dead"
 READS = {
     "hash": ["HGETALL"],
     "zset": ["ZRANGE", 0, -1, "WITHSCORES"],
@@ -95,11 +97,11 @@ def flush(queue):
     queue.clock.advance(0)
 
 
-def rewrite(file, change):
+def rewrite(file, change, compression=zipfile.ZIP_STORED):
     with zipfile.ZipFile(file) as archive:
         members = {name: archive.read(name) for name in archive.namelist()}
     change(members)
-    with zipfile.ZipFile(file, "w") as archive:
+    with zipfile.ZipFile(file, "w", compression) as archive:
         for name, content in members.items():
             archive.writestr(name, content)
 
@@ -276,7 +278,7 @@ async def test_an_interrupted_restore_serves_no_partial_topic(
 
 def flip_a_bit(file):
     content = bytearray(file.read_bytes())
-    content[content.index(b"topic-jobs/0/payloads") + 40] ^= 1
+    content[content.index(b"topic-jobs/0/payloads") + 100] ^= 1
     file.write_bytes(content)
 
 
@@ -302,11 +304,14 @@ def swap(root, other):
         (flip_a_bit, "damaged"),
         (lambda file: rewrite(file, lambda m: m.pop(MANIFEST)), "not a backup"),
         (lambda file: rewrite(file, lambda m: m.pop("topic-jobs/0/ready")), "damaged"),
-        (lambda file: rewrite(file, lambda m: m.update({"topic-jobs/0/dead": b"x"})), "damaged"),
-        (change_manifest(b'"version":1', b'"version":2'), "newer ddq"),
+        (lambda file: rewrite(file, lambda m: m.update({DEAD: b"x"})), "damaged"),
+        (change_manifest(b'"version":2', b'"version":3'), "newer ddq"),
         (change_manifest(b'"journal"', b'"unknown"'), "does not know"),
         (change_manifest(b'"ready":1', b'"ready":2'), "entry counts"),
-        (swap("ready", "states"), "not a zset"),
+        (swap("ready", "states"), "rejects an entry of its key ready"),
+        (swap("journal", "states"), "not a stream"),
+        (lambda file: rewrite(file, lambda m: m.update({DEAD: m[DEAD][:-1]})), "ends too early"),
+        (lambda file: rewrite(file, lambda m: m.update({DEAD: encode([b"odd"])})), "not a zset"),
     ],
 )
 async def test_a_bad_file_changes_nothing(full, ddq, file, damage, message):
@@ -389,7 +394,8 @@ async def test_an_old_file_without_control_or_with_a_foreign_key_is_rejected(ful
 
 
 async def test_the_permissions_that_the_error_names_are_enough(ddq):
-    assert PERMISSIONS in (ROOT / "docs/OPERATIONS.md").read_text()
+    (listed,) = re.findall(r"`(\+multi [^`]*)`", (ROOT / "docs/OPERATIONS.md").read_text())
+    assert {*PERMISSIONS.split()} <= {*listed.split()}
     async with own_store() as server:
         put_back(server, "0.2.0")
         server.read("ACL", "SETUSER", "admin", "on", "nopass", "~*", "+@all")

@@ -12,10 +12,8 @@ import pytest
 from chaos.clusters.process import SentinelCluster
 from ddq.cli import main
 from ddq.config import Settings
-from ddq.store.runtime import embedded
 from ddq.store.runtime.backup import offload
 from ddq.store.runtime.backup.commands import PERMISSIONS
-from ddq.store.runtime.binary import StoreStartError
 from ddq.store.runtime.open import open_store
 from ddq.store.topology import open_topology, parse_store_url
 from ddq.task import Durability, TopicSettings
@@ -85,27 +83,12 @@ def listed(node):
 async def test_a_terminated_restore_leaves_nothing_behind(pair, tmp_path):
     master, replica_pid = await pair()
     os.kill(replica_pid, signal.SIGSTOP)
-    # Too long for the path of a socket.
-    (temporary := tmp_path / ("tmp" * 30)).mkdir()
     command = [*PROGRAM, "store", "restore", tmp_path / "backup", "--store", master.url]
-    with subprocess.Popen(command, env=os.environ | {"TMPDIR": str(temporary)}) as process:  # noqa: ASYNC220
+    with subprocess.Popen(command) as process:  # noqa: ASYNC220
         await until(lambda: "cmd=wait" in listed(master))
-        left_by_sigkill = [*temporary.glob("ddq-restore*"), *temporary.glob("*/*")]
         process.terminate()
-    assert (process.returncode, left_by_sigkill) == (128 + signal.SIGTERM, [])
+    assert process.returncode == 128 + signal.SIGTERM
     assert not master.client.keys("ddq:restoring:*")
-
-
-async def test_a_shard_that_would_drop_the_replicas_is_not_restored_whole(pair, ddq, monkeypatch):
-    def no_server():
-        raise StoreStartError("no Valkey server found")
-
-    master, _ = await pair()
-    monkeypatch.setattr(embedded, "wheel_server", no_server)
-    monkeypatch.setattr("ddq.store.runtime.backup.staging.REPLICA_BUFFER_BYTES", 10 * 2**20)
-    ran = await ddq("restore", master.url)
-    assert (ran.status, "no Valkey server found" in ran.said) == (4, True)
-    assert master.client.info()["connected_slaves"] == 1
 
 
 async def restrict(cluster, nodes, *more):
@@ -116,8 +99,8 @@ async def restrict(cluster, nodes, *more):
     return cluster.store_url.replace("://", "://ddq:secret@")
 
 
-async def has_dumped(cluster, node):
-    return "cmdstat_dump" in str(await cluster.command(node, "INFO", "commandstats"))
+async def has_saved(cluster, node):
+    return "cmdstat_exec" in str(await cluster.command(node, "INFO", "commandstats"))
 
 
 async def test_a_sentinel_store_is_saved_on_a_replica_that_has_caught_up(
@@ -130,7 +113,7 @@ async def test_a_sentinel_store_is_saved_on_a_replica_that_has_caught_up(
         url = await restrict(cluster, cluster.group(master))
         await fill(url)
         assert f"with {COUNT} tasks" in (await ddq("backup", url)).said
-        assert not await has_dumped(cluster, master)
+        assert not await has_saved(cluster, master)
         for replica in {*cluster.group(master)} - {master}:
             await cluster.command(replica, "CLIENT", "PAUSE", "60000", "WRITE")
         await cluster.command(master, "CONFIG", "SET", "min-replicas-to-write", "0")
@@ -150,7 +133,7 @@ async def test_a_cluster_is_saved_on_a_replica_if_the_user_may_read_there(sharde
     await restrict(sharded, sharded.nodes, "+readonly")
     await sharded.command(master, "CONFIG", "RESETSTAT")
     assert "warning" not in (await ddq("backup", url, "--overwrite")).said
-    assert not await has_dumped(sharded, master)
+    assert not await has_saved(sharded, master)
     await sharded.command(master, "FLUSHALL")
     await sharded.command(await sharded.owner(sharded.slot_of("ddq:topics")), "FLUSHALL")
     assert (await ddq("restore", url, "--data-nodes", "3")).status == 0

@@ -6,10 +6,11 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
-from redis.exceptions import NoPermissionError, RedisError
+from redis.exceptions import RedisError
 
 from ddq.errors import PermissionDenied, StoreUnreachable
 from ddq.store.connection import Command, NotSentError, ReplyLostError
+from ddq.store.reply_errors import error_code
 from ddq.store.runtime.all_shards import operator_call
 from ddq.store.runtime.backup.commands import Send, checked, sender, shard_timeout_s
 from ddq.store.runtime.backup.identity import marked_document, read_entries
@@ -76,7 +77,7 @@ async def _temporary_keys(store: Store, node: Node) -> AsyncIterator[bytes]:
         while True:
             command = ("SCAN", cursor, "MATCH", "ddq:restoring:*", "COUNT", _SCAN_COUNT)
             (reply,) = await connection.send([command], shard_timeout_s(store))
-            if isinstance(reply, NoPermissionError):
+            if error_code(reply) == "NOPERM":
                 raise PermissionDenied(f"{reply}; add +scan to the ACL of the store's user")
             if isinstance(reply, RedisError):
                 raise StoreUnreachable(f"{node} rejected the search for temporary keys: {reply}")

@@ -1,44 +1,64 @@
-"""The backup file: a ZIP archive with a manifest and the DUMP of each key.
+"""The backup file: a ZIP archive with a manifest and the entries of each key, all uncompressed.
 
-Also reads backups in JSON, which ddq 0.10.0 could write too. Those hold one topic and no key sizes.
+Two older kinds are read too, and both hold a DUMP of each key: archives of version 1, and backups
+in JSON, which have one topic and no key sizes.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
+import io
 import json
 import operator
+import os
 import re
+import struct
 import zipfile
 import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import IO, Annotated, Any
+from typing import IO, Annotated, Any, cast
 
 from pydantic import BaseModel, Field, ValidationError
 
 from ddq.config import MIB
 from ddq.errors import InvalidArgument, StoreMalformed
+from ddq.store.runtime.backup.dumps import UnknownEncodingError, pieces_of
+from ddq.store.runtime.backup.entries import Piece, decode
 from ddq.store.runtime.backup.files import open_input, rewound
-from ddq.store.schema.keys import ROOTS, ShardId, heartbeat_key
+from ddq.store.schema.keys import KEY_TYPES, ROOTS, ShardId, heartbeat_key
 from ddq.store.schema.records import unpack_topic
 from ddq.task import Topic
 
-VERSION = 1
+VERSION = 2
+_VERSION_WITH_DUMPS = 1
 MANIFEST = "ddq-backup.json"
-CHUNK_BYTES = MIB
+EXPANSION_MAX_FACTOR = 100
+"""A file may unpack to this many times its size. The compression in a DUMP reaches 88 at most."""
+EXPANSION_FREE_BYTES = 16 * MIB
+"""Any file may unpack to this size."""
 _SHARDS_MAX_COUNT = 65_536
 _START_BYTES = 65_536
 """The length of the beginning by which a file is recognized."""
 _ZIP_START = re.compile(rb"PK\x03\x04.{26}(topic-|ddq-backup)", re.DOTALL)
 _JSON_KEYS = re.compile(rb'"keys"\s*:\s*\{\s*"ddq:')
-_ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
+_DAMAGE_ERRORS = (
+    zipfile.BadZipFile,
+    zlib.error,
+    struct.error,
+    EOFError,
+    KeyError,
+    OSError,
+    OverflowError,
+    RuntimeError,
+    ValueError,
+)
 
-Dumps = Mapping[str, bytes]
-"""The DUMP of each key of a shard that exists, by its root."""
+Keys = Mapping[str, Iterator[Piece]]
+"""The pieces of each key of a shard that exists, by its root."""
 Sizes = dict[str, int]
 """The number of entries in each key of a shard, by its root."""
 _TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]+$")]
@@ -114,42 +134,18 @@ class SavedTopic:
 
 
 @dataclass(frozen=True, slots=True)
-class Dump:
-    """The DUMP of one key. Iterating over ``chunks`` raises InvalidArgument if it is damaged."""
-
-    size_bytes: int
-    chunks: Iterator[bytes]
-
-
-@dataclass(frozen=True, slots=True)
 class Backup:
     """An open backup file.
 
     Attributes:
         id: identifies the backup, so that an interrupted restore is recognized.
-        dumps: reads one shard from the file, and raises InvalidArgument if it is damaged.
-        in_chunks: does the same without holding the shard in memory.
+        read: returns the keys of a shard. Iterating over a key raises InvalidArgument if it is
+            damaged.
     """
 
     id: str
     topics: list[SavedTopic]
-    dumps: Callable[[ShardId], Dumps]
-    in_chunks: Callable[[ShardId], Mapping[str, Dump]] | None = None
-
-    def read(self, shard: ShardId) -> Mapping[str, Dump]:
-        """Return the keys of a shard by root."""
-        if self.in_chunks is not None:
-            return self.in_chunks(shard)
-        return {root: Dump(len(dump), iter([dump])) for root, dump in self.dumps(shard).items()}
-
-
-def _backup(
-    backup_id: str, topics: list[SavedTopic], read: Callable[[ShardId], Mapping[str, Dump]]
-) -> Backup:
-    def dumps(shard: ShardId) -> Dumps:
-        return {root: b"".join(dump.chunks) for root, dump in read(shard).items()}
-
-    return Backup(backup_id, topics, dumps, read)
+    read: Callable[[ShardId], Keys]
 
 
 def renamed(backup: Backup, saved: SavedTopic, name: str) -> Backup:
@@ -157,7 +153,7 @@ def renamed(backup: Backup, saved: SavedTopic, name: str) -> Backup:
     source = saved.topic.name
     if name == source:
         return replace(backup, topics=[saved])
-    return _backup(
+    return Backup(
         renamed_id(backup.id, source),
         [replace(saved, topic=replace(saved.topic, name=name))],
         lambda shard: backup.read(ShardId(source, shard.index)),
@@ -180,10 +176,11 @@ class ArchiveWriter:
         self._archive = archive
         self._manifest = _Manifest(version=VERSION, id=backup_id, topics=[], store=store_id)
 
-    def add_shard(self, shard: ShardId, dumps: Dumps) -> None:
-        """Write the keys of a shard."""
-        for root, dump in dumps.items():
-            self._archive.writestr(_member(shard, root), dump)
+    def add_shard(self, shard: ShardId, keys: Mapping[str, Iterable[bytes]]) -> None:
+        """Write the encoded pieces of a shard's keys."""
+        for root, pieces in keys.items():
+            with self._archive.open(_member(shard, root), "w", force_zip64=True) as member:
+                member.writelines(pieces)
 
     def add_topic(
         self,
@@ -212,7 +209,7 @@ class ArchiveWriter:
 
 @contextmanager
 def open_backup(path: Path) -> Iterator[Backup]:
-    """Open a backup of either format.
+    """Open a backup of any kind.
 
     Raises:
         InvalidArgument: the file cannot be read, is damaged, or is not a backup.
@@ -224,9 +221,10 @@ def open_backup(path: Path) -> Iterator[Backup]:
         if _ZIP_START.match(start) or (start.startswith(b"PK") and file.seekable()):
             with rewound(path, file, start) as whole:
                 with _reading(path):
+                    limit = _ExpansionLimit(path, whole.seek(0, os.SEEK_END))
                     archive = zipfile.ZipFile(whole)
                 with archive:
-                    yield _read_archive(path, archive)
+                    yield _read_archive(path, archive, limit)
         elif _may_be_json_backup(start):
             yield _read_json_backup(path, file, start)
         elif start.startswith(b"\x1f\x8b"):
@@ -249,22 +247,46 @@ def _foreign(path: Path) -> InvalidArgument:
 
 
 @contextmanager
-def _reading(path: Path) -> Iterator[None]:
-    """Turn the errors of parsing a backup into InvalidArgument."""
+def _reading(path: Path, key: str = "") -> Iterator[None]:
+    """Turn the errors of parsing a backup, or one of its keys, into InvalidArgument."""
     try:
         yield
     except MemoryError:
         raise InvalidArgument(
             f"{path} does not fit in memory; run this command where twice its size is free"
         ) from None
-    except (*_ZIP_ERRORS, OSError) as error:
-        detail = str(error)
+    except UnknownEncodingError as error:
+        raise InvalidArgument(
+            f"{path} holds {key} in an encoding of its server that ddq does not know (type "
+            f"{error}); restore the file with ddq 0.10.0 into a server of the version that it came "
+            "from, and back that server up with this ddq"
+        ) from None
+    except _DAMAGE_ERRORS as error:
+        detail = f"{key}: {error}" if key else str(error)
         if isinstance(error, ValidationError):
             first = error.errors()[0]
             detail = f"{'.'.join(map(str, first['loc']))}: {first['msg']}"
         raise InvalidArgument(
             f"{path} is truncated or damaged ({detail}); use another copy or an earlier backup"
         ) from None
+
+
+class _ExpansionLimit:
+    """Rejects a small file that would fill this process's memory, or the store's."""
+
+    def __init__(self, path: Path, file_bytes: int) -> None:
+        self._path = path
+        self._left_bytes = max(EXPANSION_FREE_BYTES, EXPANSION_MAX_FACTOR * file_bytes)
+
+    def expand(self, size_bytes: int) -> None:
+        """Count bytes that are about to be unpacked."""
+        self._left_bytes -= max(0, size_bytes)
+        if self._left_bytes < 0:
+            raise InvalidArgument(
+                f"{self._path} expands to more than {EXPANSION_MAX_FACTOR} times its size, which "
+                "no file that ddq wrote does; use another copy or, if you compressed its members, "
+                "pack them again with `zip -0`"
+            )
 
 
 def _saved_topic(path: Path, name: str, encoded: str, sizes: list[Sizes] | None) -> SavedTopic:
@@ -294,12 +316,20 @@ def _identified(
     return replace(saved, sequences=sequences, store_id=store_id, origins=(own, *earlier))
 
 
-def _read_archive(path: Path, archive: zipfile.ZipFile) -> Backup:
+def _read_archive(path: Path, archive: zipfile.ZipFile, limit: _ExpansionLimit) -> Backup:
     if MANIFEST not in archive.namelist():
         raise _foreign(path)
+    for member in archive.infolist():
+        limit.expand(member.file_size)
+        # With the other methods, zipfile does not stop at the size that a member declares.
+        if member.compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:
+            raise InvalidArgument(
+                f"{path} has members whose compression ddq does not read; use another copy, or "
+                "pack them again with `zip -0`"
+            )
     with _reading(path):
-        text = archive.read(MANIFEST)
-        if _Version.model_validate_json(text).version != VERSION:
+        text = _content(archive, MANIFEST)
+        if _Version.model_validate_json(text).version not in {_VERSION_WITH_DUMPS, VERSION}:
             raise InvalidArgument(
                 f"{path} was written by a newer ddq; restore it with that version of ddq"
             )
@@ -314,7 +344,9 @@ def _read_archive(path: Path, archive: zipfile.ZipFile) -> Backup:
             )
             for t in manifest.topics
         ]
-    sizes = {each.name: each.shards for each in manifest.topics}
+        sizes = {each.name: each.shards for each in manifest.topics}
+        if len(sizes) < len(topics):
+            raise ValueError("it lists a topic twice")
     unknown = {root for shards in sizes.values() for shard in shards for root in shard} - {*ROOTS}
     if unknown:
         raise InvalidArgument(
@@ -322,22 +354,29 @@ def _read_archive(path: Path, archive: zipfile.ZipFile) -> Backup:
             "restore it with the version of ddq that wrote it"
         )
 
-    def chunks(member: zipfile.ZipInfo) -> Iterator[bytes]:
-        with _reading(path), archive.open(member) as content:
-            size_bytes = 0
-            while chunk := content.read(CHUNK_BYTES):
-                size_bytes += len(chunk)
-                yield chunk
-            if size_bytes != member.file_size:
-                raise ValueError(f"{member.filename} is too short")
+    def pieces(shard: ShardId, root: str) -> Iterator[Piece]:
+        name = _member(shard, root)
+        with _reading(path, shard.key(root)):
+            if manifest.version == _VERSION_WITH_DUMPS:
+                yield from pieces_of(_content(archive, name), KEY_TYPES[root], limit.expand)
+                return
+            # zipfile compares the checksum at the end, and no damaged entry may reach the store.
+            with archive.open(name) as content:
+                while content.read(MIB):
+                    pass
+            with io.BufferedReader(cast(zipfile.ZipExtFile, archive.open(name)), MIB) as content:
+                yield from decode(content, archive.getinfo(name).file_size, KEY_TYPES[root])
 
-    def read(shard: ShardId) -> dict[str, Dump]:
-        with _reading(path):
-            roots = sizes[shard.topic][shard.index]
-            members = {root: archive.getinfo(_member(shard, root)) for root in roots}
-        return {root: Dump(member.file_size, chunks(member)) for root, member in members.items()}
+    def read(shard: ShardId) -> Keys:
+        return {root: pieces(shard, root) for root in sizes[shard.topic][shard.index]}
 
-    return _backup(manifest.id, topics, read)
+    return Backup(manifest.id, topics, read)
+
+
+def _content(archive: zipfile.ZipFile, name: str) -> bytes:
+    """Return a member. ZipFile.read would unpack gigabytes of one that understates its size."""
+    with archive.open(name) as content:
+        return content.read(archive.getinfo(name).file_size + 1)
 
 
 def _read_json(file: IO[bytes], start: bytes) -> tuple[Any, str]:
@@ -362,22 +401,16 @@ def _read_json_backup(path: Path, file: IO[bytes], start: bytes) -> Backup:
         if others := sorted(parsed.keys.keys() - own):
             raise ValueError(f"{others[0]} is not a key of topic {parsed.topic!r}")
 
-    def chunks(encoded: str, size_bytes: int) -> Iterator[bytes]:
-        with _reading(path):
-            for at in range(0, len(encoded), CHUNK_BYTES):
-                chunk = base64.b64decode(encoded[at : at + CHUNK_BYTES], validate=True)
-                size_bytes -= len(chunk)
-                yield chunk
-            if size_bytes:
-                raise ValueError("a key is not valid base64")
+    limit = _ExpansionLimit(path, sum(map(len, parsed.keys.values())))
 
-    def dump(encoded: str) -> Dump:
-        size_bytes = len(encoded) // 4 * 3 - encoded[-2:].count("=")
-        return Dump(max(0, size_bytes), chunks(encoded, size_bytes))
+    def pieces(root: str, key: str) -> Iterator[Piece]:
+        with _reading(path, key):
+            dump = base64.b64decode(parsed.keys[key], validate=True)
+            yield from pieces_of(dump, KEY_TYPES[root], limit.expand)
 
-    def read(shard: ShardId) -> dict[str, Dump]:
+    def read(shard: ShardId) -> Keys:
         keys = zip(ROOTS, shard.keys, strict=True)
-        return {root: dump(parsed.keys[key]) for root, key in keys if key in parsed.keys}
+        return {root: pieces(root, key) for root, key in keys if key in parsed.keys}
 
     saved = _identified(saved, digest[:16], parsed.store, parsed.sequences, ())
-    return _backup(digest[:16], [saved], read)
+    return Backup(digest[:16], [saved], read)

@@ -8,10 +8,18 @@ from contextlib import asynccontextmanager
 
 from redis import exceptions
 
-from ddq.config import MIB, MS_PER_SECOND
-from ddq.errors import DdqError, PermissionDenied, StoreFull, StoreMalformed, StoreUnreachable
+from ddq.config import MS_PER_SECOND
+from ddq.errors import (
+    DdqError,
+    InvalidArgument,
+    PermissionDenied,
+    StoreFull,
+    StoreMalformed,
+    StoreUnreachable,
+)
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.pipeline.router import MIGRATION_PAUSE_S
+from ddq.store.reply_errors import error_code
 from ddq.store.runtime.open import Store
 from ddq.store.schema.errors import NOT_HERE
 from ddq.store.schema.keys import KEY_TYPES, ShardId
@@ -20,9 +28,7 @@ from ddq.store.topology.info import INFO_REPLICATION, info_fields
 
 SHARD_TIMEOUT_S = 120.0
 """The least time that a transfer of one shard gets."""
-LARGE_BYTES = 16 * MIB
-"""Dumping or loading a smaller shard blocks a node for about a tenth of a second at most."""
-PERMISSIONS = "+multi +exec +dump +restore +rename +pexpire +persist"
+PERMISSIONS = "+multi +exec +dump +rename +pexpire +persist"
 """What backup and restore need beyond the ACL rules of a server."""
 _SIZE_COMMANDS = {"hash": "HLEN", "zset": "ZCARD", "stream": "XLEN"}
 
@@ -44,13 +50,20 @@ def checked(shard: ShardId, replies: list[Reply]) -> list[Reply]:
 
 
 def _error(shard: ShardId, reply: exceptions.RedisError) -> DdqError:
-    if isinstance(reply, exceptions.NoPermissionError):
+    if error_code(reply) == "NOPERM":
         return PermissionDenied(f"{reply}; add {PERMISSIONS} to the ACL of the store's user")
-    if isinstance(reply, exceptions.OutOfMemoryError):
+    if error_code(reply) == "OOM":
         return StoreFull(f"the store has no room for shard {shard.tag}; raise its maxmemory")
-    if str(reply).startswith("WRONGTYPE"):
+    if error_code(reply) == "WRONGTYPE":
         return StoreMalformed(f"a key of shard {shard.tag} has the wrong type; remove or repair it")
     return StoreUnreachable(f"the store rejected a command for shard {shard.tag}: {reply}")
+
+
+def damaged(shard: ShardId, detail: str) -> InvalidArgument:
+    """Return the error for a saved shard that cannot be right."""
+    return InvalidArgument(
+        f"shard {shard.tag} is damaged in the backup ({detail}); use another backup"
+    )
 
 
 async def replica_count(send: Send, shard: ShardId) -> int:

@@ -23,7 +23,7 @@ from ddq.task import Topic
 ORIGINS_MAX_COUNT = 8
 """The number of consecutive restores that a topic remembers."""
 _DOCUMENT_AT = UID_BYTES + 8
-_REGISTRY = ShardId(TOPICS, 0)
+REGISTRY = ShardId(TOPICS, 0)
 """Has the registry's hash tag, so that a Send finds the registry's node."""
 
 
@@ -89,7 +89,7 @@ async def store_id(send: Send, *, proposed: bytes = b"") -> str:
     (found,) = await _fields(send, TOPICS_CONFIRMED, ["store_id"])
     if not found and proposed:
         # A rejection is ignored: a full store, or a user who may not write, still gets a backup.
-        await send(_REGISTRY, [("HSETNX", TOPICS_CONFIRMED, "store_id", proposed)])
+        await send(REGISTRY, [("HSETNX", TOPICS_CONFIRMED, "store_id", proposed)])
         return await store_id(send)
     return found.hex()
 
@@ -124,6 +124,6 @@ async def _fields(send: Send, key: str, names: list[str]) -> list[bytes]:
     values: list[bytes] = []
     for at in range(0, len(names), READ_MAX_COUNT):
         command = ("HMGET", key, *names[at : at + READ_MAX_COUNT])
-        (page,) = checked(_REGISTRY, await send(_REGISTRY, [command]))
+        (page,) = checked(REGISTRY, await send(REGISTRY, [command]))
         values += [value or b"" for value in page]
     return values

@@ -12,11 +12,11 @@ from collections.abc import Sequence
 
 from redis.exceptions import RedisError
 
+from ddq.config import MIB
 from ddq.errors import StoreUnreachable
 from ddq.store.connection import Command, Connection, NotSentError, Reply, ReplyLostError
 from ddq.store.runtime.all_shards import operator_call
 from ddq.store.runtime.backup.commands import (
-    LARGE_BYTES,
     Send,
     checked,
     replica_count,
@@ -31,11 +31,13 @@ from ddq.store.topology import Node
 from ddq.store.topology.info import INFO_REPLICATION, info_fields
 from ddq.task import Topic
 
+LARGE_BYTES = 16 * MIB
+"""Reading a smaller shard blocks a node for about a tenth of a second at most."""
 CATCH_UP_TIMEOUT_S = 10.0
 _POLL_S = 0.02
 _SAMPLE_COUNT = 1_000
 _ENTRY_BYTES = 100
-"""Dumping an entry takes about as long as dumping this many bytes of a payload."""
+"""Reading an entry takes about as long as reading this many bytes of a payload."""
 
 
 class _UnusableError(Exception):

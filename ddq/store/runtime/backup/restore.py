@@ -11,7 +11,8 @@ keep the backup's format until their first use migrates them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from ddq.errors import DdqError, FailedPrecondition, StoreUnreachable, TopicExists
@@ -20,9 +21,11 @@ from ddq.store.pipeline.runner import Call
 from ddq.store.runtime.all_shards import operator_call
 from ddq.store.runtime.backup.archive import Backup, SavedTopic
 from ddq.store.runtime.backup.commands import SHARD_TIMEOUT_S, Send, checked, sender
-from ddq.store.runtime.backup.identity import Restoration, marked_document, restore_id_of
+from ddq.store.runtime.backup.identity import REGISTRY, Restoration, marked_document, restore_id_of
+from ddq.store.runtime.backup.replicas import Replicas
 from ddq.store.runtime.backup.save import Progress, Report
 from ddq.store.runtime.backup.staging import StagedShard, Staging
+from ddq.store.runtime.backup.transfer import Transfer
 from ddq.store.runtime.open import Store
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import unpack_topic
@@ -75,12 +78,26 @@ async def restore(
 
     Raises:
         TopicExists: the store has one of the topics.
+        NotEnoughReplicas: a replica or a disk does not follow.
         DdqError: a check or the store failed. No topic changes before all checks have passed.
     """
+    report = Report()
     async with sender(store) as send:
-        staging = Staging(send, backup, skip_incomplete=options.skip_incomplete)
+        replicas = Replicas(store, send, report.warnings)
+        transfer, skip = Transfer(send, replicas), options.skip_incomplete
+        staging = Staging(send, transfer, backup, report.warnings, skip_incomplete=skip)
         async with staging.cleaned_up():
-            return await _Restore(store, send, staging, backup.id, options, progress).run(topics)
+            job = _Restore(store, send, staging, replicas, backup.id, options, progress)
+            await job.run(topics, report)
+    return report
+
+
+@contextlib.contextmanager
+def _advising(advice: str) -> Iterator[None]:
+    try:
+        yield
+    except DdqError as error:
+        raise type(error)(f"{error}; {advice}") from None
 
 
 @dataclass(slots=True)
@@ -88,13 +105,14 @@ class _Restore:
     store: Store
     send: Send
     staging: Staging
+    replicas: Replicas
     backup_id: str
     options: RestoreOptions
     progress: Progress
-    durable: bool = False
 
-    async def run(self, topics: Sequence[SavedTopic]) -> Report:
-        report = Report(warnings=self.staging.warnings)
+    async def run(self, topics: Sequence[SavedTopic], report: Report) -> None:
+        shards = [ShardId(s.topic.name, index) for s in topics for index in range(s.topic.shards)]
+        shards.append(REGISTRY)
         pending = []
         for saved in topics:
             if await self._is_pending(saved):
@@ -102,7 +120,9 @@ class _Restore:
             else:
                 report.warnings.append(f"topic {saved.topic.name!r} was restored by an earlier run")
         if topics and not pending:
+            await self._confirm(shards)
             raise TopicExists(f"topic {topics[0].topic.name!r} exists: it was already restored")
+        has_replicas = await self.replicas.are_attached(shards)
         staged: dict[str, list[StagedShard]] = {saved.topic.name: [] for saved in pending}
         done, total = 0, sum(saved.topic.shards for saved in pending)
         for saved in pending:
@@ -110,27 +130,33 @@ class _Restore:
                 staged[saved.topic.name].append(await self.staging.stage(saved, index))
                 done += 1
                 self.progress("checked", done, total)
-        for name, shards in staged.items():
-            report.tasks[name] = sum(each.sizes["payloads"] for each in shards)
+        for name, parts in staged.items():
+            report.tasks[name] = sum(each.sizes["payloads"] for each in parts)
         if self.options.check_only:
-            return report
-        self.durable = await self._can_confirm()
-        if not self.durable:
-            report.warnings.append("without --data-nodes no replica has confirmed the restore")
+            return
+        if has_replicas:
+            # A replica that cannot follow is found while no topic has changed yet.
+            with _advising("then run this command again"):
+                await self.replicas.wait_for_disks(shards)
         done = 0
         for saved in pending:
-            try:
+            with _advising("then run this command again to resume"):
                 await self._install(saved, staged[saved.topic.name])
-            except DdqError as error:
-                raise type(error)(f"{error}; then run this command again to resume") from None
             done += saved.topic.shards
             self.progress("restored", done, total)
+        await self._confirm(shards)
         if self.store.topics.is_lost:
             report.warnings.append(
                 "ddq has detected that the store lost confirmed writes; run `ddq store "
                 "accept-rollback` to resume service"
             )
-        return report
+
+    async def _confirm(self, shards: Sequence[ShardId]) -> None:
+        with _advising(
+            "the topics are in use, but a failure could lose them until this command says that "
+            "they were already restored, so run it again"
+        ):
+            await self.replicas.wait_for_disks(shards)
 
     def _require_own(self, name: str, record: bytes) -> None:
         """Raise TopicExists unless a restore of this backup wrote the record."""
@@ -162,21 +188,12 @@ class _Restore:
                 raise error
         return True
 
-    async def _can_confirm(self) -> bool:
-        """Return whether the barrier can work: replicas count only if they are declared."""
-        if self.store.settings.data_nodes.strip():
-            return True
-        topology = self.store.router.topology
-        for master in await topology.masters(operator_call(self.store).deadline_s):
-            if await topology.replicas(master, operator_call(self.store).deadline_s):
-                return False
-        return True
-
     def _call(self) -> Call:
-        """Return a call that leaves the replicas time to load the shards."""
+        """Return a call that is confirmed as a server's is, if the data nodes are declared."""
         call = operator_call(self.store)
         deadline_s = max(call.deadline_s, asyncio.get_running_loop().time() + SHARD_TIMEOUT_S)
-        return replace(call, deadline_s=deadline_s, durable=self.durable)
+        durable = bool(self.store.settings.data_nodes.strip())
+        return replace(call, deadline_s=deadline_s, durable=durable)
 
     async def _install(self, saved: SavedTopic, shards: Sequence[StagedShard]) -> None:
         registry, name = self.store.topics, saved.topic.name
@@ -187,7 +204,7 @@ class _Restore:
         if not reserved.deleting:
             # Another run of the same restore was quicker.
             return
-        level = DurabilityLevel.of(reserved.settings) if self.durable else FAST
+        level = DurabilityLevel.of(reserved.settings) if self._call().durable else FAST
         for each in shards:
             keys, arguments = each.installation(
                 reserved.uid, reserved.revision, discard_leftovers=self.options.discard_leftovers
@@ -203,6 +220,12 @@ class _Restore:
                         "taken the name; choose a free name with --as"
                     )
                 raise error
+        for each in shards:
+            await self.replicas.wait(each.shard)
+            # After a failover, the wait was for the new master, which may lack the shard.
+            command = ("HGET", each.shard.key("control"), "uid")
+            if checked(each.shard, await self.send(each.shard, [command])) != [reserved.uid]:
+                raise StoreUnreachable(f"the store lost shard {each.shard.tag} during the restore")
         document = marked_document(saved.record, "ACTIVE", self.backup_id)
         restoration = Restoration.of(saved, reserved).model_dump_json()
         await registry.activate(reserved, document, self._call(), restoration=restoration)

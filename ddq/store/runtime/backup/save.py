@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ddq.errors import FailedPrecondition, StoreMalformed, TopicNotFound
 from ddq.store.runtime.all_shards import operator_call
-from ddq.store.runtime.backup.archive import ArchiveWriter, Dumps, Sizes
+from ddq.store.runtime.backup.archive import ArchiveWriter
 from ddq.store.runtime.backup.commands import Send, sender
 from ddq.store.runtime.backup.files import (
     cut_off_if_cancelled,
@@ -21,15 +21,13 @@ from ddq.store.runtime.backup.files import (
 from ddq.store.runtime.backup.identity import Entry, read_entries, store_id
 from ddq.store.runtime.backup.offload import snapshot_in_use
 from ddq.store.runtime.backup.predecessor import reasons_to_keep, saved_topics
-from ddq.store.runtime.backup.snapshot import LOSS_DETECTED, Snapshot, take_snapshot
+from ddq.store.runtime.backup.snapshot import LOSS_DETECTED, Snapshot
 from ddq.store.runtime.open import Store
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.records import unpack_topic
 from ddq.task import Topic
 
 ID_BYTES = 8
-KEY_MAX_BYTES = 512 * 1024 * 1024
-"""The store's default proto-max-bulk-len: the largest DUMP that it takes in one piece."""
 
 Progress = Callable[[str, int, int], None]
 """Is called with a phase, the number of shards that have passed it, and the number of all."""
@@ -45,12 +43,6 @@ class Report:
 
     tasks: dict[str, int] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
-
-
-async def dump_shard(send: Send, topic: Topic, index: int) -> tuple[Dumps, Sizes] | None:
-    """Return the keys of a shard as they are at one moment; None if the topic was deleted."""
-    snapshot = await take_snapshot(send, topic, index)
-    return None if snapshot is None else (snapshot.dumps, snapshot.sizes)
 
 
 def require_no_better_copy(path: Path, doubts: Sequence[str]) -> None:
@@ -89,11 +81,11 @@ async def save(
     async def save_shard(
         send: Send, writer: ArchiveWriter, topic: Topic, index: int
     ) -> Snapshot | None:
-        """Write a shard, and return its snapshot without the dumps."""
+        """Write a shard, and return its snapshot without the keys."""
         if (snapshot := await snapshot_in_use(store, send, topic, index, report.warnings)) is None:
             return None
-        writer.add_shard(ShardId(topic.name, index), snapshot.dumps)
-        return replace(snapshot, dumps={})
+        writer.add_shard(ShardId(topic.name, index), snapshot.keys)
+        return replace(snapshot, keys={})
 
     async def save_topic(send: Send, writer: ArchiveWriter, topic: Topic, entry: Entry) -> None:
         saved: list[Snapshot] = []
