@@ -27,7 +27,7 @@ STRAND = "strand"
 WRITES = frozenset({"enqueue", "cancel", "ack"})
 _APPLIED_TIMEOUT_S = 3.0
 """A server sends its next writes when its WAIT has timed out. The leader then soon rejects them."""
-_POLL_S = 0.1
+_POLL_S = 0.2
 
 
 class StrandFault:
@@ -63,7 +63,11 @@ class StrandFault:
 
         async def has_applied() -> bool:
             self._applied = await self._writes_of(leader)
-            return {op for op, _ in self._applied} == WRITES
+            has_all = {op for op, _ in self._applied} == WRITES
+            if not (has_all or cluster.has_terms):
+                # Without terms, a server sends only one unconfirmed batch on each connection.
+                await cluster.command(leader, "CLIENT", "KILL", "TYPE", "normal")
+            return has_all
 
         problem = f"{leader.name} did not apply an enqueue, a cancel and an ack"
         await eventually(
