@@ -318,7 +318,7 @@ def _schedules(plan: RunPlan, hand: Hand) -> Iterator[Schedule]:
     rng.shuffle(middle)
     # Play the cold start last among these schedules, so that the fault left in place for the calm
     # phase takes a host down while the Sentinels still hold votes from the elections that a cold
-    # start aborts. QUORUM must keep working then (docs/adr/018). A failover in between would clear
+    # start aborts. QUORUM must keep working then. A failover in between would clear
     # those votes.
     middle.sort(key=lambda each: any(step.kind == _COLD_START for step in each.steps))
     cut, quiet_ms = Step("cut", "scheduler-store", hold_ms=plan.down_after_ms), 0
