@@ -71,10 +71,10 @@ _PYTHON = {
     },
     "the nodes allow WAIT and ROLE: tests/topology/test_managed.py": {
         "store/pipeline/sending": [
-            "unknown command",
+            "is_unknown_command(",
             "appendonly",
             "wait_problem(",
-            "NoPermission",
+            "'NOPERM'",
         ],
     },
     "a script takes no virtual time, so no node is busy; no test is known": {
@@ -104,18 +104,12 @@ _PYTHON = {
     "the members never change: tests/node/terms/test_guard_schedules.py": {
         "node/terms/change node/terms/plan": ["members.keys() != "],
         "node/terms/guard": ["group.foreign", "not group.stamp.members"],
-        "node/terms/plan": ["NODES_MIN_COUNT"],
     },
-    "terms are enabled before the faults, for good: tests/node/terms/test_guard_schedules.py": {
-        "node/terms/joining": ["_settings:", "may_discard()"],
-        "node/terms/membership": ["master_without_terms: if is_master"],
-        "node/terms/plan": ["_may_release(", "_adoption: if named and"],
+    "no node runs without terms: tests/node/test_first_start.py": {
+        "node/terms/joining": ["about_nodes_without_terms:"],
     },
     "a guard rarely loses all Sentinels: tests/node/terms/test_roster.py": {
         "node/terms/choice": ["combine: if not reports"],
-    },
-    "a simulated node loads its files at once; no test is known": {
-        "node/terms/joining": ["await server.info()"],
     },
     "its callers have a leader, so no test can reach it": {
         "node/terms/copies": ["has_long_copy: if leader is None"],

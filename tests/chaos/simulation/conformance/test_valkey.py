@@ -93,7 +93,7 @@ async def test_a_master_counts_its_lagging_replicas_once_a_second(stage):
 
 @on_both
 async def test_a_master_with_a_full_disk_rejects_writes_and_new_replicas(stage):
-    master, replica = await stage.store(2)
+    master, replica = await stage.store(2, appendfsync="everysec")
     master.set_full(True)
     assert await master(f"{WRITE}; WAIT 1 0") == [1, 1]
     replies = await master(f"{WRITE}; {PLAIN}; PING; {READ}; PUBLISH a b; CONFIG REWRITE")
@@ -107,15 +107,23 @@ async def test_a_master_with_a_full_disk_rejects_writes_and_new_replicas(stage):
 
 
 @on_both
-async def test_a_replica_or_a_syncing_master_with_a_full_disk_exits(stage):
-    (master, replica), syncing = await stage.store(2), await stage.node(appendfsync="always")
+async def test_a_syncing_node_with_a_full_disk_exits_before_it_acknowledges(stage):
+    master, replica = await stage.store(2)
     replica.set_full(True)
-    syncing.set_full(True)
-    assert await syncing(WRITE) == CLOSED
+    assert await master(f"{WRITE}; WAIT 1 300") == [1, 0]
+    master.set_full(True)
+    assert await master(WRITE) == CLOSED
+    await eventually(lambda: not (replica.is_alive() or master.is_alive()), PATIENCE_S)
+
+
+@on_both
+async def test_any_other_replica_with_a_full_disk_exits_at_its_second_write(stage):
+    master, replica = await stage.store(2, appendfsync="everysec")
+    replica.set_full(True)
     assert await master(f"{WRITE}; WAIT 1 0") == [1, 1]
     assert await replica("PING") == "MISCONF"
     await master(WRITE)
-    await eventually(lambda: not (replica.is_alive() or syncing.is_alive()), PATIENCE_S)
+    await eventually(lambda: not replica.is_alive(), PATIENCE_S)
 
 
 @on_both
