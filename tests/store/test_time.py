@@ -194,7 +194,7 @@ async def test_a_not_after_of_a_clock_that_was_ahead_is_bounded_at_the_send(queu
     settings = queue.store.settings
     wrong_ms = queue.clock.store_ms + 3_600_000 + settings.max_request_age_ms
     await queue.store.jobs.enqueue(queue.name, [new_task("a")], call(not_after_ms=wrong_ms))
-    sent = queue.controlled_store.connection.commands[-2]  # INFO follows the script.
+    sent = queue.controlled_store.connection.commands[-1]
     argv = sent[3 + int(sent[2]) :]
     assert argv[6] == (
         queue.clock.now_ms() + settings.max_request_age_ms + settings.max_clock_skew_ms

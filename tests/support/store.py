@@ -259,8 +259,10 @@ class Recording:
     def note(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
         """One send and its replies."""
         for command, reply in zip(commands, replies, strict=True):
+            if not _is_script(command):
+                continue
             self.commands.append(command)
-            if isinstance(reply, list) and str(command[0]).startswith("EVAL"):
+            if isinstance(reply, list):
                 name = self._names[str(command[1])]
                 has_prelude = name not in {"registry", "restore"}
                 body = reply[4:-1] if reply[0] == b"OK" and has_prelude else reply[:1]
@@ -276,8 +278,9 @@ class RecordingConnection:
 
     async def send(self, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
         """See Connection.send."""
-        self._recording.under_way.set()
-        await self._recording.free.wait()
+        if any(map(_is_script, commands)):
+            self._recording.under_way.set()
+            await self._recording.free.wait()
         replies = await self._inner.send(commands, timeout_s)
         self._recording.note(commands, replies)
         return replies
@@ -285,6 +288,10 @@ class RecordingConnection:
     async def close(self) -> None:
         """See Connection.close."""
         await self._inner.close()
+
+
+def _is_script(command: Command) -> bool:
+    return command[0] in {"EVAL", "EVALSHA"}
 
 
 def _statuses(value: object) -> Iterator[str]:
