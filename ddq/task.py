@@ -85,7 +85,7 @@ class Durability(IntEnum):
 
     Attributes:
         FAST: only the master. A failover can lose confirmed writes.
-        QUORUM: a majority of the data nodes.
+        QUORUM: a majority of the data nodes; every data node on a store without terms.
         ALL: every data node.
     """
 

@@ -1532,8 +1532,8 @@ class StoreConnection(_message.Message):
     unconfirmed_replies: _builtins.int
     """Number of replies waiting for confirmation by replicas."""
     broken_because: _builtins.str
-    """If not empty, the reason why writes at QUORUM temporarily need confirmation
-    by every replica instead of a majority, for example after a failover.
+    """If not empty, why writes on this connection are not confirmed now, for
+    example which data nodes are missing.
     """
     def __init__(
         self,

@@ -185,7 +185,9 @@ class _DurabilityEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Durability
     DURABILITY_FAST: _Durability.ValueType  # 1
     """Only the master. A failover can lose confirmed writes."""
     DURABILITY_QUORUM: _Durability.ValueType  # 2
-    """A majority of the configured data nodes."""
+    """A majority of the data nodes if the store has terms, which `ddq node`
+    provides. On any other store, every data node.
+    """
     DURABILITY_ALL: _Durability.ValueType  # 3
     """Every configured data node."""
 
@@ -199,7 +201,9 @@ DURABILITY_UNSPECIFIED: Durability.ValueType  # 0
 DURABILITY_FAST: Durability.ValueType  # 1
 """Only the master. A failover can lose confirmed writes."""
 DURABILITY_QUORUM: Durability.ValueType  # 2
-"""A majority of the configured data nodes."""
+"""A majority of the data nodes if the store has terms, which `ddq node`
+provides. On any other store, every data node.
+"""
 DURABILITY_ALL: Durability.ValueType  # 3
 """Every configured data node."""
 Global___Durability: _TypeAlias = Durability  # noqa: Y015

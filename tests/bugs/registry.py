@@ -18,22 +18,19 @@ from unittest import mock
 
 from ddq.scheduler import Scheduler
 from ddq.server.delivery.notifier import ReadyNotifier
-from ddq.store.barrier import Answer
 from ddq.store.jobstore import JobStore
+from ddq.store.pipeline.every_node_sender import EveryNodeSender
 from ddq.store.pipeline.rollback import Ledgers
 from ddq.store.pipeline.runner import Call, ScriptRunner
 from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Removed
-from ddq.store.topology.election import NO_ELECTIONS, ElectionAnswer
-from ddq.store.without_terms.timing_rule import Chain
 from ddq.task import Outcome, TaskState
 from models.promises import BY_ID
 from tests.bugs import walks
 from tests.stateful.delivery import late_deliveries
-from tests.stateful.deployment import TIMING
 from tests.stateful.directed import (
     cancel,
-    enqueued_during_an_election,
+    enqueued_beside_a_promotion,
     false_denial,
     lost_enqueue,
     read,
@@ -176,30 +173,6 @@ def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> 
 # Patches of functions ----------------------------------------------------------------------
 
 
-@contextmanager
-def _not_settling() -> Iterator[None]:
-    """A majority counts at once: also on a master that came back a moment ago.
-
-    The Sentinels are not asked either: beside their answer the settling time is a second line of
-    defence (ADR 018).
-    """
-    timing = replace(TIMING, settle_s=0.0)
-    with mock.patch("tests.stateful.deployment.TIMING", timing), _elections_not_asked_for():
-        yield
-
-
-@contextmanager
-def _elections_not_asked_for() -> Iterator[None]:
-    """The chain settles whatever the Sentinels have voted."""
-    hear = Chain.hear
-
-    def deaf(chain: Chain, asked_s: float, _answer: ElectionAnswer) -> None:
-        hear(chain, asked_s, NO_ELECTIONS)
-
-    with mock.patch.object(Chain, "hear", deaf):
-        yield
-
-
 def _first_late_delivery(engine: Any, scripts: Any, **options: Any) -> str:
     """Run ``late_deliveries`` with several seeds, up to the first that finds something."""
     seeds = range(DIRECTED_SEEDS_COUNT)
@@ -257,11 +230,7 @@ def _refusals_do_not_wait() -> Iterator[None]:
 @contextmanager
 def _one_replica_is_enough() -> Iterator[None]:
     """Any replica will do, whichever is promoted."""
-
-    def judge(_: Chain, answer: Answer) -> bool:
-        return answer.acked_count >= 1
-
-    with mock.patch.object(Chain, "judge", judge):
+    with mock.patch.object(EveryNodeSender, "_needed_count", return_value=1):
         yield
 
 
@@ -1178,20 +1147,12 @@ BUGS: tuple[Bug, ...] = (
         searches=(Search.FAILOVERS,),
     ),
     Bug(
-        "settling time left out",
-        _set("G2", "G3", "G4", "G7", "G9", "G13"),
-        "a master that was paused acknowledges with the replica that is not yet re-pointed",
-        patch=_not_settling,
-        searches=(Search.FAILOVERS,),
-        durability="quorum",
-    ),
-    Bug(
-        "elections are not asked for",
+        "a majority confirms without terms",
         _set("G2"),
-        "an election that outlives the pause behind it completes where no other Sentinel sees it",
-        patch=_elections_not_asked_for,
+        "a master that was paused acknowledges with the replica that is not yet re-pointed",
+        patch=_one_replica_is_enough,
         searches=(Search.DIRECTED,),
-        directed=partial(lost_enqueue, enqueued_during_an_election),
+        directed=partial(lost_enqueue, enqueued_beside_a_promotion),
     ),
     Bug(
         "reads do not wait",

@@ -3044,8 +3044,8 @@ type StoreConnection struct {
 	Fsync      bool                   `protobuf:"varint,3,opt,name=fsync,proto3" json:"fsync,omitempty"`
 	// Number of replies waiting for confirmation by replicas.
 	UnconfirmedReplies uint32 `protobuf:"varint,4,opt,name=unconfirmed_replies,json=unconfirmedReplies,proto3" json:"unconfirmed_replies,omitempty"`
-	// If not empty, the reason why writes at QUORUM temporarily need confirmation
-	// by every replica instead of a majority, for example after a failover.
+	// If not empty, why writes on this connection are not confirmed now, for
+	// example which data nodes are missing.
 	BrokenBecause string `protobuf:"bytes,5,opt,name=broken_because,json=brokenBecause,proto3" json:"broken_because,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -291,7 +291,8 @@ const (
 	Durability_DURABILITY_UNSPECIFIED Durability = 0
 	// Only the master. A failover can lose confirmed writes.
 	Durability_DURABILITY_FAST Durability = 1
-	// A majority of the configured data nodes.
+	// A majority of the data nodes if the store has terms, which `ddq node`
+	// provides. On any other store, every data node.
 	Durability_DURABILITY_QUORUM Durability = 2
 	// Every configured data node.
 	Durability_DURABILITY_ALL Durability = 3

@@ -11,12 +11,15 @@ from pathlib import Path
 from typing import BinaryIO
 
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from ddq.store.runtime.open_transaction import BLOCK_BYTES, open_transaction_at
 from ddq.store.runtime.server_words import split_words
 from ddq.store.schema.keys import TOPICS
 
 _POLL_S = 0.02
+_NO_RETRY = Retry(NoBackoff(), 0)
 _HAS_TOPICS = """
 local db = 0
 while redis.pcall('SELECT', db).ok do
@@ -129,7 +132,10 @@ def _may_have_topics(server: Path, base: Path) -> bool:
                 while process.poll() is None:
                     try:
                         with redis.Redis(
-                            unix_socket_path=socket, protocol=2, socket_timeout=None, retry=None
+                            unix_socket_path=socket,
+                            protocol=2,
+                            socket_timeout=None,
+                            retry=_NO_RETRY,
                         ) as client:
                             return bool(client.eval(_HAS_TOPICS, 1, TOPICS))
                     except redis.ConnectionError:

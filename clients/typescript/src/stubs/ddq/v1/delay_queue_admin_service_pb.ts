@@ -1666,8 +1666,8 @@ export type StoreConnection = Message<"ddq.v1.StoreConnection"> & {
   unconfirmedReplies: number;
 
   /**
-   * If not empty, the reason why writes at QUORUM temporarily need confirmation
-   * by every replica instead of a majority, for example after a failover.
+   * If not empty, why writes on this connection are not confirmed now, for
+   * example which data nodes are missing.
    *
    * @generated from field: string broken_because = 5;
    */

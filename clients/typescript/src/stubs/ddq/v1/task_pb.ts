@@ -660,7 +660,8 @@ export enum Durability {
   FAST = 1,
 
   /**
-   * A majority of the configured data nodes.
+   * A majority of the data nodes if the store has terms, which `ddq node`
+   * provides. On any other store, every data node.
    *
    * @generated from enum value: DURABILITY_QUORUM = 2;
    */
