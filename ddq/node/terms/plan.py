@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from ddq.node.terms.change import DETACH, seal
+from ddq.node.terms.change import DETACH, NOWHERE, seal
 from ddq.node.terms.choice import Choice
 from ddq.node.terms.copies import (
     SILENT_COPY_S,
@@ -133,7 +133,7 @@ def plan(group: Group, choice: Choice, replication_user: str) -> list[Action]:
 
 def _recovery(group: Group, choice: Choice) -> list[Action]:
     """Apply the rules. Repairs that end no term come first, because a new term ends the round."""
-    actions: list[Action] = [*_silencing(group), *_priorities(group, choice)]
+    actions: list[Action] = [*_silencing(group), *_unblocking(group), *_priorities(group, choice)]
     may_change = _may_change(group, choice)
     for node in group.nodes.values():
         if node.is_failing_over and node.source:
@@ -364,6 +364,19 @@ def _silencing(group: Group) -> Iterator[Repair]:
         ]
         if master.replicas and is_majority(current, group.members):
             yield Repair(f"{at} cannot write", at, [_DROP_REPLICAS])
+
+
+def _unblocking(group: Group) -> Iterator[Repair]:
+    """Stop the writes that keep this guard's node blocked, if a healthy node cannot join without it.
+
+    A node that syncs each write to a slow disk responds to no guard while writes reach it.
+    """
+    current = [at for at, node in group.nodes.items() if node.promise == group.stamp.term]
+    waiting = group.nodes.keys() - current - group.sick
+    if group.awaited == [group.blocked] and waiting and not is_majority(current, group.members):
+        for at in current:
+            if group.nodes[at].source != NOWHERE:
+                yield Repair(f"the writes of {at} keep {group.blocked} blocked", at, [DETACH])
 
 
 # Rule 8: steer the Sentinels towards the leader.

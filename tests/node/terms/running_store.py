@@ -18,11 +18,9 @@ TICK_S = 0.125
 SICK_DISKS = {
     "full": {"is_full": True},
     "no inodes": {"has_inodes": False},
-    "slow": {"sync_s": 1.5},
     "very slow": {"sync_s": 4.0},
     "blocking": {"sync_s": 1.75},
 }
-"""With a blocking disk, the node has `appendfsync always`."""
 
 
 @contextmanager
@@ -109,8 +107,6 @@ class RunningStore:
         host, faults = self.hosts[name], Disk(**SICK_DISKS.get(disk, {}))
         for field in ("is_full", "has_inodes", "sync_s"):
             setattr(host.disk, field, getattr(faults, field))
-        host.config["appendfsync"] = "always" if disk == "blocking" else "everysec"
-        host.node.config |= host.config
 
     def stop(self, name):
         self.hosts[name].node.process.kill()
@@ -122,6 +118,12 @@ class RunningStore:
             host.folder.data = host.folder.data.content.parent or Entry()
         host.folder = Folder() if empty else host.folder
         host.start_node()
+
+    def lose_history(self, name):
+        """Make a running replica need a full copy."""
+        node = self.hosts[name].node
+        node.lineage, node.previous = object(), (None, -1)
+        node.upstream.lose()
 
     def fail_over(self, *words):
         """Order a failover from the Sentinel of the last host."""

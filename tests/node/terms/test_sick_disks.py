@@ -17,18 +17,16 @@ def limit_files(site, node, size_bytes):
     resource.prlimit(site.child(node).pid, resource.RLIMIT_FSIZE, limits)
 
 
-async def test_a_leader_with_a_full_disk_is_replaced_and_blocks_no_restart(tmp_path):
+async def test_a_leader_with_a_full_disk_is_replaced_and_rejoins_once_it_has_space(tmp_path):
     async with running(tmp_path) as site:
-        full, *others = await site.roles()
+        full, *_ = await site.roles()
         with site.writing():
             limit_files(site, full, 0)
-            leader = await site.wait_for_master(full, PATIENCE_S)
+            await site.wait_for_master(full, PATIENCE_S)
             await site.until_written()
-            for node in sorted(others, key=lambda node: node == leader):
-                await site.terminate(node)
-                await site.restart(node)
-                await site.until_written()
-            limit_files(site, full, resource.RLIM_INFINITY)
+            # A server that syncs each write exits if it cannot append one.
+            await site.child(full).wait()
+            await site.restart(full)
             await site.assert_whole()
         term, data = int((await site.stamp(full))["term"]), site.config(full).parent
         await eventually(lambda: stored_promise(data) >= term, PATIENCE_S)

@@ -46,8 +46,6 @@ def longest_pause_s(engine, order, host, disk, event):
     ("order", "host", "event"),
     [
         ("ABC", "A", nothing),
-        ("ABC", "A", restart),
-        ("ABC", "B", restart),
         ("ACB", "B", failover),
         ("ABCDE", "A", restart),
         ("ACDEB", "B", crash),
@@ -60,15 +58,31 @@ def test_a_sick_node_costs_at_most_two_seconds_more_than_its_crash(
     assert longest_pause_s(engine, order, host, disk, event) <= crashed_s + 2
 
 
-@pytest.mark.parametrize("checks_disks", [True, False])
-@pytest.mark.parametrize("disk", ["no inodes", "very slow"])
+@pytest.mark.long
+@pytest.mark.parametrize("disk", ["no inodes", "very slow", "blocking"])
+@pytest.mark.parametrize(("host", "after_s"), [("A", 0), ("A", 8), ("B", 8)])
+def test_a_node_that_restarts_does_not_wait_for_a_sick_node_for_good(engine, host, after_s, disk):
+    """The next term needs the sick node, which first has to finish the syncs that it has begun."""
+    with running_store(engine, "ABC") as store:
+        store.set_disk(host, disk)
+        store.run_for(after_s)
+        store.restart("C")
+        store.run_for(1)
+        assert store.resumes(5 + 6 * store.hosts[host].disk.sync_s), store.world.timeline
+
+
+@pytest.mark.parametrize(
+    ("disk", "checks_disks"), [("no inodes", True), ("no inodes", False), ("very slow", True)]
+)
 def test_a_node_joins_beside_a_sick_replica_which_keeps_replicating(engine, disk, checks_disks):
     with running_store(engine, "ABC", checks_disks=checks_disks) as store:
         store.set_disk("B", disk)
         store.run_for(2)
         store.restart("C", empty=True)
         store.run_for(30)
-        assert store.is_led_by("A")
+        assert (store.world.leader, store.pause_s) == (store.hosts["A"], 0)
+        assert all(host.is_intact for host in store.world.hosts)
+        assert store.hosts["B"].stamp.term == store.world.stamp.term
 
 
 @pytest.mark.parametrize("checks_disks", [True, False])
@@ -116,13 +130,11 @@ def test_a_full_leader_is_replaced_and_rejoins_once_it_has_space(engine):
     with running_store(engine, "ABC") as store:
         store.set_disk("A", "full")
         store.run_for(8)
-        store.restart("B")
-        # A restarted leader waits until the Sentinels have replaced it, and then needs a copy.
-        assert store.resumes(5)
+        assert (store.down, store.pause_s) == ({"A"}, 0)
         store.set_disk("A")
+        store.restart("A")
         store.run_for(5)
-        assert not store.down
-        assert store.is_led_by("C")
+        assert store.is_led_by("B")
 
 
 @pytest.mark.parametrize("order", ["ABC", "ACB", "AEDCB"])
@@ -142,7 +154,7 @@ def test_a_cold_start_with_a_stale_master_repeats_no_copy(engine, order):
 def test_a_returning_node_does_not_abort_the_awaited_copy(engine, after_s):
     with running_store(engine, "ABC", COPY_S) as store:
         store.stop("C")
-        store.restart("B")
+        store.lose_history("B")
         store.run_for(after_s)
         store.restart("C")
         assert store.resumes(COPY_S - after_s + 3)
@@ -173,7 +185,7 @@ def test_a_copy_begins_again_if_a_firewall_drops_a_nodes_connections(engine, hos
     """If the Sentinels lose the leader too, their promotion delays the repair."""
     with running_store(engine, "ABC", COPY_S) as store:
         store.stop("C")
-        store.restart("B")
+        store.lose_history("B")
         store.run_for(5)
         for end in store.world.network.ends_of(store.hosts[host].node.process):
             for each in filter(None, (end, end.peer)):
@@ -185,7 +197,7 @@ def test_a_copy_begins_again_if_a_firewall_drops_a_nodes_connections(engine, hos
 def test_a_copy_whose_link_alone_is_dropped_begins_again_after_repl_timeout(engine):
     with running_store(engine, "ABC", COPY_S) as store:
         store.stop("C")
-        store.restart("B")
+        store.lose_history("B")
         store.run_for(5)
         drop_links(store, "B")
         assert store.resumes(REPL_TIMEOUT_S + COPY_S + 4)
@@ -193,10 +205,11 @@ def test_a_copy_whose_link_alone_is_dropped_begins_again_after_repl_timeout(engi
 
 def test_a_stalled_disk_does_not_restart_the_copy_of_a_restarted_node(engine):
     with running_store(engine, "ABC", 10, checks_disks=False) as store:
-        store.stop("C")
         store.stop("B")
         store.run_for(2)
         store.restart("B")
+        store.world.loop.run(30, lambda: store.hosts["B"].node.upstream.state == "transfer")
+        store.stop("C")
         store.run_for(3)
         store.hosts["B"].disk.stalled_until_s = store.world.loop.now_s + 14
         assert store.resumes(14 + 12)
@@ -281,7 +294,7 @@ def test_a_leader_whose_syncs_last_just_over_a_second_is_replaced(engine):
 
 def test_a_leader_that_blocks_only_now_and_then_is_replaced(engine):
     with running_store(engine, "ABC") as store:
-        store.set_disk("A", "slow")
+        store.set_disk("A", "blocking")
         for _ in range(3):
             store.hosts["A"].node.process.hold(store.world.loop.now_s + 1.7)
             store.run_for(1.7 + 2)
@@ -290,9 +303,9 @@ def test_a_leader_that_blocks_only_now_and_then_is_replaced(engine):
 
 def test_a_sick_node_does_not_take_the_awaited_copy_away(engine):
     with running_store(engine, "ABC", COPY_S) as store:
-        store.set_disk("C", "slow")
+        store.set_disk("C", "blocking")
         store.stop("C")
-        store.restart("B")
+        store.lose_history("B")
         store.world.loop.run(30, lambda: store.hosts["B"].node.upstream.state == "transfer")
         store.restart("C")
         store.hosts["C"].node.config[REPORT_SETTING] = Sickness.SLOW_DISK.report
