@@ -367,7 +367,7 @@ def _silencing(group: Group) -> Iterator[Repair]:
 
 
 def _unblocking(group: Group) -> Iterator[Repair]:
-    """Stop the writes that keep this guard's node blocked, if a healthy node cannot join without it.
+    """Stop the writes that keep this guard's node blocked, if a healthy node needs it to join.
 
     A node that syncs each write to a slow disk responds to no guard while writes reach it.
     """
