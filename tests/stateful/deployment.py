@@ -147,11 +147,11 @@ class Deployment:
         self.spawn(name, store.hints.run())
         return store
 
-    def start_server(self, name):
+    def start_server(self, name, **changes):
         """Start a server, to which the balancer leads from now on."""
 
         async def start():
-            store = self._open_store(name)
+            store = self._open_store(name, **changes)
             self.services[name] = QueueService(store, ReadyNotifier(store.hints))
             rpc.serve(self.network, store, self.services[name])
 

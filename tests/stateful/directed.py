@@ -51,7 +51,8 @@ def ask_a_deposed_master(engine, ask):
         failover = Failover(it)
         for step in (failover.promote, failover.announce, failover.repoint):
             step()
-        it.start_server("api2")
+        # Only a server that no longer counts the old master confirms anything.
+        it.start_server("api2", data_nodes="2")
         assert it.finish(it.client("producer", "api2").add("x", 60_000)).created
         return it.finish(ask(it.client("asker", "api1")))
 

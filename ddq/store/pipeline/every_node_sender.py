@@ -143,8 +143,8 @@ class EveryNodeSender(Sender):
             causes.append(f"silent or lagging: {listed(late)}")
         if not causes and self.is_stalled and self._fsync:
             return (
-                "a data node does not have the write on its disk yet, as after a full sync; if "
-                "that lasts, run `ddq store check`"
+                "a data node lags, or does not have the write on its disk yet, as after a full "
+                "sync; if that lasts, run `ddq store check`"
             )
         if not causes and not self.is_stalled:
             return ""
