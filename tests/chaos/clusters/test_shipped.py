@@ -19,6 +19,7 @@ FLAGS = {
 SETTINGS = {
     "daemonize": "repeats the default",
     "enable-debug-command": "for the fault slow-disk",
+    "protected-mode": "the harness connects from several loopback addresses without a password",
     "repl-ping-replica-period": "with repl-timeout, lets a link recover within a short run",
     "repl-timeout": "the same",
 }
