@@ -30,7 +30,7 @@ from ddq.node.local.config import (
 from ddq.node.local.file_modes import protect_files, warn_of_exposure
 from ddq.node.local.hidden import HiddenServer
 from ddq.node.local.overrides import overrides
-from ddq.node.local.repair import adopt_snapshot, repair_log
+from ddq.node.local.repair import adopt_folder, repair_log
 from ddq.node.local.tls import Tls
 from ddq.node.peers import Gates
 from ddq.node.sentinels import Sentinels
@@ -219,7 +219,7 @@ def _fork_gate(options: NodeOptions, data: Path) -> None:
     listeners = listen(directives, options.port)
     data.mkdir(0o700, parents=True, exist_ok=True)
     protect_files(data, directives)
-    adopt_snapshot(directives, data)
+    adopt_folder(directives, data, options.server)
     others = [at for at in options.peers if at != options.own]
     repair_log(directives, settings.tls, data, others, options.server)
     joining = _joining(options, settings, data, listeners)

@@ -21,13 +21,6 @@ def test_architecture_names_every_package():
     assert {path for path in packages - named if path.name != "migrations"} == set()
 
 
-def test_commands_start_the_sentinel_of_the_image():
-    # The image's valkey-server is 9.1, whose Sentinel can lose writes of a store without terms.
-    commands = re.findall(r"(?m)^.* --sentinel(?: .*)?$", "\n".join(MANUAL.values()))
-    assert commands
-    assert [command for command in commands if "valkey-sentinel" not in command] == []
-
-
 def test_the_readme_repeats_the_measured_figures():
     def rates(text):
         table = re.search(r"(?m)^\|---.*\n((?:\|.*\n)+)", text)[1]

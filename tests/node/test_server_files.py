@@ -2,15 +2,15 @@
 
 import random
 import socket
-import subprocess
 
 import hiredis
 import pytest
 
-from ddq.node.local.config import Directives
-from ddq.node.local.repair import adopt_snapshot
+from ddq.node.local.config import DEFAULTS, Directives
+from ddq.node.local.repair import adopt_folder
 from ddq.store.runtime.append_only import AllZerosError, trim_zeros
 from ddq.store.runtime.server_words import quoted, split_words
+from ddq.store.runtime.stored_files import NO_TOPICS, last_write_ms
 from ddq.store.schema.keys import TERM, TOPICS
 from tests.node.terms.bare import PORT, PROGRAMS, servers
 
@@ -85,34 +85,59 @@ def test_a_base_file_that_ddq_cannot_read_is_left_to_the_server(program, tmp_pat
     assert not (tmp_path / "tail").read_bytes()
 
 
-async def test_a_snapshot_becomes_the_log_unless_a_log_may_be_newer(program):
+async def write(server, at_ms, *then):
+    await server.send(
+        ("HSET", TOPICS, "#", 1), ("HSET", "ddq:control:{a}", "mark_ms", at_ms), *then
+    )
+
+
+async def test_a_snapshot_becomes_the_log_unless_the_node_is_to_start_empty(program):
     async with servers(program) as start:
         server = await start()
-        await server.send(("SET", "kept", 1), ("SAVE",))
+        await write(server, 7, ("SAVE",))
         await server.child.kill()
-        data, settings = server.folder, Directives("")
+        log = server.folder / "appendonly.aof"
+        for _ in range(2):
+            adopt_folder(Directives(""), server.folder, program)
+            assert last_write_ms(program, log) == 7
+        # A replica's full sync leaves a snapshot.
+        (server.folder / "node.conf").write_text("appendonly yes")
+        log.unlink()
+        adopt_folder(Directives(""), server.folder, program)
+        assert not log.exists()
 
-        def load():
-            """Return what a server with a log prints while it starts."""
-            command = [program, "--appendonly", "yes", "--port", "0", "--unixsocket", "s"]
-            with subprocess.Popen(command, cwd=data, stdout=subprocess.PIPE, text=True) as process:
-                log = []
-                while "ready to accept" not in "".join(log).lower():
-                    log.append(process.stdout.readline())
-                    assert log[-1], log
-                process.kill()
-            return "".join(log)
 
-        adopt_snapshot(settings, data)
-        assert "keys loaded: 1" in load()
-        with pytest.raises(ValueError, match="move the older one away"):
-            adopt_snapshot(settings, data)
-        (data / "appendonlydir").rename(data / "older")
-        adopt_snapshot(settings, data)
-        assert "keys loaded: 1" in load()
+@pytest.mark.parametrize("keeps_log", ["yes", "no"])
+async def test_a_log_that_is_older_than_the_snapshot_is_rejected(program, keeps_log):
+    async with servers(program) as start:
+        server = await start("appendonly yes", "appendfsync always")
+        data, folder = server.folder, server.folder / "appendonlydir"
+        assert last_write_ms(program, folder / "appendonly.aof.manifest") == NO_TOPICS
+        await write(server, 7, ("CONFIG", "SET", "appendonly", keeps_log))
+        await write(server, 8, ("SAVE",))
+        await server.child.kill()
+        (data / "node.conf").unlink()
+        files, settings = {at: at.read_bytes() for at in folder.iterdir()}, Directives(DEFAULTS)
+        if keeps_log == "no":
+            with pytest.raises(ValueError, match=f"`appendonly no`, move {folder} out"):
+                adopt_folder(settings, data, program)
+            folder.rename(data.parent / "obsolete")
+            adopt_folder(settings, data, program)
+            assert last_write_ms(program, data / "appendonly.aof") == 8
+        else:
+            adopt_folder(settings, data, program)
+            assert {at: at.read_bytes() for at in folder.iterdir()} == files
 
-        # A replica's full sync leaves a snapshot, which a node that is to start empty ignores.
-        (data / "node.conf").write_text("appendonly yes")
-        (data / "appendonlydir").rename(data / "damaged")
-        adopt_snapshot(settings, data)
-        assert "keys loaded: 1" not in load()
+
+@pytest.mark.parametrize(
+    "line", ["appendfilename own.aof", "appenddirname own", "dbfilename o.rdb"]
+)
+async def test_data_under_other_names_is_rejected_until_the_settings_name_it(program, line):
+    async with servers(program) as start:
+        server = await start("appendonly yes", "appendfsync always", line)
+        await write(server, 7, ("SAVE",))
+        await server.child.kill()
+        (server.folder / "node.conf").unlink()
+        with pytest.raises(ValueError, match="the settings name other files"):
+            adopt_folder(Directives(DEFAULTS), server.folder, program)
+        adopt_folder(Directives(DEFAULTS + line), server.folder, program)

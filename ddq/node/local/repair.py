@@ -16,36 +16,49 @@ from ddq.node.local.config import NAME, PREVIOUS_NAME, Directives
 from ddq.node.local.contents import connect_to, databases
 from ddq.node.local.tls import Tls
 from ddq.store.runtime.append_only import AllZerosError, manifest_of, trim_transaction, trim_zeros
+from ddq.store.runtime.stored_files import last_write_ms
 from ddq.store.schema.keys import TOPICS
 
 
-def adopt_snapshot(directives: Directives, data: Path) -> None:
-    """Make a snapshot the first part of the log, in a folder that has never had a log.
+def adopt_folder(directives: Directives, data: Path, server: Path) -> None:
+    """Make sure that the log has the latest data of a folder in which a node never kept a log.
 
-    A data node always keeps an append-only file, and a server then ignores its snapshot.
+    A data node always keeps an append-only file, and a server then ignores every other file.
 
     Raises:
-        ValueError: the folder has both, and it is unknown which is newer.
+        ValueError: another file may have later data.
         OSError: the snapshot cannot be copied.
     """
-    snapshot = data / (directives.value("dbfilename") or "dump.rdb")
     earlier = (path for path in (data / NAME, data / PREVIOUS_NAME) if path.exists())
-    if not snapshot.exists() or any(Directives.of_file(at).is_on("appendonly") for at in earlier):
+    if any(Directives.of_file(path).is_on("appendonly") for path in earlier):
         return
-    filename = directives.value("appendfilename") or "appendonly.aof"
-    manifest = manifest_of(data, directives.value("appenddirname"), filename)
+    snapshot = data / (directives.value("dbfilename") or "dump.rdb")
     # Without a manifest, a server takes this file as the base of its log.
-    single = data / filename
-    if not (manifest.exists() or single.exists()):
-        fresh = shutil.copyfile(snapshot, data / f".{filename}.new")
+    single = data / (directives.value("appendfilename") or "appendonly.aof")
+    manifest = manifest_of(data, directives.value("appenddirname"), single.name)
+    found = {path for pattern in ("*.rdb", "*.aof", "*/*.manifest") for path in data.glob(pattern)}
+    for path in sorted(found - {snapshot, single, manifest}):
+        if not path.name.startswith("temp-"):
+            raise ValueError(
+                f"{path} may have the latest data, but the settings name other files; give "
+                "--config the appenddirname, appendfilename and dbfilename that wrote it, or move "
+                f"it out of {data} if it is obsolete"
+            )
+    if not snapshot.exists():
+        return
+    log = manifest if manifest.exists() else single
+    if not log.exists():
+        fresh = shutil.copyfile(snapshot, data / f".{single.name}.new")
         with fresh.open("rb") as file:
             os.fsync(file.fileno())
         fresh.replace(single)
-    elif not directives.is_on("appendonly"):
-        log = manifest.parent if manifest.exists() else single
+        return
+    in_snapshot, in_log = last_write_ms(server, snapshot), last_write_ms(server, log)
+    if in_snapshot is None or in_log is None or in_snapshot > in_log:
         raise ValueError(
-            f"the settings have no `appendonly yes`, so either {snapshot} or {log} may have the "
-            "latest data; move the older one away"
+            f"{snapshot} may have later data than the append-only file. If the server last ran "
+            f"with `appendonly no`, move {manifest.parent if log == manifest else log} out of "
+            f"{data}; otherwise move {snapshot.name} out"
         )
 
 

@@ -4,29 +4,12 @@ from __future__ import annotations
 
 import logging
 import os
-import subprocess
-import tempfile
-import time
 from pathlib import Path
 from typing import BinaryIO
 
-import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
-
 from ddq.store.runtime.open_transaction import BLOCK_BYTES, open_transaction_at
 from ddq.store.runtime.server_words import split_words
-from ddq.store.schema.keys import TOPICS
-
-_POLL_S = 0.02
-_NO_RETRY = Retry(NoBackoff(), 0)
-_HAS_TOPICS = """
-local db = 0
-while redis.pcall('SELECT', db).ok do
-  if redis.call('EXISTS', KEYS[1]) == 1 then return 1 end
-  db = db + 1
-end
-"""
+from ddq.store.runtime.stored_files import NO_TOPICS, last_write_ms
 
 _log = logging.getLogger(__name__)
 
@@ -113,37 +96,10 @@ def manifest_of(data: Path, dirname: str | None, filename: str | None) -> Path:
 
 
 def _has_data(server: Path, bases: list[Path], increments: list[Path]) -> bool:
-    """Return whether the earlier files hold data. A new store's base has no topics."""
+    """Return whether the earlier files hold data. The real start reports an unreadable file."""
     return any(each.stat().st_size for each in increments) or any(
-        _may_have_topics(server, base) for base in bases
+        last_write_ms(server, base) != NO_TOPICS for base in bases
     )
-
-
-def _may_have_topics(server: Path, base: Path) -> bool:
-    """Load a base file in a private server, because its encoding depends on the server."""
-    with tempfile.TemporaryDirectory(prefix="ddq-") as folder:
-        # Without a manifest, a server takes this file as its base.
-        Path(folder, "appendonly.aof").symlink_to(base.absolute())
-        socket = f"{folder}/socket"
-        settings = "--port 0 --appendonly yes --aof-load-truncated no --unixsocket"
-        command = [str(server), *settings.split(), socket]
-        with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
-            try:
-                while process.poll() is None:
-                    try:
-                        with redis.Redis(
-                            unix_socket_path=socket,
-                            protocol=2,
-                            socket_timeout=None,
-                            retry=_NO_RETRY,
-                        ) as client:
-                            return bool(client.eval(_HAS_TOPICS, 1, TOPICS))
-                    except redis.ConnectionError:
-                        time.sleep(_POLL_S)
-            finally:
-                process.kill()
-    # The file is damaged, or needs the operator's settings. The real start then reports any error.
-    return True
 
 
 def _listed(manifest: Path, kind: str) -> list[Path]:

@@ -310,25 +310,18 @@ def _parse(scheme: str, url: str, address_map: str) -> StoreUrl:
     netloc, path, query = _split(url)
     if "@" in url and "@" not in netloc and kind != "unix":
         raise ValueError("it has a '/', '?' or '#' before its '@'; write %2F, %3F, %23")
+    if "=" in netloc.rpartition("@")[2] + path and kind != "unix":
+        raise ValueError("it has a '=' before its options, which begin with '?'; write %3D")
     options = _options(scheme, query)
     access = _access(scheme, netloc, options)
     if kind == "unix":
-        if netloc.startswith("~") or (not netloc and path.startswith("~")):
-            netloc, path = "", expand_path(netloc + path)
-        if "@" in netloc and path:
-            raise ValueError("unix:// takes no USER:PASSWORD@; to log in as a user, use redis://")
-        if netloc or not path:
-            raise ValueError("it lacks its socket: unix:///PATH/TO/SOCKET")
-        return StoreUrl(
-            "unix", path=Path(path), database=_database(options.get("db")), access=access
-        )
+        database = _database(options.get("db"))
+        return StoreUrl(kind, path=_socket_path(netloc, path), database=database, access=access)
     default_port = DEFAULT_SENTINEL_PORT if kind == "sentinel" else DEFAULT_PORT
     hosts = netloc.rpartition("@")[2]
     form = f"{scheme}://{_PLACES[kind]}"
     if not hosts or hosts.startswith(":"):
         raise ValueError(f"it lacks its host: {form}")
-    if "=" in hosts + path:
-        raise ValueError("it has a '=' before its options, which begin with '?'; write %3D")
     seeds = _seeds(hosts, default_port)
     if kind == "tcp":
         if len(seeds) > 1:
@@ -336,11 +329,7 @@ def _parse(scheme: str, url: str, address_map: str) -> StoreUrl:
         return StoreUrl(kind, seeds=seeds, database=_database(path.strip("/")), access=access)
     if len(set(seeds)) < len(seeds):
         raise ValueError("it names a host twice")
-    try:
-        parse_address_map(options.get("map", ""))
-    except ValueError:
-        raise ValueError(f"its map is invalid; give each address once, as {FORM}") from None
-    named = parse_address_map(",".join(filter(None, (options.get("map"), address_map))))
+    named = _address_map(options.get("map", ""), address_map)
     name = unquote(path.strip("/"))
     if kind == "cluster":
         if name:
@@ -357,6 +346,24 @@ def _parse(scheme: str, url: str, address_map: str) -> StoreUrl:
         sentinel_access=_sentinel_access(access, options),
         address_map=named,
     )
+
+
+def _socket_path(netloc: str, path: str) -> Path:
+    if netloc.startswith("~") or (not netloc and path.startswith("~")):
+        netloc, path = "", expand_path(netloc + path)
+    if "@" in netloc and path:
+        raise ValueError("unix:// takes no USER:PASSWORD@; to log in as a user, use redis://")
+    if netloc or not path:
+        raise ValueError("it lacks its socket: unix:///PATH/TO/SOCKET")
+    return Path(path)
+
+
+def _address_map(in_url: str, others: str) -> AddressMap:
+    try:
+        parse_address_map(in_url)
+    except ValueError:
+        raise ValueError(f"its map is invalid; give each address once, as {FORM}") from None
+    return parse_address_map(",".join(filter(None, (in_url, others))))
 
 
 def _seeds(hosts: str, default_port: int) -> tuple[Node, ...]:
