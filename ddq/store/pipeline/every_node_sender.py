@@ -12,11 +12,10 @@ from collections.abc import Set as AbstractSet
 
 from ddq.store.barrier import WAYS_OUT, Answer, DataNodes
 from ddq.store.connection import Connection
+from ddq.store.pipeline.barrier_wait import BarrierWait
 from ddq.store.pipeline.pending import PendingRequest
 from ddq.store.pipeline.sending import (
-    ALL_WAIT_S,
     RETRY_S,
-    TIMEOUT_SHARE,
     Check,
     DemotedError,
     Sender,
@@ -60,6 +59,7 @@ class EveryNodeSender(Sender):
         super().__init__(connection, timeout_s, fsync=fsync, check=check)
         self._nodes, self._master = nodes, master
         self._known_replicas = known_replicas
+        self._wait = BarrierWait(timeout_s)
         self.forget_barriers()
 
     def forget_barriers(self) -> None:
@@ -80,14 +80,17 @@ class EveryNodeSender(Sender):
         wanted_count = self._needed_count(last)
         if not (wanted_count or fsync):
             return await super().send(batch, sources=sources)
-        self.retry_s = asyncio.get_running_loop().time() + RETRY_S
+        loop = asyncio.get_running_loop()
+        sent_s = loop.time()
+        self.retry_s = sent_s + RETRY_S
         # The first wait is short, so that a caller with a short deadline learns the cause.
-        wait_s = min(RETRY_S if batch else ALL_WAIT_S, TIMEOUT_SHARE * self._timeout_s)
+        wait_s = min(RETRY_S, self._wait.wait_s) if batch else self._wait.wait_s
         is_shared = last is not None and last.has_shared_address
         barrier = wait_commands(wanted_count, wait_s, fsync=fsync, has_shared_address=is_shared)
         if wanted_count:
             barrier.append(INFO_REPLICATION)
-        replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
+        timeout_s = self._wait.timeout_s(wait_s)
+        replies = await exchange(self._connection, batch, sources, barrier, timeout_s)
         info = info_fields(replies.pop()) if wanted_count else {}
         own = replies[: len(batch)]
         has_written = not all(isinstance(reply, Exception) for reply in own)
@@ -113,6 +116,9 @@ class EveryNodeSender(Sender):
         self.is_stalled = not confirmed and self._written is not None
         if confirmed:
             self._seen = answer.attached
+            self._wait.note_confirmed(loop.time() - sent_s)
+        elif not strays:
+            self._wait.note_too_few(replies[-1], self._needed_count(answer))
         if strays:
             self.unconfirmed_because = describe_strays(strays)
         elif self.is_stalled or not has_written:

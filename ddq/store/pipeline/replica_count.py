@@ -55,6 +55,12 @@ def replicas_behind(before: Reply, after: Reply) -> frozenset[tuple[str, int]]:
     return frozenset(address for address, offset in links if offset and address not in reached)
 
 
+def shared_offset(role: Reply, links_count: int) -> int:
+    """Return the highest offset that this many links have reported; 0 if there are fewer links."""
+    offsets = sorted(_offset(offset) for _, _, offset in role[2])
+    return offsets[-links_count] if 0 < links_count <= len(offsets) else 0
+
+
 def _has_offsets(role: Reply) -> bool:
     return any(_offset(offset) for _, _, offset in role[2])
 

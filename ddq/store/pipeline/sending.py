@@ -25,19 +25,8 @@ from ddq.store.topology import Node, is_lost_role
 
 RETRY_S = 0.25
 """The longest interval between barriers while replies are unconfirmed."""
-ALL_WAIT_S = 1.5
-"""The timeout of WAIT or WAITAOF.
-
-With terms, each repeated barrier waits for a newer tick, so a replica that lags by more than this
-never confirms. With `appendfsync everysec` each node syncs once a second, at its own time.
-"""
 FSYNC_FIRST_STEP_MS = 2
 FSYNC_STEP_FACTOR = 4
-TIMEOUT_SHARE = 0.5
-"""The fraction of a send's timeout that its barrier may wait.
-
-A barrier that gets too few confirmations must return before the connection times out.
-"""
 _ROLE = ("ROLE",)
 
 Check = Callable[[float], Awaitable[bool]]

@@ -14,11 +14,10 @@ import redis.exceptions
 
 from ddq.store.barrier import Answer, DataNodes, DurabilityLevel
 from ddq.store.connection import Connection
+from ddq.store.pipeline.barrier_wait import BarrierWait
 from ddq.store.pipeline.pending import PendingRequest
 from ddq.store.pipeline.sending import (
-    ALL_WAIT_S,
     RETRY_S,
-    TIMEOUT_SHARE,
     Check,
     DemotedError,
     Sender,
@@ -63,18 +62,22 @@ class TermSender(Sender):
         self._leader = (leader.host, leader.port)
         self._tick_reply = b""
         self._members = nodes
+        self._wait = BarrierWait(timeout_s)
 
     async def send(
         self, batch: Sequence[PendingRequest], *, sources: Sources = Sources.NONE
     ) -> Sent:
         """See Sender.send."""
         loop, fsync = asyncio.get_running_loop(), self._fsync
-        sent_s, wait_s = loop.time(), min(ALL_WAIT_S, TIMEOUT_SHARE * self._timeout_s)
+        sent_s, wait_s = loop.time(), self._wait.wait_s
         self.retry_s = sent_s + RETRY_S
         barrier = [_TICK, *wait_commands(self._needed_count(), wait_s, fsync=fsync)]
-        replies = await exchange(self._connection, batch, sources, barrier, self._timeout_s)
+        timeout_s = self._wait.timeout_s(wait_s)
+        replies = await exchange(self._connection, batch, sources, barrier, timeout_s)
         own, tick = replies[: len(batch)], replies[len(batch)]
         answer = read_barrier(replies, own, fsync=fsync, unique_addresses=True)
+        if answer.acked_count < self._needed_count():
+            self._wait.note_too_few(replies[-1], self._needed_count())
         if isinstance(tick, redis.exceptions.RedisError):
             if error_code(tick) in _PASSING:
                 self.unconfirmed_because = self._cause(answer)
@@ -83,7 +86,8 @@ class TermSender(Sender):
         if tick != self._tick_reply:
             self._members = DataNodes.parse(",".join(parse_members(tick.decode())))
             self._tick_reply = tick
-        confirmed = self._confirms(answer)
+        if confirmed := self._confirms(answer):
+            self._wait.note_confirmed(loop.time() - sent_s)
         self.unconfirmed_because = "" if confirmed else self._cause(answer)
         return Sent(own, answer.acked_count, confirmed=confirmed)
 
