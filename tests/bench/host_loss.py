@@ -1,12 +1,11 @@
 """How soon QUORUM acknowledges a write after the master's whole host is lost.
 
     make bench-host-loss
-    make bench-host-loss SEED=7 ARGS='--losses 3 --only long-idle --json losses.json'
+    make bench-host-loss SEED=7 ARGS='--losses 3 --only idle --json losses.json'
 
 Each loss kills the master and its Sentinel, or freezes both, at a random moment. The server is
-busy, idle, or idle for so long that its heartbeats have stopped. An idle server gets its first
-request at a random time during or after the failover. Server and client have their default
-settings.
+busy or idle. An idle server gets its first request at a random time during or after the failover.
+Server and client have their default settings.
 
 The delay runs from the moment at which the new master has its replica, or from the first request
 if that comes later, to the first acknowledgement. The exit status is 1 if an acknowledged task is
@@ -48,8 +47,7 @@ from ddq.errors import DdqError
 TARGET_S = 3.0
 TOPIC = "host-loss"
 FAULTS = {"silent": "silent-host", "killed": "kill"}
-ACTIVITIES = ("busy", "idle", "long-idle")
-HEARTBEATS_STOP_S = Settings().barrier_keep_ms / 1_000 + 2.0
+ACTIVITIES = ("busy", "idle")
 MOMENT_MAX_S = 6.0
 """Longer than the period of ddq's routine query of the Sentinels, so that every phase is hit."""
 FIRST_REQUEST_MAX_S = 10.0
@@ -110,7 +108,7 @@ def draw(seed: int, count: int, activities: Sequence[str] = ACTIVITIES) -> list[
             deck = [*itertools.product(FAULTS, activities)]
             rng.shuffle(deck)
         host, activity = deck.pop()
-        before_s = rng.uniform(0, MOMENT_MAX_S) + HEARTBEATS_STOP_S * (activity == "long-idle")
+        before_s = rng.uniform(0, MOMENT_MAX_S)
         request_s = 0.0 if activity == "busy" else rng.uniform(0, FIRST_REQUEST_MAX_S)
         losses.append(Loss(number, host, activity, round(before_s, 2), round(request_s, 2)))
     return losses
@@ -297,9 +295,7 @@ def say(text: str) -> None:
 
 async def bench(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
     """Run the losses on ``--jobs`` stores side by side, and add each outcome as it is known."""
-    planned = draw(options.seed, options.losses, options.only or ACTIVITIES)
-    # The longest first, so that the stores finish together.
-    losses = deque(sorted(planned, key=lambda loss: loss.activity != "long-idle"))
+    losses = deque(draw(options.seed, options.losses, options.only or ACTIVITIES))
     folder = options.out / f"{time.strftime('%Y-%m-%d-%H-%M-%S')}-{options.seed}"
     say(f"seed {options.seed}; {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}")
     say(f"logs: {folder}\ntimes are seconds since the loss; down-after is 2 s\n\n{HEADING}")

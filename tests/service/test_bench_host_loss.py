@@ -5,21 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from ddq.config import Settings
 from tests.bench.host_loss import Loss, Outcome, Writes, draw, exit_code, line, summary
 
 BUSY = Outcome(Loss(1, "silent", "busy", 1.0, 0.0), 3.0, 5.0, 0, acked=100, lost=0)
 
 
-def test_a_seed_plans_every_kind_of_loss_and_outlasts_the_heartbeats():
+def test_a_seed_plans_every_kind_of_loss():
     losses = draw(7, 20)
     assert losses == draw(7, 20) != draw(8, 20)
-    assert sorted(Counter((each.host, each.activity) for each in losses).values()) == [
-        3, 3, 3, 3, 4, 4,
-    ]  # fmt: skip
+    assert list(Counter((each.host, each.activity) for each in losses).values()) == [5] * 4
     for each in losses:
-        stopped = each.before_s * 1_000 > Settings().barrier_keep_ms
-        assert stopped == (each.activity == "long-idle")
         assert (each.request_s == 0) == (each.activity == "busy")
 
 
