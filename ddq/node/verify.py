@@ -45,15 +45,15 @@ async def verify_server(server: HiddenServer, directives: Directives, ip: str) -
     """Check the running server. Call this before its port opens.
 
     Raises:
-        OpenPortError: other machines can reach the node, and its default user needs no password.
+        OpenPortError: other machines can reach the node, and a user needs no password.
     """
     file = directives.value("aclfile") or "the configuration file"
     problems = []
-    if await server.is_open_to_anyone():
+    for name in await server.open_users():
         problem = (
-            f"the users in {file} let a client in without a password, {_HARM}; they override "
-            "DDQ_NODE_PASSWORD and requirepass. Define the default user there as "
-            f"`user default on >PASSWORD ~* &* +@all`. {_SEE}"
+            f"by {file}, the user {name} can log in without a password, {_HARM}; such rules "
+            "override DDQ_NODE_PASSWORD and requirepass. Define that user there with a password, "
+            f"as in `user {name} on >PASSWORD ~* &* +@all`. {_SEE}"
         )
         if _needs_login(directives, ip, tls=server.has_tls):
             raise OpenPortError(problem)

@@ -116,7 +116,8 @@ async def test_a_log_that_is_older_than_the_snapshot_is_rejected(program, keeps_
         await write(server, 7, ("CONFIG", "SET", "appendonly", keeps_log))
         await write(server, 8, ("SAVE",))
         await server.child.kill()
-        (data / "node.conf").unlink()
+        (data / "node.conf").write_text("appendonly no")
+        (data / "node.conf.previous").write_text("appendonly yes")
         files, settings = {at: at.read_bytes() for at in folder.iterdir()}, Directives(DEFAULTS)
         if keeps_log == "no":
             with pytest.raises(ValueError, match=f"`appendonly no`, move {folder} out"):

@@ -134,10 +134,18 @@ def test_a_node_that_others_can_reach_needs_credentials(ip, lines, tls, is_refus
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_aclfile", [False, True])
-async def test_a_public_node_starts_once_the_advice_is_followed(tmp_path, has_aclfile):
+@pytest.mark.parametrize(
+    "users",
+    [
+        "",
+        "user ddq on >secret ~* +@all",
+        "user default on >secret ~* +@all\nuser a on nopass ~* +@all",
+    ],
+)
+async def test_a_public_node_starts_once_the_advice_is_followed(tmp_path, users):
     port, acl, config, log = free_port(), tmp_path / "acl", tmp_path / "conf", tmp_path / "log"
-    acl.write_text("user ddq on >secret ~* &* +@all\n")
+    has_aclfile, harmless = bool(users), "\nuser health on nopass +ping\n"
+    acl.write_text(users + harmless)
     config.write_text("bind 127.0.0.1\n" + f"aclfile {acl}\n" * has_aclfile)
     flags = ("--announce", f"{PUBLIC}:{port}", "--config", str(config))
     command = node_command(tmp_path, port, free_port(), *flags)
@@ -147,8 +155,8 @@ async def test_a_public_node_starts_once_the_advice_is_followed(tmp_path, has_ac
     assert await node.wait()
     assert "could read and delete all tasks" in log.read_text()
     if has_aclfile:
-        line = re.search(r"`(user default .*)`", log.read_text())[1]
-        acl.write_text(line.replace("PASSWORD", "secret"))
+        line = re.search(r"`(user .*)`", log.read_text())[1].replace("PASSWORD", "secret")
+        acl.write_text(f"{users.partition('user a ')[0]}\n{line}{harmless}")
     node = await launch(command + password, log=log, cwd=tmp_path)
     try:
         await until_it_says(node, "is waiting")

@@ -19,7 +19,7 @@ from ddq.node.local.config import Directives, inline_includes
 from ddq.node.local.contents import read_position
 from ddq.node.local.replay_rights import revoking_rules, with_replay_rights
 from ddq.node.position import Position, Start, encode_starts
-from ddq.store.schema.keys import STARTS
+from ddq.store.schema.keys import STARTS, TOPICS
 
 # Relative to the data folder, because the path of a socket is limited to about 100 bytes.
 _SOCKET = "node.sock"
@@ -115,16 +115,20 @@ class HiddenServer:
         reply = await self.call("ACL", "GETUSER", name) or []
         return not _admits(dict(zip(reply[::2], reply[1::2], strict=True)), password)
 
-    async def is_open_to_anyone(self) -> bool:
-        """Return whether a client without a password can read ddq's keys."""
-        try:
-            async with redis.asyncio.Redis(
-                unix_socket_path=self._socket, protocol=2, retry=Retry(NoBackoff(), 0)
-            ) as client:
-                await client.exists(STARTS)
-        except redis.exceptions.RedisError:
-            return False
-        return True
+    async def open_users(self) -> list[str]:
+        """Return the users that need no password, and can read or delete ddq's keys."""
+        found = []
+        for name in await self.call("ACL", "USERS"):
+            user = await self.call("ACL", "GETUSER", name)
+            if {b"on", b"nopass"} <= set(user[user.index(b"flags") + 1]):
+                for command in ("HGETALL", "DEL"):
+                    trial = ("DRYRUN", name, self.renamed.get(command) or command, TOPICS)
+                    # A disabled command is an error.
+                    with contextlib.suppress(redis.exceptions.ResponseError):
+                        if await self.call("ACL", *trial) == b"OK":
+                            found.append(name.decode(errors="replace"))
+                            break
+        return found
 
     async def settings(self, *patterns: str) -> dict[str, str]:
         """Return the settings in effect whose names match a pattern."""

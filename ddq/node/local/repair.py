@@ -21,7 +21,7 @@ from ddq.store.schema.keys import TOPICS
 
 
 def adopt_folder(directives: Directives, data: Path, server: Path) -> None:
-    """Make sure that the log has the latest data of a folder in which a node never kept a log.
+    """Make sure that the log has the latest data of a folder whose last server may have kept none.
 
     A data node always keeps an append-only file, and a server then ignores every other file.
 
@@ -29,8 +29,8 @@ def adopt_folder(directives: Directives, data: Path, server: Path) -> None:
         ValueError: another file may have later data.
         OSError: the snapshot cannot be copied.
     """
-    earlier = (path for path in (data / NAME, data / PREVIOUS_NAME) if path.exists())
-    if any(Directives.of_file(path).is_on("appendonly") for path in earlier):
+    last = next((path for path in (data / NAME, data / PREVIOUS_NAME) if path.exists()), None)
+    if last and Directives.of_file(last).is_on("appendonly"):
         return
     snapshot = data / (directives.value("dbfilename") or "dump.rdb")
     # Without a manifest, a server takes this file as the base of its log.
