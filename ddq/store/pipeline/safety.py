@@ -52,11 +52,14 @@ class Reading:
 
     Attributes:
         due_s: when to check again, in event loop time.
+        wants_waitaof: whether the node syncs every write, yet WAIT would not show that all disks
+            have it. A replica acknowledges writes while it is still writing its first log.
     """
 
     config: Mapping[str, str]
     dangers: tuple[Danger, ...]
     due_s: float
+    wants_waitaof: bool = False
 
 
 _UNREAD = Reading({}, (), -inf)
@@ -128,7 +131,9 @@ class Safety:
         dangers += await self._of_default_user(node, config, info, timeout_s)
         interval_s = CHECK_INTERVAL_S if shows_config(config) else DENIED_INTERVAL_S
         due_s = loop.time() + (UNSAFE_INTERVAL_S if dangers else interval_s)
-        reading = Reading(config, tuple(dangers), due_s)
+        may_lack_log = self._has_replicas or _is_rewriting(info)
+        wants_waitaof = may_lack_log and config.get("appendfsync") == "always"
+        reading = Reading(config, tuple(dangers), due_s, wants_waitaof)
         self._record(node, reading)
         return reading, replies
 
@@ -230,7 +235,7 @@ class SafeConnection:
                 self._has_waitaof = isinstance(replies[0], list)
         if rejection := self._safety.rejection(self._master, self._reading):
             raise StoreUnreachable(rejection)
-        return self._has_waitaof and self._reading.config.get("appendfsync") == "always"
+        return self._has_waitaof and self._reading.wants_waitaof
 
     async def send(self, commands: Sequence[Command], timeout_s: float) -> list[Reply]:
         """See Connection.send. Call ``open`` before each batch."""
