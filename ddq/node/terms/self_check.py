@@ -11,9 +11,10 @@ from typing import NoReturn
 
 from ddq.node.terms.copy_watch import CopyWatch
 from ddq.node.terms.disk_probe import DiskProbe
-from ddq.node.terms.link import Link, LinkError, as_pairs, checked
+from ddq.node.terms.link import CHANGE_TIMEOUT_S, Link, LinkError, as_pairs, checked
 from ddq.node.terms.poller import Poller
 from ddq.node.terms.state import term_of
+from ddq.node.terms.steps import SLOW_DISK_TIMEOUT_S
 from ddq.store.sickness import REPORT_PREFIX, REPORT_SETTING, Sickness
 from ddq.store.topology.info import info_fields
 
@@ -26,7 +27,7 @@ class SelfCheck:
     """Keeps a node's REPORT_SETTING up to date, and stores a promise that is only in memory."""
 
     def __init__(self, connect: Callable[[str], Awaitable[Link]], own: str, data: Path) -> None:
-        self._own, self._poller = own, Poller(connect, _read)
+        self._own, self._poller = own, Poller(connect, self._read)
         self._disk, self._copies = DiskProbe(data), CopyWatch()
         self.is_disk_slow = False
         """Known even while the server is too blocked to take the report."""
@@ -76,7 +77,9 @@ class SelfCheck:
         wanted = sickness.report if sickness else self._usual
         if wanted == reported:
             return
-        checked(await link.send(("CONFIG", "SET", REPORT_SETTING, wanted)))
+        checked(
+            await link.send(("CONFIG", "SET", REPORT_SETTING, wanted), timeout_s=self._timeout_s)
+        )
         if sickness is None:
             _log.info("this data node passes its self-check again")
             return
@@ -87,14 +90,19 @@ class SelfCheck:
             {"node": self._own, "cause": cause, "remedy": sickness.remedy},
         )
 
-
-async def _read(_address: str, link: Link) -> tuple[Link, dict[str, str], dict[str, str]]:
-    _, info, config = checked(
-        await link.send(
-            # CLIENT LIST must show each guard once. A guard's login checks this permission.
-            ("CLIENT", "SETNAME", "ddq-self-check"),
-            ("INFO", "persistence", "stats", "replication"),
-            ("CONFIG", "GET", "masteruser", REPORT_SETTING),
+    async def _read(self, _address: str, link: Link) -> tuple[Link, dict[str, str], dict[str, str]]:
+        _, info, config = checked(
+            await link.send(
+                # CLIENT LIST must show each guard once. A guard's login checks this permission.
+                ("CLIENT", "SETNAME", "ddq-self-check"),
+                ("INFO", "persistence", "stats", "replication"),
+                ("CONFIG", "GET", "masteruser", REPORT_SETTING),
+                timeout_s=self._timeout_s,
+            )
         )
-    )
-    return link, info_fields(info), as_pairs(config)
+        return link, info_fields(info), as_pairs(config)
+
+    @property
+    def _timeout_s(self) -> float:
+        """Outlast the syncs of a slow disk. Until it is reported, each trial times out."""
+        return SLOW_DISK_TIMEOUT_S if self.is_disk_slow else CHANGE_TIMEOUT_S
