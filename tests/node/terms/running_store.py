@@ -1,4 +1,4 @@
-"""A simulated store with one writer, for tests that set its faults by hand. A host is a letter."""
+"""A simulated store with a writer, for tests that set its faults by hand. A host is a letter."""
 
 import asyncio
 from contextlib import contextmanager, nullcontext, suppress
@@ -18,19 +18,21 @@ TICK_S = 0.125
 SICK_DISKS = {
     "full": {"is_full": True},
     "no inodes": {"has_inodes": False},
+    "slow": {"sync_s": 1.5},
     "very slow": {"sync_s": 4.0},
     "blocking": {"sync_s": 1.75},
 }
 
 
 @contextmanager
-def running_store(engine, order, copy_s=0.5, *, checks_disks=True):
+def running_store(engine, order, copy_s=0.5, *, checks_disks=True, deadline_s=5):
     """Yield a store that A leads, and check afterwards that it has kept the confirmed writes.
 
     Args:
         order: the hosts by their run ids, which break a Sentinel's tie between replicas.
         checks_disks: whether guards report their own disks; if not, only its peers and
             INFO can show that a node is sick.
+        deadline_s: the time that each write may take.
     """
     run_id = World.run_id
 
@@ -49,7 +51,7 @@ def running_store(engine, order, copy_s=0.5, *, checks_disks=True):
     ):
         setup = Setup(len(order), copy_s=copy_s, shares_disk=False)
         with simulated(engine, setup, seed=0) as world:
-            store = RunningStore(world)
+            store = RunningStore(world, deadline_s)
             yield store
             store.check()
 
@@ -61,21 +63,25 @@ class RunningStore:
         pause_s: the time since the last confirmed write.
     """
 
-    def __init__(self, world):
+    def __init__(self, world, deadline_s):
         self.world, self.hosts = world, dict(zip("ABCDE", world.hosts, strict=False))
         self._confirmed, self._confirmed_s = [], 0.0
-        world.start("api", self._write)
+        self._deadline_s = deadline_s
+        self.add_writer("api")
         assert self.resumes(5)
         self.run_for(2)
 
-    async def _write(self):
+    def add_writer(self, name):
+        self.world.start(name, lambda: self._write(name))
+
+    async def _write(self, name):
         store, loop = self.world.open_store(), self.world.loop
         loop.current.start(store.router.topology.run())
         script, barrier = WRITE, DurabilityLevel(Durability.QUORUM)
         while True:
             with suppress(DdqError):
-                key = f"write {loop.now_s}"
-                await store.router.route(script, [key], [], loop.now_s + 5, barrier)
+                key, end_s = f"{name} {loop.now_s}", loop.now_s + self._deadline_s
+                await store.router.route(script, [key], [], end_s, barrier)
                 self._confirmed.append(key)
                 self._confirmed_s = loop.now_s
             await asyncio.sleep(TICK_S)

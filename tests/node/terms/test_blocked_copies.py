@@ -11,13 +11,15 @@ from tests.profiles import seeds
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 COPY_S = 20
 RESTART_S = 2
-"""The time beyond a copy that the nodes need to reconnect."""
+"""The time beyond a copy that the nodes need to reconnect and to confirm a write."""
+WRITE_SYNCS_COUNT = 6
+"""The receiver syncs its copy and the later writes, while the barrier's wait grows."""
 
 
 @contextmanager
 def waiting_behind_b(engine, phase_s, **syncs_s):
     """Yield a store in which B has been receiving a copy for 5 s, and C waits for the next copy."""
-    with running_store(engine, "ABC", COPY_S) as store:
+    with running_store(engine, "ABC", COPY_S, deadline_s=30) as store:
         for name, gap_s in (("B", 2), ("C", 3)):
             store.lose_history(name)
             store.hosts[name].disk.sync_s = syncs_s.get(name, 0.0)
@@ -33,7 +35,7 @@ def block(host):
 
 
 def has_copied(store, name, limit_s):
-    """Run until the node is in sync. A write would also wait for several syncs of a slow disk."""
+    """Run until the node is in sync."""
     loop, node = store.world.loop, store.hosts[name].node
     loop.run(loop.now_s + limit_s, lambda: node.upstream.state == "up")
     return node.upstream.state == "up"
@@ -52,6 +54,7 @@ def test_a_slow_receiver_keeps_its_copy_through_two_syncs(engine, seed):
         block(store.hosts["B"])
         # A third sync follows the load.
         assert has_copied(store, "B", COPY_S - 5 - phase_s + 3 * sync_s + RESTART_S)
+        assert store.resumes(WRITE_SYNCS_COUNT * sync_s + RESTART_S)
         assert copies_count(store, "B") == 1
 
 
@@ -75,4 +78,7 @@ def test_a_lost_receiver_holds_up_a_copy_only_for_the_documented_time(engine, sy
         lost, others = store.hosts["B"].ip, [store.hosts[name].ip for name in "AC"]
         store.world.network.cut([pair for at in others for pair in ((lost, at), (at, lost))])
         store.stop("B")
+        end_s = store.world.loop.now_s + limit_s + COPY_S + RESTART_S
         assert has_copied(store, "C", limit_s + COPY_S + RESTART_S)
+        write_s = WRITE_SYNCS_COUNT * syncs_s.get("C", 0)
+        assert store.resumes(end_s + write_s - store.world.loop.now_s)

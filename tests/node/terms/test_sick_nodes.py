@@ -59,7 +59,7 @@ def test_a_sick_node_costs_at_most_two_seconds_more_than_its_crash(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("disk", ["no inodes", "very slow", "blocking"])
+@pytest.mark.parametrize("disk", ["no inodes", "slow", "very slow", "blocking"])
 @pytest.mark.parametrize(("host", "after_s"), [("A", 0), ("A", 8), ("B", 8)])
 def test_a_node_that_restarts_does_not_wait_for_a_sick_node_for_good(engine, host, after_s, disk):
     """The next term needs the sick node, which first has to finish the syncs that it has begun."""
@@ -83,6 +83,10 @@ def test_a_node_joins_beside_a_sick_replica_which_keeps_replicating(engine, disk
         assert (store.world.leader, store.pause_s) == (store.hosts["A"], 0)
         assert all(host.is_intact for host in store.world.hosts)
         assert store.hosts["B"].stamp.term == store.world.stamp.term
+        assert [store.hosts[name].node.upstream.state for name in "BC"] == ["up", "up"]
+        store.set_disk("B")
+        store.run_for(8)
+        assert store.is_led_by("A")
 
 
 @pytest.mark.parametrize("checks_disks", [True, False])
@@ -123,7 +127,9 @@ def test_a_term_waits_for_a_slow_disk_that_it_needs(engine):
         store.run_for(2)
         store.stop("A")
         # The Sentinel's own rewrite interrupts the first attempt, so B blocks three times for 8 s.
-        assert store.resumes(3 * 8 + 8)
+        store.world.loop.run(store.world.loop.now_s + 3 * 8 + 8, lambda: store.world.stamp.term > 1)
+        assert store.world.stamp.term > 1
+        assert store.resumes(4 * 4)
 
 
 def test_a_full_leader_is_replaced_and_rejoins_once_it_has_space(engine):
@@ -169,6 +175,7 @@ def test_the_guard_of_a_blocked_node_reports_on_the_other_nodes(engine):
         for blocked in ({"10.0.0.2:6379"}, set()):
             store.run_for(6)
             assert blocked_nodes(store.hosts["A"].command("CLIENT", "LIST")) == blocked
+            store.set_disk("B")
 
 
 def drop_links(store, name):
@@ -294,7 +301,7 @@ def test_a_leader_whose_syncs_last_just_over_a_second_is_replaced(engine):
 
 def test_a_leader_that_blocks_only_now_and_then_is_replaced(engine):
     with running_store(engine, "ABC") as store:
-        store.set_disk("A", "blocking")
+        store.set_disk("A", "slow")
         for _ in range(3):
             store.hosts["A"].node.process.hold(store.world.loop.now_s + 1.7)
             store.run_for(1.7 + 2)
@@ -303,10 +310,27 @@ def test_a_leader_that_blocks_only_now_and_then_is_replaced(engine):
 
 def test_a_sick_node_does_not_take_the_awaited_copy_away(engine):
     with running_store(engine, "ABC", COPY_S) as store:
-        store.set_disk("C", "blocking")
+        store.set_disk("C", "slow")
         store.stop("C")
         store.lose_history("B")
         store.world.loop.run(30, lambda: store.hosts["B"].node.upstream.state == "transfer")
         store.restart("C")
         store.hosts["C"].node.config[REPORT_SETTING] = Sickness.SLOW_DISK.report
         assert store.resumes(COPY_S + 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("sync_s", "others_count"), [(1.5, 0), (4.0, 0), (4.0, 2)])
+def test_writes_continue_if_the_only_replica_has_a_slow_disk(engine, sync_s, others_count):
+    """A write can arrive during a sync, so it waits for two syncs, as does the batch before it."""
+    with running_store(engine, "ABC", deadline_s=30) as store:
+        for index in range(others_count):
+            store.add_writer(f"api{index}")
+        store.stop("C")
+        store.lose_history("B")
+        store.hosts["B"].disk.sync_s = sync_s
+        store.run_for(20)
+        assert store.run_for(40) < 4 * sync_s
+        store.set_disk("B")
+        store.run_for(4 * sync_s)
+        assert store.run_for(2) == 0
