@@ -1,7 +1,10 @@
-"""An open store gets a password by the steps that its nodes' warning refers to."""
+"""An open store gets a password by the steps in docs/SECURITY.md."""
+
+import contextlib
 
 import pytest
 
+from ddq.node.terms.link import LinkError, SocketLink
 from tests.node.terms.site import running
 from tests.node.terms.test_secured import NEW, Secured
 
@@ -19,6 +22,11 @@ class Open(Secured):
         return super().store_url.replace("://", f"://default:{NEW}@")
 
 
+async def anonymous_ping(node):
+    with contextlib.closing(await SocketLink.open(node.address, None, None, {})) as link:
+        return await link.send(("PING",))
+
+
 async def test_a_rolling_restart_protects_an_open_store(tmp_path):
     async with running(tmp_path, kind=Open) as site:
         login = ("auth-user", "default", "auth-pass", NEW)
@@ -26,10 +34,11 @@ async def test_a_rolling_restart_protects_an_open_store(tmp_path):
             await site.command(sentinel, "SENTINEL", "SET", "mymaster", *login)
         site.password = NEW
         for node in reversed(await site.roles()):
-            with site.template(node).open("a") as file:
-                file.write("masteruser default\n")
+            assert await anonymous_ping(node) == [b"PONG"]
             await site.kill(node)
             await site.until_written()
             await site.restart(node)
             await site.assert_whole()
-            assert site.log(node).read_text().count("needs no password") == 1
+            with pytest.raises(LinkError) as caught:
+                await anonymous_ping(node)
+            assert caught.value.code == "NOAUTH"
