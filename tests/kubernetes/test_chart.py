@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import subprocess
 
 import pytest
@@ -62,10 +63,13 @@ def test_the_master_hands_over_when_its_pod_is_deleted(no_loss):
 def test_the_master_crashes_and_its_disk_is_behind(no_loss, producer):
     with no_loss() as old:
         # As after a power loss: no hand-over, and the last writes are not on the disk.
-        cli(old, "config", "set", "appendonly", "no")
+        logs = "stat -c '%s %n' /var/lib/ddq/data/appendonlydir/*.incr.aof"
+        size, log = kubectl("exec", old, "--", "sh", "-ec", logs).split()
+        pid = re.search(r"process_id:(\d+)", cli(old, "info", "server"))[1]
         producer.wait_for_writes()
-        with contextlib.suppress(AssertionError):  # The container may take the client with it.
-            cli(old, "shutdown", "nosave", "now")
+        kubectl("exec", old, "--", "sh", "-ec", f"kill -STOP {pid}; truncate -s {size} {log}")
+        with contextlib.suppress(AssertionError):  # The container may take the shell with it.
+            kubectl("exec", old, "--", "sh", "-c", f"kill -KILL {pid}")
 
         def has_restarted():
             assert pods()[old]["status"]["containerStatuses"][0]["restartCount"] > 0
