@@ -218,13 +218,13 @@ def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
         return None
     text = str(reply)
     command = "WAITAOF" if fsync else "WAIT"
-    otherwise = "leave out --fsync" if fsync else "use --durability fast"
+    otherwise = "leave out --fsync, if it is set," if fsync else "use --durability fast"
     otherwise = f"or {otherwise} for servers and topics"
     if is_unknown_command(reply):
         store = "Redis 7.2, Valkey 7.2 or newer" if fsync else "a store that has it"
         return f"the store does not have {command}", f"use {store}, {otherwise}"
     if "appendonly" in text:
-        return "WAITAOF needs the AOF, and appendonly is no", f"enable it, {otherwise}"
+        return "WAITAOF needs the AOF, and appendonly is no", f"CONFIG SET appendonly yes, {otherwise}"
     return (
         f"the store rejects {command} ({text})",
         f"allow ddq's user +{command.lower()}, {otherwise}",
