@@ -105,6 +105,15 @@ _PYTHON = {
         "node/terms/change node/terms/plan": ["members.keys() != "],
         "node/terms/guard": ["group.foreign", "not group.stamp.members"],
     },
+    "no operator removes a node: tests/node/terms/test_removal.py": {
+        "node/terms/change": ["self.leaving"],
+    },
+    "no guard of an older release ends the terms: tests/node/terms/test_guard_schedules.py": {
+        "node/terms/plan": ["group.runs_without_terms"],
+    },
+    "the Sentinels know the master's name: tests/node/terms/test_choice.py": {
+        "node/terms/choice": ["read_choice: if address is None"],
+    },
     "no node runs without terms: tests/node/test_first_start.py": {
         "node/terms/joining": ["about_nodes_without_terms:"],
     },

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from chaos.simulation.draw import copy_causes
-from chaos.simulation.plan import Fault, Plan, Round
+from chaos.simulation.plan import Fault, Moment, Plan, Round
 from chaos.simulation.run import play
 from chaos.simulation.setup import Setup
 from tests.chaos.simulation import cuts
@@ -65,11 +65,13 @@ def test_a_late_election_chooses_the_guards_leader(storm, seed):
     assert count(lines, "promotes") == 1
 
 
-def test_no_guard_hands_over_to_a_node_that_the_sentinels_are_giving_up(engine, tmp_path):
+def test_no_guard_hands_over_to_a_node_that_the_sentinels_are_giving_up(storm):
     """That node has copied for 25 s. An election after the hand-over would cost another copy."""
-    outcome = play(engine, cuts.plans()[12], tmp_path)
-    assert not outcome.findings
-    assert count([line.text for line in outcome.timeline], "a full copy") == 3
+    unseen = cut("10", begin_s=1.2, after=Moment.PROMOTION)
+    lines = storm(copy_causes(LARGE)[1], unseen, seed=3)
+    first_loaded = next(line for line in lines if "has loaded its copy" in line)
+    assert first_loaded.startswith("node 10.0.0.2"), "choose a seed that copies to that node first"
+    assert count(lines, "a full copy") == 3
 
 
 def test_a_copy_outlasts_a_stall_of_its_receivers_disk(storm):
@@ -80,7 +82,8 @@ def test_a_copy_outlasts_a_stall_of_its_receivers_disk(storm):
 @pytest.mark.parametrize("seed", range(2))
 def test_a_receiver_whose_disk_hangs_holds_up_no_other_replica(storm, seed):
     hang = Fault("disk-stall", "copier", begin_s=3.0, hold_s=50.0)
-    second = Fault("kill", "replica", pick=1, begin_s=6.0 + 3 * seed, hold_s=0.2)
+    # A restart would need a new term, which cannot start without the hanging node.
+    second = Fault("promote", "replica", pick=1, begin_s=6.0 + 3 * seed, hold_s=0.2)
     lines = storm(RESTART, hang, second, setup=SHORTER, seed=seed)
     assert count(lines, "holds up the other copies") == 1
 

@@ -102,7 +102,7 @@ def test_a_wait_for_a_host_that_no_error_names_is_found(engine, tmp_path, monkey
     faults = [Fault("kill-host", "replica"), Fault("kill", begin_s=0.5, hold_s=0.5)]
     waiting = Plan(0, Setup(down_after_s=1.0), [Round(faults, is_storm=True)])
     assert not play(engine, waiting, tmp_path).findings
-    monkeypatch.setattr(leader, "describe_wait", lambda _: "the store waits")
+    monkeypatch.setattr(leader, "describe_wait", lambda *_: "the store waits")
     (again := tmp_path / "again").mkdir()
     assert [each.rule for each in play(engine, waiting, again).findings] == ["unnamed host"]
 
