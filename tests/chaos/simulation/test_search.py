@@ -134,10 +134,10 @@ def simulate(capsys, *words):
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_failure_is_shrunk_and_replays_in_another_process(capsys, monkeypatch):
-    status, said = simulate(capsys, "--seed=100", "--seeds=40", "--stall=guard")
+    status, said = simulate(capsys, "--seed=114", "--seeds=40", "--stall=scheduler")
     assert status == 1
     replay = re.search(r"replay: make simulate SEED=(\d+) ARGS='(.*)'  # digest (\w+)", said)
-    assert re.fullmatch(r"--faults=[\d,]+ --stall=guard", replay[2])
+    assert re.fullmatch(r"--faults=[\d,]+ --stall=scheduler", replay[2])
     monkeypatch.setenv("PYTHONHASHSEED", "4242")
     status, again = simulate(capsys, f"--seed={replay[1]}", *shlex.split(replay[2]))
     assert status == 1
