@@ -117,12 +117,16 @@ def check(view: RunView) -> Found:
             f"{view.at(wait.denied)} got nothing; waiting: {describe_caller(wait.denied.process)}"
         )
         found.anomalies.append(view.anomaly("G14", summary, wait.case, wait.denied))
-    found.anomalies = [each.as_late() for each in (*found.anomalies, *_over(view))]
+    over = list(_over(view))
+    found.anomalies += [anomaly for anomaly, is_doubted in over if not is_doubted]
+    if doubted := sum(is_doubted for _, is_doubted in over):
+        found.unknown.append(overload_doubt(f"{doubted} lease(s) had expired when they arrived"))
+    found.anomalies = [each.as_late() for each in found.anomalies]
     return found
 
 
-def _over(view: RunView) -> Iterator[Anomaly]:
-    """Yield leases that had expired when they arrived, so another worker could get the task."""
+def _over(view: RunView) -> Iterator[tuple[Anomaly, bool]]:
+    """Yield leases that had expired when they arrived, and whether overload can explain that."""
     healthy = view.timeline.quiet(view.bounds.recovery_ms * MS)
     for case in view.cases:
         for delivery in case.deliveries:
@@ -146,7 +150,8 @@ def _over(view: RunView) -> Iterator[Anomaly]:
                     f"was delivered at {view.at(op)} with a lease until {lease.expire_ms} ms, "
                     f"which had already expired; waiting: {describe_caller(op.process)}"
                 )
-                yield view.anomaly("G14", summary, case, op)
+                most_ns = view.waits.most_ms(Stage.DELIVERY, leased_ns, delivery.end_ns) * MS
+                yield view.anomaly("G14", summary, case, op), delivery.end_ns <= over_ns + most_ns
 
 
 def _may_be_late(view: RunView) -> bool:

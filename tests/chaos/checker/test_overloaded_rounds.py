@@ -45,6 +45,15 @@ def timeouts(history):
         history.enqueue(f"kept{n}", process="inspector0.9", delay_ms=HOUR_MS)
 
 
+def expired_lease(history):
+    write_for(history, LIMIT_S + 1)
+    history.enqueue("late")
+    history.promote()
+    history.lease(lease_ms=400)
+    history.wait(2)
+    history.events[-1]["time_ns"] = history.now_ns
+
+
 def results_of(tmp_path, play, share, until_s=END_S):
     """Each process waits for `share` of the time, all of them at once."""
     history = SyntheticHistory()
@@ -76,3 +85,11 @@ def test_lateness_that_cpu_waits_can_explain_is_unknown_and_says_so(tmp_path, pl
 def test_the_same_lateness_without_enough_cpu_waits_is_invalid(tmp_path, play, share, until_s):
     results = results_of(tmp_path, play, share, until_s)
     assert (results.verdict, bool(results.late)) == ("INVALID", True)
+
+
+@pytest.mark.parametrize(("share", "verdict"), [(0.6, "UNKNOWN"), (0.1, "INVALID")])
+def test_an_expired_lease_is_unknown_only_if_cpu_waits_can_explain_it(tmp_path, share, verdict):
+    (promise,) = (
+        at for at in results_of(tmp_path, expired_lease, share).promises if at.id == "G14"
+    )
+    assert promise.verdict == verdict
