@@ -201,6 +201,22 @@ async def test_an_unknown_script_is_sent_with_its_text_and_only_that() -> None:
     await commit.close()
 
 
+async def test_a_cancelled_request_of_an_unknown_script_holds_up_no_other() -> None:
+    connection = HeldConnection()
+    commit = GroupCommit(Sender(connection, 5.0), 100)
+    cancelled = run(commit, "cancelled")
+    await connection.arrived.wait()
+    cancelled.cancel()
+    await settled()
+    connection.answers.put_nowait([redis.exceptions.NoScriptError("NOSCRIPT")])
+    later = run(commit, "later")
+    await settled()
+    assert [names(each) for each in connection.sent] == [["cancelled"], ["later"]]
+    connection.answers.put_nowait([])
+    await later
+    await commit.close()
+
+
 async def test_requests_that_wait_when_the_server_stops_are_refused_as_not_sent() -> None:
     connection = HeldConnection()
     commit = GroupCommit(Sender(connection, 5.0), 100)

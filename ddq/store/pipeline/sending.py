@@ -119,6 +119,9 @@ class Sender:
             StoreUnreachable, WriteOutcomeUnknown: see ``exchange``.
             DemotedError: the node is no longer the leader. The writes may still take effect.
         """
+        if not batch:
+            # A pipeline without commands would wait for a reply until its timeout.
+            return Sent([], 0, confirmed=True)
         replies = await exchange(self._connection, batch, sources, (), self._timeout_s)
         return Sent(replies, 0, confirmed=True)
 
