@@ -227,7 +227,10 @@ def wait_problem(reply: Reply, *, fsync: bool) -> tuple[str, str] | None:
         store = "Redis 7.2, Valkey 7.2 or newer" if fsync else "a store that has it"
         return f"the store does not have {command}", f"use {store}, {otherwise}"
     if "appendonly" in text:
-        return "WAITAOF needs the AOF, and appendonly is no", f"CONFIG SET appendonly yes, {otherwise}"
+        return (
+            "WAITAOF needs the AOF, and appendonly is no",
+            f"CONFIG SET appendonly yes, {otherwise}",
+        )
     return (
         f"the store rejects {command} ({text})",
         f"allow ddq's user +{command.lower()}, {otherwise}",
