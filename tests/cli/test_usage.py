@@ -28,6 +28,8 @@ from tests.cli.conftest import PROGRAM, TIMEOUT_S, Cli, spawn
 
 NO_SERVER = ("--address", "127.0.0.1:1")
 
+NODE = ["node", "--data", "x", "--announce", "10.0.0.1:1", "--peers", "10.0.0.2:1,10.0.0.3:1"]
+
 
 @pytest.mark.parametrize(
     ("arguments", "status", "says"),
@@ -69,8 +71,8 @@ NO_SERVER = ("--address", "127.0.0.1:1")
             "not an IP address",
         ),
         (["node", "--data", "x", "--announce", "10.0.0.1", "--sentinels", "b:1"], 2, "IP:PORT"),
-        (["node", "--data", "x", "--announce", "10.0.0.1:1", "--sentinels", "b"], 2, "HOST:PORT"),
-        (["node", "--data", "x", "--announce", "10.0.0.1:1", "--sentinels", "b:1,b:1"], 2, "twice"),
+        ([*NODE, "--sentinels", "b"], 2, "HOST:PORT"),
+        ([*NODE, "--sentinels", "b:1,b:1"], 2, "twice"),
         *(([group], 2, "command") for group in ("config", "dead", "store", "token", "topics")),
         (["topics", "update", "mail"], 2, "a setting"),
         (["dead", "redrive", "mail"], 2, "--all"),
@@ -78,7 +80,7 @@ NO_SERVER = ("--address", "127.0.0.1:1")
         (["dead", "delete", "mail", "a"], 2, "--yes"),
         (["store", "accept-rollback", "--store", "redis://127.0.0.1:1/0"], 2, "--yes"),
         (["serve"], 2, "--store"),
-        (["serve", "--store", "foo://bar"], 5, "foo://bar"),
+        (["serve", "--store", "foo://bar"], 5, "has none of the forms"),
         (
             ["serve", "--store", "redis://127.0.0.1:1/0", "--store-wait-ms", "1"],
             5,

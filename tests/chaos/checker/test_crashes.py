@@ -109,7 +109,7 @@ def test_a_missing_log_rules_out_valid(tmp_path):
 
 async def test_a_running_node_without_a_guard_is_noted(tmp_path, monkeypatch):
     monkeypatch.setattr("chaos.faults.guards._RESTART_TIMEOUT_S", 0.1)
-    cluster = SentinelCluster(folder=tmp_path, terms=True)
+    cluster = SentinelCluster(folder=tmp_path, as_shipped=True, terms=True)
     cluster.net.release()
     cluster.guarded, cluster.alive = set(cluster.data), lambda node: node.name != "d3"
     cluster.child = lambda node: mock.Mock(
