@@ -53,7 +53,8 @@ def last_write_ms(server: Path, path: Path) -> int | None:
             # Without a manifest, a server takes this file as the base of its log.
             Path(folder, name).symlink_to(path.absolute())
         socket = f"{folder}/socket"
-        command = [server, *_SETTINGS.split(), "--appendfilename", name, "--unixsocket", socket]
+        places = ["--appendfilename", name, "--unixsocket", socket]
+        command = [str(server), *_SETTINGS.split(), *places]
         with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
             try:
                 return _ask(process, socket)
