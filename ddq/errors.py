@@ -16,6 +16,7 @@
     │   ├── TaskLeased
     │   ├── TaskFinished
     │   ├── TaskNotDead
+    │   ├── WrongFunction
     │   ├── RequestExpired
     │   └── UpgradeRequired
     ├── ResourceExhausted        RESOURCE_EXHAUSTED
@@ -60,6 +61,12 @@ DOMAIN = "ddq.v1"
 
 SUCCESSOR_REMOVED = "successor_removed"
 """A metadata key of TaskLeased: "true" if the cancel has removed the task's successor."""
+
+SAME_CONTENT = "same_content"
+"""A metadata key of TaskIdConflict: "true" if an equal task has the id, but will not run."""
+
+FUNCTION = "function"
+"""A metadata key of WrongFunction: the name of the function that the stored task calls."""
 
 OVERSIZED = "oversized"
 """A metadata key of TopicFull: "true" if the task would not fit into the empty topic either."""
@@ -170,7 +177,7 @@ class AlreadyExists(DdqError):
 
 
 class TaskIdConflict(AlreadyExists):
-    """A task with this id exists: its content differs, or on_conflict cannot replace it."""
+    """The id belongs to a different, cancelled or dead task, which on_conflict does not replace."""
 
     reason = "TASK_ID_CONFLICT"
 
@@ -208,7 +215,7 @@ class TaskReady(FailedPrecondition):
 
 
 class TaskLeased(FailedPrecondition):
-    """A worker is processing the task, so it cannot be cancelled, rescheduled or replaced."""
+    """A worker is processing the task. A cancel has still made this attempt its last."""
 
     reason = "TASK_LEASED"
 
@@ -223,6 +230,12 @@ class TaskNotDead(FailedPrecondition):
     """The task is not dead, so it cannot be redriven or deleted."""
 
     reason = "TASK_NOT_DEAD"
+
+
+class WrongFunction(FailedPrecondition):
+    """The id belongs to a call of another function, which was left as it is."""
+
+    reason = "WRONG_FUNCTION"
 
 
 class RequestExpired(FailedPrecondition):

@@ -54,8 +54,14 @@ class _OnConflictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OnConflict
     ON_CONFLICT_UNSPECIFIED: _OnConflict.ValueType  # 0
     """Same as FAIL."""
     ON_CONFLICT_FAIL: _OnConflict.ValueType  # 1
-    """Fail with TASK_ID_CONFLICT if the existing task has different content. If
-    the content is the same, succeed with created = false.
+    """Succeed with created = false if the existing task has the same content, and
+    is pending or has succeeded. Otherwise fail with TASK_ID_CONFLICT. That
+    includes a task that is DEAD, CANCELLED or PURGED, or leased and cancelled.
+
+    If such a task has the same content, the error's metadata has same_content
+    = "true", and the task's state (as "CANCELLED"), revision, incarnation and
+    due_ms (since 1970). After an attempt whose outcome is unknown, take that
+    error as success: the earlier attempt may have created the task.
     """
     ON_CONFLICT_RETURN_EXISTING: _OnConflict.ValueType  # 2
     """Keep the existing task and return it with created = false."""
@@ -87,8 +93,14 @@ class OnConflict(_OnConflict, metaclass=_OnConflictEnumTypeWrapper):
 ON_CONFLICT_UNSPECIFIED: OnConflict.ValueType  # 0
 """Same as FAIL."""
 ON_CONFLICT_FAIL: OnConflict.ValueType  # 1
-"""Fail with TASK_ID_CONFLICT if the existing task has different content. If
-the content is the same, succeed with created = false.
+"""Succeed with created = false if the existing task has the same content, and
+is pending or has succeeded. Otherwise fail with TASK_ID_CONFLICT. That
+includes a task that is DEAD, CANCELLED or PURGED, or leased and cancelled.
+
+If such a task has the same content, the error's metadata has same_content
+= "true", and the task's state (as "CANCELLED"), revision, incarnation and
+due_ms (since 1970). After an attempt whose outcome is unknown, take that
+error as success: the earlier attempt may have created the task.
 """
 ON_CONFLICT_RETURN_EXISTING: OnConflict.ValueType  # 2
 """Keep the existing task and return it with created = false."""
@@ -157,6 +169,7 @@ class EnqueueRequest(_message.Message):
     NOT_AFTER_FIELD_NUMBER: _builtins.int
     DEBOUNCE_LIMIT_FIELD_NUMBER: _builtins.int
     REQUESTED_DELAY_FIELD_NUMBER: _builtins.int
+    EXPECTED_FUNCTIONS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """By default, the server creates the topic if it does not exist."""
     on_conflict: Global___OnConflict.ValueType
@@ -191,6 +204,14 @@ class EnqueueRequest(_message.Message):
         compares this delay instead of the due time. It has no other effect.
         """
 
+    @_builtins.property
+    def expected_functions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If not empty, fail with WRONG_FUNCTION rather than replace a call of any
+        other function; at most 16 names. A call is a payload that is a JSON object
+        with the string "function". This protects scheduled, ready, leased and dead
+        tasks, and successors. The error's metadata has the name under "function".
+        """
+
     def __init__(
         self,
         *,
@@ -202,10 +223,11 @@ class EnqueueRequest(_message.Message):
         not_after: _timestamp_pb2.Timestamp | None = ...,
         debounce_limit: _duration_pb2.Duration | None = ...,
         requested_delay: _duration_pb2.Duration | None = ...,
+        expected_functions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "debounce_limit", b"debounce_limit", "expected_revision", b"expected_revision", "not_after", b"not_after", "requested_delay", b"requested_delay", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "debounce_limit", b"debounce_limit", "expected_revision", b"expected_revision", "not_after", b"not_after", "on_conflict", b"on_conflict", "request_id", b"request_id", "requested_delay", b"requested_delay", "task", b"task", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "debounce_limit", b"debounce_limit", "expected_functions", b"expected_functions", "expected_revision", b"expected_revision", "not_after", b"not_after", "on_conflict", b"on_conflict", "request_id", b"request_id", "requested_delay", b"requested_delay", "task", b"task", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_revision: _TypeAlias = _typing.Literal["expected_revision"]  # noqa: Y015
     _WhichOneofArgType__expected_revision: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision"]  # noqa: Y015
@@ -343,6 +365,7 @@ class BatchEnqueueItem(_message.Message):
     EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
     DEBOUNCE_LIMIT_FIELD_NUMBER: _builtins.int
     REQUESTED_DELAY_FIELD_NUMBER: _builtins.int
+    EXPECTED_FUNCTIONS_FIELD_NUMBER: _builtins.int
     on_conflict: Global___OnConflict.ValueType
     expected_revision: _builtins.int
     @_builtins.property
@@ -351,6 +374,8 @@ class BatchEnqueueItem(_message.Message):
     def debounce_limit(self) -> _duration_pb2.Duration: ...
     @_builtins.property
     def requested_delay(self) -> _duration_pb2.Duration: ...
+    @_builtins.property
+    def expected_functions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -359,10 +384,11 @@ class BatchEnqueueItem(_message.Message):
         expected_revision: _builtins.int | None = ...,
         debounce_limit: _duration_pb2.Duration | None = ...,
         requested_delay: _duration_pb2.Duration | None = ...,
+        expected_functions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "debounce_limit", b"debounce_limit", "expected_revision", b"expected_revision", "requested_delay", b"requested_delay", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "debounce_limit", b"debounce_limit", "expected_revision", b"expected_revision", "on_conflict", b"on_conflict", "requested_delay", b"requested_delay", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "debounce_limit", b"debounce_limit", "expected_functions", b"expected_functions", "expected_revision", b"expected_revision", "on_conflict", b"on_conflict", "requested_delay", b"requested_delay", "task", b"task"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_revision: _TypeAlias = _typing.Literal["expected_revision"]  # noqa: Y015
     _WhichOneofArgType__expected_revision: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision"]  # noqa: Y015
@@ -1298,8 +1324,14 @@ class RunAgainResult(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     DUE_TIME_FIELD_NUMBER: _builtins.int
+    CANCELLED_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     incarnation: _builtins.int
+    cancelled: _builtins.bool
+    """True if the task was cancelled during the attempt, and is now CANCELLED.
+    There is no next occurrence: revision and incarnation describe that task,
+    and due_time is unset.
+    """
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp: ...
     def __init__(
@@ -1308,10 +1340,11 @@ class RunAgainResult(_message.Message):
         revision: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         due_time: _timestamp_pb2.Timestamp | None = ...,
+        cancelled: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["due_time", b"due_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_time", b"due_time", "incarnation", b"incarnation", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "due_time", b"due_time", "incarnation", b"incarnation", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1421,11 +1454,13 @@ class NackResult(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     DUE_TIME_FIELD_NUMBER: _builtins.int
     state: _task_pb2.TaskState.ValueType
-    """SCHEDULED if the task will be retried, otherwise DEAD."""
+    """SCHEDULED if the task will be retried, CANCELLED if it was cancelled during
+    the attempt, otherwise DEAD.
+    """
     revision: _builtins.int
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
-        """When the retry is due. Unset if the task is DEAD."""
+        """When the retry is due. Set only if the state is SCHEDULED."""
 
     def __init__(
         self,
@@ -2023,7 +2058,9 @@ class SnoozeResult(_message.Message):
     revision: _builtins.int
     @_builtins.property
     def due_time(self) -> _timestamp_pb2.Timestamp:
-        """When the task is due again."""
+        """When the task is due again. Unset if the task was cancelled during the
+        attempt, and is now CANCELLED.
+        """
 
     def __init__(
         self,
@@ -2162,6 +2199,8 @@ class CancelRequest(_message.Message):
     REVOKE_LEASE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     NOT_AFTER_FIELD_NUMBER: _builtins.int
+    EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
+    EXPECTED_FUNCTIONS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     revoke_lease: _builtins.bool
@@ -2172,10 +2211,20 @@ class CancelRequest(_message.Message):
     """Optional idempotency key; 1 to 64 bytes. Set it if you reuse task ids, so
     that a retry cannot cancel a newer task with the same id.
     """
+    expected_revision: _builtins.int
+    """If set, fail with REVISION_MISMATCH, and change nothing, if the task is
+    pending and has another revision.
+    """
     @_builtins.property
     def not_after(self) -> _timestamp_pb2.Timestamp:
         """Fail with REQUEST_EXPIRED if the request reaches the store after this time.
         Defaults to the deadline of the call.
+        """
+
+    @_builtins.property
+    def expected_functions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If not empty, fail with WRONG_FUNCTION rather than cancel a call of any
+        other function; see EnqueueRequest.
         """
 
     def __init__(
@@ -2186,12 +2235,16 @@ class CancelRequest(_message.Message):
         revoke_lease: _builtins.bool = ...,
         request_id: _builtins.str = ...,
         not_after: _timestamp_pb2.Timestamp | None = ...,
+        expected_revision: _builtins.int | None = ...,
+        expected_functions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["not_after", b"not_after"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "expected_revision", b"expected_revision", "not_after", b"not_after"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "not_after", b"not_after", "request_id", b"request_id", "revoke_lease", b"revoke_lease", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "expected_functions", b"expected_functions", "expected_revision", b"expected_revision", "id", b"id", "not_after", b"not_after", "request_id", b"request_id", "revoke_lease", b"revoke_lease", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__expected_revision: _TypeAlias = _typing.Literal["expected_revision"]  # noqa: Y015
+    _WhichOneofArgType__expected_revision: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_revision) -> _WhichOneofReturnType__expected_revision | None: ...
 
 Global___CancelRequest: _TypeAlias = CancelRequest  # noqa: Y015
 
@@ -2294,19 +2347,28 @@ class BatchCancelItem(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     REVOKE_LEASE_FIELD_NUMBER: _builtins.int
+    EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
+    EXPECTED_FUNCTIONS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     revoke_lease: _builtins.bool
+    expected_revision: _builtins.int
+    @_builtins.property
+    def expected_functions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         id: _builtins.str = ...,
         revoke_lease: _builtins.bool = ...,
+        expected_revision: _builtins.int | None = ...,
+        expected_functions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "expected_revision", b"expected_revision"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "revoke_lease", b"revoke_lease"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "expected_functions", b"expected_functions", "expected_revision", b"expected_revision", "id", b"id", "revoke_lease", b"revoke_lease"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__expected_revision: _TypeAlias = _typing.Literal["expected_revision"]  # noqa: Y015
+    _WhichOneofArgType__expected_revision: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_revision) -> _WhichOneofReturnType__expected_revision | None: ...
 
 Global___BatchCancelItem: _TypeAlias = BatchCancelItem  # noqa: Y015
 
@@ -2412,8 +2474,8 @@ class CancelByKeyResponse(_message.Message):
     cancelled: _builtins.int
     """Total number of tasks cancelled by all calls with this request_id."""
     running: _builtins.int
-    """Number of tasks that were not cancelled because they are leased. They are
-    retried as usual if they fail. Always 0 with revoke_lease.
+    """Number of leased tasks, whose current attempt goes on and is their last.
+    Always 0 with revoke_lease.
     """
     done: _builtins.bool
     """False if work remains: send the request again with the same request_id."""
@@ -2448,6 +2510,7 @@ class RescheduleRequest(_message.Message):
     EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     NOT_AFTER_FIELD_NUMBER: _builtins.int
+    EXPECTED_FUNCTIONS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     expected_revision: _builtins.int
@@ -2472,6 +2535,12 @@ class RescheduleRequest(_message.Message):
         Defaults to the deadline of the call.
         """
 
+    @_builtins.property
+    def expected_functions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If not empty, fail with WRONG_FUNCTION rather than reschedule a call of any
+        other function; see EnqueueRequest.
+        """
+
     def __init__(
         self,
         *,
@@ -2482,10 +2551,11 @@ class RescheduleRequest(_message.Message):
         expected_revision: _builtins.int | None = ...,
         request_id: _builtins.str = ...,
         not_after: _timestamp_pb2.Timestamp | None = ...,
+        expected_functions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "delay", b"delay", "due_time", b"due_time", "expected_revision", b"expected_revision", "not_after", b"not_after", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "delay", b"delay", "due_time", b"due_time", "expected_revision", b"expected_revision", "id", b"id", "not_after", b"not_after", "request_id", b"request_id", "schedule", b"schedule", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision", "delay", b"delay", "due_time", b"due_time", "expected_functions", b"expected_functions", "expected_revision", b"expected_revision", "id", b"id", "not_after", b"not_after", "request_id", b"request_id", "schedule", b"schedule", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_revision: _TypeAlias = _typing.Literal["expected_revision"]  # noqa: Y015
     _WhichOneofArgType__expected_revision: _TypeAlias = _typing.Literal["_expected_revision", b"_expected_revision"]  # noqa: Y015

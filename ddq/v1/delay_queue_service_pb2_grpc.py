@@ -285,11 +285,11 @@ class DelayQueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Cancel(self, request, context):
-        """Cancels a scheduled or ready task, or with revoke_lease a leased one. Once
-        the call succeeds, the task is never delivered again. The successor of a
-        leased task is always removed: without revoke_lease the call still fails
-        with TASK_LEASED, and the error's metadata has successor_removed = "true".
-        Safe to retry.
+        """Cancels a task, which is then never delivered again. For a leased task, the
+        call fails with TASK_LEASED unless it has revoke_lease, but the cancel is
+        still final: the attempt goes on, an Ack makes the task SUCCEEDED, and any
+        other end of the lease makes it CANCELLED. The task's successor is removed;
+        the error's metadata then has successor_removed = "true". Safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -302,12 +302,11 @@ class DelayQueueServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CancelByKey(self, request, context):
-        """Cancels the scheduled and ready tasks that have a key. Each call does a
+        """Cancels the tasks that have a key, each as Cancel does. Each call does a
         limited amount of work: call again with the same request_id until `done` is
         true. After that, no task with the key that was enqueued before the first
-        call is delivered, except retries of those counted in `running`. A
-        successor is cancelled by its own key, and counted in `cancelled`. Safe to
-        retry with the same request_id.
+        call is delivered. A successor is cancelled by its own key, and counted in
+        `cancelled`. Safe to retry with the same request_id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -108,20 +108,19 @@ class DelayQueueServiceStub:
     """
     BatchSnooze: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.BatchSnoozeRequest, _delay_queue_service_pb2.BatchSnoozeResponse]
     Cancel: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.CancelRequest, _delay_queue_service_pb2.CancelResponse]
-    """Cancels a scheduled or ready task, or with revoke_lease a leased one. Once
-    the call succeeds, the task is never delivered again. The successor of a
-    leased task is always removed: without revoke_lease the call still fails
-    with TASK_LEASED, and the error's metadata has successor_removed = "true".
-    Safe to retry.
+    """Cancels a task, which is then never delivered again. For a leased task, the
+    call fails with TASK_LEASED unless it has revoke_lease, but the cancel is
+    still final: the attempt goes on, an Ack makes the task SUCCEEDED, and any
+    other end of the lease makes it CANCELLED. The task's successor is removed;
+    the error's metadata then has successor_removed = "true". Safe to retry.
     """
     BatchCancel: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.BatchCancelRequest, _delay_queue_service_pb2.BatchCancelResponse]
     CancelByKey: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.CancelByKeyRequest, _delay_queue_service_pb2.CancelByKeyResponse]
-    """Cancels the scheduled and ready tasks that have a key. Each call does a
+    """Cancels the tasks that have a key, each as Cancel does. Each call does a
     limited amount of work: call again with the same request_id until `done` is
     true. After that, no task with the key that was enqueued before the first
-    call is delivered, except retries of those counted in `running`. A
-    successor is cancelled by its own key, and counted in `cancelled`. Safe to
-    retry with the same request_id.
+    call is delivered. A successor is cancelled by its own key, and counted in
+    `cancelled`. Safe to retry with the same request_id.
     """
     Reschedule: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.RescheduleRequest, _delay_queue_service_pb2.RescheduleResponse]
     """Changes the due time of a scheduled or ready task. Safe to retry with the
@@ -208,20 +207,19 @@ class DelayQueueServiceAsyncStub(DelayQueueServiceStub):
     """
     BatchSnooze: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.BatchSnoozeRequest, _delay_queue_service_pb2.BatchSnoozeResponse]  # type: ignore[assignment]
     Cancel: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.CancelRequest, _delay_queue_service_pb2.CancelResponse]  # type: ignore[assignment]
-    """Cancels a scheduled or ready task, or with revoke_lease a leased one. Once
-    the call succeeds, the task is never delivered again. The successor of a
-    leased task is always removed: without revoke_lease the call still fails
-    with TASK_LEASED, and the error's metadata has successor_removed = "true".
-    Safe to retry.
+    """Cancels a task, which is then never delivered again. For a leased task, the
+    call fails with TASK_LEASED unless it has revoke_lease, but the cancel is
+    still final: the attempt goes on, an Ack makes the task SUCCEEDED, and any
+    other end of the lease makes it CANCELLED. The task's successor is removed;
+    the error's metadata then has successor_removed = "true". Safe to retry.
     """
     BatchCancel: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.BatchCancelRequest, _delay_queue_service_pb2.BatchCancelResponse]  # type: ignore[assignment]
     CancelByKey: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.CancelByKeyRequest, _delay_queue_service_pb2.CancelByKeyResponse]  # type: ignore[assignment]
-    """Cancels the scheduled and ready tasks that have a key. Each call does a
+    """Cancels the tasks that have a key, each as Cancel does. Each call does a
     limited amount of work: call again with the same request_id until `done` is
     true. After that, no task with the key that was enqueued before the first
-    call is delivered, except retries of those counted in `running`. A
-    successor is cancelled by its own key, and counted in `cancelled`. Safe to
-    retry with the same request_id.
+    call is delivered. A successor is cancelled by its own key, and counted in
+    `cancelled`. Safe to retry with the same request_id.
     """
     Reschedule: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.RescheduleRequest, _delay_queue_service_pb2.RescheduleResponse]  # type: ignore[assignment]
     """Changes the due time of a scheduled or ready task. Safe to retry with the
@@ -407,11 +405,11 @@ class DelayQueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _delay_queue_service_pb2.CancelRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_delay_queue_service_pb2.CancelResponse, _abc.Awaitable[_delay_queue_service_pb2.CancelResponse]]:
-        """Cancels a scheduled or ready task, or with revoke_lease a leased one. Once
-        the call succeeds, the task is never delivered again. The successor of a
-        leased task is always removed: without revoke_lease the call still fails
-        with TASK_LEASED, and the error's metadata has successor_removed = "true".
-        Safe to retry.
+        """Cancels a task, which is then never delivered again. For a leased task, the
+        call fails with TASK_LEASED unless it has revoke_lease, but the cancel is
+        still final: the attempt goes on, an Ack makes the task SUCCEEDED, and any
+        other end of the lease makes it CANCELLED. The task's successor is removed;
+        the error's metadata then has successor_removed = "true". Safe to retry.
         """
 
     @_abc_1.abstractmethod
@@ -427,12 +425,11 @@ class DelayQueueServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _delay_queue_service_pb2.CancelByKeyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_delay_queue_service_pb2.CancelByKeyResponse, _abc.Awaitable[_delay_queue_service_pb2.CancelByKeyResponse]]:
-        """Cancels the scheduled and ready tasks that have a key. Each call does a
+        """Cancels the tasks that have a key, each as Cancel does. Each call does a
         limited amount of work: call again with the same request_id until `done` is
         true. After that, no task with the key that was enqueued before the first
-        call is delivered, except retries of those counted in `running`. A
-        successor is cancelled by its own key, and counted in `cancelled`. Safe to
-        retry with the same request_id.
+        call is delivered. A successor is cancelled by its own key, and counted in
+        `cancelled`. Safe to retry with the same request_id.
         """
 
     @_abc_1.abstractmethod

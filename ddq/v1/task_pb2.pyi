@@ -486,6 +486,8 @@ class Task(_message.Message):
     RESULT_FIELD_NUMBER: _builtins.int
     RESULT_STATUS_FIELD_NUMBER: _builtins.int
     DROP_CAUSE_FIELD_NUMBER: _builtins.int
+    CANCEL_REQUESTED_FIELD_NUMBER: _builtins.int
+    FIRST_DUE_TIME_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     id: _builtins.str
     payload: _builtins.bytes
@@ -540,6 +542,8 @@ class Task(_message.Message):
     """Whether the task has a result. Set only by GetTask."""
     drop_cause: Global___DropCause.ValueType
     """Set only by GetTask, if result_status is DROPPED and the cause is known."""
+    cancel_requested: _builtins.bool
+    """True if the task is leased and was cancelled, so this attempt is its last."""
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Empty after the task has finished."""
@@ -580,6 +584,12 @@ class Task(_message.Message):
     def expire_after(self) -> _duration_pb2.Duration:
         """The expire_after of the TaskSpec. Unset after the task has finished."""
 
+    @_builtins.property
+    def first_due_time(self) -> _timestamp_pb2.Timestamp:
+        """The due time that the task was created with, if a retry, snooze, reschedule
+        or redrive has changed due_time since. Unset after the task has finished.
+        """
+
     def __init__(
         self,
         *,
@@ -610,10 +620,12 @@ class Task(_message.Message):
         result: _builtins.bytes | None = ...,
         result_status: Global___ResultStatus.ValueType | None = ...,
         drop_cause: Global___DropCause.ValueType | None = ...,
+        cancel_requested: _builtins.bool = ...,
+        first_due_time: _timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause", "_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "create_time", b"create_time", "deadline", b"deadline", "drop_cause", b"drop_cause", "due_time", b"due_time", "expire_after", b"expire_after", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause", "_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "create_time", b"create_time", "deadline", b"deadline", "drop_cause", b"drop_cause", "due_time", b"due_time", "expire_after", b"expire_after", "first_due_time", b"first_due_time", "key", b"key", "key_limit", b"key_limit", "lease_expire_time", b"lease_expire_time", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "update_time", b"update_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause", "_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "attempt", b"attempt", "create_time", b"create_time", "deadline", b"deadline", "drop_cause", b"drop_cause", "due_time", b"due_time", "expire_after", b"expire_after", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause", "_key", b"_key", "_key_limit", b"_key_limit", "_result", b"_result", "_result_status", b"_result_status", "attempt", b"attempt", "cancel_requested", b"cancel_requested", "create_time", b"create_time", "deadline", b"deadline", "drop_cause", b"drop_cause", "due_time", b"due_time", "expire_after", b"expire_after", "first_due_time", b"first_due_time", "has_successor", b"has_successor", "headers", b"headers", "id", b"id", "incarnation", b"incarnation", "key", b"key", "key_limit", b"key_limit", "last_error", b"last_error", "lease_expire_time", b"lease_expire_time", "payload", b"payload", "payload_size_bytes", b"payload_size_bytes", "promotion", b"promotion", "result", b"result", "result_status", b"result_status", "retry_policy", b"retry_policy", "revision", b"revision", "run", b"run", "snooze_reason", b"snooze_reason", "snoozes", b"snoozes", "state", b"state", "topic", b"topic", "update_time", b"update_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__drop_cause: _TypeAlias = _typing.Literal["drop_cause"]  # noqa: Y015
     _WhichOneofArgType__drop_cause: _TypeAlias = _typing.Literal["_drop_cause", b"_drop_cause"]  # noqa: Y015

@@ -53,8 +53,14 @@ type OnConflict int32
 const (
 	// Same as FAIL.
 	OnConflict_ON_CONFLICT_UNSPECIFIED OnConflict = 0
-	// Fail with TASK_ID_CONFLICT if the existing task has different content. If
-	// the content is the same, succeed with created = false.
+	// Succeed with created = false if the existing task has the same content, and
+	// is pending or has succeeded. Otherwise fail with TASK_ID_CONFLICT. That
+	// includes a task that is DEAD, CANCELLED or PURGED, or leased and cancelled.
+	//
+	// If such a task has the same content, the error's metadata has same_content
+	// = "true", and the task's state (as "CANCELLED"), revision, incarnation and
+	// due_ms (since 1970). After an attempt whose outcome is unknown, take that
+	// error as success: the earlier attempt may have created the task.
 	OnConflict_ON_CONFLICT_FAIL OnConflict = 1
 	// Keep the existing task and return it with created = false.
 	OnConflict_ON_CONFLICT_RETURN_EXISTING OnConflict = 2
@@ -205,8 +211,13 @@ type EnqueueRequest struct {
 	// Allowed only with due_time. To tell a duplicate from a conflict, the server
 	// compares this delay instead of the due time. It has no other effect.
 	RequestedDelay *durationpb.Duration `protobuf:"bytes,8,opt,name=requested_delay,json=requestedDelay,proto3" json:"requested_delay,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If not empty, fail with WRONG_FUNCTION rather than replace a call of any
+	// other function; at most 16 names. A call is a payload that is a JSON object
+	// with the string "function". This protects scheduled, ready, leased and dead
+	// tasks, and successors. The error's metadata has the name under "function".
+	ExpectedFunctions []string `protobuf:"bytes,9,rep,name=expected_functions,json=expectedFunctions,proto3" json:"expected_functions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *EnqueueRequest) Reset() {
@@ -291,6 +302,13 @@ func (x *EnqueueRequest) GetDebounceLimit() *durationpb.Duration {
 func (x *EnqueueRequest) GetRequestedDelay() *durationpb.Duration {
 	if x != nil {
 		return x.RequestedDelay
+	}
+	return nil
+}
+
+func (x *EnqueueRequest) GetExpectedFunctions() []string {
+	if x != nil {
+		return x.ExpectedFunctions
 	}
 	return nil
 }
@@ -531,14 +549,15 @@ func (x *BatchEnqueueRequest) GetNotAfter() *timestamppb.Timestamp {
 
 // One task of a batch. The fields have the same meaning as in EnqueueRequest.
 type BatchEnqueueItem struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Task             *TaskSpec              `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
-	OnConflict       OnConflict             `protobuf:"varint,2,opt,name=on_conflict,json=onConflict,proto3,enum=ddq.v1.OnConflict" json:"on_conflict,omitempty"`
-	ExpectedRevision *uint64                `protobuf:"varint,3,opt,name=expected_revision,json=expectedRevision,proto3,oneof" json:"expected_revision,omitempty"`
-	DebounceLimit    *durationpb.Duration   `protobuf:"bytes,4,opt,name=debounce_limit,json=debounceLimit,proto3" json:"debounce_limit,omitempty"`
-	RequestedDelay   *durationpb.Duration   `protobuf:"bytes,5,opt,name=requested_delay,json=requestedDelay,proto3" json:"requested_delay,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Task              *TaskSpec              `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	OnConflict        OnConflict             `protobuf:"varint,2,opt,name=on_conflict,json=onConflict,proto3,enum=ddq.v1.OnConflict" json:"on_conflict,omitempty"`
+	ExpectedRevision  *uint64                `protobuf:"varint,3,opt,name=expected_revision,json=expectedRevision,proto3,oneof" json:"expected_revision,omitempty"`
+	DebounceLimit     *durationpb.Duration   `protobuf:"bytes,4,opt,name=debounce_limit,json=debounceLimit,proto3" json:"debounce_limit,omitempty"`
+	RequestedDelay    *durationpb.Duration   `protobuf:"bytes,5,opt,name=requested_delay,json=requestedDelay,proto3" json:"requested_delay,omitempty"`
+	ExpectedFunctions []string               `protobuf:"bytes,6,rep,name=expected_functions,json=expectedFunctions,proto3" json:"expected_functions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *BatchEnqueueItem) Reset() {
@@ -602,6 +621,13 @@ func (x *BatchEnqueueItem) GetDebounceLimit() *durationpb.Duration {
 func (x *BatchEnqueueItem) GetRequestedDelay() *durationpb.Duration {
 	if x != nil {
 		return x.RequestedDelay
+	}
+	return nil
+}
+
+func (x *BatchEnqueueItem) GetExpectedFunctions() []string {
+	if x != nil {
+		return x.ExpectedFunctions
 	}
 	return nil
 }
@@ -2281,10 +2307,14 @@ func (x *RunAgainResponse) GetReceipt() *Receipt {
 
 // Describes the next occurrence as it was created.
 type RunAgainResult struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	Incarnation   uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	DueTime       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Revision    uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	DueTime     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
+	// True if the task was cancelled during the attempt, and is now CANCELLED.
+	// There is no next occurrence: revision and incarnation describe that task,
+	// and due_time is unset.
+	Cancelled     bool `protobuf:"varint,4,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2338,6 +2368,13 @@ func (x *RunAgainResult) GetDueTime() *timestamppb.Timestamp {
 		return x.DueTime
 	}
 	return nil
+}
+
+func (x *RunAgainResult) GetCancelled() bool {
+	if x != nil {
+		return x.Cancelled
+	}
+	return false
 }
 
 type NackRequest struct {
@@ -2538,10 +2575,11 @@ func (x *NackResponse) GetReceipt() *Receipt {
 
 type NackResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// SCHEDULED if the task will be retried, otherwise DEAD.
+	// SCHEDULED if the task will be retried, CANCELLED if it was cancelled during
+	// the attempt, otherwise DEAD.
 	State    TaskState `protobuf:"varint,1,opt,name=state,proto3,enum=ddq.v1.TaskState" json:"state,omitempty"`
 	Revision uint64    `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// When the retry is due. Unset if the task is DEAD.
+	// When the retry is due. Set only if the state is SCHEDULED.
 	DueTime       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3784,7 +3822,8 @@ func (x *SnoozeResponse) GetReceipt() *Receipt {
 type SnoozeResult struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// When the task is due again.
+	// When the task is due again. Unset if the task was cancelled during the
+	// attempt, and is now CANCELLED.
 	DueTime       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4083,9 +4122,15 @@ type CancelRequest struct {
 	RequestId string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// Fail with REQUEST_EXPIRED if the request reaches the store after this time.
 	// Defaults to the deadline of the call.
-	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NotAfter *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	// If set, fail with REVISION_MISMATCH, and change nothing, if the task is
+	// pending and has another revision.
+	ExpectedRevision *uint64 `protobuf:"varint,6,opt,name=expected_revision,json=expectedRevision,proto3,oneof" json:"expected_revision,omitempty"`
+	// If not empty, fail with WRONG_FUNCTION rather than cancel a call of any
+	// other function; see EnqueueRequest.
+	ExpectedFunctions []string `protobuf:"bytes,7,rep,name=expected_functions,json=expectedFunctions,proto3" json:"expected_functions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *CancelRequest) Reset() {
@@ -4149,6 +4194,20 @@ func (x *CancelRequest) GetRequestId() string {
 func (x *CancelRequest) GetNotAfter() *timestamppb.Timestamp {
 	if x != nil {
 		return x.NotAfter
+	}
+	return nil
+}
+
+func (x *CancelRequest) GetExpectedRevision() uint64 {
+	if x != nil && x.ExpectedRevision != nil {
+		return *x.ExpectedRevision
+	}
+	return 0
+}
+
+func (x *CancelRequest) GetExpectedFunctions() []string {
+	if x != nil {
+		return x.ExpectedFunctions
 	}
 	return nil
 }
@@ -4342,11 +4401,13 @@ func (x *BatchCancelRequest) GetNotAfter() *timestamppb.Timestamp {
 
 // One task of a batch. The fields have the same meaning as in CancelRequest.
 type BatchCancelItem struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	RevokeLease   bool                   `protobuf:"varint,2,opt,name=revoke_lease,json=revokeLease,proto3" json:"revoke_lease,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Id                string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	RevokeLease       bool                   `protobuf:"varint,2,opt,name=revoke_lease,json=revokeLease,proto3" json:"revoke_lease,omitempty"`
+	ExpectedRevision  *uint64                `protobuf:"varint,3,opt,name=expected_revision,json=expectedRevision,proto3,oneof" json:"expected_revision,omitempty"`
+	ExpectedFunctions []string               `protobuf:"bytes,4,rep,name=expected_functions,json=expectedFunctions,proto3" json:"expected_functions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *BatchCancelItem) Reset() {
@@ -4391,6 +4452,20 @@ func (x *BatchCancelItem) GetRevokeLease() bool {
 		return x.RevokeLease
 	}
 	return false
+}
+
+func (x *BatchCancelItem) GetExpectedRevision() uint64 {
+	if x != nil && x.ExpectedRevision != nil {
+		return *x.ExpectedRevision
+	}
+	return 0
+}
+
+func (x *BatchCancelItem) GetExpectedFunctions() []string {
+	if x != nil {
+		return x.ExpectedFunctions
+	}
+	return nil
 }
 
 type BatchCancelResponse struct {
@@ -4584,8 +4659,8 @@ type CancelByKeyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Total number of tasks cancelled by all calls with this request_id.
 	Cancelled uint64 `protobuf:"varint,1,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
-	// Number of tasks that were not cancelled because they are leased. They are
-	// retried as usual if they fail. Always 0 with revoke_lease.
+	// Number of leased tasks, whose current attempt goes on and is their last.
+	// Always 0 with revoke_lease.
 	Running uint64 `protobuf:"varint,2,opt,name=running,proto3" json:"running,omitempty"`
 	// False if work remains: send the request again with the same request_id.
 	Done bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
@@ -4670,9 +4745,12 @@ type RescheduleRequest struct {
 	RequestId string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// Fail with REQUEST_EXPIRED if the request reaches the store after this time.
 	// Defaults to the deadline of the call.
-	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NotAfter *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	// If not empty, fail with WRONG_FUNCTION rather than reschedule a call of any
+	// other function; see EnqueueRequest.
+	ExpectedFunctions []string `protobuf:"bytes,8,rep,name=expected_functions,json=expectedFunctions,proto3" json:"expected_functions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RescheduleRequest) Reset() {
@@ -4761,6 +4839,13 @@ func (x *RescheduleRequest) GetRequestId() string {
 func (x *RescheduleRequest) GetNotAfter() *timestamppb.Timestamp {
 	if x != nil {
 		return x.NotAfter
+	}
+	return nil
+}
+
+func (x *RescheduleRequest) GetExpectedFunctions() []string {
+	if x != nil {
+		return x.ExpectedFunctions
 	}
 	return nil
 }
@@ -5287,7 +5372,7 @@ var File_ddq_v1_delay_queue_service_proto protoreflect.FileDescriptor
 
 const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\n" +
-	" ddq/v1/delay_queue_service.proto\x12\x06ddq.v1\x1a\x11ddq/v1/task.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\"\xa7\x03\n" +
+	" ddq/v1/delay_queue_service.proto\x12\x06ddq.v1\x1a\x11ddq/v1/task.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\"\xd6\x03\n" +
 	"\x0eEnqueueRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12$\n" +
 	"\x04task\x18\x02 \x01(\v2\x10.ddq.v1.TaskSpecR\x04task\x123\n" +
@@ -5298,7 +5383,8 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"request_id\x18\x05 \x01(\tR\trequestId\x127\n" +
 	"\tnot_after\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12@\n" +
 	"\x0edebounce_limit\x18\a \x01(\v2\x19.google.protobuf.DurationR\rdebounceLimit\x12B\n" +
-	"\x0frequested_delay\x18\b \x01(\v2\x19.google.protobuf.DurationR\x0erequestedDelayB\x14\n" +
+	"\x0frequested_delay\x18\b \x01(\v2\x19.google.protobuf.DurationR\x0erequestedDelay\x12-\n" +
+	"\x12expected_functions\x18\t \x03(\tR\x11expectedFunctionsB\x14\n" +
 	"\x12_expected_revision\"\x90\x01\n" +
 	"\x0fEnqueueResponse\x12-\n" +
 	"\x06result\x18\x01 \x01(\v2\x15.ddq.v1.EnqueueResultR\x06result\x12)\n" +
@@ -5317,14 +5403,15 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x05items\x18\x02 \x03(\v2\x18.ddq.v1.BatchEnqueueItemR\x05items\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x127\n" +
-	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xbb\x02\n" +
+	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xea\x02\n" +
 	"\x10BatchEnqueueItem\x12$\n" +
 	"\x04task\x18\x01 \x01(\v2\x10.ddq.v1.TaskSpecR\x04task\x123\n" +
 	"\von_conflict\x18\x02 \x01(\x0e2\x12.ddq.v1.OnConflictR\n" +
 	"onConflict\x120\n" +
 	"\x11expected_revision\x18\x03 \x01(\x04H\x00R\x10expectedRevision\x88\x01\x01\x12@\n" +
 	"\x0edebounce_limit\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\rdebounceLimit\x12B\n" +
-	"\x0frequested_delay\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x0erequestedDelayB\x14\n" +
+	"\x0frequested_delay\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x0erequestedDelay\x12-\n" +
+	"\x12expected_functions\x18\x06 \x03(\tR\x11expectedFunctionsB\x14\n" +
 	"\x12_expected_revision\"q\n" +
 	"\x14BatchEnqueueResponse\x124\n" +
 	"\aresults\x18\x01 \x03(\v2\x1a.ddq.v1.BatchEnqueueResultR\aresults\x12#\n" +
@@ -5458,11 +5545,12 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +
 	"\x10RunAgainResponse\x12.\n" +
 	"\x06result\x18\x01 \x01(\v2\x16.ddq.v1.RunAgainResultR\x06result\x12)\n" +
-	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\x85\x01\n" +
+	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xa3\x01\n" +
 	"\x0eRunAgainResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x125\n" +
-	"\bdue_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\adueTime\"\xbc\x01\n" +
+	"\bdue_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\adueTime\x12\x1c\n" +
+	"\tcancelled\x18\x04 \x01(\bR\tcancelled\"\xbc\x01\n" +
 	"\vNackRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1f\n" +
@@ -5581,14 +5669,17 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x11BatchSnoozeResult\x12*\n" +
 	"\x06status\x18\x01 \x01(\v2\x12.google.rpc.StatusR\x06status\x12,\n" +
 	"\x06result\x18\x02 \x01(\v2\x14.ddq.v1.SnoozeResultR\x06result\x12)\n" +
-	"\areceipt\x18\x03 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xb0\x01\n" +
+	"\areceipt\x18\x03 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xa7\x02\n" +
 	"\rCancelRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12!\n" +
 	"\frevoke_lease\x18\x03 \x01(\bR\vrevokeLease\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x127\n" +
-	"\tnot_after\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"i\n" +
+	"\tnot_after\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x120\n" +
+	"\x11expected_revision\x18\x06 \x01(\x04H\x00R\x10expectedRevision\x88\x01\x01\x12-\n" +
+	"\x12expected_functions\x18\a \x03(\tR\x11expectedFunctionsB\x14\n" +
+	"\x12_expected_revision\"i\n" +
 	"\x0eCancelResponse\x12,\n" +
 	"\x06result\x18\x01 \x01(\v2\x14.ddq.v1.CancelResultR\x06result\x12)\n" +
 	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"y\n" +
@@ -5601,10 +5692,13 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x05items\x18\x02 \x03(\v2\x17.ddq.v1.BatchCancelItemR\x05items\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x127\n" +
-	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"D\n" +
+	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xbb\x01\n" +
 	"\x0fBatchCancelItem\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
-	"\frevoke_lease\x18\x02 \x01(\bR\vrevokeLease\"J\n" +
+	"\frevoke_lease\x18\x02 \x01(\bR\vrevokeLease\x120\n" +
+	"\x11expected_revision\x18\x03 \x01(\x04H\x00R\x10expectedRevision\x88\x01\x01\x12-\n" +
+	"\x12expected_functions\x18\x04 \x03(\tR\x11expectedFunctionsB\x14\n" +
+	"\x12_expected_revision\"J\n" +
 	"\x13BatchCancelResponse\x123\n" +
 	"\aresults\x18\x01 \x03(\v2\x19.ddq.v1.BatchCancelResultR\aresults\"\x98\x01\n" +
 	"\x11BatchCancelResult\x12*\n" +
@@ -5622,7 +5716,7 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\tcancelled\x18\x01 \x01(\x04R\tcancelled\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\x04R\arunning\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12+\n" +
-	"\breceipts\x18\x04 \x03(\v2\x0f.ddq.v1.ReceiptR\breceipts\"\xd1\x02\n" +
+	"\breceipts\x18\x04 \x03(\v2\x0f.ddq.v1.ReceiptR\breceipts\"\x80\x03\n" +
 	"\x11RescheduleRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x121\n" +
@@ -5631,7 +5725,8 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x11expected_revision\x18\x05 \x01(\x04H\x01R\x10expectedRevision\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x06 \x01(\tR\trequestId\x127\n" +
-	"\tnot_after\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfterB\n" +
+	"\tnot_after\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12-\n" +
+	"\x12expected_functions\x18\b \x03(\tR\x11expectedFunctionsB\n" +
 	"\n" +
 	"\bscheduleB\x14\n" +
 	"\x12_expected_revision\"\x92\x01\n" +
@@ -6011,6 +6106,8 @@ func file_ddq_v1_delay_queue_service_proto_init() {
 		(*NextRun_Delay)(nil),
 		(*NextRun_DueTime)(nil),
 	}
+	file_ddq_v1_delay_queue_service_proto_msgTypes[57].OneofWrappers = []any{}
+	file_ddq_v1_delay_queue_service_proto_msgTypes[61].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[66].OneofWrappers = []any{
 		(*RescheduleRequest_Delay)(nil),
 		(*RescheduleRequest_DueTime)(nil),

@@ -116,19 +116,18 @@ type DelayQueueServiceClient interface {
 	// lease token.
 	Snooze(ctx context.Context, in *SnoozeRequest, opts ...grpc.CallOption) (*SnoozeResponse, error)
 	BatchSnooze(ctx context.Context, in *BatchSnoozeRequest, opts ...grpc.CallOption) (*BatchSnoozeResponse, error)
-	// Cancels a scheduled or ready task, or with revoke_lease a leased one. Once
-	// the call succeeds, the task is never delivered again. The successor of a
-	// leased task is always removed: without revoke_lease the call still fails
-	// with TASK_LEASED, and the error's metadata has successor_removed = "true".
-	// Safe to retry.
+	// Cancels a task, which is then never delivered again. For a leased task, the
+	// call fails with TASK_LEASED unless it has revoke_lease, but the cancel is
+	// still final: the attempt goes on, an Ack makes the task SUCCEEDED, and any
+	// other end of the lease makes it CANCELLED. The task's successor is removed;
+	// the error's metadata then has successor_removed = "true". Safe to retry.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	BatchCancel(ctx context.Context, in *BatchCancelRequest, opts ...grpc.CallOption) (*BatchCancelResponse, error)
-	// Cancels the scheduled and ready tasks that have a key. Each call does a
+	// Cancels the tasks that have a key, each as Cancel does. Each call does a
 	// limited amount of work: call again with the same request_id until `done` is
 	// true. After that, no task with the key that was enqueued before the first
-	// call is delivered, except retries of those counted in `running`. A
-	// successor is cancelled by its own key, and counted in `cancelled`. Safe to
-	// retry with the same request_id.
+	// call is delivered. A successor is cancelled by its own key, and counted in
+	// `cancelled`. Safe to retry with the same request_id.
 	CancelByKey(ctx context.Context, in *CancelByKeyRequest, opts ...grpc.CallOption) (*CancelByKeyResponse, error)
 	// Changes the due time of a scheduled or ready task. Safe to retry with the
 	// same request_id.
@@ -447,19 +446,18 @@ type DelayQueueServiceServer interface {
 	// lease token.
 	Snooze(context.Context, *SnoozeRequest) (*SnoozeResponse, error)
 	BatchSnooze(context.Context, *BatchSnoozeRequest) (*BatchSnoozeResponse, error)
-	// Cancels a scheduled or ready task, or with revoke_lease a leased one. Once
-	// the call succeeds, the task is never delivered again. The successor of a
-	// leased task is always removed: without revoke_lease the call still fails
-	// with TASK_LEASED, and the error's metadata has successor_removed = "true".
-	// Safe to retry.
+	// Cancels a task, which is then never delivered again. For a leased task, the
+	// call fails with TASK_LEASED unless it has revoke_lease, but the cancel is
+	// still final: the attempt goes on, an Ack makes the task SUCCEEDED, and any
+	// other end of the lease makes it CANCELLED. The task's successor is removed;
+	// the error's metadata then has successor_removed = "true". Safe to retry.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	BatchCancel(context.Context, *BatchCancelRequest) (*BatchCancelResponse, error)
-	// Cancels the scheduled and ready tasks that have a key. Each call does a
+	// Cancels the tasks that have a key, each as Cancel does. Each call does a
 	// limited amount of work: call again with the same request_id until `done` is
 	// true. After that, no task with the key that was enqueued before the first
-	// call is delivered, except retries of those counted in `running`. A
-	// successor is cancelled by its own key, and counted in `cancelled`. Safe to
-	// retry with the same request_id.
+	// call is delivered. A successor is cancelled by its own key, and counted in
+	// `cancelled`. Safe to retry with the same request_id.
 	CancelByKey(context.Context, *CancelByKeyRequest) (*CancelByKeyResponse, error)
 	// Changes the due time of a scheduled or ready task. Safe to retry with the
 	// same request_id.

@@ -744,7 +744,12 @@ type Task struct {
 	// Whether the task has a result. Set only by GetTask.
 	ResultStatus *ResultStatus `protobuf:"varint,26,opt,name=result_status,json=resultStatus,proto3,enum=ddq.v1.ResultStatus,oneof" json:"result_status,omitempty"`
 	// Set only by GetTask, if result_status is DROPPED and the cause is known.
-	DropCause     *DropCause `protobuf:"varint,27,opt,name=drop_cause,json=dropCause,proto3,enum=ddq.v1.DropCause,oneof" json:"drop_cause,omitempty"`
+	DropCause *DropCause `protobuf:"varint,27,opt,name=drop_cause,json=dropCause,proto3,enum=ddq.v1.DropCause,oneof" json:"drop_cause,omitempty"`
+	// True if the task is leased and was cancelled, so this attempt is its last.
+	CancelRequested bool `protobuf:"varint,28,opt,name=cancel_requested,json=cancelRequested,proto3" json:"cancel_requested,omitempty"`
+	// The due time that the task was created with, if a retry, snooze, reschedule
+	// or redrive has changed due_time since. Unset after the task has finished.
+	FirstDueTime  *timestamppb.Timestamp `protobuf:"bytes,29,opt,name=first_due_time,json=firstDueTime,proto3" json:"first_due_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -968,6 +973,20 @@ func (x *Task) GetDropCause() DropCause {
 	return DropCause_DROP_CAUSE_UNSPECIFIED
 }
 
+func (x *Task) GetCancelRequested() bool {
+	if x != nil {
+		return x.CancelRequested
+	}
+	return false
+}
+
+func (x *Task) GetFirstDueTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FirstDueTime
+	}
+	return nil
+}
+
 var File_ddq_v1_task_proto protoreflect.FileDescriptor
 
 const file_ddq_v1_task_proto_rawDesc = "" +
@@ -1012,7 +1031,8 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\bscheduleB\x06\n" +
 	"\x04_keyB\f\n" +
 	"\n" +
-	"_key_limit\"\xcf\t\n" +
+	"_key_limit\"\xbc\n" +
+	"\n" +
 	"\x04Task\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -1045,7 +1065,9 @@ const file_ddq_v1_task_proto_rawDesc = "" +
 	"\x06result\x18\x19 \x01(\fH\x02R\x06result\x88\x01\x01\x12>\n" +
 	"\rresult_status\x18\x1a \x01(\x0e2\x14.ddq.v1.ResultStatusH\x03R\fresultStatus\x88\x01\x01\x125\n" +
 	"\n" +
-	"drop_cause\x18\x1b \x01(\x0e2\x11.ddq.v1.DropCauseH\x04R\tdropCause\x88\x01\x01\x1a:\n" +
+	"drop_cause\x18\x1b \x01(\x0e2\x11.ddq.v1.DropCauseH\x04R\tdropCause\x88\x01\x01\x12)\n" +
+	"\x10cancel_requested\x18\x1c \x01(\bR\x0fcancelRequested\x12@\n" +
+	"\x0efirst_due_time\x18\x1d \x01(\v2\x1a.google.protobuf.TimestampR\ffirstDueTime\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
@@ -1137,11 +1159,12 @@ var file_ddq_v1_task_proto_depIdxs = []int32{
 	12, // 17: ddq.v1.Task.expire_after:type_name -> google.protobuf.Duration
 	1,  // 18: ddq.v1.Task.result_status:type_name -> ddq.v1.ResultStatus
 	2,  // 19: ddq.v1.Task.drop_cause:type_name -> ddq.v1.DropCause
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	11, // 20: ddq.v1.Task.first_due_time:type_name -> google.protobuf.Timestamp
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_task_proto_init() }
