@@ -67,6 +67,8 @@ class NewTask:
             enqueues. The server compares it instead of ``due`` to tell a duplicate from a conflict.
         key_limit: how many tasks with this ``key`` may be leased at once, 1 to 1,000. The others
             stay ready and use no attempt. It requires ``key``, and a topic with one shard.
+        expected_functions: up to 16 names. If given, the task fails with WrongFunction rather than
+            replace an App's call of any other function.
     """
 
     payload: bytes = b""
@@ -82,6 +84,7 @@ class NewTask:
     key: str | None = None
     requested_delay: timedelta | None = None
     key_limit: int | None = None
+    expected_functions: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +135,9 @@ class Task:
         result_status: whether a result was stored with the task's ack. Always NONE in a listing.
         result: the stored result; None if there is none, or the payload was not requested.
         drop_cause: why the result was dropped; None unless a worker or server has recorded that.
+        cancel_requested: whether the task is leased and was cancelled, so this attempt is its last.
+        first_due_time: the due time that the task was created with, if a retry, snooze, reschedule
+            or redrive has changed ``due_time`` since. Otherwise None, as after it has finished.
     """
 
     topic: str
@@ -161,6 +167,8 @@ class Task:
     result_status: ResultStatus = ResultStatus.NONE
     result: bytes | None = None
     drop_cause: DropCause | None = None
+    cancel_requested: bool = False
+    first_due_time: datetime | None = None
 
 
 class _Unread:
@@ -290,8 +298,9 @@ class Enqueued:
     Attributes:
         created: False if a task with this id already existed and was kept, because it has the same
             content or ``on_conflict`` was RETURN_EXISTING.
-        state: the task's state. SUCCEEDED, DEAD, CANCELLED or PURGED means that the id belongs to a
-            finished task, so nothing was scheduled. REPLACE_IF_FINISHED replaces such a task.
+        state: the task's state. SUCCEEDED means that the task has already run. It is DEAD,
+            CANCELLED or PURGED only with RETURN_EXISTING, or if the client had to retry and the
+            task ended in between.
         is_successor: True if DEBOUNCE_OR_FOLLOW kept the new task as the successor of a leased
             task. ``state``, ``revision`` and ``incarnation`` then describe the leased task. The
             successor is due at ``due_time``, or when the lease ends if that is later.
@@ -326,12 +335,17 @@ class RanAgain:
     """The result of ``run_again``: the task has succeeded, and its next occurrence is enqueued.
 
     ``revision``, ``incarnation`` and ``due_time`` describe the next occurrence as it was created.
+
+    Attributes:
+        cancelled: True if the task was cancelled during the attempt. There is then no next
+            occurrence: the other fields describe the cancelled task, and ``due_time`` is None.
     """
 
     revision: int
     incarnation: int
     due_time: datetime | None
     receipt: Receipt
+    cancelled: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,8 +353,9 @@ class Nacked:
     """The result of a nack: the attempt is recorded as failed.
 
     Attributes:
-        state: SCHEDULED if the task will be retried, otherwise DEAD.
-        due_time: when the retry is due, or None if the task is dead.
+        state: SCHEDULED if the task will be retried, CANCELLED if it was cancelled during the
+            attempt, otherwise DEAD.
+        due_time: when the retry is due, or None if there is none.
     """
 
     state: TaskState
@@ -366,7 +381,10 @@ class Extended:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """The result of a release: the task is ready again, and the attempt did not count."""
+    """The result of a release: the attempt did not count.
+
+    The task is ready again, unless it was cancelled during the attempt.
+    """
 
     revision: int
     receipt: Receipt
@@ -377,12 +395,17 @@ class Snoozed:
     """The result of a snooze: the task is postponed, and the attempt did not count.
 
     Attributes:
-        due_time: when the task is due again.
+        due_time: when the task is due again, or None if it was cancelled.
     """
 
     due_time: datetime | None
     revision: int
     receipt: Receipt
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the task was cancelled during the attempt, and so does not run again."""
+        return self.due_time is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -406,8 +429,8 @@ class KeyCancelled:
 
     Attributes:
         cancelled: the number of tasks and successors that were cancelled.
-        running: the number of tasks that were not cancelled because workers are processing them.
-            They are retried as usual if they fail.
+        running: the number of tasks that workers are processing. The current attempt of each goes
+            on, and is its last.
         receipts: one receipt per shard of the topic, in shard order.
     """
 

@@ -11,7 +11,7 @@ from typing import Any, Unpack
 from ddq import tracing
 from ddq.client.codec import batch as new_tasks
 from ddq.client.codec import tasks as convert
-from ddq.client.codec.arguments import listed
+from ddq.client.codec.arguments import listed, wrong_type
 from ddq.client.codec.batch import Item, leases_of_reply
 from ddq.client.rpc import methods
 from ddq.client.rpc.invoker import Invoker, check_topics
@@ -61,6 +61,7 @@ class TaskCalls(Invoker):
         on_conflict: OnConflict = OnConflict.FAIL,
         expected_revision: int | None = None,
         debounce_limit: timedelta | None = None,
+        expected_functions: tuple[str, ...] = (),
         timeout_s: float | None = None,
         **options: Unpack[TaskOptions],
     ) -> Enqueued:
@@ -79,21 +80,25 @@ class TaskCalls(Invoker):
             debounce_limit: required with DEBOUNCE, and optional with DEBOUNCE_OR_FOLLOW: the
                 longest time for which repeated enqueues may postpone the task, counted from the
                 first one.
+            expected_functions: up to 16 names. If given, raise WrongFunction rather than replace an
+                App's call of any other function.
             options: the task options ``expire_after``, ``key`` and ``key_limit``; see NewTask.
 
         Raises:
-            TaskIdConflict: a task with this id exists and has different content.
+            TaskIdConflict: a task with this id exists, and has different content or is cancelled,
+                purged or dead.
             TaskReady, TaskLeased, TaskFinished: ``on_conflict`` cannot replace the existing task in
                 its current state.
             TopicFull, StoreFull: the topic or the store stayed full until the timeout.
             OptionIgnored: the server enqueued the task without an option that it does not know.
-            InvalidArgument, TopicNotFound, RevisionMismatch, OutcomeUnknown
+            InvalidArgument, TopicNotFound, RevisionMismatch, WrongFunction, OutcomeUnknown
         """
         item = None
         if not (
             on_conflict is not OnConflict.FAIL
             or expected_revision is not None
             or debounce_limit is not None
+            or expected_functions
             or tracing.current is not None
         ):
             now_ms, random = self._timing.wall_ms(), self._entropy.token(10)
@@ -113,6 +118,7 @@ class TaskCalls(Invoker):
                 on_conflict=on_conflict,
                 expected_revision=expected_revision,
                 debounce_limit=debounce_limit,
+                expected_functions=expected_functions,
                 **options,
             )
             # Retries of a replacement are known by the request that it was first sent in.
@@ -265,21 +271,35 @@ class TaskCalls(Invoker):
         task_id: str,
         *,
         revoke_lease: bool = False,
+        expected_revision: int | None = None,
+        expected_functions: tuple[str, ...] = (),
         timeout_s: float | None = None,
     ) -> Cancelled:
-        """Cancel a scheduled or ready task. Once this returns, the task is never delivered again.
+        """Cancel a task. Once this returns or raises TaskLeased, it is never delivered again.
 
         Args:
             revoke_lease: cancel the task even if it is leased. The worker's next extend or ack then
                 raises LeaseLost.
+            expected_revision: cancel the task only if it has this revision.
+            expected_functions: up to 16 names. If given, raise WrongFunction rather than cancel an
+                App's call of any other function.
 
         Raises:
-            TaskLeased: a worker is processing the task, and ``revoke_lease`` is not set. If the
-                task had a successor, the successor is removed all the same.
+            TaskLeased: a worker is processing the task, and ``revoke_lease`` is not set. That
+                attempt goes on, and is the last: the task succeeds or ends as cancelled. Its
+                successor, if it had one, is removed.
             TaskFinished: the task has already succeeded, is dead or was purged.
-            TaskNotFound, TopicNotFound, OutcomeUnknown
+            RevisionMismatch: the task's revision is not ``expected_revision``.
+            WrongFunction, TaskNotFound, TopicNotFound, OutcomeUnknown
         """
-        item = self._cancel_item(topic, task_id, revoke_lease=revoke_lease, request_id="")
+        item = _cancel_item(
+            topic,
+            task_id,
+            revoke_lease=revoke_lease,
+            expected_functions=expected_functions,
+            expected_revision=expected_revision,
+            request_id="",
+        )
         return await self._call_item(_CANCEL, item, timeout_s)
 
     async def cancel_batch(
@@ -288,6 +308,7 @@ class TaskCalls(Invoker):
         task_ids: str | Sequence[str],
         *,
         revoke_lease: bool = False,
+        expected_functions: Mapping[str, tuple[str, ...]] | None = None,
         request_id: str | None = None,
         timeout_s: float | None = None,
     ) -> list[ItemResult[Cancelled]]:
@@ -295,13 +316,22 @@ class TaskCalls(Invoker):
 
         Args:
             task_ids: one id, or any number of ids.
+            expected_functions: by task id; see ``cancel``. An id that is left out is not checked.
             request_id: an idempotency key. By default each call gets a new one.
 
         Raises:
             DdqError: the whole batch failed with the same error.
         """
+        functions = expected_functions or {}
+        if not isinstance(functions, Mapping):
+            raise wrong_type("expected_functions", functions, "a dict of task ids to names")
         items = [
-            self._cancel_item(topic, task_id, revoke_lease=revoke_lease)
+            _cancel_item(
+                topic,
+                task_id,
+                revoke_lease=revoke_lease,
+                expected_functions=functions.get(task_id, ()) if functions else (),
+            )
             for task_id in listed("task_ids", task_ids)
         ]
         request_id = convert.given_id("request_id", request_id) or self._new_id()
@@ -316,14 +346,14 @@ class TaskCalls(Invoker):
         request_id: str | None = None,
         timeout_s: float | None = None,
     ) -> KeyCancelled:
-        """Cancel all scheduled and ready tasks that were enqueued with this key.
+        """Cancel all tasks that were enqueued with this key, each as ``cancel`` does.
 
         This includes tasks whose enqueue this client started earlier and is still in flight.
 
         Args:
             key: the exact ``key`` option of the tasks.
-            revoke_lease: also cancel leased tasks. Their workers' next extend or ack then raises
-                LeaseLost.
+            revoke_lease: also end the leases of running tasks. Their workers' next extend or ack
+                then raises LeaseLost.
             request_id: an idempotency key. After OutcomeUnknown, call again with the same one to
                 continue, within the topic's ``tombstone_retention``. By default each call gets a
                 new one.
@@ -353,12 +383,6 @@ class TaskCalls(Invoker):
         receipts = tuple(map(convert.receipt, reply.receipts))
         return KeyCancelled(reply.cancelled, reply.running, receipts)
 
-    def _cancel_item(
-        self, topic: str, task_id: str, *, revoke_lease: bool, request_id: str | None = None
-    ) -> Item[pb.BatchCancelItem]:
-        message = pb.BatchCancelItem(id=convert.text("id", task_id), revoke_lease=revoke_lease)
-        return Item(convert.text("topic", topic), task_id, message, message.ByteSize(), request_id)
-
     async def reschedule(
         self,
         topic: str,
@@ -367,22 +391,28 @@ class TaskCalls(Invoker):
         delay: timedelta | None = None,
         due: datetime | None = None,
         expected_revision: int | None = None,
+        expected_functions: tuple[str, ...] = (),
         timeout_s: float | None = None,
     ) -> Rescheduled:
         """Change the due time of a scheduled or ready task.
 
         Without ``delay`` or ``due``, the task is due immediately.
 
+        Args:
+            expected_functions: up to 16 names. If given, raise WrongFunction rather than reschedule
+                an App's call of any other function.
+
         Raises:
             TaskLeased, TaskFinished: the task is being processed, is dead or has finished.
             RevisionMismatch: the task's revision is not ``expected_revision``.
-            TaskNotFound, TopicNotFound, OutcomeUnknown
+            WrongFunction, TaskNotFound, TopicNotFound, OutcomeUnknown
         """
         deadline = self._deadline(timeout_s)
         request = pb.RescheduleRequest(
             topic=convert.text("topic", topic),
             id=convert.text("id", task_id),
             request_id=self._new_id(),
+            expected_functions=convert.function_names(expected_functions),
         )
         convert.put_schedule(request, delay, due)
         if expected_revision is not None:
@@ -506,6 +536,23 @@ class TaskCalls(Invoker):
             methods.LIST_TASKS, topic, self._queue.ListTasks, request, self._deadline(timeout_s)
         )
         return Page(tuple(map(convert.task, reply.tasks)), reply.next_page_token)
+
+
+def _cancel_item(
+    topic: str,
+    task_id: str,
+    *,
+    revoke_lease: bool,
+    expected_functions: tuple[str, ...],
+    expected_revision: int | None = None,
+    request_id: str | None = None,
+) -> Item[pb.BatchCancelItem]:
+    message = pb.BatchCancelItem(id=convert.text("id", task_id), revoke_lease=revoke_lease)
+    if expected_functions:
+        message.expected_functions.extend(convert.function_names(expected_functions))
+    if expected_revision is not None:
+        message.expected_revision = convert.uint("expected_revision", expected_revision)
+    return Item(convert.text("topic", topic), task_id, message, message.ByteSize(), request_id)
 
 
 def _view(*, with_payload: bool) -> task_pb2.TaskView.ValueType:

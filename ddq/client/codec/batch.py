@@ -78,6 +78,8 @@ def full_item(task: NewTask, task_id: str) -> pb.BatchEnqueueItem:
         convert.put_duration("debounce_limit", message.debounce_limit, task.debounce_limit)
     if task.requested_delay is not None:
         convert.put_duration("requested_delay", message.requested_delay, task.requested_delay)
+    if task.expected_functions:
+        message.expected_functions.extend(convert.function_names(task.expected_functions))
     return message
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from typing import Any, Protocol, TypeVar
@@ -12,9 +12,9 @@ from google.protobuf import duration_pb2, timestamp_pb2
 from google.protobuf.message import Message
 
 from ddq.client import types as values
-from ddq.client.codec.arguments import wrong_type
+from ddq.client.codec.arguments import listed, wrong_type
 from ddq.config import LIMITS
-from ddq.errors import FieldViolation, InvalidArgument, Unimplemented
+from ddq.errors import SAME_CONTENT, DdqError, FieldViolation, InvalidArgument, Unimplemented
 from ddq.task import Durability, ResultStatus, TaskState, drop_cause_of
 from ddq.task_options import OPTIONS, Kind, Option
 from ddq.v1 import delay_queue_service_pb2 as queue_pb
@@ -71,6 +71,11 @@ def given_id(field: str, value: str | None) -> str | None:
     if value == "":
         raise refused(field, "is empty; leave it out or give None, and the client generates one")
     return value
+
+
+def function_names(given: Sequence[str]) -> list[str]:
+    """Validate the argument ``expected_functions``."""
+    return [text("expected_functions", name) for name in listed("expected_functions", given)]
 
 
 def put_duration(field: str, target: duration_pb2.Duration, value: timedelta | None) -> None:
@@ -364,17 +369,19 @@ def task(message: task_pb2.Task) -> values.Task:
         result_status=enum(ResultStatus, message.result_status or ResultStatus.NONE),
         result=message.result if message.result_status and message.HasField("result") else None,
         drop_cause=drop_cause_of(message.drop_cause) if message.result_status else None,
+        cancel_requested=message.cancel_requested,
+        first_due_time=time(message, "first_due_time"),
         **_options(message),
     )
 
 
-def listed_time_s(listed: values.Task) -> float:
+def listed_time_s(task: values.Task) -> float:
     """Return the time by which a listing of the task's state is ordered, as a Unix time."""
     time = {
-        TaskState.SCHEDULED: listed.due_time,
-        TaskState.READY: listed.due_time,
-        TaskState.LEASED: listed.lease_expire_time,
-    }.get(listed.state, listed.update_time)
+        TaskState.SCHEDULED: task.due_time,
+        TaskState.READY: task.due_time,
+        TaskState.LEASED: task.lease_expire_time,
+    }.get(task.state, task.update_time)
     return time.timestamp() if time else 0.0
 
 
@@ -439,6 +446,27 @@ def enqueued(result: queue_pb.EnqueueResult, given: task_pb2.Receipt) -> values.
     )
 
 
+def already_enqueued(task_id: str, error: DdqError) -> values.Enqueued | None:
+    """Return the result of a repeated enqueue, if the error says that an equal task has the id.
+
+    That task is cancelled, purged or dead. Use this only where an earlier attempt may have created
+    it. An error has no receipt, so that of the result is empty.
+    """
+    metadata = error.metadata
+    if metadata.get(SAME_CONTENT) != "true":
+        return None
+    due_ms = metadata.get("due_ms")
+    return values.Enqueued(
+        id=task_id,
+        created=False,
+        state=TaskState[metadata["state"]],
+        revision=int(metadata["revision"]),
+        incarnation=int(metadata["incarnation"]),
+        due_time=_EPOCH + timedelta(milliseconds=int(due_ms)) if due_ms else None,
+        receipt=receipt_of(b""),
+    )
+
+
 def acked(result: queue_pb.AckResult, given: task_pb2.Receipt) -> values.Acked:
     """Decode the result of Ack."""
     status = enum(ResultStatus, result.result_status) if result.result_status else None
@@ -452,6 +480,7 @@ def ran_again(result: queue_pb.RunAgainResult, given: task_pb2.Receipt) -> value
         incarnation=result.incarnation,
         due_time=time(result, "due_time"),
         receipt=receipt(given),
+        cancelled=result.cancelled,
     )
 
 
