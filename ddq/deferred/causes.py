@@ -50,6 +50,7 @@ _CAUSES: dict[type, Cause] = {
     errors.TaskLeased: Cause.STATE,
     errors.TaskReady: Cause.STATE,
     errors.TaskIdConflict: Cause.TAKEN_ID,
+    errors.WrongFunction: Cause.TAKEN_ID,
     errors.OptionIgnored: Cause.REQUEST,
 }
 

@@ -5,7 +5,7 @@ from typing import TypeAlias
 
 from ddq.client import Cancelled, Enqueued, KeyCancelled, OnConflict, TaskState
 from ddq.deferred.requests import Request
-from ddq.errors import DdqError, NotFound, TaskFinished, TaskIdConflict, TaskLeased
+from ddq.errors import SAME_CONTENT, DdqError, NotFound, TaskFinished, TaskIdConflict, TaskLeased
 from ddq.worker.job import current_job
 
 Outcome: TypeAlias = Enqueued | Cancelled | KeyCancelled | DdqError
@@ -19,12 +19,15 @@ def failure(request: Request, outcome: Outcome) -> DdqError | None:
     return outcome if isinstance(outcome, DdqError) and not is_late else None
 
 
+def is_other_content(outcome: Outcome) -> bool:
+    """Return whether the id belongs to a task that is stored with different content."""
+    return isinstance(outcome, TaskIdConflict) and SAME_CONTENT not in outcome.metadata
+
+
 def with_advice(error: Exception) -> str:
     """Return the text of an error, with the remedy in the words of ``App``."""
-    if isinstance(error, TaskIdConflict):
-        return (
-            f"{error}; to reuse an id, even a cancelled one, give on_conflict=OnConflict.DEBOUNCE"
-        )
+    if isinstance(error, TaskIdConflict) and is_other_content(error):
+        return f"{error}; to replace that task, give on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW"
     return str(error)
 
 

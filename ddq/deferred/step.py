@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ddq.client import Client, NewTask, OnConflict
-from ddq.deferred.outcomes import Outcome
+from ddq.deferred.guard import widened
+from ddq.deferred.outcomes import Outcome, is_other_content
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
-from ddq.errors import DdqError, InvalidArgument, TaskIdConflict
+from ddq.errors import DdqError, InvalidArgument, WrongFunction
 
 
 async def send_step(
@@ -23,7 +24,8 @@ async def send_step(
     batches: defaultdict[object, list[int]] = defaultdict(list)
     for position, each in enumerate(requests):
         shared = each.topic, each.request_id, each.task is None
-        batches[position if each.kind in KEY_CANCELS else shared].append(position)
+        is_alone = each.kind in KEY_CANCELS or each.expected_revision is not None
+        batches[position if is_alone else shared].append(position)
     outcomes: dict[int, Outcome] = {}
     sender = _Sender(client, timeout_s, follows)
 
@@ -55,9 +57,22 @@ class _Sender:
             for at, outcome in zip(invalid, again, strict=True):
                 outcomes[at] = outcome
         for at, request in enumerate(batch):
-            if request.equivalents and isinstance(outcomes[at], TaskIdConflict):
+            if isinstance(outcome := outcomes[at], WrongFunction):
+                outcomes[at] = await self._after_wrong_function(request, outcome)
+            elif request.equivalents and is_other_content(outcome):
                 (outcomes[at],) = await self.send([_next_equivalent(request)])
         return outcomes
+
+    async def _after_wrong_function(self, request: Request, error: WrongFunction) -> Outcome:
+        names = widened(
+            request.topic, request.task_id or "", request.functions, request.is_foreign, error
+        )
+        if isinstance(names, WrongFunction):
+            return names
+        # The store has recorded its rejection under the first id.
+        request_id = request.request_id and f"{request.request_id}+"
+        again = dataclasses.replace(request, functions=names, request_id=request_id)
+        return (await self.send([again]))[0]
 
     async def _after_invalid(
         self, batch: list[Request], errors: list[InvalidArgument]
@@ -70,7 +85,7 @@ class _Sender:
     async def _enqueue(self, batch: list[Request]) -> list[Outcome]:
         topic, request_id = batch[0].topic, batch[0].request_id
         tasks = [self._task(request) for request in batch]
-        if len(tasks) == 1 and request_id is None:
+        if len(tasks) == 1 and request_id is None and tasks[0].requested_delay is None:
             # A single call shares its request with the calls of other threads.
             (task,) = tasks
             options = {
@@ -87,9 +102,14 @@ class _Sender:
 
     def _task(self, request: Request) -> NewTask:
         assert request.task is not None
-        if self.follows and request.task.on_conflict == OnConflict.DEBOUNCE:
-            return dataclasses.replace(request.task, on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW)
-        return request.task
+        if request.kind is Kind.ENQUEUE:
+            return request.task
+        mode = request.task.on_conflict
+        if self.follows and mode == OnConflict.DEBOUNCE:
+            mode = OnConflict.DEBOUNCE_OR_FOLLOW
+        return dataclasses.replace(
+            request.task, on_conflict=mode, expected_functions=request.functions
+        )
 
     async def _cancel(self, batch: list[Request]) -> list[Outcome]:
         first, ids = batch[0], [request.task_id or "" for request in batch]
@@ -102,10 +122,22 @@ class _Sender:
                 timeout_s=self.timeout_s,
             )
             return [done]
-        if len(ids) == 1 and first.request_id is None:
-            return [await self.client.cancel(first.topic, ids[0], timeout_s=self.timeout_s)]
+        # An expected revision makes a replay harmless without a request id.
+        if len(ids) == 1 and (first.request_id is None or first.expected_revision is not None):
+            cancelled = await self.client.cancel(
+                first.topic,
+                ids[0],
+                expected_revision=first.expected_revision,
+                expected_functions=first.functions,
+                timeout_s=self.timeout_s,
+            )
+            return [cancelled]
         results = await self.client.cancel_batch(
-            first.topic, ids, request_id=first.request_id, timeout_s=self.timeout_s
+            first.topic,
+            ids,
+            expected_functions={each.task_id or "": each.functions for each in batch},
+            request_id=first.request_id,
+            timeout_s=self.timeout_s,
         )
         return [result.error or result.unwrap() for result in results]
 
