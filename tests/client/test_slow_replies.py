@@ -15,10 +15,12 @@ from ddq.client.rpc.retry import Retrier
 from ddq.client.rpc.status import AttemptFailedError, failure_of_status, unanswered
 from ddq.v1 import delay_queue_service_pb2 as pb
 from tests.client.fake import refusal
+from tests.client.test_ended_ids import ENDED, kept
 from tests.stateful.virtual import run_virtually
 
 NEW, KEPT = SimpleNamespace(created=True), SimpleNamespace(created=False)
 TAKEN, BUSY = (failure_of_status(refusal(k)) for k in (errors.TaskIdConflict, errors.Overloaded))
+SAME = failure_of_status(ENDED)
 HUNG, UNKNOWN = (math.inf, None), errors.OutcomeUnknown
 
 
@@ -40,7 +42,7 @@ async def play(rpc, script, items_count):
     def attempt(_items, _not_after_ms, timeout_s):
         return Hedge(retrier, rpc, send, timeout_s).run()
 
-    outcomes = await retrier.run(rpc, range(items_count), attempt, 15)
+    outcomes = await retrier.run(rpc, [SimpleNamespace(id="a")] * items_count, attempt, 15)
     return [type(each) if isinstance(each, Exception) else each for each in outcomes], loop.time()
 
 
@@ -59,6 +61,11 @@ async def play(rpc, script, items_count):
         ([HUNG, (7, [KEPT, TAKEN])], [KEPT, UNKNOWN], 13),
         ([HUNG, (7, [NEW, BUSY]), (14, TAKEN)], [NEW, UNKNOWN], 14),
         ([(1, replace(BUSY, retry_delay_s=13.95)), HUNG], [errors.Overloaded], 1),
+        ([HUNG, (7, SAME)], [kept("a")], 13),
+        ([(8, None), (7, [SAME])], [kept("a")], 8),
+        ([(8, SAME), (7, SAME)], [errors.TaskIdConflict], 8),
+        ([(8, [SAME]), (7, [KEPT])], [KEPT], 8),
+        ([(8, [NEW]), (7, SAME)], [NEW], 8),
     ],
 )
 def test_the_answers_of_all_copies_are_combined(script, outcomes, end_s):

@@ -11,7 +11,7 @@ from typing import Any, Unpack
 from ddq import tracing
 from ddq.client.codec import batch as new_tasks
 from ddq.client.codec import tasks as convert
-from ddq.client.codec.arguments import listed, wrong_type
+from ddq.client.codec.arguments import by_task_id, listed
 from ddq.client.codec.batch import Item, leases_of_reply
 from ddq.client.rpc import methods
 from ddq.client.rpc.invoker import Invoker, check_topics
@@ -280,7 +280,8 @@ class TaskCalls(Invoker):
         Args:
             revoke_lease: cancel the task even if it is leased. The worker's next extend or ack then
                 raises LeaseLost.
-            expected_revision: cancel the task only if it has this revision.
+            expected_revision: cancel the task only if it has this revision. A server older than
+                1.0 ignores this, and cancels the task.
             expected_functions: up to 16 names. If given, raise WrongFunction rather than cancel an
                 App's call of any other function.
 
@@ -308,6 +309,7 @@ class TaskCalls(Invoker):
         task_ids: str | Sequence[str],
         *,
         revoke_lease: bool = False,
+        expected_revisions: Mapping[str, int] | None = None,
         expected_functions: Mapping[str, tuple[str, ...]] | None = None,
         request_id: str | None = None,
         timeout_s: float | None = None,
@@ -316,21 +318,22 @@ class TaskCalls(Invoker):
 
         Args:
             task_ids: one id, or any number of ids.
-            expected_functions: by task id; see ``cancel``. An id that is left out is not checked.
+            expected_revisions, expected_functions: by task id; see ``cancel``. An id that is left
+                out is not checked.
             request_id: an idempotency key. By default each call gets a new one.
 
         Raises:
             DdqError: the whole batch failed with the same error.
         """
-        functions = expected_functions or {}
-        if not isinstance(functions, Mapping):
-            raise wrong_type("expected_functions", functions, "a dict of task ids to names")
+        revisions = by_task_id("expected_revisions", expected_revisions)
+        functions = by_task_id("expected_functions", expected_functions)
         items = [
             _cancel_item(
                 topic,
                 task_id,
                 revoke_lease=revoke_lease,
                 expected_functions=functions.get(task_id, ()) if functions else (),
+                expected_revision=revisions.get(task_id) if revisions else None,
             )
             for task_id in listed("task_ids", task_ids)
         ]
@@ -544,7 +547,7 @@ def _cancel_item(
     *,
     revoke_lease: bool,
     expected_functions: tuple[str, ...],
-    expected_revision: int | None = None,
+    expected_revision: int | None,
     request_id: str | None = None,
 ) -> Item[pb.BatchCancelItem]:
     message = pb.BatchCancelItem(id=convert.text("id", task_id), revoke_lease=revoke_lease)

@@ -5,6 +5,9 @@ from __future__ import annotations
 import reprlib
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
+from typing import TypeVar
+
+T = TypeVar("T")
 
 SECONDS_MAX = 1_000_000_000
 """Later moments cannot be put into a request."""
@@ -61,3 +64,14 @@ def listed(name: str, value: str | Iterable[str]) -> list[str]:
     if not isinstance(value, Iterable):
         raise wrong_type(name, value, "a str or a list of str")
     return list(value)
+
+
+def by_task_id(name: str, value: Mapping[str, T] | None) -> Mapping[str, T]:
+    """Return a batch's values for single tasks.
+
+    Raises:
+        TypeError: it is no mapping.
+    """
+    if not isinstance(value, Mapping | None):
+        raise wrong_type(name, value, "a dict with task ids as keys")
+    return value or {}

@@ -16,7 +16,7 @@ from ddq.client.rpc import attempt_limit
 from ddq.client.rpc.methods import Rpc
 from ddq.client.rpc.retry import Retrier
 from ddq.client.rpc.status import AttemptFailedError, Failure, unanswered
-from ddq.errors import OptionIgnored
+from ddq.errors import SAME_CONTENT, OptionIgnored
 from ddq.spawning import start_soon
 
 V = TypeVar("V")
@@ -31,8 +31,9 @@ class _Rank(IntEnum):
 
     RETRYABLE = 0
     REJECTED = 1
-    ALREADY_DONE = 2
-    CONCLUSIVE = 3
+    PERHAPS_DONE = 2
+    ALREADY_DONE = 3
+    CONCLUSIVE = 4
 
 
 class Hedge(Generic[V]):
@@ -141,5 +142,7 @@ class Hedge(Generic[V]):
             return _Rank.RETRYABLE
         if isinstance(outcome.error, OptionIgnored):
             return _Rank.ALREADY_DONE
+        if SAME_CONTENT in outcome.error.metadata:
+            return _Rank.PERHAPS_DONE
         stays_true = isinstance(outcome.error, self._rpc.stays_true) and not outcome.from_proxy
         return _Rank.CONCLUSIVE if stays_true or not self._rpc.mutates else _Rank.REJECTED

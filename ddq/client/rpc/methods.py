@@ -15,7 +15,7 @@ have changed. What would go wrong otherwise, by RPC:
     Nack        LEASE_LOST: it took effect, and the next worker holds the task by now.
     Release     LEASE_LOST: the same.
     Snooze      LEASE_LOST: the same.
-    Cancel      TASK_LEASED: the first attempt arrives when the lease has ended.
+    Cancel      TASK_LEASED: the first attempt arrives when a newer task has the id.
                 TASK_NOT_FOUND: it was cancelled, and the topic deleted since.
     Reschedule  REVISION_MISMATCH: the first attempt made the revision. TASK_LEASED: it was made
                 due at once, and a worker has it.
@@ -30,6 +30,9 @@ never holds again, so whatever an earlier attempt added is void.
 The store records the rejections of Cancel and Reschedule, and gives the same rejection to a late
 attempt. Such an error stays true if its ``covers_ms`` reaches back to the first attempt, and a
 server has answered every attempt.
+
+One error becomes a success instead: TASK_ID_CONFLICT with ``same_content``. The task that the
+unknown attempt may have created is there, and has been cancelled or purged or has died since.
 
 A read changes nothing, so its errors are always what they say.
 """

@@ -12,11 +12,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, TypeVar
 
+from ddq.client.codec.tasks import already_enqueued
 from ddq.client.rpc.clock import StoreTime, Timing
 from ddq.client.rpc.methods import Rpc
 from ddq.client.rpc.status import AttemptFailedError, Failure
 from ddq.entropy import Entropy
-from ddq.errors import DdqError, OutcomeUnknown, WriteOutcomeUnknown
+from ddq.errors import SAME_CONTENT, DdqError, OutcomeUnknown, WriteOutcomeUnknown
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -155,7 +156,12 @@ class _Progress:
     def record(self, positions: set[int], elapsed_s: float) -> None:
         """Record the failures of these items, and finish those that cannot be retried."""
         for at in sorted(positions):
-            if (error := self._histories[at].record(self.pending[at], elapsed_s)) is not None:
+            failure = self.pending[at]
+            error = self._histories[at].record(failure, elapsed_s)
+            if isinstance(error, OutcomeUnknown) and SAME_CONTENT in failure.error.metadata:
+                # Another attempt may have created the task, which has ended since.
+                self._finish(at, already_enqueued(self._items[at].id, failure.error) or error)
+            elif error is not None:
                 self._finish(at, error)
 
     def give_up(self) -> None:
