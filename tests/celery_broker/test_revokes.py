@@ -13,6 +13,7 @@ from kombu.exceptions import OperationalError
 from ddq import errors
 from ddq.celery.helper import queues, revokes
 from ddq.celery.helper.context import Context
+from ddq.celery.helper.leases import Leases
 from ddq.celery.settings import Settings
 from ddq.client import Client, NewTask, TaskState, TopicSettings
 from tests.celery_broker.site import until
@@ -96,6 +97,68 @@ async def test_tasks_are_reported_although_the_reply_to_their_cancel_is_lost(con
         await revokes.Revokes(context).revoke([topic], {"a", "b"})
     await context.finish_owed()
     assert await contents(client, topic) == [[], ["a", "b"]]
+
+
+async def holding(context, topic):
+    """Lease a task, and return a function that settles it as a worker's helper does."""
+    leases = Leases(context, queues.Queues(context))
+    (lease,) = await context.client.retrieve(topic, wait=SOON)
+    held = leases.add(lease, lambda _: None)
+
+    async def settle(how):
+        leases.settle(held.number, how)
+        await held.settling
+
+    return settle
+
+
+@pytest.mark.parametrize("how", ["release", "requeue"])
+async def test_a_task_that_its_worker_returns_during_a_revoke_is_reported(
+    context, monkeypatch, how
+):
+    client, topic, cancel_batch = context.client, context.topic("a"), Client.cancel_batch
+    await client.enqueue_batch(topic, [task("a", "a")])
+    settle = await holding(context, topic)
+
+    async def return_it_in_between(*args):
+        monkeypatch.undo()
+        results = await cancel_batch(*args)
+        await settle(how)
+        return results
+
+    monkeypatch.setattr(Client, "cancel_batch", return_it_in_between)
+    await revokes.Revokes(context).revoke([topic], {"a"})
+    assert await contents(client, topic) == [[], ["a"]]
+
+
+async def test_a_task_that_is_purged_just_after_its_return_is_not_reported(context, monkeypatch):
+    client, topic, release = context.client, context.topic("a"), Client.release
+    await client.enqueue_batch(topic, [task("a", "a")])
+    settle = await holding(context, topic)
+
+    async def purge_next(*args):
+        released = await release(*args)
+        assert await queues.Queues(context).purge(topic) == 1
+        return released
+
+    monkeypatch.setattr(Client, "release", purge_next)
+    await settle("release")
+    assert await contents(client, topic) == [[], []]
+
+
+async def test_a_task_that_a_worker_takes_during_a_purge_can_be_requeued(context, monkeypatch):
+    client, topic, cancel_batch = context.client, context.topic("a"), Client.cancel_batch
+    await client.enqueue_batch(topic, [task("a", "a")])
+    taken = []
+
+    async def take_it_first(*args, **options):
+        taken.append(await holding(context, topic))
+        return await cancel_batch(*args, **options)
+
+    monkeypatch.setattr(Client, "cancel_batch", take_it_first)
+    assert await queues.Queues(context).purge(topic) == 0
+    await taken[0]("requeue")
+    assert await contents(client, topic) == [["a"], []]
 
 
 async def test_short_queues_cost_no_request_for_each_key(context, monkeypatch):

@@ -177,18 +177,19 @@ class Leases:
             options["delay"] = timedelta(0)
         elif how == "bury":
             options = {"dead_letter": True, "error": "this is no message of Celery"}
-        try:
+
+        async def send() -> int:
             if how == "release":
-                await self._context.persist("requeue a task", lambda: self._client.release(lease))
-            else:
-                await self._context.persist(
-                    "requeue a task", lambda: self._client.nack(lease, **options)
-                )
-        except _GONE:
-            if how != "bury":
-                await self._report_if_revoked(lease)
-            return False
-        return True
+                return (await self._client.release(lease)).revision
+            return (await self._client.nack(lease, **options)).revision
+
+        revision = None
+        with contextlib.suppress(*_GONE):
+            revision = await self._context.persist("requeue a task", send)
+        # Also if the lease was valid: a revoke first cancels the task, and then ends its lease.
+        if how != "bury":
+            await self._report_if_revoked(lease, revision)
+        return revision is not None
 
     async def _ack(self, held: Held) -> None:
         """Retry an ack until its outcome is known, and take it back if its task is refused."""
@@ -231,10 +232,14 @@ class Leases:
                 await persist("ack a task", lambda: self._client.ack(lease))
             await persist("publish a task again", lambda: self._queues.enqueue(*again))
 
-    async def _revoke_verdict(self, lease: Lease) -> str | None:
-        """Return None unless the task was revoked, and "revoked" if its holder must report that."""
+    async def _revoke_verdict(self, lease: Lease, revision: int | None = None) -> str | None:
+        """Return None unless the task was revoked, and "revoked" if its holder must report that.
+
+        Args:
+            revision: with which the holder has returned the task. A later cancel is not its matter.
+        """
         task = await self._client.get_task(lease.topic, lease.id, with_payload=False)
-        if task.state is not TaskState.CANCELLED:
+        if task.state is not TaskState.CANCELLED or revision not in {None, task.revision}:
             return None
         # After this lease's expiry, a revoke has left a copy for another worker to report.
         try:
@@ -243,10 +248,10 @@ class Leases:
             return "revoked"
         return "it was revoked"
 
-    async def _report_if_revoked(self, lease: Lease) -> None:
+    async def _report_if_revoked(self, lease: Lease, revision: int | None = None) -> None:
         with contextlib.suppress(errors.DdqError, KeyError, TypeError, ValueError):
             is_task = not lease.topic.startswith(self._context.topic(""))
-            if is_task and await self._revoke_verdict(lease) == "revoked":
+            if is_task and await self._revoke_verdict(lease, revision) == "revoked":
                 await self._queues.report_revoked(lease.task, lease.payload)
 
     async def _why_lost(self, lease: Lease) -> str:

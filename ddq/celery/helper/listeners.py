@@ -96,7 +96,7 @@ class Listeners:
 
     async def give_up(self, claim: Claim) -> None:
         """Free an inbox, and discard its messages."""
-        # A cancel has no condition. After the renewal, no other listener can have the inbox.
+        # Older servers have no conditional cancel. After the renewal, the inbox is not another's.
         if await self.renew(claim):
             await self._client.cancel(self._topic, claim.number)
         with contextlib.suppress(errors.TopicNotFound):

@@ -19,6 +19,7 @@ PROMOTION_MAX_S = 2.0
 PROMOTION_PAUSE_S = 0.02
 TAKEOVER_S = 2.0
 """A task retries its next step's publish within this time, unless the task has been ended."""
+_SPARED = (errors.RevisionMismatch, errors.FailedPrecondition)
 
 
 class Queues:
@@ -141,13 +142,17 @@ class Queues:
         with contextlib.suppress(errors.TopicNotFound):
             # In this order, a task that becomes ready meanwhile is still found.
             for state in (TaskState.SCHEDULED, TaskState.READY):
-                ids = [
-                    each.id async for each in self._client.list_tasks(topic, state, page_size=1_000)
-                ]
+                listed = self._client.list_tasks(topic, state, page_size=1_000)
+                # Without the revision, a task that a worker takes meanwhile could not be requeued.
+                revisions = {each.id: each.revision async for each in listed}
+                ids = [*revisions]
                 for at in range(0, len(ids), 1_000):
-                    with contextlib.suppress(errors.TaskLeased, errors.TaskFinished):
-                        for result in await self._client.cancel_batch(topic, ids[at : at + 1_000]):
-                            with contextlib.suppress(errors.FailedPrecondition):
+                    with contextlib.suppress(*_SPARED):
+                        results = await self._client.cancel_batch(
+                            topic, ids[at : at + 1_000], expected_revisions=revisions
+                        )
+                        for result in results:
+                            with contextlib.suppress(*_SPARED):
                                 count += not result.unwrap().already_cancelled
         return count
 
