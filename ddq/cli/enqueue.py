@@ -41,7 +41,7 @@ _REPLACING = "Replacing a task"
 
 
 class Conflict(StrEnum):
-    """What happens when the id is taken by other content."""
+    """What happens when a different, cancelled, purged or dead task has the id."""
 
     FAIL = "fail"
     RETURN_EXISTING = "return-existing"
@@ -119,10 +119,10 @@ def enqueue(
         Conflict,
         typer.Option(
             metavar="ACTION",
-            help="What to do if a different task already has the id: fail; return-existing (keep "
-            "that task); replace-if-scheduled; replace-if-finished; debounce (replace it "
-            "unless it is running); or debounce-or-follow (replace it, or if it is running, "
-            "schedule the new task when that attempt ends).",
+            help="What to do if a different, cancelled, purged or dead task has the id: fail; "
+            "return-existing (keep that task); replace-if-scheduled; replace-if-finished; "
+            "debounce (replace it unless it is running); or debounce-or-follow (replace it, or if "
+            "it is running, schedule the new task when that attempt ends).",
         ),
     ] = Conflict.FAIL,
     expected_revision: Annotated[

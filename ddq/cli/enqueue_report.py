@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 import typer
 
 from ddq.cli.common.exits import ExitCode, complain, exit_code
 from ddq.cli.common.output import emit, plain, say, tasks_text, when
 from ddq.cli.sources import Source
 from ddq.client import Enqueued, ItemResult, NewTask, TaskState
-from ddq.errors import OptionIgnored
+from ddq.errors import SAME_CONTENT, DdqError, OptionIgnored, TaskIdConflict
 
 _PENDING = {TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED}
+_ENDED = {TaskState.CANCELLED.name, TaskState.PURGED.name, TaskState.DEAD.name}
 _REPLACE = "--on-conflict replace-if-finished"
+_FOLLOW = "--on-conflict debounce-or-follow"
 
 
 class Report:
@@ -26,20 +26,21 @@ class Report:
         self._created = 0
         self._expired = 0
         self._successors = 0
-        self._existed: Counter[TaskState] = Counter()
+        self._existed = 0
+        self._has_ended_ids = False
         self._first_failure: ExitCode | None = None
 
     @property
     def confirmed_count(self) -> int:
         """The number of tasks that were created or already existed."""
-        return self._created + self._existed.total()
+        return self._created + self._existed
 
     def done(self, source: Source, task: NewTask, result: ItemResult[Enqueued]) -> None:
         """Report the server's answer for one payload."""
         if result.error is not None:
             # That task is in the queue. A total without it would invite a second import.
             self._created += isinstance(result.error, OptionIgnored)
-            self.failed(source.name, str(result.error), exit_code(result.error))
+            self.failed(source.name, self._why(result.id, result.error), exit_code(result.error))
             return
         value = result.unwrap()
         # A generated id exists only if an earlier attempt of this request has created the task.
@@ -49,12 +50,24 @@ class Report:
             self._successors += value.is_successor
             self._expired += _has_expired(task, value)
         else:
-            self._existed[value.state] += 1
+            self._existed += 1
         if self._json:
             emit({"topic": self._topic, "source": source.name, **plain(value)})
         elif self._single:
             name = f"{self._topic}/{value.id}"
             say(_new(name, value) if is_new else _kept(name, value))
+
+    def _why(self, task_id: str, error: DdqError) -> str:
+        """Describe a rejection. The server's advice names the API's options, not the flags."""
+        state = error.metadata.get("state") if isinstance(error, TaskIdConflict) else None
+        name = f"{self._topic}/{task_id}"
+        if state == TaskState.LEASED.name and error.metadata.get(SAME_CONTENT):
+            return f"{name} is running and was cancelled; {_FOLLOW} schedules it after that attempt"
+        if state not in _ENDED:
+            return str(error)
+        self._has_ended_ids = True
+        advice = f"; {_REPLACE} schedules it again" if self._single else ""
+        return f"{name} already exists and is {state}{advice}"
 
     def failed(self, name: str, message: str, code: ExitCode) -> None:
         """Report a payload that was not enqueued."""
@@ -80,12 +93,11 @@ class Report:
             say(f"enqueued {tasks_text(self._created)} in {self._topic}{self._existed_text()}")
             if self._successors:
                 say(f"{self._successors} of them will follow a running attempt with the same id")
-            ended = [f"{n} {s.name.lower()}" for s, n in self._existed.items() if s not in _PENDING]
-            if ended:
-                complain(
-                    f"nothing was scheduled for the ids of tasks that have ended "
-                    f"({', '.join(ended)}); {_REPLACE} schedules those again"
-                )
+        if self._has_ended_ids and not self._single:
+            complain(
+                "--on-conflict return-existing skips the ids of cancelled, purged and dead tasks; "
+                f"{_REPLACE} schedules them again, and also those that have succeeded"
+            )
         if self._expired:
             complain(
                 f"{tasks_text(self._expired)} will be dead without running, because --at plus "
@@ -95,7 +107,7 @@ class Report:
             raise typer.Exit(self._first_failure)
 
     def _existed_text(self) -> str:
-        return f"; {tasks_text(self._existed.total())} already existed" if self._existed else ""
+        return f"; {tasks_text(self._existed)} already existed" if self._existed else ""
 
 
 def _has_expired(task: NewTask, value: Enqueued) -> bool:

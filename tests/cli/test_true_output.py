@@ -1,5 +1,6 @@
 """Commands claim no effect that they did not have."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -33,12 +34,23 @@ def bring_to(live, topic, state):
 @pytest.mark.parametrize("state", ["CANCELLED", "SUCCEEDED", "DEAD", "PURGED"])
 def test_the_id_of_an_ended_task_schedules_nothing_until_the_advice_is_followed(live, topic, state):
     command = bring_to(live, topic, state)
-    for policy in ("fail", "return-existing"):
+    for policy in ["fail", "return-existing"] if state == "SUCCEEDED" else ["return-existing"]:
         out = live.ok(*command, "--on-conflict", policy).out
         assert out.startswith(f"nothing was scheduled: {topic}/a already exists and is {state};")
         assert "due" not in out
     assert live.ok(*command, *out.partition("; ")[2].split()[:2]).out.startswith("enqueued ")
     assert live.ok("get", topic, "a", "--json").documents[0]["state"] == "SCHEDULED"
+
+
+@pytest.mark.parametrize("state", ["CANCELLED", "DEAD", "PURGED", "LEASED"])
+def test_the_id_of_a_task_that_will_not_run_fails_until_the_advice_is_followed(live, topic, state):
+    command = bring_to(live, topic, state)
+    if state == "LEASED":
+        live("cancel", topic, "a")
+    ran = live(*command)
+    assert (ran.status, ran.out) == (4, "")
+    assert ran.err.startswith(f"ddq: {topic}/a ")
+    assert live.ok(*command, *ran.err.partition("; ")[2].split()[:2]).out.startswith("enqueued ")
 
 
 def test_no_policy_claims_to_replace_a_running_task(live, topic):
@@ -81,15 +93,23 @@ def test_a_pending_task_is_kept_with_its_due_time(live, topic):
     assert out.endswith("; nothing new was scheduled\n")
 
 
-def test_a_batch_counts_the_ids_of_ended_tasks(live, topic, tmp_path):
-    for name in "abc":
-        (tmp_path / name).touch()
-    command = ("enqueue", topic, "--dir", str(tmp_path), "--id-prefix", "", "--delay", "1h")
+def test_an_import_reports_the_lines_of_ended_tasks_and_goes_on(live, topic, tmp_path):
+    lines = tmp_path / "lines"
+    lines.write_text("a\nb\nc\n")
+    command = ("enqueue", topic, "--lines", str(lines), "--id-prefix", "", "--delay", "1h")
     live.ok(*command)
-    live.ok("cancel", topic, "a", "b")
-    ran = live.ok(*command)
-    assert ran.out == f"enqueued 0 tasks in {topic}; 3 tasks already existed\n"
-    assert "nothing was scheduled for the ids of tasks that have ended (2 cancelled)" in ran.err
+    live.ok("cancel", topic, f"{lines}:1", f"{lines}:3")
+    lines.write_text("a\nb\nc\nd\n")
+    ran = live(*command)
+    assert (ran.status, ran.out) == (4, f"enqueued 1 task in {topic}; 1 task already existed\n")
+    *failures, advice = ran.err.splitlines()
+    assert failures == [
+        f"ddq: {lines}:{n}: {topic}/{lines}:{n} already exists and is CANCELLED" for n in (1, 3)
+    ]
+    skip, replace = re.findall(r"--on-conflict (\S+)", advice)
+    ran = live.ok(*command, "--on-conflict", skip)
+    assert (ran.out, ran.err) == (f"enqueued 0 tasks in {topic}; 4 tasks already existed\n", "")
+    assert live.ok(*command, "--on-conflict", replace).out.startswith("enqueued 2 tasks")
 
 
 def test_a_batch_that_is_cut_short_counts_only_new_tasks(live, topic, tmp_path):
