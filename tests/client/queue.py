@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
 from ddq import errors
@@ -227,7 +227,7 @@ class FakeQueue:
         if self.snooze_error is not None:
             raise self.snooze_error
         await self._end("snooze", ref)
-        return Snoozed(None, 2, RECEIPT)
+        return Snoozed(datetime.now(UTC) + delay, 2, RECEIPT)
 
     async def nack(
         self, ref: LeaseRef, *, timeout_s: float | None = None, **verdict: Any
