@@ -20,7 +20,7 @@ func (r Reason) Error() string { return string(r) }
 // The common reasons. docs/reference/api.md lists those of the server.
 const (
 	// ErrOutcomeUnknown means that the call may have taken effect. With any other reason except
-	// ErrOptionIgnored, the call had no effect, apart from a successor that [Client.Cancel] removed.
+	// ErrOptionIgnored, the call had no effect, unless it is a [Client.Cancel] with ErrTaskLeased.
 	ErrOutcomeUnknown Reason = "OUTCOME_UNKNOWN"
 	// ErrOptionIgnored means that the server enqueued the task without its Key, KeyLimit or
 	// ExpireAfter. Such an error also matches ErrOutcomeUnknown.
@@ -39,6 +39,7 @@ const (
 	ErrTaskIDConflict   Reason = "TASK_ID_CONFLICT"
 	ErrTaskLeased       Reason = "TASK_LEASED"
 	ErrTaskFinished     Reason = "TASK_FINISHED"
+	ErrWrongFunction    Reason = "WRONG_FUNCTION"
 	ErrLeaseLost        Reason = "LEASE_LOST"
 	ErrSnoozeLimit      Reason = "SNOOZE_LIMIT"
 	ErrUpgradeRequired  Reason = "UPGRADE_REQUIRED"
@@ -87,6 +88,9 @@ func (e *Error) GRPCStatus() *status.Status {
 	code := cmp.Or(e.Code, codes.Unknown) // An Error that a program built without a Code is no success.
 	return status.FromProto(&spb.Status{Code: int32(code), Message: e.Error(), Details: e.details})
 }
+
+// hasSameContent reports whether an enqueue found an equal task under its id, which will not run.
+func (e *Error) hasSameContent() bool { return e.Metadata["same_content"] == "true" }
 
 // A lostLease is the cause that stops a handler. It has the code of the failed heartbeat, but does
 // not wrap that error, because a handler would take context.DeadlineExceeded for its own timeout.

@@ -2,67 +2,75 @@ package ddq
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
-	"strings"
+	"errors"
 	"testing"
 	"time"
 
 	"ddq/ddqv1"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Programs build Enqueued without keys, and compare it.
 var _ = Enqueued{"a", true, time.Time{}, nil, false} == Enqueued{}
 
-// serveStates starts a server on which every id exists, in the state that the id names.
-func serveStates(t *testing.T) (*Client, *strings.Builder) {
-	existing := func(task *ddqv1.TaskSpec) *ddqv1.EnqueueResult {
-		return &ddqv1.EnqueueResult{State: ddqv1.TaskState(ddqv1.TaskState_value["TASK_STATE_"+task.Id])}
-	}
-	client, _ := serve(t, Options{}, func(_ context.Context, request any, _ int) (any, error) {
-		if single, ok := request.(*ddqv1.EnqueueRequest); ok {
-			return &ddqv1.EnqueueResponse{Result: existing(single.Task)}, nil
-		}
-		reply := &ddqv1.BatchEnqueueResponse{}
-		for _, item := range request.(*ddqv1.BatchEnqueueRequest).Items {
-			reply.Results = append(reply.Results, &ddqv1.BatchEnqueueResult{Result: existing(item.Task)})
-		}
-		return reply, nil
-	})
-	log := &strings.Builder{}
-	client.log = slog.New(slog.NewTextHandler(log, nil))
-	return client, log
+// cancelledID is the answer to an enqueue of a cancelled task's id and content.
+func cancelledID() *status.Status {
+	return must(status.New(codes.AlreadyExists, "cancelled").WithDetails(&errdetails.ErrorInfo{
+		Domain: "ddq.v1", Reason: string(ErrTaskIDConflict),
+		Metadata: map[string]string{"same_content": "true", "state": "CANCELLED", "due_ms": "1500"},
+	}))
 }
 
-func TestAnEnqueueReturnsTheStateOrWarnsOfAFinishedID(t *testing.T) {
-	for state, isFinished := range map[string]bool{
-		"UNSPECIFIED": false, "SCHEDULED": false, "READY": false, "LEASED": false,
-		"SUCCEEDED": true, "DEAD": true, "CANCELLED": true, "PURGED": true,
+func TestACancelledIDFailsUnlessTheCallMayHaveCreatedItsTask(t *testing.T) {
+	lost := status.New(codes.Unavailable, "the reply is lost")
+	for name, c := range map[string]struct {
+		answers []*status.Status
+		want    error
+	}{
+		"first attempt":     {[]*status.Status{cancelledID()}, ErrTaskIDConflict},
+		"overloaded":        {[]*status.Status{rejection(codes.ResourceExhausted, "OVERLOADED"), cancelledID()}, ErrTaskIDConflict},
+		"store unreachable": {[]*status.Status{rejection(codes.Unavailable, "STORE_UNREACHABLE"), cancelledID()}, ErrTaskIDConflict},
+		"lost reply":        {[]*status.Status{lost, cancelledID()}, nil},
+		"unknown write":     {[]*status.Status{rejection(codes.Unavailable, "WRITE_OUTCOME_UNKNOWN"), cancelledID()}, nil},
+		"other content":     {[]*status.Status{lost, rejection(codes.AlreadyExists, ErrTaskIDConflict)}, ErrOutcomeUnknown},
 	} {
-		t.Run(state, func(t *testing.T) {
-			client, log := serveStates(t)
-			task := Task{ID: state}
-			single := must(client.EnqueueWithState(t.Context(), "jobs", task))
-			equal(t, "state", stateName(single.State), state)
-			equal(t, "batch", must(client.EnqueueBatchWithState(t.Context(), "jobs", []Task{task}))[0], single)
-			must(client.Enqueue(t.Context(), "jobs", Task{ID: state, OnConflict: ddqv1.OnConflict_ON_CONFLICT_RETURN_EXISTING}))
-			equal(t, "log", log.String(), "")
-
-			equal(t, "result", must(client.Enqueue(t.Context(), "jobs", task)), single.Enqueued)
-			equal(t, "warns", log.Len() > 0, isFinished)
-			equal(t, "names the task", strings.Contains(log.String(), fmt.Sprintf("topic=jobs id=%s state=%[1]s", state)), isFinished)
+		t.Run(name, func(t *testing.T) {
+			client, _ := serve(t, Options{}, func(_ context.Context, request any, number int) (any, error) {
+				answer := c.answers[number-1]
+				if _, isSingle := request.(*ddqv1.EnqueueRequest); isSingle {
+					return nil, answer.Err()
+				}
+				return &ddqv1.BatchEnqueueResponse{Results: []*ddqv1.BatchEnqueueResult{{Status: answer.Proto()}}}, nil
+			})
+			check := func(result Enqueued, err error) {
+				t.Helper()
+				if !errors.Is(err, c.want) || !errors.Is(result.Err, c.want) {
+					t.Errorf("got %v and %v, want %v", err, result.Err, c.want)
+				}
+				if c.want == nil {
+					equal(t, "result", result, Enqueued{ID: "a", DueTime: time.UnixMilli(1500).UTC()})
+				}
+			}
+			task := Task{ID: "a", Key: "k"} // An error has no known_options, which must not mean that Key was ignored.
+			check(client.Enqueue(t.Context(), "jobs", task))
+			results, err := client.EnqueueBatch(t.Context(), "jobs", []Task{task})
+			check(results[0], err)
 		})
 	}
 }
 
-func TestABatchWarnsOnceOfItsFinishedIDs(t *testing.T) {
-	client, log := serveStates(t)
-	tasks := []Task{{ID: "invalid", KeyLimit: -1}, {ID: "READY"}, {ID: "CANCELLED"}, {ID: "DEAD"}}
-	results, err := client.EnqueueBatch(t.Context(), "jobs", tasks)
-	equal(t, "fails", err != nil, true)
-	for i, result := range results {
-		equal(t, "id", result.ID, tasks[i].ID)
-	}
-	equal(t, "lines", strings.Count(log.String(), "\n"), 1)
-	equal(t, "names the first", strings.Contains(log.String(), "id=CANCELLED state=CANCELLED count=2"), true)
+func TestALostReplyOfOneItemDoesNotExcuseAnother(t *testing.T) {
+	client, _ := serve(t, Options{}, func(_ context.Context, _ any, number int) (any, error) {
+		first, second := cancelledID(), cancelledID()
+		if number == 1 {
+			first, second = rejection(codes.Unavailable, "WRITE_OUTCOME_UNKNOWN"), rejection(codes.Unavailable, "STORE_UNREACHABLE")
+		}
+		return &ddqv1.BatchEnqueueResponse{Results: []*ddqv1.BatchEnqueueResult{{Status: first.Proto()}, {Status: second.Proto()}}}, nil
+	})
+	results, _ := client.EnqueueBatch(t.Context(), "jobs", []Task{{}, {}})
+	equal(t, "first", results[0].Err, nil)
+	equal(t, "second conflicts", errors.Is(results[1].Err, ErrTaskIDConflict), true)
 }

@@ -27,6 +27,7 @@ const (
 	rankRetryable rank = iota
 	rankRefused        // by a proxy or for the token, which says nothing about the task
 	rankRejected
+	rankSameContent // a success if another copy may have created the task
 	rankAlreadyDone
 	rankConclusive
 )
@@ -177,6 +178,8 @@ func (h *hedge) rank(item proto.Message, e *Error) rank {
 		return rankAlreadyDone
 	case e == nil:
 		return rankConclusive
+	case e.hasSameContent():
+		return rankSameContent
 	case e.retryable:
 		return rankRetryable
 	case !h.mutates || e.Code == codes.InvalidArgument:

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 )
 
-// A timedAnswer has a letter for each item: new, kept, taken or busy. T rejects the whole request.
+// A timedAnswer has a letter for each item: new, kept, taken, cancelled or busy. T rejects the whole request.
 type timedAnswer struct {
 	second time.Duration
 	items  string
@@ -43,6 +43,8 @@ func (s *slowServer) BatchEnqueue(ctx context.Context, _ *ddqv1.BatchEnqueueRequ
 			return nil, rejection(codes.AlreadyExists, ErrTaskIDConflict).Err()
 		case 't':
 			item.Status = rejection(codes.AlreadyExists, ErrTaskIDConflict).Proto()
+		case 'c':
+			item.Status = cancelledID().Proto()
 		case 'b':
 			item.Status = rejection(codes.ResourceExhausted, ErrTopicFull).Proto()
 		}
@@ -63,6 +65,9 @@ func TestTheAnswersOfAllCopiesAreCombined(t *testing.T) {
 		"[true true] 9s":                          {hung, {7, "bb"}, {9, "nn"}},
 		"[false OUTCOME_UNKNOWN] 13s":             {hung, {7, "kt"}},
 		"[true OUTCOME_UNKNOWN] 14s":              {hung, {7, "nb"}, {14, "t"}},
+		"[false false] 13s":                       {hung, {7, "cc"}},
+		"[true false] 8s":                         {{7, "nk"}, {8, "cc"}},
+		"[TASK_ID_CONFLICT TASK_ID_CONFLICT] 8s":  {{8, "cc"}, {7, "cc"}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			listener, server, began := bufconn.Listen(1<<20), grpc.NewServer(), time.Now()

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -54,28 +55,12 @@ type Enqueued struct {
 	IsSuccessor bool
 }
 
-// EnqueuedWithState is the result for one task, with the state of the task that has its id.
-type EnqueuedWithState struct {
-	// A further field in Enqueued would break programs that compare it, or build it without keys.
-	Enqueued
-
-	// State is SUCCEEDED, DEAD, CANCELLED or PURGED if the id belongs to a finished task, so that
-	// nothing was scheduled. It is UNSPECIFIED if no server has reported a state.
-	State ddqv1.TaskState
-}
-
 // Enqueue adds one task, and creates the topic if necessary.
 //
-// The id of a finished task stays taken, so the same task again schedules nothing. Enqueue then logs
-// a warning, unless OnConflict is RETURN_EXISTING. To handle that case, call [Client.EnqueueWithState].
+// By default, the id of a cancelled, purged or dead task fails with [ErrTaskIDConflict]; set
+// OnConflict to REPLACE_IF_FINISHED to schedule it again. The call still succeeds if its own earlier
+// attempt may have created that task. The id of a succeeded task with equal content schedules nothing.
 func (c *Client) Enqueue(ctx context.Context, topic string, task Task) (Enqueued, error) {
-	result, err := c.EnqueueWithState(ctx, topic, task)
-	c.warnOfFinished(topic, []Task{task}, []EnqueuedWithState{result})
-	return result.Enqueued, err
-}
-
-// EnqueueWithState is like [Client.Enqueue], but returns the task's state and logs no warning.
-func (c *Client) EnqueueWithState(ctx context.Context, topic string, task Task) (EnqueuedWithState, error) {
 	item, err := task.item()
 	if err != nil {
 		return enqueued(item.Task, nil, nil, err), err
@@ -92,24 +77,13 @@ func (c *Client) EnqueueWithState(ctx context.Context, topic string, task Task) 
 
 // EnqueueBatch adds tasks in as few requests as the limits allow. It is not atomic: it returns a
 // result for each task, in order, and the first of their errors. Options.Timeout limits the whole batch.
-// Finished ids cause one warning for the batch; see [Client.Enqueue].
+// Each id is treated as by [Client.Enqueue].
 func (c *Client) EnqueueBatch(ctx context.Context, topic string, tasks []Task) ([]Enqueued, error) {
-	withStates, err := c.EnqueueBatchWithState(ctx, topic, tasks)
-	c.warnOfFinished(topic, tasks, withStates)
-	results := make([]Enqueued, len(withStates))
-	for i, result := range withStates {
-		results[i] = result.Enqueued
-	}
-	return results, err
-}
-
-// EnqueueBatchWithState is like [Client.EnqueueBatch], but returns the tasks' states and logs no warning.
-func (c *Client) EnqueueBatchWithState(ctx context.Context, topic string, tasks []Task) ([]EnqueuedWithState, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	results := make([]EnqueuedWithState, len(tasks))
+	results := make([]Enqueued, len(tasks))
 	var items []*ddqv1.BatchEnqueueItem
-	var targets []*EnqueuedWithState
+	var targets []*Enqueued
 	var size int
 	for i, task := range tasks {
 		item, err := task.item()
@@ -125,13 +99,13 @@ func (c *Client) EnqueueBatchWithState(ctx context.Context, topic string, tasks 
 	if len(items) > 0 {
 		c.enqueueItems(ctx, topic, items, targets)
 	}
-	if i := slices.IndexFunc(results, func(r EnqueuedWithState) bool { return r.Err != nil }); i >= 0 {
+	if i := slices.IndexFunc(results, func(r Enqueued) bool { return r.Err != nil }); i >= 0 {
 		return results, fmt.Errorf("task %s: %w", results[i].ID, results[i].Err)
 	}
 	return results, nil
 }
 
-func (c *Client) enqueueItems(ctx context.Context, topic string, items []*ddqv1.BatchEnqueueItem, targets []*EnqueuedWithState) {
+func (c *Client) enqueueItems(ctx context.Context, topic string, items []*ddqv1.BatchEnqueueItem, targets []*Enqueued) {
 	id := requestID(items...)
 	errs := c.retry(ctx, rpc{"BatchEnqueue", true}, len(items), func(ctx context.Context, pending []int) (statuses []*status.Status, err error) {
 		reply, err := c.stub.BatchEnqueue(ctx, &ddqv1.BatchEnqueueRequest{Topic: topic, Items: pick(items, pending), RequestId: id})
@@ -145,7 +119,9 @@ func (c *Client) enqueueItems(ctx context.Context, topic string, items []*ddqv1.
 		return statuses, nil
 	})
 	for i, err := range errs {
-		targets[i].Err = cmp.Or(err, targets[i].Err)
+		if err != nil {
+			*targets[i] = enqueued(items[i].Task, nil, nil, err)
+		}
 	}
 }
 
@@ -187,44 +163,20 @@ func requestID(items ...*ddqv1.BatchEnqueueItem) string {
 	return ""
 }
 
-func enqueued(spec *ddqv1.TaskSpec, result *ddqv1.EnqueueResult, known []string, err error) EnqueuedWithState {
+func enqueued(spec *ddqv1.TaskSpec, result *ddqv1.EnqueueResult, known []string, err error) Enqueued {
+	// An earlier attempt of this call may have created the task, which has been cancelled or died since.
+	if e, failed := err.(*Error); failed && e.Reason == ErrOutcomeUnknown && e.hasSameContent() {
+		dueMs, _ := strconv.ParseInt(e.Metadata["due_ms"], 10, 64)
+		return Enqueued{ID: spec.Id, DueTime: time.UnixMilli(dueMs).UTC()}
+	}
 	if result == nil {
-		return EnqueuedWithState{Enqueued: Enqueued{ID: spec.Id, Err: err}}
+		return Enqueued{ID: spec.Id, Err: err}
 	}
 	if ignored := ignoredOptions(spec, known); len(ignored) > 0 {
 		err = &Error{Reason: ErrOptionIgnored, Code: codes.Unknown, Message: "the server enqueued " + spec.Id +
 			" without its " + strings.Join(ignored, " and ") + "; cancel the task if it must not run like that, and upgrade the servers"}
 	}
-	return EnqueuedWithState{Enqueued{spec.Id, result.Created, result.DueTime.AsTime(), err, result.IsSuccessor}, result.State}
-}
-
-var finishedStates = []ddqv1.TaskState{
-	ddqv1.TaskState_TASK_STATE_SUCCEEDED, ddqv1.TaskState_TASK_STATE_DEAD,
-	ddqv1.TaskState_TASK_STATE_CANCELLED, ddqv1.TaskState_TASK_STATE_PURGED,
-}
-
-// warnOfFinished logs the enqueues that scheduled nothing, for a caller that does not get their states.
-func (c *Client) warnOfFinished(topic string, tasks []Task, results []EnqueuedWithState) {
-	var first EnqueuedWithState
-	var count int
-	for i, result := range results {
-		isExpected := tasks[i].OnConflict == ddqv1.OnConflict_ON_CONFLICT_RETURN_EXISTING
-		if result.Created || isExpected || !slices.Contains(finishedStates, result.State) {
-			continue
-		}
-		if count++; count == 1 {
-			first = result
-		}
-	}
-	if count > 0 {
-		c.log.Warn("nothing was scheduled, because the task with this id is finished. To schedule it again, "+
-			"set OnConflict to REPLACE_IF_FINISHED; RETURN_EXISTING silences this warning",
-			"topic", topic, "id", first.ID, "state", stateName(first.State), "count", count)
-	}
-}
-
-func stateName(state ddqv1.TaskState) string {
-	return strings.TrimPrefix(state.String(), "TASK_STATE_")
+	return Enqueued{spec.Id, result.Created, result.DueTime.AsTime(), err, result.IsSuccessor}
 }
 
 // ignoredOptions names the fields of a [Task] that are set, but unknown to the server.
@@ -244,11 +196,14 @@ func ignoredOptions(spec *ddqv1.TaskSpec, known []string) (fields []string) {
 // A CancelOption widens a cancel.
 type CancelOption int
 
-// RevokeLease also cancels a running task. Its worker stops the handler at the next lease extension.
+// RevokeLease also ends a running attempt. Its worker stops the handler at the next lease extension.
 const RevokeLease CancelOption = 1
 
-// Cancel cancels a waiting task. A running task fails with [ErrTaskLeased] without [RevokeLease].
-// Its successor is removed all the same, and the error's Metadata then has "successor_removed".
+// Cancel cancels a task, which is then never delivered again.
+//
+// Without [RevokeLease], a running task gives [ErrTaskLeased], but the cancel is still final: the
+// attempt goes on, and the task becomes SUCCEEDED if its handler succeeds, and otherwise CANCELLED.
+// Its successor is removed, and the error's Metadata then has "successor_removed".
 func (c *Client) Cancel(ctx context.Context, topic, id string, options ...CancelOption) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -258,8 +213,8 @@ func (c *Client) Cancel(ctx context.Context, topic, id string, options ...Cancel
 	return err
 }
 
-// CancelByKey cancels the waiting tasks of a key. It returns their number, and that of the tasks
-// that it left running.
+// CancelByKey cancels the tasks of a key, each as [Client.Cancel] does. It returns the number of tasks
+// that are cancelled now, and the number of running tasks, whose current attempt is their last.
 func (c *Client) CancelByKey(ctx context.Context, topic, key string, options ...CancelOption) (cancelled, running int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()

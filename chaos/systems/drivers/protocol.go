@@ -18,14 +18,15 @@ type fields map[string]any
 
 type request struct {
 	Type, ID, Payload, Key string
-	DelayMs                int `json:"delay_ms"`
+	DelayMs                int    `json:"delay_ms"`
+	OnConflict             string `json:"on_conflict"`
 	Options                struct {
-		GenerateID  bool `json:"generate_id"`
-		ReportState bool `json:"report_state"`
-		Headers     map[string]string
-		KeyLimit    int `json:"key_limit"`
-		TimeoutMs   int `json:"timeout_ms"`
-		Expected    string
+		GenerateID bool `json:"generate_id"`
+		Call       string
+		Headers    map[string]string
+		KeyLimit   int `json:"key_limit"`
+		TimeoutMs  int `json:"timeout_ms"`
+		Expected   string
 	}
 }
 

@@ -26,7 +26,7 @@ import { type WaitOptions, wait } from "./wait.js";
 import { type WorkerOptions, work } from "./worker.js";
 
 export interface CancelOptions extends CallOptions {
-  /** Also cancel a task that a worker is running. */
+  /** Also end a running attempt. Its worker stops the handler at the next lease extension. */
   revokeLease?: boolean;
 }
 
@@ -72,8 +72,10 @@ export class Client {
   }
 
   /**
-   * Add one task. If the result's `state` is SUCCEEDED, DEAD, CANCELLED or PURGED, the id belongs to
-   * a finished task, so nothing was scheduled. `OnConflict.REPLACE_IF_FINISHED` replaces such a task.
+   * Add one task. By default, the id of a cancelled, purged or dead task is rejected with
+   * TASK_ID_CONFLICT; `OnConflict.REPLACE_IF_FINISHED` schedules it again. The call still succeeds
+   * if its own earlier attempt may have created that task. The id of a succeeded task with equal
+   * content schedules nothing.
    */
   async enqueue(topic: string, task: NewTask, options?: CallOptions): Promise<api.EnqueueResult> {
     const limits = this.#enqueueOptions(options, [task]);
@@ -106,8 +108,11 @@ export class Client {
   }
 
   /**
-   * Cancel a task. After success it is never delivered. Without `revokeLease`, a running task fails
-   * with TASK_LEASED. Its successor is removed all the same, as `metadata.successor_removed` says.
+   * Cancel a task, which is then never delivered again.
+   *
+   * Without `revokeLease`, a running task throws TASK_LEASED, but the cancel is still final: the
+   * attempt goes on, and the task becomes SUCCEEDED if its handler succeeds, and otherwise CANCELLED.
+   * Its successor is removed, as `metadata.successor_removed` says.
    */
   async cancel(topic: string, id: string, options: CancelOptions = {}): Promise<api.CancelResult> {
     const limits = this.#checked(options, CANCEL_OPTIONS);
@@ -118,7 +123,10 @@ export class Client {
     return withToJson(result as api.CancelResult);
   }
 
-  /** Cancel the tasks of a key, and count those that keep running. The timeout is per request. */
+  /**
+   * Cancel the tasks of a key, each as `cancel` does. `running` counts the tasks whose current
+   * attempt goes on and is their last. The timeout is per request.
+   */
   async cancelByKey(
     topic: string,
     key: string,

@@ -53,8 +53,8 @@ export function isTransient(error: DdqError): boolean {
 }
 
 /**
- * The call had no effect: it was rejected or never sent. The one exception is a cancel whose
- * `metadata` has `successor_removed`.
+ * The call had no effect: it was rejected or never sent. The one exception is a cancel with the
+ * reason TASK_LEASED, which has made the running attempt the task's last.
  */
 export class RejectedError extends DdqError {}
 
@@ -107,6 +107,11 @@ export function lostStore(outcome: unknown): boolean {
   const { results } = Object(outcome);
   if (!Array.isArray(results)) return false;
   return outcomes(results.filter((item) => item.status?.code === Code.Unavailable)).some(lostStore);
+}
+
+/** Return whether an enqueue found an equal task under its id, which will not run. */
+export function hasSameContent({ metadata }: Failure): boolean {
+  return metadata?.same_content === "true";
 }
 
 /** The answers of a proxy without a route. A server that lacks a method has another message. */

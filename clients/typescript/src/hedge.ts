@@ -1,7 +1,7 @@
 import { Code } from "@connectrpc/connect";
 import { ATTEMPT_LIMIT } from "./attempts.js";
 import { after, type Timer } from "./clock.js";
-import type { Failure } from "./errors.js";
+import { type Failure, hasSameContent } from "./errors.js";
 import { afterReading, onAbort } from "./time.js";
 
 /** The outcome of one item. `mayRetry` also covers a token that was rotated meanwhile. */
@@ -77,6 +77,7 @@ function rank(outcome: Outcome<unknown>, readOnly = false): number {
     const { created, alreadyCancelled } = Object(Object(outcome.reply).result);
     return created === false || alreadyCancelled ? RANK.alreadyDone : RANK.conclusive;
   }
+  if (hasSameContent(outcome.failure)) return RANK.alreadyDone;
   if (outcome.mayRetry) return RANK.retryable;
   if (readOnly || outcome.failure.code === Code.InvalidArgument) return RANK.conclusive;
   return outcome.failure.reason === "TRANSPORT_ERROR" ? RANK.refusedByProxy : RANK.rejected;

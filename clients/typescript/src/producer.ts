@@ -1,13 +1,22 @@
 import { randomUUID } from "node:crypto";
-import { toBinary } from "@bufbuild/protobuf";
+import { create, toBinary } from "@bufbuild/protobuf";
+import { timestampFromMs } from "@bufbuild/protobuf/wkt";
 import { Code } from "@connectrpc/connect";
 import { nextTurn, performance } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { Context } from "./context.js";
-import { DdqError, OptionIgnoredError, outcomes, RejectedError } from "./errors.js";
+import {
+  DdqError,
+  hasSameContent,
+  OptionIgnoredError,
+  OutcomeUnknownError,
+  outcomes,
+  RejectedError,
+} from "./errors.js";
 import { withToJson } from "./json.js";
 import type { CallOptions } from "./options.js";
 import * as api from "./stubs/ddq/v1/delay_queue_service_pb.js";
+import { TaskState } from "./stubs/ddq/v1/task_pb.js";
 import { checkMs } from "./time.js";
 
 export type BatchResult =
@@ -95,6 +104,11 @@ export class Producer {
           : await this.connection.batch(what, items, send, options);
       for (const [at, reply] of replies.entries()) {
         const id = items[at].task?.id as string;
+        // An earlier attempt may have created the task, which has been cancelled or died since.
+        if (reply instanceof OutcomeUnknownError && hasSameContent(reply)) {
+          results.push({ id, result: withToJson(existingTask(id, reply.metadata)) });
+          continue;
+        }
         const error = reply instanceof DdqError ? reply : ignoredOption(items[at], reply.known);
         if (error) results.push({ id, error: Object.assign(error, { taskId: id }) });
         else
@@ -106,6 +120,16 @@ export class Producer {
     }
     return results;
   }
+}
+
+function existingTask(id: string, metadata: Record<string, string>): api.EnqueueResult {
+  return create(api.EnqueueResultSchema, {
+    id,
+    state: TaskState[metadata.state as keyof typeof TaskState],
+    revision: BigInt(metadata.revision),
+    incarnation: BigInt(metadata.incarnation),
+    dueTime: timestampFromMs(Number(metadata.due_ms)),
+  });
 }
 
 function mayReplace({ onConflict }: api.BatchEnqueueItem): boolean {

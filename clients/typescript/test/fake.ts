@@ -14,7 +14,7 @@ import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { anyPack } from "@bufbuild/protobuf/wkt";
-import { type Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 import { ATTEMPT_LIMIT } from "../src/attempts.js";
 import { Client, type ClientOptions } from "../src/index.js";
@@ -79,10 +79,19 @@ export function rejection(code: Code, reason: string): ConnectError {
   return new ConnectError("from the fake server", code, undefined, details);
 }
 
-export function itemStatus(code: Code, reason: string) {
-  const info = create(ErrorInfoSchema, { reason, domain: "ddq.v1" });
+export function itemStatus(code: Code, reason: string, metadata: Record<string, string> = {}) {
+  const info = create(ErrorInfoSchema, { reason, domain: "ddq.v1", metadata });
   return { status: { code, details: [anyPack(ErrorInfoSchema, info)] } };
 }
+
+/** The answer to an enqueue of a cancelled task's id and content. */
+export const CANCELLED_ID = itemStatus(Code.AlreadyExists, "TASK_ID_CONFLICT", {
+  same_content: "true",
+  state: "CANCELLED",
+  revision: "9",
+  incarnation: "7",
+  due_ms: "1500",
+});
 
 export async function until(condition: () => unknown): Promise<void> {
   for (const deadline = Date.now() + 60_000; !condition(); await sleep(5)) {

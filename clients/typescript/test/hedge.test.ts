@@ -2,11 +2,12 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { Code } from "@connectrpc/connect";
 import { ATTEMPT_LIMIT } from "../src/attempts.js";
-import { rejection, serve, until } from "./fake.js";
+import { CANCELLED_ID, rejection, serve, until } from "./fake.js";
 
 const hang = () => new Promise<never>(() => {});
 const leased = () => Promise.reject(rejection(Code.FailedPrecondition, "TASK_LEASED"));
 const busy = () => Promise.reject(rejection(Code.ResourceExhausted, "OVERLOADED"));
+const cancelled = async () => ({ results: [CANCELLED_ID] });
 const created =
   (...flags: boolean[]) =>
   async () => ({ results: flags.map((created) => ({ result: { created } })) });
@@ -36,6 +37,24 @@ test("a rejection is not definite if another copy may have had an effect", async
   const lost = () => Promise.reject(rejection(Code.Unavailable, "WRITE_OUTCOME_UNKNOWN"));
   const client = await stalled(t, lost, leased, leased);
   await assert.rejects(client.cancel("jobs", "a"), { name: "OutcomeUnknownError" });
+});
+
+test("a cancelled id is rejected if no copy has had an effect", async (t) => {
+  const client = await stalled(t, cancelled, cancelled);
+  await assert.rejects(client.enqueue("jobs", {}), { name: "RejectedError" });
+});
+
+test("a hung copy that may have created a cancelled task does not hold up the call", async (t) => {
+  const shortly = () => {
+    ATTEMPT_LIMIT.baseMs = 20;
+    return cancelled();
+  };
+  const { baseMs } = ATTEMPT_LIMIT;
+  t.after(() => Object.assign(ATTEMPT_LIMIT, { baseMs }));
+  const client = await stalled(t, hang, shortly);
+  const signal = AbortSignal.timeout(30_000);
+  assert.equal((await client.enqueue("jobs", {}, { signal })).created, false);
+  assert.equal(signal.aborted, false);
 });
 
 for (const [name, answers] of Object.entries({

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -22,8 +21,8 @@ import (
 var topic = cmp.Or(os.Getenv("TOPIC"), "application")
 
 var features = []string{
-	"block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
-	"name-server", "past-delay", "prefetch", "report", "results", "second-signal", "task-state", "tls",
+	"block", "close", "conflicts", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
+	"name-server", "past-delay", "prefetch", "report", "results", "second-signal", "tls",
 }
 
 func main() {
@@ -47,16 +46,17 @@ func main() {
 			if r.Options.GenerateID {
 				task.ID = ""
 			}
-			enqueued, err := client.EnqueueWithState(ctx, topic, task)
-			if err == nil && r.Options.ReportState {
-				state := strings.TrimPrefix(enqueued.State.String(), "TASK_STATE_")
-				emit("result", fields{"op": r.Type, "id": r.ID, "outcome": "ok", "task_state": state})
+			task.OnConflict = pb.OnConflict(pb.OnConflict_value["ON_CONFLICT_"+r.OnConflict])
+			enqueued, err := enqueue(ctx, client, task, r.Options.Call)
+			if err == nil && r.Options.Call != "" {
+				emit("result", fields{"op": r.Type, "id": r.ID, "outcome": "ok", "created": enqueued.Created})
 				return
 			}
 			result(r, err, !errors.Is(err, ddq.ErrOutcomeUnknown))
 		case "cancel":
 			err := client.Cancel(ctx, topic, r.ID)
-			result(r, err, !errors.Is(err, ddq.ErrOutcomeUnknown))
+			// The cancel of a running task has an effect: no further attempt starts.
+			result(r, err, !errors.Is(err, ddq.ErrOutcomeUnknown) && !errors.Is(err, ddq.ErrTaskLeased))
 		case "call":
 			ctx, cancel := context.WithTimeout(ctx, time.Duration(r.Options.TimeoutMs)*time.Millisecond)
 			defer cancel()
@@ -71,6 +71,14 @@ func main() {
 			emit("inventory", inventory(ctx, pb.NewDelayQueueServiceClient(client.Conn())))
 		}
 	})
+}
+
+func enqueue(ctx context.Context, client *ddq.Client, task ddq.Task, call string) (ddq.Enqueued, error) {
+	if call != "batch" {
+		return client.Enqueue(ctx, topic, task)
+	}
+	results, err := client.EnqueueBatch(ctx, topic, []ddq.Task{task})
+	return results[0], err
 }
 
 // work stops gracefully at the first signal, and closes the client at the second or on request.

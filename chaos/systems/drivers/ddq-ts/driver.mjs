@@ -4,12 +4,12 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { crc32 } from "node:zlib";
 import { createClient } from "@connectrpc/connect";
-import { Client, DeadLetter, RejectedError, Retry, Snooze, TaskState } from "ddq";
+import { Client, DeadLetter, OnConflict, RejectedError, Retry, Snooze, TaskState } from "ddq";
 import { DelayQueueService } from "ddq/v1/delay_queue_service_pb";
 
 const FEATURES = [
-  "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
-  "name-server", "past-delay", "prefetch", "report", "results", "second-signal", "task-state", "tls",
+  "block", "close", "conflicts", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
+  "name-server", "past-delay", "prefetch", "report", "results", "second-signal", "tls",
 ];
 const HOUR_MS = 3_600_000;
 
@@ -91,20 +91,23 @@ async function wait(id, { timeout_ms: timeoutMs, expected }) {
   if (text !== expected) throw new Error(`the result is ${text}`);
 }
 
-async function answer({ type: op, id, payload, key, delay_ms: delayMs, options }) {
+async function answer({ type: op, id, payload, key, delay_ms: delayMs, on_conflict, options }) {
   if (op === "inspect") return inspect();
-  const { generate_id, headers, key_limit: keyLimit, report_state } = options ?? {};
+  const { generate_id, headers, key_limit: keyLimit, call } = options ?? {};
   const task = { id: generate_id ? undefined : id, payload, delayMs, headers, key, keyLimit };
+  task.onConflict = OnConflict[on_conflict];
   try {
     let enqueued;
     if (op === "cancel") await client.cancel(topic, id);
     else if (op === "call") await wait(id, options);
+    else if (call === "batch") [{ result: enqueued }] = await client.enqueueBatch(topic, [task]);
     else enqueued = await client.enqueue(topic, task);
-    const task_state = report_state ? TaskState[enqueued.state] : undefined;
-    emit("result", { op, id, outcome: "ok", task_state });
+    emit("result", { op, id, outcome: "ok", created: call && enqueued.created });
   } catch (error) {
     const isDefinite = [RejectedError, TypeError, RangeError].some((kind) => error instanceof kind);
-    const outcome = isDefinite || op === "call" ? "failed" : "unknown";
+    // The cancel of a running task has an effect: no further attempt starts.
+    const isLastRun = op === "cancel" && error.reason === "TASK_LEASED";
+    const outcome = (isDefinite && !isLastRun) || op === "call" ? "failed" : "unknown";
     emit("result", { op, id, outcome, error: String(error) });
   }
 }
