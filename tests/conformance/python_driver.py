@@ -13,14 +13,14 @@ from datetime import timedelta
 from typing import Any
 
 from chaos.application.driver.lines import emit, requests
-from ddq.client import Access, Client
-from ddq.errors import DdqError, OutcomeUnknown
+from ddq.client import Access, Client, Enqueued, NewTask, OnConflict
+from ddq.errors import DdqError, OutcomeUnknown, TaskLeased
 from ddq.worker import DeadLetter, Job, Retry, Snooze, Worker
 
 TOPIC = os.environ.get("TOPIC", "application")
 FEATURES = [
-    "block", "close", "crash", "delay", "errors", "exit", "hang", "headers", "key-limit", "lease",
-    "name-server", "past-delay", "report", "results", "second-signal", "task-state", "tls",
+    "block", "close", "conflicts", "crash", "delay", "errors", "exit", "hang", "headers",
+    "key-limit", "lease", "name-server", "past-delay", "report", "results", "second-signal", "tls",
 ]  # fmt: skip
 HOUR_MS = 3_600_000
 
@@ -115,6 +115,22 @@ async def work(client: Client) -> None:
     watching.cancel()
 
 
+async def enqueue(client: Client, request: dict[str, Any], options: dict[str, Any]) -> Enqueued:
+    task_id = None if options.get("generate_id") else request["id"]
+    fields = {
+        "payload": request["payload"].encode(),
+        "delay": timedelta(milliseconds=request["delay_ms"]),
+        "headers": options.get("headers") or {},
+        "key": request.get("key"),
+        "key_limit": options.get("key_limit"),
+        "on_conflict": OnConflict[request.get("on_conflict") or "FAIL"],
+    }
+    if options.get("call") == "batch":
+        (result,) = await client.enqueue_batch(TOPIC, [NewTask(id=task_id, **fields)])
+        return result.unwrap()
+    return await client.enqueue(TOPIC, task_id=task_id, **fields)
+
+
 async def answer(client: Client, request: dict[str, Any]) -> None:
     line = {"op": request["type"], "id": request["id"]}
     options = request.get("options", {})
@@ -127,19 +143,13 @@ async def answer(client: Client, request: dict[str, Any]) -> None:
                 emit("result", **line, outcome="failed", error=f"the result is {data!r}")
                 return
         else:
-            enqueued = await client.enqueue(
-                TOPIC,
-                request["payload"].encode(),
-                task_id=None if options.get("generate_id") else request["id"],
-                delay=timedelta(milliseconds=request["delay_ms"]),
-                headers=options.get("headers"),
-                key=request.get("key"),
-                key_limit=options.get("key_limit"),
-            )
-            if options.get("report_state"):
-                line["task_state"] = enqueued.state.name
+            enqueued = await enqueue(client, request, options)
+            if "call" in options:
+                line["created"] = enqueued.created
     except DdqError as error:
-        outcome = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
+        # The cancel of a running task has an effect: no further attempt starts.
+        is_last_run = request["type"] == "cancel" and isinstance(error, TaskLeased)
+        outcome = "unknown" if is_last_run or isinstance(error, OutcomeUnknown) else "failed"
         emit("result", **line, outcome=outcome, error=f"{error.reason}: {error}")
     except ValueError as error:
         emit("result", **line, outcome="failed", error=str(error))

@@ -4,6 +4,7 @@ import inspect
 
 from tests.conformance.situations import (
     access,
+    cancels,
     connections,
     crashes,
     handlers,
@@ -27,6 +28,7 @@ SITUATIONS = {
         connections,
         leases,
         stopping,
+        cancels,
         access,
         presence,
         prefetch,

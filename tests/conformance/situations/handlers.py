@@ -43,30 +43,6 @@ async def basics(t: Trial) -> None:
     require("TASK_ID_CONFLICT" in error, f"the error does not name its reason: {error}")
 
 
-async def finished_id(t: Trial) -> None:
-    """An enqueue of a finished id schedules nothing, and the caller gets the task's state."""
-    t.needs("task-state")
-    await t.set_up(default_retry_policy=ONCE)
-    producer, _ = await asyncio.gather(t.start("producer"), t.start("worker"))
-    for state, orders, delay_ms in (
-        (TaskState.SCHEDULED, payload(), LATER_MS),
-        (TaskState.CANCELLED, payload(), LATER_MS),
-        (TaskState.SUCCEEDED, payload(), 0),
-        (TaskState.DEAD, payload(failures=1), 0),
-    ):
-        task_id = state.name.lower()
-        request = t.enqueue(task_id, orders, delay_ms=delay_ms, options={"report_state": True})
-        producer.send(request)
-        await t.outcome(Result, task_id, "ok")
-        if state is TaskState.CANCELLED:
-            await t.admin.cancel(t.topic, task_id)
-        await t.reaches(task_id, state)
-        producer.send(request)
-        await t.outcome(Result, task_id, "ok", 2)
-        seen = t.lines(Result, task_id)[1].task_state
-        require(seen == state.name, f"the enqueue of a {state.name} id reported the state {seen!r}")
-
-
 async def max_run(t: Trial) -> None:
     """A handler is stopped after the topic's max_run, and its task is not acked."""
     await t.set_up(max_run=timedelta(seconds=2), default_retry_policy=ONCE)
