@@ -98,7 +98,8 @@ class OnConflict(IntEnum):
     """What an enqueue does if a task with its id already exists.
 
     Attributes:
-        FAIL: raise TaskIdConflict, unless the existing task has the same content.
+        FAIL: raise TaskIdConflict, unless the existing task has the same content and is pending or
+            has succeeded. The id of a cancelled, dead or purged task always raises.
         RETURN_EXISTING: keep the existing task and return it.
         REPLACE_IF_SCHEDULED: replace the existing task if it is scheduled; otherwise raise.
         REPLACE_IF_FINISHED: replace the existing task if it is finished or dead; otherwise raise.
@@ -170,6 +171,7 @@ class NewTask(NamedTuple):
         digest: over the content as it was sent.
         debounce_limit_ms: how long debouncing may postpone the task in all; 0 for no limit.
         options: packed by ddq/store/schema/options.py; empty for none.
+        expected_functions: if not empty, a call of any other function is not replaced.
     """
 
     id: str
@@ -182,6 +184,7 @@ class NewTask(NamedTuple):
     expected_revision: int | None = None
     debounce_limit_ms: int = 0
     options: bytes = b""
+    expected_functions: tuple[str, ...] = ()
 
 
 class Task(NamedTuple):
@@ -192,6 +195,8 @@ class Task(NamedTuple):
         options: as in NewTask.
         deadline_ms: 0 for none.
         result: None where it was not asked for or was not kept.
+        cancel_requested: the task was cancelled during an attempt, and gets no other.
+        first_due_ms: the due time that the task was created with; 0 if that is ``due_ms``.
     """
 
     topic: str
@@ -218,6 +223,8 @@ class Task(NamedTuple):
     has_successor: bool = False
     result_status: ResultStatus = ResultStatus.NONE
     result: bytes | None = None
+    cancel_requested: bool = False
+    first_due_ms: int = 0
 
     @property
     def drop_cause(self) -> DropCause | None:

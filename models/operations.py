@@ -62,6 +62,7 @@ class Enqueue:
     expire_after_ms: int = 0  # 0 means that the task has no deadline
     key: str = ""
     key_limit: int = 0  # 0 means no limit; a limit needs a key
+    expected_functions: tuple[str, ...] = ()  # only with a mode that replaces; see calls.py
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,10 +161,12 @@ class Snooze:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Cancels a scheduled or ready task. With ``revoke``, it cancels a leased task too."""
+    """Cancels a task. A leased task's attempt goes on as its last, unless ``revoke`` ends it."""
 
     id: str
     revoke: bool = False
+    expected_revision: int | None = None
+    expected_functions: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +185,7 @@ class Reschedule:
     id: str
     when: When
     expected_revision: int | None = None
+    expected_functions: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

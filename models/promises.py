@@ -57,8 +57,8 @@ PROMISES: tuple[Promise, ...] = (
     Promise(
         "G4",
         "cancel is final",
-        "After a cancel was confirmed that incarnation is never delivered; 'too late' and 'not "
-        "found' are true when said.",
+        "After a cancel was confirmed, or answered with 'leased', that incarnation gets no new "
+        "lease and no next run; 'too late' and 'not found' are true when said.",
         Scope.LINEAGE,
     ),
     Promise(

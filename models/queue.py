@@ -14,6 +14,7 @@ The states of a task:
         +---- nack or expired lease, after a backoff -------+--no attempts left--> DEAD
 
 CANCELLED is reached from SCHEDULED and READY, and from LEASED when the caller revokes the lease.
+Any other cancel *marks* a LEASED task: unless an ack ends that lease, the task becomes CANCELLED.
 A lease that no server has sent is refunded: the task is SCHEDULED again without using an attempt.
 A SCHEDULED or READY task becomes DEAD at its deadline, if it has one.
 A task is *held* while it is SCHEDULED, READY, LEASED or DEAD, and any held task can be PURGED.
@@ -33,6 +34,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from models.calls import function_of, is_occurrence
 from models.key_limits import WAITING_MS, fill_slots, inherits_turn, is_waiting
 from models.operations import (
     HELD,
@@ -106,7 +108,8 @@ class Task(NamedTuple):
     ``at_ms`` is the task's score in the sorted set of its state: the due time while it waits, the
     lease expiry while it is leased, and otherwise the time at which it finished or died. A task
     that a debounce creates overdue has the time of that debounce until it is promoted.
-    key_limits.py defines the score of a READY task with a key limit.
+    key_limits.py defines the score of a READY task with a key limit. A finished occurrence has at
+    least its first due time, so that its tombstone outlasts the enqueues that would bring it back.
     """
 
     id: str
@@ -138,6 +141,8 @@ class Task(NamedTuple):
     keeps_turn: bool = False  # see key_limits.inherits_turn
     result_status: str = "NONE"  # or, once SUCCEEDED, "KEPT" or "DROPPED"
     result: bytes | None = None  # only if KEPT
+    cancel_requested: bool = False  # the mark; only while LEASED
+    first_due_ms: int = 0  # the due time at the task's creation; only while held
 
 
 class Shard(NamedTuple):
@@ -183,7 +188,10 @@ def effective(shard: Shard, task: Task | None) -> Task | None:
     at or below the purge watermark is therefore PURGED, even while it is still in its old index.
     """
     if task is not None and task.state in HELD and task.incarnation <= shard.purge_watermark:
-        return task._replace(state=State.PURGED, deadline_ms=0, successor=None)
+        return task._replace(
+            state=State.PURGED, deadline_ms=0, successor=None, cancel_requested=False,
+            first_due_ms=0,
+        )  # fmt: skip
     return task
 
 
@@ -211,9 +219,12 @@ def move(shard: Shard, task: Task, to: State, at_ms: int, **changes: Any) -> tup
         shard = count(shard, **{before.name.lower(): -1})
     shard = count(shard, **{to.name.lower(): 1})
     if to not in HELD:
+        if is_occurrence(task.content):
+            task = task._replace(at_ms=max(at_ms, task.first_due_ms))
         task = task._replace(
-            last_error="", expire_after_ms=0, deadline_ms=0, key="", origin=0, key_limit=0
-        )
+            last_error="", expire_after_ms=0, deadline_ms=0, key="", origin=0, key_limit=0,
+            cancel_requested=False, first_due_ms=0,
+        )  # fmt: skip
     if to not in HELD or task.settled[1] != "snoozed":
         task = task._replace(snooze_reason="")
     return shard._replace(tasks={**shard.tasks, task.id: task}), task
@@ -289,6 +300,16 @@ def refuse(
     return remember(shard, f"refused {kind}", context, result, task_id), result
 
 
+def wrong_function(task: Task | None, expected: tuple[str, ...]) -> str:
+    """Return the status that refuses to touch a call of an unexpected function, or else ""."""
+    if not expected or task is None or task.state not in HELD:
+        return ""
+    for content in (task.content, task.successor.op.content if task.successor else b""):
+        if (name := function_of(content)) not in {None, *expected}:
+            return f"WRONG_FUNCTION {name}"
+    return ""
+
+
 def due_ms(when: When, now_ms: int) -> int:
     """Return the requested due time, or now if that time is in the past."""
     return max(when.value_ms, now_ms) if when.absolute else now_ms + when.value_ms
@@ -334,11 +355,18 @@ def end_attempt(
 ) -> tuple[Shard, Task]:
     """Ends an attempt without success: SCHEDULED again, or DEAD when no attempt is left."""
     shard = count_event(shard, "failed_attempts")
+    if task.cancel_requested:
+        return end_as_cancelled(shard, task, now_ms)
     if dead or task.attempt >= task.policy.max_attempts:
         return move(count_event(shard, "dead_lettered"), task, State.DEAD, now_ms, token=b"")
     if delay_ms is None:
         delay_ms = backoff_ms(task.policy, task.attempt, random)
     return move(shard, task, State.SCHEDULED, now_ms + delay_ms, due_ms=now_ms + delay_ms)
+
+
+def end_as_cancelled(shard: Shard, task: Task, now_ms: int, **changes: Any) -> tuple[Shard, Task]:
+    """Ends the lease of a marked task in any way but an ack (G4). DEAD could be redriven."""
+    return move(shard, task, State.CANCELLED, now_ms, token=b"", **changes)
 
 
 def end_as_purged(shard: Shard, task: Task, now_ms: int) -> Shard:
@@ -365,35 +393,29 @@ def skip_purged(shard: Shard, task: Task, now_ms: int) -> tuple[Shard, Task | No
 def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]:
     """Create a task. If the id is taken, ``on_conflict`` decides.
 
-    By default, an enqueue with the same content is a retry, and returns the existing task.
+    By default, an enqueue with the same content is a retry, and returns the existing task. If that
+    task has not succeeded and will not run, the enqueue is rejected as STOPPED.
     """
     replacing = op.on_conflict not in {"fail", "existing"}
     task = effective(shard, shard.tasks.get(op.id))
     if replacing and (done := recall(shard, "replace", context, op.id)):
         return shard, done
     if task is not None and not replacing:
-        same = op.content == task.content or op.on_conflict == "existing"
-        return shard, ("EXISTS" if same else "CONFLICT", *_identity(task))
+        return shard, (_status_of_taken_id(task, op), *_identity(task))
+    if op.expected_functions and (said := recall(shard, "refused replace", context, op.id)):
+        return shard, (said[0], 0, 0, 0, 0)
+    if status := wrong_function(task, op.expected_functions):
+        return refuse(shard, "replace", context, op.id, (status, 0, 0))[0], (status, 0, 0, 0, 0)
     if task is not None:
-        if op.expected_revision not in (None, task.revision):
-            return shard, ("REVISION", *_identity(task))
-        finished = task.state >= State.SUCCEEDED
-        wanted = {
-            "replace_finished": finished,
-            "replace_scheduled": task.state == State.SCHEDULED,
-            "debounce": task.state != State.LEASED,
-            "debounce_or_follow": True,
-        }
-        if not wanted[op.on_conflict]:
-            return shard, ("FINISHED" if finished else task.state.name, *_identity(task))
+        if status := _status_against_replacing(task, op):
+            return shard, (status, *_identity(task))
         if task.state == State.LEASED:
             return _follow(shard, task, op, context)
     bound = shard.settings.max_tasks
     held = sum(shard.counts.get(state.name.lower(), 0) for state in HELD)
     takes_room = task is None or shard.tasks[op.id].state not in HELD
-    if bound and held >= bound and takes_room:
-        return shard, ("FULL", 0, 0, 0, 0)
-    if _exceeds_max_bytes(shard, op, [t for t in shard.tasks.values() if t.id != op.id]):
+    others = [each for each in shard.tasks.values() if each.id != op.id]
+    if (bound and held >= bound and takes_room) or _exceeds_max_bytes(shard, op, others):
         return shard, ("FULL", 0, 0, 0, 0)
     if task is None and replacing and op.expected_revision is not None:
         return shard, ("REVISION", 0, 0, 0, 0)
@@ -404,13 +426,39 @@ def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]
     if task is not None:
         shard = _make_room(shard, shard.tasks[op.id], context)
     shard, new = _create(shard, op, due, since_ms)
-    new = new._replace(due_ms=_kept_due_ms(task, new, op.limit_ms, context.now_ms))
+    due = _kept_due_ms(task, new, op.limit_ms, context.now_ms)
+    new = new._replace(due_ms=due, first_due_ms=due)
     new = new._replace(keeps_turn=inherits_turn(task, new, context.now_ms))
     shard = shard._replace(tasks={**shard.tasks, new.id: new})
     result = ("CREATED", *_identity(new))
     if replacing:
         shard = remember(shard, "replace", context, result, op.id)
     return shard, result
+
+
+def _status_of_taken_id(task: Task, op: Enqueue) -> str:
+    """Return the status of an enqueue that finds a task under its id, and does not replace it."""
+    if op.on_conflict == "existing":
+        return "EXISTS"
+    if op.content != task.content:
+        return "CONFLICT"
+    return "STOPPED" if task.state > State.SUCCEEDED or task.cancel_requested else "EXISTS"
+
+
+def _status_against_replacing(task: Task, op: Enqueue) -> str:
+    """Return the status that says why an enqueue may not replace a task, or "" if it may."""
+    if op.expected_revision not in (None, task.revision):
+        return "REVISION"
+    finished = task.state >= State.SUCCEEDED
+    wanted = {
+        "replace_finished": finished,
+        "replace_scheduled": task.state == State.SCHEDULED,
+        "debounce": task.state != State.LEASED,
+        "debounce_or_follow": True,
+    }
+    if wanted[op.on_conflict]:
+        return ""
+    return "FINISHED" if finished else task.state.name
 
 
 def _follow(shard: Shard, task: Task, op: Enqueue, context: Context) -> tuple[Shard, Result]:
@@ -430,6 +478,13 @@ def _follow(shard: Shard, task: Task, op: Enqueue, context: Context) -> tuple[Sh
 def _unfollow(shard: Shard, task: Task) -> tuple[Shard, Task]:
     """Removes the successor of a leased task."""
     return move(shard, task, State.LEASED, task.at_ms, successor=None)
+
+
+def _mark(shard: Shard, task: Task) -> tuple[Shard, Task]:
+    """Makes the attempt of a leased task its last."""
+    if task.cancel_requested:
+        return shard, task
+    return move(shard, task, State.LEASED, task.at_ms, cancel_requested=True)
 
 
 def schedule_successor(shard: Shard, successor: Successor | None, context: Context) -> Shard:
@@ -464,7 +519,7 @@ def _create(
     shard = count(shard._replace(sequence=shard.sequence + 1), enqueued=1, scheduled=1)
     new = Task(
         op.id, op.content, op.policy, State.SCHEDULED, shard.sequence, shard.sequence, due, due,
-        created_ms=since_ms, expire_after_ms=op.expire_after_ms,
+        created_ms=since_ms, first_due_ms=due, expire_after_ms=op.expire_after_ms,
         deadline_ms=deadline_ms(op.expire_after_ms, op.when, due),
         key=op.key, origin=(origin or shard.sequence) if op.key else 0, key_limit=op.key_limit,
     )  # fmt: skip
@@ -528,7 +583,8 @@ def _make_room(shard: Shard, task: Task, context: Context) -> Shard:
 def cancel(shard: Shard, op: Cancel, context: Context) -> tuple[Shard, Result]:
     """Cancel a scheduled or ready task, or a leased task if the caller revokes the lease.
 
-    A rejection says why the cancel is too late. A successor is removed even if the lease stays.
+    A rejection says why the cancel is too late. If the lease stays, the task is marked and its
+    successor is removed.
     """
     task = effective(shard, shard.tasks.get(op.id))
     if done := recall(shard, "cancel", context, op.id):
@@ -542,18 +598,21 @@ def cancel(shard: Shard, op: Cancel, context: Context) -> tuple[Shard, Result]:
         if task.cancelled_by == context.request_id:
             return shard, result
         return refuse(shard, "cancel", context, op.id, result)
-    if task.state > State.LEASED:
-        result = ("FINISHED", task.revision, task.incarnation)
-        return refuse(shard, "cancel", context, op.id, result)
+    status = wrong_function(task, op.expected_functions)
+    if not status and task.state > State.LEASED:
+        status = "FINISHED"
+    elif not status and op.expected_revision not in (None, task.revision):
+        status = "REVISION"
+    if status:
+        return refuse(shard, "cancel", context, op.id, (status, task.revision, task.incarnation))
+    status = "UNFOLLOWED" if task.successor else "LEASED"
     if task.successor:
         shard, task = _unfollow(shard, task)
-        if not op.revoke:
-            result = ("UNFOLLOWED", task.revision, task.incarnation)
-            until_ms = context.now_ms + shard.settings.retention_ms
-            return remember(shard, "refused cancel", context, result, op.id, until_ms), result
     if task.state == State.LEASED and not op.revoke:
-        result = ("LEASED", task.revision, task.incarnation)
-        return refuse(shard, "cancel", context, op.id, result)
+        shard, task = _mark(shard, task)
+        result = (status, task.revision, task.incarnation)
+        until_ms = context.now_ms + shard.settings.retention_ms
+        return remember(shard, "refused cancel", context, result, op.id, until_ms), result
     shard, task = move(
         shard, task, State.CANCELLED, context.now_ms,
         token=b"", settled=(b"", ""), cancelled_by=context.request_id,
@@ -582,6 +641,7 @@ def cancel_by_key(shard: Shard, op: CancelByKey, context: Context) -> tuple[Shar
         if task.key != op.key or task.origin > watermark:
             continue
         if task.state == State.LEASED and not op.revoke:
+            shard, _ = _mark(shard, task)
             running += 1
         else:
             shard, _ = move(
@@ -604,7 +664,8 @@ def reschedule(shard: Shard, op: Reschedule, context: Context) -> tuple[Shard, R
     task = effective(shard, shard.tasks.get(op.id))
     if task is None:
         return refuse(shard, "reschedule", context, op.id, ("NOT_FOUND", 0, 0))
-    status = ""
+    if status := wrong_function(task, op.expected_functions):
+        return refuse(shard, "reschedule", context, op.id, (status, task.revision, task.due_ms))
     if task.state > State.LEASED:
         status = "FINISHED"
     elif task.state == State.LEASED:
@@ -749,6 +810,8 @@ def offers_of(shard: Shard, token: bytes) -> tuple[int, int]:
 
 def refund(shard: Shard, task: Task, now_ms: int) -> tuple[Shard, Task]:
     """Gives back the attempt of a lease that no server has sent; the task is due at once."""
+    if task.cancel_requested:
+        return end_as_cancelled(shard, task, now_ms, attempt=task.attempt - 1)
     return move(
         shard, task, State.SCHEDULED, now_ms, due_ms=now_ms, attempt=task.attempt - 1, token=b""
     )
@@ -823,7 +886,7 @@ def _settle(
     return schedule_successor(shard, task.successor, context), result
 
 
-def _settled(shard: Shard, kind: str, op: Ack | Nack | Release | Snooze) -> Any:
+def _settled(shard: Shard, kind: str, op: Ack | Nack | Release | RunAgain | Snooze) -> Any:
     """The result that _settle has kept for this request; None if there is none."""
     return recall(shard, kind, Context(0, op.token.hex(), 0), op.id)
 
@@ -858,15 +921,25 @@ def ack(shard: Shard, op: Ack, context: Context) -> tuple[Shard, Result]:
 
 
 def run_again(shard: Shard, op: RunAgain, context: Context) -> tuple[Shard, Result]:
-    """Ack the attempt and create the next run atomically. The token identifies a retry."""
+    """Ack the attempt and create the next run atomically. The token identifies a retry.
+
+    A marked task has no next run: the reply is CANCELLED, its revision and its incarnation.
+    """
     by_token = context._replace(request_id=op.token.hex())
     if done := recall(shard, "next", by_token, op.id):
         return shard, ("OK", *done)
+    if done := _settled(shard, "last", op):
+        return shard, done
     task = effective(shard, shard.tasks.get(op.id))
     if task is None:
         return shard, ("NOT_FOUND", 0, 0)
+    if task.settled == (op.token, "last"):
+        return shard, ("CANCELLED", task.revision, task.incarnation)
     if not op.token or task.token != op.token or task.state > State.LEASED:
         return shard, ("LEASE_LOST", 0, 0)
+    if task.cancel_requested:
+        shard, task = end_as_cancelled(shard, task, context.now_ms, settled=(op.token, "last"))
+        return _settle(shard, "last", task, context, ("CANCELLED", task.revision, task.incarnation))
     content = task.content if op.content is None else op.content
     due = due_ms(op.when, context.now_ms)
     shard, _ = move(shard, task, State.SUCCEEDED, context.now_ms)
@@ -880,7 +953,7 @@ def run_again(shard: Shard, op: RunAgain, context: Context) -> tuple[Shard, Resu
 
 
 def nack(shard: Shard, op: Nack, context: Context) -> tuple[Shard, Result]:
-    """Ends the attempt without success: SCHEDULED after a backoff, or DEAD."""
+    """Ends the attempt without success: SCHEDULED after a backoff, DEAD or CANCELLED."""
     if done := _settled(shard, "nack", op):
         return shard, done
     task = effective(shard, shard.tasks.get(op.id))
@@ -896,6 +969,11 @@ def nack(shard: Shard, op: Nack, context: Context) -> tuple[Shard, Result]:
             shard, task, context.now_ms, delay_ms=op.delay_ms, dead=dead, random=op.random
         )
         return _settle(shard, "nack", task, context, ("OK", task.state, task.revision, task.due_ms))
+    if task.state == State.CANCELLED and task.settled in {
+        (op.token, "retried"),
+        (op.token, "dead"),
+    }:
+        return shard, ("OK", State.CANCELLED, task.revision, task.due_ms)
     if task.settled == (op.token, "retried"):
         return shard, ("OK", State.SCHEDULED, task.revision, task.due_ms)
     if task.settled == (op.token, "dead"):
@@ -923,22 +1001,31 @@ def release(shard: Shard, op: Release, context: Context) -> tuple[Shard, Result]
     if task is None:
         return shard, ("NOT_FOUND", 0)
     if task.state == State.LEASED and task.token == op.token:
-        shard, task = move(
-            shard, task, State.READY, task.due_ms,
-            attempt=task.attempt - 1, token=b"", settled=(op.token, "released"),
-        )  # fmt: skip
+        task = task._replace(attempt=task.attempt - 1, settled=(op.token, "released"))
+        if task.cancel_requested:
+            shard, task = end_as_cancelled(shard, task, context.now_ms)
+        else:
+            shard, task = move(shard, task, State.READY, task.due_ms, token=b"")
         return _settle(shard, "release", task, context, ("OK", task.revision))
     return shard, ("OK" if task.settled == (op.token, "released") else "LEASE_LOST", task.revision)
 
 
 def snooze(shard: Shard, op: Snooze, context: Context) -> tuple[Shard, Result]:
-    """Makes the task SCHEDULED again after the delay; the attempt does not count."""
+    """Makes the task SCHEDULED again after the delay; the attempt does not count.
+
+    The reply for a marked task has the due time 0.
+    """
     if done := _settled(shard, "snooze", op):
         return shard, done
     task = effective(shard, shard.tasks.get(op.id))
     if task is None:
         return shard, ("NOT_FOUND", 0, 0)
     if task.state == State.LEASED and task.token == op.token:
+        if task.cancel_requested:
+            shard, task = end_as_cancelled(
+                shard, task, context.now_ms, attempt=task.attempt - 1, settled=(op.token, "snoozed")
+            )
+            return _settle(shard, "snooze", task, context, ("OK", task.revision, 0))
         if task.snoozes >= op.limit:
             return shard, ("SNOOZED_OUT", task.revision, 0)
         due = context.now_ms + op.delay_ms
@@ -949,7 +1036,7 @@ def snooze(shard: Shard, op: Snooze, context: Context) -> tuple[Shard, Result]:
         )  # fmt: skip
         return _settle(shard, "snooze", task, context, ("OK", task.revision, due))
     if task.settled == (op.token, "snoozed"):
-        return shard, ("OK", task.revision, task.due_ms)
+        return shard, ("OK", task.revision, 0 if task.state == State.CANCELLED else task.due_ms)
     return shard, ("LEASE_LOST", task.revision, 0)
 
 
@@ -988,6 +1075,7 @@ def _view(task: Task) -> Result:
     return (
         task.id, task.state, task.revision, task.incarnation, task.promotion, task.attempt,
         task.run, task.due_ms, task.last_error, task.deadline_ms, task.successor is not None,
+        task.cancel_requested, 0 if task.first_due_ms == task.due_ms else task.first_due_ms,
     )  # fmt: skip
 
 

@@ -177,6 +177,7 @@ cdef object task_of(Reader spec, bytes topic_part, int64_t now_ms):
         None,
         0,
         options,
+        (),
     ))
 
 

@@ -214,7 +214,7 @@ cdef bytes leased_task(
     (
         _, id, state, revision, incarnation, promotion, attempt, run, due_ms, updated_ms,
         last_error, snoozes, created_ms, lease_expiry_ms, headers, _, payload, payload_size_bytes,
-        block, deadline_ms, _, _, _, _,
+        block, deadline_ms, _, _, _, _, _, _,
     ) = <tuple>task
     cdef bytes options = option_fields(block) if block else b""
     # Only a damaged record has a longer token.

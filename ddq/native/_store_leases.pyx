@@ -61,7 +61,8 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
     cdef bytes packed, record, state, options, packed_policy, last_policy = None
     cdef const uint8_t* at
     cdef const uint8_t* end
-    cdef uint64_t created_ms, deadline_ms
+    cdef uint64_t created_ms, deadline_ms, first_due_ms
+    cdef bint is_marked
     cdef int own_number, position
     cdef Py_ssize_t head, headers_size, size
     policy = None
@@ -77,6 +78,7 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
             continue
         at += STATE_HEAD_BYTES
         for position in range(4):
+            is_marked = at < end and at[0]  # by the last of the texts
             if at < end:
                 at += 1 + at[0]
         deadline_ms = number(at + 6, 8) if end - at == 14 and not number(at + 2, 4) else 0
@@ -86,13 +88,15 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
             continue
 
         at = <const uint8_t*>PyBytes_AS_STRING(record)
-        head, created_ms, options, packed_policy = COMPACT_HEAD_BYTES, 0, b"", b""
+        head, created_ms, first_due_ms, options, packed_policy = COMPACT_HEAD_BYTES, 0, 0, b"", b""
         if at[0] == WITH_OPTIONS and size >= OPTIONS_HEAD_BYTES:
             created_ms, packed_policy = number(at + 9, 8), at[25 : 25 + POLICY_BYTES]
+            first_due_ms = number(at + 17, 8)
             head = OPTIONS_HEAD_BYTES + number(at + OPTIONS_HEAD_BYTES - 2, 2)
             options = record[OPTIONS_HEAD_BYTES:head]
         elif at[0] >= COMPACT:
             created_ms = number(at + 1, 5) | <uint64_t>(at[11] >> 4) << 40
+            first_due_ms = created_ms + number(at + 12, 5)
             own_number = at[0] % HAS_HEADERS
             if own_number == OWN_POLICY:
                 head += POLICY_BYTES
@@ -144,6 +148,8 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
             at[STATE_HEAD_BYTES - 1] == FOLLOWED,
             NO_RESULT,
             None,
+            is_marked,
+            0 if first_due_ms == number(at + 30, 8) else first_due_ms,
         ))
         leases.append(new(Leased, (task, token, expiry_ms, receipt, max_run_ms, is_limited)))
     return leases

@@ -35,7 +35,7 @@ from chaos.simulation.defences.sites import Explanation, Site
 from chaos.simulation.store.engine import DATABASES_COUNT, Engine
 from ddq.store.runtime.embedded import EmbeddedStore
 from ddq.store.schema.scripts import PRELUDE, load_scripts, script_texts
-from models import key_limits, queue, results
+from models import calls, key_limits, queue, results
 from models import operations as ops
 from tests import profiles
 from tests.stateful import dump, machine
@@ -46,7 +46,7 @@ from tests.stateful.result_machine import ResultMachine
 from tests.stateful.simulate import SAFE_SCENARIOS, simulate
 
 HITS_KEY = "test:hits"
-MODEL_FILES = frozenset(inspect.getfile(module) for module in (queue, key_limits, results))
+MODEL_FILES = frozenset(inspect.getfile(module) for module in (queue, calls, key_limits, results))
 _HIT_LUA = (
     "local HITS = {}\nlocal function HIT(at) if not HITS[at] then HITS[at] = true "
     f"redis.call('HINCRBY', '{HITS_KEY}', at, 1) end end\n"
@@ -93,6 +93,7 @@ EXPLANATIONS: tuple[Explanation, ...] = (
             "if policy < 63 and #control.policies <",
             "if #record ~= 8 * how_many",
             "if numbers[i] > MAX_MS",
+            "if not status or (status ==",
         )
     ),
     *(
@@ -154,17 +155,18 @@ EXPLANATIONS: tuple[Explanation, ...] = (
 )
 
 STATUSES: Mapping[type, str] = {
-    ops.Enqueue: "CREATED EXISTS CONFLICT SCHEDULED READY LEASED FINISHED REVISION FULL FOLLOWS",
+    ops.Enqueue: "CREATED EXISTS CONFLICT SCHEDULED READY LEASED FINISHED REVISION FULL FOLLOWS "
+    "STOPPED WRONG_FUNCTION",
     ops.Retrieve: "LEASED LAST_ATTEMPT REPEATED",
     ops.Withdraw: "OK AGAIN",
     ops.Ack: "OK LEASE_LOST NOT_FOUND",
-    ops.RunAgain: "OK LEASE_LOST NOT_FOUND",
+    ops.RunAgain: "OK CANCELLED LEASE_LOST NOT_FOUND",
     ops.Nack: "OK LEASE_LOST NOT_FOUND",
     ops.Extend: "OK LEASE_LOST NOT_FOUND",
     ops.Release: "OK LEASE_LOST NOT_FOUND",
     ops.Snooze: "OK SNOOZED_OUT LEASE_LOST NOT_FOUND",
-    ops.Cancel: "CANCELLED ALREADY LEASED FINISHED NOT_FOUND UNFOLLOWED",
-    ops.Reschedule: "OK LEASED FINISHED REVISION NOT_FOUND",
+    ops.Cancel: "CANCELLED ALREADY LEASED FINISHED NOT_FOUND UNFOLLOWED REVISION WRONG_FUNCTION",
+    ops.Reschedule: "OK LEASED FINISHED REVISION NOT_FOUND WRONG_FUNCTION",
     ops.Get: "OK NOT_FOUND",
     ops.List: "OK",
     ops.Redrive: "OK NOT_DEAD NOT_FOUND DONE MORE",
@@ -278,7 +280,7 @@ def labels(operation: ops.Operation, result: tuple[Any, ...]) -> Iterable[str]:
         return result[2] or (("MORE", "DONE")[result[1]],)
     if isinstance(operation, ops.Purge | ops.CancelByKey):
         return (("MORE", "DONE")[result[-1]],)
-    return (result[0] if isinstance(result[0], str) else "OK",)
+    return (result[0].split()[0] if isinstance(result[0], str) else "OK",)
 
 
 # The runs ----------------------------------------------------------------------------------

@@ -170,6 +170,10 @@ def _task_promise(want: Any, have: Any) -> str:
         return "G1 no phantom"
     if want.last_error.startswith("expired") != have.last_error.startswith("expired"):
         return "G15 never stale"
+    if want.cancel_requested != have.cancel_requested:
+        return "G4 cancel is final" if want.cancel_requested else "G2 no loss"
+    if want.state > ops.State.DEAD and want._replace(at_ms=have.at_ms) == have:
+        return "G4 cancel is final"  # The tombstone goes at another time.
     if (want.successor is None) != (have.successor is None):
         return "G2 no loss" if want.successor else "G4 cancel is final"
     if want.state == have.state and is_waiting(want) != is_waiting(have):
@@ -197,6 +201,7 @@ def _task_promise(want: Any, have: Any) -> str:
         ("settled", "G13 idempotent"),
         ("policy", "G10 retry bound"),
         ("due_ms", "G5 never early"),
+        ("first_due_ms", "G5 never early"),
         ("at_ms", "G5 never early"),
     )  # fmt: skip
     for name, promise in checks:

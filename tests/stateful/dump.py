@@ -30,8 +30,18 @@ _WALK = struct.Struct(">QQBB")
 _STATE = struct.Struct(">BBQQIIIQQB")
 _WITH_OPTIONS = struct.Struct(">BQQQ28s16sQQH")
 _EVENTS = ("failed_attempts", "dead_lettered", "expired_tasks", "retention_purged")
-_VERDICTS = {0: "", 1: "acked", 2: "retried", 3: "dead", 4: "released", 5: "snoozed", 6: ""}
+_VERDICTS = {
+    0: "",
+    1: "acked",
+    2: "retried",
+    3: "dead",
+    4: "released",
+    5: "snoozed",
+    6: "",
+    7: "last",
+}
 _FOLLOWED = 6
+_MARK = b"\xff"
 _RESULT_STATUSES = {1: "KEPT", 2: "DROPPED"}
 _SUCCESSOR = b"\1>"
 _INDEXES = {
@@ -166,6 +176,7 @@ def _read_task(task_id: bytes, keys: dict[str, Any]) -> Task:
         incarnation, created_ms, first_due_ms, policy, content = _read_payload(
             record, keys["control"].get(b"policies", b"")
         )
+        options["first_due_ms"] = first_due_ms
         if state_record is None:
             score = keys["tasks"].get(task_id)
             _require(score is not None, "G2 no loss", f"task {name} is in no index")
@@ -212,7 +223,8 @@ def _read_task(task_id: bytes, keys: dict[str, Any]) -> Task:
         run=run,
         token=token,
         settled=(settled, _VERDICTS[verdict]),
-        cancelled_by=cancelled_by.decode(),
+        cancelled_by=cancelled_by.removeprefix(_MARK).decode(),
+        cancel_requested=cancelled_by == _MARK,
         last_error=last_error.decode(),
         snoozes=snoozes,
         successor=_read_successor(task_id, keys) if verdict == _FOLLOWED else None,
@@ -373,7 +385,15 @@ def _check_bytes(number: dict[str, int], tasks: dict[str, Task], counted: int) -
     )
 
 
-_REFUSALS = ("ALREADY", "LEASED", "FINISHED", "REVISION", "NOT_FOUND", "UNFOLLOWED")
+_REFUSALS = (
+    "ALREADY",
+    "LEASED",
+    "FINISHED",
+    "REVISION",
+    "NOT_FOUND",
+    "UNFOLLOWED",
+    "WRONG_FUNCTION",
+)
 
 
 def _read_records(keys: dict[str, Any]) -> dict[tuple[str, str, str], tuple[Any, int]]:
@@ -388,6 +408,9 @@ def _read_records(keys: dict[str, Any]) -> dict[tuple[str, str, str], tuple[Any,
 
 
 def _read_record(kind: str, value: bytes) -> Any:
+    if kind.startswith("refused "):
+        number, *numbers = struct.unpack_from(">QQQ", value)
+        return _REFUSALS[number - 1] + value[24:].decode(), *numbers
     if kind == "expired":
         return int.from_bytes(value[:8], "big"), _name(value[8:]).decode()
     if kind in {"retrieve", "anonymous", "repeat"}:
@@ -412,8 +435,8 @@ def _read_record(kind: str, value: bytes) -> Any:
 
 def _result_of(kind: str, numbers: tuple[int, ...]) -> tuple[Any, ...]:
     """Return a record of numbers as the specification keeps it."""
-    if kind.startswith("refused "):
-        return _REFUSALS[numbers[0] - 1], *numbers[1:]
+    if kind == "last":
+        return "CANCELLED", *numbers
     if kind == "replace" and numbers[0] == numbers[1]:
         return "CREATED", State.SCHEDULED, *numbers
     if kind == "replace":

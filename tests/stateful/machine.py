@@ -78,6 +78,19 @@ LEASE_ENDS = (
     "revoke", "cancel key", "revoke key", "purge",
 )  # fmt: skip
 """What can happen to a lease or its successor."""
+MARKED_ENDS = (*LEASE_ENDS, "result", "snooze limit")
+CALL = b'{"function":"f","arguments":{}}'
+OCCURRENCE = b'{"function":"o","arguments":{},"occurrence":"2027-01-04T09:00:00Z"}'
+PAYLOADS = (
+    CALL, b'{"function":"g","arguments":{}}', b'{"function":"ff",  "a":1}', OCCURRENCE,
+    b'{"a": 1, "function": "g"}', b'{ "function":"f"}', b'{"function":"h",', b'{"function":7}',
+    b'["function"]', b'{"function":"\\"\xc3\xa9",\n"a":1}', b"one",
+)  # fmt: skip
+"""Calls as an App and as others write them, and what is no call. Their first 16 bytes differ."""
+FUNCTIONS = (("f", "f@series"), ("f", "g"), ('"é',), ())
+STAGES = ("scheduled", "ready", "leased", "followed", "dead", "cancelled")
+GUARDED = ("cancel", "revoke", "reschedule", "replace_scheduled", "replace_finished", FOLLOW)
+EARLY_ENDS = ("cancel", "cancel key", "ack", "delete", "purge")
 
 
 class QueueMachine(RuleBasedStateMachine):
@@ -115,7 +128,7 @@ class QueueMachine(RuleBasedStateMachine):
 
     def kept_content(self, content: bytes) -> bytes:
         """What a tombstone keeps of a content."""
-        return content
+        return content[:16]
 
     def alike(self, op: Any, answer: ops.Response, expected: ops.Response) -> bool:
         """Whether an answer is the expected one."""
@@ -689,8 +702,112 @@ class QueueMachine(RuleBasedStateMachine):
             "cancel key": ops.CancelByKey("k"),
             "revoke key": ops.CancelByKey("k", revoke=True),
             "purge": ops.Purge(5),
+            "result": ops.Ack(*lease, b"result"),
+            "snooze limit": ops.Snooze(*lease, limit=0),
         }
         return named.get(end) or end(*lease)
+
+    # Cancels during a run ------------------------------------------------------------------
+
+    @rule(
+        task_id=IDS, by_key=st.booleans(), attempts=st.sampled_from([1, 2]),
+        successor=st.sampled_from(["", "", "before", "after", "removed"]),
+        ends=st.lists(st.sampled_from(MARKED_ENDS), min_size=3, max_size=3, unique=True),
+    )  # fmt: skip
+    def marked_lease_ends(
+        self, task_id: str, by_key: bool, attempts: int, successor: str, ends: list[Any]
+    ) -> None:
+        """A leased task is cancelled and its lease ends; both are retried, also on a newer task."""
+        task = ops.Enqueue(task_id, b"one", policy=ops.Policy(attempts), key="k")
+        follow = ops.Enqueue(task_id, b"two", on_conflict=FOLLOW, key="k0")
+        cancel = ops.CancelByKey("k") if by_key else ops.Cancel(task_id)
+        for end in ends:
+            self._renew(task_id, policy=task.policy, key=task.key)
+            self.retrieve_some(4, 1_000)
+            if successor == "before":
+                self.ask(follow, request_id=self._request_id("new"))
+            cancel_id = self._request_id("new")
+            self.ask(cancel, request_id=cancel_id)
+            self.ask(task)
+            if successor in {"after", "removed"}:
+                self.ask(follow, request_id=self._request_id("new"))
+                self.ask(cancel, request_id=cancel_id)
+            if successor == "removed":
+                self.ask(ops.CancelByKey("k0"), request_id=self._request_id("new"))
+            self.ask(ops.Get(task_id))
+            self.same_state()
+            ending, ending_id = self._ending(task_id, end), self._request_id("new")
+            self.ask(ending, request_id=ending_id)
+            self.same_state()
+            self.ask(ending, request_id=ending_id)
+            self.ask(task)
+            self._make_ready(task_id, key=task.key)
+            self.retrieve_some(4, 1_000)
+            self.ask(cancel, request_id=cancel_id)
+            self.same_state()
+
+    @rule(task_id=IDS, revoke=st.booleans(), request_id=REQUEST_IDS, data=st.data())
+    def cancel_at_revision(
+        self, task_id: str, revoke: bool, request_id: str, data: st.DataObject
+    ) -> None:
+        expected = data.draw(self._revision(task_id))
+        self.ask(ops.Cancel(task_id, revoke, expected), request_id=request_id)
+
+    # Calls of functions --------------------------------------------------------------------
+
+    @rule(
+        task_id=IDS, payload=st.sampled_from(PAYLOADS), stage=st.sampled_from(STAGES),
+        functions=st.sampled_from(FUNCTIONS),
+        hows=st.lists(st.sampled_from(GUARDED), min_size=2, max_size=2, unique=True),
+    )  # fmt: skip
+    def guarded_request_meets(
+        self, task_id: str, payload: bytes, stage: str, functions: tuple[str, ...], hows: list[str]
+    ) -> None:
+        """A request expects functions. Its late copy then meets a call that it expects."""
+        for how in hows:
+            self._lead_to(stage, task_id, payload)
+            op: Any = {
+                "cancel": ops.Cancel(task_id),
+                "revoke": ops.Cancel(task_id, revoke=True),
+                "reschedule": ops.Reschedule(task_id, ops.When(5)),
+            }.get(how) or ops.Enqueue(task_id, b"two", on_conflict=how)
+            op, request_id = replace(op, expected_functions=functions), self._request_id("new")
+            self.ask(op, request_id=request_id)
+            self.same_state()
+            self._lead_to("scheduled", task_id, CALL)
+            self.ask(op, request_id=request_id)
+
+    def _lead_to(self, stage: str, task_id: str, payload: bytes, **options: Any) -> None:
+        """Lead a new task to one of STAGES. If it is followed, the successor has the payload."""
+        self.ask(ops.Cancel(task_id, revoke=True))
+        first = CALL if stage == "followed" else payload
+        self.ask(ops.Enqueue(task_id, first, ops.When(500), on_conflict=FOLLOW, **options))
+        if stage == "cancelled":
+            self.ask(ops.Cancel(task_id))
+        elif stage != "scheduled":
+            self.ask(ops.Reschedule(task_id, ops.When()), request_id=self._request_id("new"))
+            self._promote()
+        if stage in {"leased", "followed", "dead"}:
+            self.retrieve_some(4, 1_000)
+        if stage == "followed":
+            self.ask(ops.Enqueue(task_id, payload, on_conflict=FOLLOW))
+        elif stage == "dead":
+            self.ask(ops.Nack(*self._lease_of(task_id), dead=True))
+
+    @rule(
+        task_id=IDS, payload=st.sampled_from([OCCURRENCE, OCCURRENCE, CALL]),
+        end=st.sampled_from(EARLY_ENDS),
+    )  # fmt: skip
+    def task_ends_early(self, task_id: str, payload: bytes, end: str) -> None:
+        """A task ends before its first due time, and its retention passes from that moment."""
+        stage = {"ack": "leased", "delete": "dead"}.get(end, "scheduled")
+        self._lead_to(stage, task_id, payload, key="k")
+        self.ask(ops.Get(task_id))
+        named = {"ack": ops.Ack(*self._lease_of(task_id)), "delete": ops.DeleteDead(task_id)}
+        self.ask(named.get(end) or self._ending(task_id, end), request_id=self._request_id("new"))
+        self.now_ms += self.spec.settings.retention_ms
+        self.ask(ops.Collect(500))
+        self.ask(ops.Enqueue(task_id, payload, on_conflict="existing"))
 
     # Batches that mix states ---------------------------------------------------------------
 

@@ -55,7 +55,6 @@ _STATUS = {
     "TASK_ID_CONFLICT": "CONFLICT",
     "TASK_READY": "READY",
     "TASK_LEASED": "LEASED",
-    "SUCCESSOR_REMOVED": "UNFOLLOWED",
     "TASK_FINISHED": "FINISHED",
     "TASK_NOT_FOUND": "NOT_FOUND",
     "TASK_NOT_DEAD": "NOT_DEAD",
@@ -209,8 +208,17 @@ Handled = tuple[tuple[Any, ...], int]
 
 
 def _status(error: DdqError) -> str:
-    reason = "SUCCESSOR_REMOVED" if "successor_removed" in error.metadata else error.reason
-    return _STATUS.get(reason, reason)
+    return refusal(error.reason, error.metadata)[0]
+
+
+def refusal(reason: str, metadata: Mapping[str, str]) -> tuple[Any, ...]:
+    """Return an item's error as the specification states it."""
+    if "same_content" in metadata:
+        numbers = (int(metadata[name]) for name in ("revision", "incarnation", "due_ms"))
+        return ("STOPPED", ops.State[metadata["state"]], *numbers)
+    if reason == "WRONG_FUNCTION":
+        return (f"{reason} {metadata['function']}",)
+    return ("UNFOLLOWED" if "successor_removed" in metadata else _STATUS.get(reason, reason),)
 
 
 def _results(outcomes: Sequence[Outcome[Any]], describe: Any) -> Handled:
@@ -222,7 +230,7 @@ def _results(outcomes: Sequence[Outcome[Any]], describe: Any) -> Handled:
             raise outcome.error
         at_ms = outcome.receipt.store_ms
         if outcome.error is not None:
-            results.append((_status(outcome.error),))
+            results.append(refusal(outcome.error.reason, outcome.error.metadata))
         else:
             results.append(describe(outcome.value))
     return tuple(results), at_ms
@@ -253,6 +261,7 @@ def new_task(op: ops.Enqueue) -> NewTask:
         expected_revision=op.expected_revision,
         debounce_limit_ms=op.limit_ms,
         options=pack_options({option: value for option, value in options.items() if value}),
+        expected_functions=op.expected_functions,
     )
 
 
@@ -329,7 +338,14 @@ async def _run_again(real: RealShard, items: Sequence[ops.RunAgain], call: Call)
         content = job_values.Content(op.content, {}, op.content[:16].ljust(16, b"\0"))
     item = job_values.Continuation(op.id, op.token, _schedule(op.when), content)
     outcome = await real.store.jobs.run_again(TOPIC, item, call)
-    return _results([outcome], lambda value: ("OK", value.incarnation, value.due_ms))
+    return _results(
+        [outcome],
+        lambda value: (
+            ("CANCELLED", value.revision, value.incarnation)
+            if value.is_cancelled
+            else ("OK", value.incarnation, value.due_ms)
+        ),
+    )
 
 
 async def _release(real: RealShard, items: Sequence[ops.Release], call: Call) -> Handled:
@@ -367,7 +383,10 @@ async def _nack(real: RealShard, items: Sequence[ops.Nack], call: Call) -> Handl
 
 
 async def _cancel(real: RealShard, items: Sequence[ops.Cancel], call: Call) -> Handled:
-    removals = [job_values.CancelItem(item.id, item.revoke) for item in items]
+    removals = [
+        job_values.CancelItem(item.id, item.revoke, item.expected_revision, item.expected_functions)
+        for item in items
+    ]
     outcomes = await real.store.jobs.remove(TOPIC, removals, call)
     return _results(
         outcomes,
@@ -388,7 +407,7 @@ async def _cancel_by_key(real: RealShard, items: Sequence[ops.CancelByKey], call
 async def _reschedule(real: RealShard, items: Sequence[ops.Reschedule], call: Call) -> Handled:
     (op,) = items
     outcome = await real.store.jobs.reschedule(
-        TOPIC, op.id, _schedule(op.when), op.expected_revision, call
+        TOPIC, op.id, _schedule(op.when), op.expected_revision, call, op.expected_functions
     )
     return _results([outcome], lambda value: ("OK", value.revision, value.at_ms))
 
@@ -397,6 +416,7 @@ def _view(task: Task) -> tuple[Any, ...]:
     return (
         task.id, ops.State(task.state), task.revision, task.incarnation, task.promotion,
         task.attempt, task.run, task.due_ms, task.last_error, task.deadline_ms, task.has_successor,
+        task.cancel_requested, task.first_due_ms,
     )  # fmt: skip
 
 
@@ -553,8 +573,7 @@ _HANDLERS: dict[type, Any] = {
 
 def comparable(request: ops.Request, response: ops.Response) -> ops.Response:
     """The specification's answer with what JobStore does not pass on left out."""
-    refusal = {"CLOCK_UNSAFE", "REQUEST_EXPIRED"}
-    if response.status in refusal:
+    if response.status in {"CLOCK_UNSAFE", "REQUEST_EXPIRED"}:
         return response
     results = []
     for op, result in zip(request.operations, response.results, strict=True):
@@ -581,8 +600,10 @@ def _comparable(op: ops.Operation, result: tuple[Any, ...]) -> tuple[Any, ...]:
         return (result[0], result[2])
     if isinstance(op, ops.Collect):
         return (sum(result),)
-    if isinstance(op, ops.Enqueue) and result[0] not in {"CREATED", "EXISTS", "FOLLOWS"}:
+    if isinstance(op, ops.Enqueue) and result[0] not in {"CREATED", "EXISTS", "FOLLOWS", "STOPPED"}:
         return ("CONFLICT" if result[0] == "SCHEDULED" else result[0],)
+    if isinstance(op, ops.RunAgain) and result[0] == "CANCELLED":
+        return result
     if isinstance(op, ops.Cancel):
         return result if result[0] in {"CANCELLED", "ALREADY"} else result[:1]
     if isinstance(op, ops.Nack) and result[0] == "OK" and result[1] != ops.State.SCHEDULED:

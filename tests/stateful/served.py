@@ -23,7 +23,7 @@ from ddq.store.schema.records import content_digest
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc, task_pb2
 from models import operations as ops
-from tests.stateful.real import _STATUS, TOPIC, Handled, RealShard, acked, result_view
+from tests.stateful.real import TOPIC, Handled, RealShard, acked, refusal, result_view
 
 _CONFLICTS = {
     "fail": pb.ON_CONFLICT_FAIL,
@@ -91,10 +91,14 @@ class _RefusedError(Exception):
 
 
 def _reason(status: status_pb2.Status) -> str:
+    return _info(status).reason
+
+
+def _info(status: status_pb2.Status) -> error_details_pb2.ErrorInfo:
     info = error_details_pb2.ErrorInfo()
     for detail in status.details:
         if detail.Unpack(info):
-            return "SUCCESSOR_REMOVED" if "successor_removed" in info.metadata else info.reason
+            return info
     raise AssertionError(f"a status without a reason: {status}")
 
 
@@ -118,7 +122,7 @@ def _single(reply: Any, describe: Callable[[Any], tuple[Any, ...]]) -> Handled:
         reason = _reason(reply)
         if reason in _REFUSALS:
             raise _RefusedError(reason)
-        return ((_STATUS[reason],),), 0
+        return (refusal(reason, _info(reply).metadata),), 0
     return (describe(reply),), reply.receipt.store_time.ToMilliseconds()
 
 
@@ -131,7 +135,7 @@ def _batch(reply: Any, describe: Callable[[Any], tuple[Any, ...]]) -> Handled:
             reason = _reason(item.status)
             if reason in _REFUSALS:
                 raise _RefusedError(reason)
-            results.append((_STATUS[reason],))
+            results.append(refusal(reason, _info(item.status).metadata))
         else:
             results.append(describe(item.result))
         at_ms = item.receipt.store_time.ToMilliseconds()
@@ -186,6 +190,7 @@ async def _enqueue(
             task=task_spec(op),
             on_conflict=_CONFLICTS[op.on_conflict],
             expected_revision=op.expected_revision,
+            expected_functions=op.expected_functions,
         )
         for op in items
     ]
@@ -200,6 +205,7 @@ async def _enqueue(
         task=messages[0].task,
         on_conflict=messages[0].on_conflict,
         expected_revision=items[0].expected_revision,
+        expected_functions=items[0].expected_functions,
     )
     if messages[0].HasField("debounce_limit"):
         message.debounce_limit.CopyFrom(messages[0].debounce_limit)
@@ -295,11 +301,15 @@ def _extend_one(_: ServedShard, op: ops.Extend) -> pb.ExtendRequest:
     return message
 
 
+def _conditions(op: ops.Cancel | ops.Reschedule) -> dict[str, Any]:
+    return {name: getattr(op, name) for name in ("id", "expected_revision", "expected_functions")}
+
+
 async def _reschedule(
     real: ServedShard, items: Sequence[ops.Reschedule], request: ops.Request
 ) -> Handled:
     (op,) = items
-    message = pb.RescheduleRequest(topic=TOPIC, id=op.id, expected_revision=op.expected_revision)
+    message = pb.RescheduleRequest(topic=TOPIC, **_conditions(op))
     if op.when.absolute:
         message.due_time.FromMilliseconds(op.when.value_ms)
     else:
@@ -312,7 +322,8 @@ def _view(task: task_pb2.Task) -> tuple[Any, ...]:
     return (
         task.id, ops.State(task.state), task.revision, task.incarnation, task.promotion,
         task.attempt, task.run, task.due_time.ToMilliseconds(), task.last_error,
-        task.deadline.ToMilliseconds(), task.has_successor,
+        task.deadline.ToMilliseconds(), task.has_successor, task.cancel_requested,
+        task.first_due_time.ToMilliseconds(),
     )  # fmt: skip
 
 
@@ -344,9 +355,14 @@ async def _run_again(
     if op.content is not None:
         message.next.content.payload = op.content
     reply = await _call(real.stub.RunAgain, message, request)
-    return _single(
-        reply, lambda a: ("OK", a.result.incarnation, a.result.due_time.ToMilliseconds())
-    )
+    return _single(reply, lambda answer: _ran_again(answer.result))
+
+
+def _ran_again(result: pb.RunAgainResult) -> tuple[Any, ...]:
+    assert result.cancelled != result.HasField("due_time")
+    if result.cancelled:
+        return ("CANCELLED", result.revision, result.incarnation)
+    return ("OK", result.incarnation, result.due_time.ToMilliseconds())
 
 
 _SERVED: dict[type, Any] = {
@@ -387,8 +403,8 @@ _SERVED: dict[type, Any] = {
     ),
     ops.Cancel: _simple(
         "Cancel",
-        lambda _, op: pb.CancelRequest(topic=TOPIC, id=op.id, revoke_lease=op.revoke),
-        lambda _, op: pb.BatchCancelItem(id=op.id, revoke_lease=op.revoke),
+        lambda _, op: pb.CancelRequest(topic=TOPIC, revoke_lease=op.revoke, **_conditions(op)),
+        lambda _, op: pb.BatchCancelItem(revoke_lease=op.revoke, **_conditions(op)),
         lambda r: ("ALREADY" if r.already_cancelled else "CANCELLED", r.revision, r.incarnation),
     ),
     ops.RunAgain: _run_again,

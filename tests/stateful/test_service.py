@@ -12,7 +12,7 @@ from hypothesis.stateful import rule, run_state_machine_as_test
 
 from models import operations as ops
 from tests.profiles import LONG
-from tests.stateful.machine import IDS, QueueMachine
+from tests.stateful.machine import IDS, PAYLOADS, QueueMachine
 from tests.stateful.served import NEXT_DIGEST, ServedShard, digest_of
 
 pytestmark = LONG
@@ -25,7 +25,10 @@ MESSAGES = (
 )
 """A content stands for all that is sent beside the id, so each has one schedule, policy and
 set of options."""
-_DIGESTS = {message.content: digest_of(message).rstrip(b"\0") for message in MESSAGES}
+_CALLS = {
+    each: ops.Enqueue("", each, ops.When(500), key="k") for each in PAYLOADS if each != b"one"
+}
+_DIGESTS = {each.content: digest_of(each).rstrip(b"\0") for each in (*MESSAGES, *_CALLS.values())}
 _DIGESTS[b"next"] = NEXT_DIGEST.rstrip(b"\0")
 
 
@@ -65,10 +68,13 @@ class ServedMachine(QueueMachine):
             content = (
                 b"key" if op.key or op.expire_after_ms else op.content[:3].replace(b"key", b"one")
             )
-            message = next(m for m in MESSAGES if content == m.content[:3])
+            message = _CALLS.get(op.content) or next(
+                m for m in MESSAGES if content == m.content[:3]
+            )
             return replace(
                 message, id=op.id, on_conflict=op.on_conflict,
                 expected_revision=op.expected_revision, limit_ms=op.limit_ms,
+                expected_functions=op.expected_functions,
             )  # fmt: skip
         if isinstance(op, ops.Retrieve):
             tokens = op.tokens or (self._new_token(),)

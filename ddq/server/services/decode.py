@@ -208,7 +208,19 @@ def snooze_item(problems: Problems, item: pb.SnoozeRequest | pb.BatchSnoozeItem)
 
 def cancel_item(problems: Problems, item: Any) -> CancelItem:
     """Decode a cancel."""
-    return CancelItem(check.task_id(problems, item.id), item.revoke_lease)
+    return CancelItem(
+        check.task_id(problems, item.id),
+        item.revoke_lease,
+        item.expected_revision if item.HasField("expected_revision") else None,
+        expected_functions(problems, item),
+    )
+
+
+def expected_functions(problems: Problems, item: Any) -> tuple[str, ...]:
+    """Decode the functions whose calls a request may change. A stored call may have any name."""
+    names = item.expected_functions
+    is_valid = check.not_too_many(problems, names, "expected_functions", most=_FUNCTIONS_MAX_COUNT)
+    return tuple(names) if is_valid else ()
 
 
 _CONDITIONAL = {OnConflict.REPLACE_IF_SCHEDULED, OnConflict.REPLACE_IF_FINISHED}
@@ -217,6 +229,7 @@ REPLACING = _CONDITIONAL | _DEBOUNCING
 """Forms that may end the task that holds the id: a retry is known by its request_id."""
 
 _FAIL = (pb.ON_CONFLICT_UNSPECIFIED, pb.ON_CONFLICT_FAIL)
+_FUNCTIONS_MAX_COUNT = 16
 _NANOS_PER_S = 1_000_000_000
 _NANOS_PER_MS = 1_000_000
 _MS_PER_S = 1_000
@@ -232,7 +245,7 @@ def _other_fields(message: type[Message], *known: str) -> tuple[Any, ...]:
 
 
 # The short decoder names the fields that it reads. Any other field needs the full one.
-_OTHER_ITEM_FIELDS = _other_fields(pb.BatchEnqueueItem, "task", "on_conflict")
+_OTHER_ITEM_FIELDS = _other_fields(pb.BatchEnqueueItem, "task", "on_conflict", "expected_functions")
 _OPTIONAL_FIELDS: tuple[Any, ...] = ("retry_policy", *OPTION_NAMES)
 _OTHER_SPEC_FIELDS = _other_fields(
     task_pb2.TaskSpec, "id", "payload", "headers", "delay", "due_time", *_OPTIONAL_FIELDS
@@ -334,6 +347,9 @@ class TaskReader:
                 "expected_revision",
                 "requires on_conflict REPLACE_IF_SCHEDULED or REPLACE_IF_FINISHED",
             )
+        functions = expected_functions(problems, item)
+        if functions and mode not in REPLACING:
+            problems.add("expected_functions", "requires an on_conflict that replaces a task")
         limit_ms = 0
         has_limit = item.HasField("debounce_limit")
         if has_limit and mode not in _DEBOUNCING:
@@ -369,6 +385,7 @@ class TaskReader:
                 expected_revision=expected_revision,
                 debounce_limit_ms=limit_ms,
                 options=options,
+                expected_functions=functions,
             )
 
     def continuation(self, problems: Problems, request: pb.RunAgainRequest) -> Continuation:
@@ -403,7 +420,11 @@ def _plain_task(
     topic_part: bytes, item: pb.EnqueueRequest | pb.BatchEnqueueItem, now_ms: int
 ) -> NewTask | None:
     """Decode an item that has only a task, by the short path; else return None."""
-    if item.on_conflict not in _FAIL or any(map(item.HasField, _OTHER_ITEM_FIELDS)):
+    if (
+        item.on_conflict not in _FAIL
+        or item.expected_functions
+        or any(map(item.HasField, _OTHER_ITEM_FIELDS))
+    ):
         return None
     return plain_spec(item.task, topic_part, now_ms)
 

@@ -100,7 +100,7 @@ def retry_policy(value: RetryPolicy) -> task_pb2.RetryPolicy:
     )
 
 
-def put_task(target: task_pb2.Task, value: Task) -> None:
+def put_task(target: task_pb2.Task, value: Task) -> None:  # noqa: PLR0912 - one branch per field
     """Set a task as the view that it was read in allows."""
     target.topic = value.topic
     target.id = value.id
@@ -136,6 +136,10 @@ def put_task(target: task_pb2.Task, value: Task) -> None:
         _put_options(target, value.options)
     if value.has_successor:
         target.has_successor = True
+    if value.cancel_requested:
+        target.cancel_requested = True
+    if value.first_due_ms:
+        put_timestamp(target.first_due_time, value.first_due_ms)
 
 
 def _put_options(target: task_pb2.Task, block: bytes) -> None:
@@ -417,7 +421,8 @@ def put_nacked(target: queue_pb2.NackResult, changed: Changed, _: Receipt | None
 def put_snoozed(target: queue_pb2.SnoozeResult, changed: Changed, _: Receipt | None) -> None:
     """Set the result of a snooze."""
     target.revision = changed.revision
-    put_timestamp(target.due_time, changed.at_ms)
+    if changed.state is TaskState.SCHEDULED:
+        put_timestamp(target.due_time, changed.at_ms)
 
 
 def put_extended(target: queue_pb2.ExtendResult, changed: Changed, receipt: Receipt | None) -> None:

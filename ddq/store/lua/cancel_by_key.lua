@@ -6,7 +6,7 @@
 -- argv: revoke            '1' to cancel leased tasks too
 -- argv: limit             maximum number of index entries to process; 0 only stores the progress
 -- returns: {cancelled, running, done}; the counts are totals over all calls of the request
--- returns:   running      leased tasks that were not cancelled
+-- returns:   running      leased tasks, which were marked
 -- returns:   done         1 if the request is complete; 0 if the caller must call again
 --
 -- The scan is ordered by task id, so a task cannot escape it by changing its state between two calls.
@@ -54,6 +54,7 @@ for at, id in ipairs(ids) do
   -- incarnation number for each run, and would otherwise escape the cancel by running between two calls.
   elseif has_key and t.state <= LEASED and t.origin <= cut then
     if t.state == LEASED and not revoke then
+      mark(t)
       running = running + 1
     else
       local is_followed = t.verdict == FOLLOWED

@@ -9,18 +9,23 @@
 -- argv:   digest          16-byte hash of the task's content, which tells a retry from a conflict
 -- argv:   terms           '' for a task with only a payload and a schedule. Otherwise the task's own retry
 -- argv:                   policy and headers length, a 2-byte options length, the options, and the text 'MODE
--- argv:                   EXPECTED LIMIT_MS OLD_DIGEST'
+-- argv:                   EXPECTED LIMIT_MS OLD_DIGEST', or with a mode that replaces, 'MODE EXPECTED LIMIT_MS
+-- argv:                   FUNCTIONS'
 -- argv:     MODE          'fail', 'existing', 'replace_scheduled', 'replace_finished', 'debounce' or
 -- argv:                   'debounce_or_follow'
 -- argv:     EXPECTED      the revision that the task to replace must have; empty for any
 -- argv:     LIMIT_MS      when debouncing, the longest total postponement; 0 for no limit
 -- argv:     OLD_DIGEST    another digest with which the same content may be stored; may be empty
+-- argv:     FUNCTIONS     the packed names of the functions whose calls may be replaced; empty for any
 -- argv:   content         the headers, then the payload
 -- returns: {status, state, revision, incarnation, due_ms} per task; if there are fewer results than tasks, send
 -- returns:   the rest again
 -- returns:   CREATED      the task was created; with the state LEASED, it is the successor of the leased task
 -- returns:   EXISTS       the id is in use by a task with the same content, or the mode is 'existing'
 -- returns:   CONFLICT     the id is in use by a task with different content
+-- returns:   STOPPED      the id is in use by a task with the same content that is dead, cancelled, purged or marked
+-- returns:   STOPPED_OTHER  the same, with different content
+-- returns:   WRONG_FUNCTION  the task or its successor calls another function, whose name follows after a space
 -- returns:   READY, LEASED, FINISHED, SCHEDULED  the mode does not replace a task in this state
 -- returns:   REVISION     the task to replace does not have the expected revision
 -- returns:   FULL         the shard already holds max_tasks tasks; `revision` is the number of its dead tasks
@@ -101,6 +106,13 @@ local results = each_item(ARGS + 3, 5, function(id, at)
   local replacing = mode ~= 'fail' and mode ~= 'existing'
   local t, done = load(id), nil
   if replacing then done = recall_numbers('replace', request_id, id, 3) end
+  local functions = replacing and old_digest
+  if functions and functions ~= '' and done == nil then
+    local said = recall_refusal('replace', request_id, id)
+    if said ~= nil then return said or 'MALFORMED', 0, 0, 0, 0 end
+    local status = wrong_function(t, functions)
+    if status then return remember_refusal('replace', request_id, id, status, 0, 0), 0, 0, 0, 0 end
+  end
   local successor = replacing and t and t.verdict == FOLLOWED and load_successor(id)
   if done then
     -- Only the reply for a successor has a revision that differs from its incarnation.
@@ -110,6 +122,9 @@ local results = each_item(ARGS + 3, 5, function(id, at)
   elseif t and not replacing then
     local digest = task_digest(t)
     local same = ARGV[at + 2] == digest or old_digest ~= '' and old_digest == digest
+    if mode == 'fail' and (t.state > SUCCEEDED or t.request_id == MARK and t.state <= LEASED) then
+      return describe(same and 'STOPPED' or 'STOPPED_OTHER', t)
+    end
     return describe((same or mode == 'existing') and 'EXISTS' or 'CONFLICT', t)
   elseif t and refuse_replacement(mode, t, expected) then
     return describe(refuse_replacement(mode, t, expected), t)

@@ -1,5 +1,5 @@
 -- nack: records failed attempts, and schedules each task for a retry or dead-letters it (LEASED -> SCHEDULED or
--- DEAD).
+-- DEAD). A marked task is cancelled instead.
 -- flags: allow-oom
 -- argv: 6 per task:
 -- argv:   id              the task's id
@@ -34,7 +34,8 @@ local results = each_item(ARGS + 1, 6, function(id, at)
     if t.state == SCHEDULED then earliest_ms = earlier(earliest_ms, t.due_ms) end
     return 'OK', t.state, t.revision, t.due_ms
   elseif t.settled_token == token and (t.verdict == RETRIED or t.verdict == DEAD_LETTERED) then
-    return 'OK', t.verdict == DEAD_LETTERED and DEAD or SCHEDULED, t.revision, t.due_ms
+    local state = t.state == CANCELLED and CANCELLED or t.verdict == DEAD_LETTERED and DEAD or SCHEDULED
+    return 'OK', state, t.revision, t.due_ms
   end
   return settled_or('nack', id, token, 'LEASE_LOST', t.state, t.revision, 0)
 end)

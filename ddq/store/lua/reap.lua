@@ -1,5 +1,6 @@
 -- reap: ends one batch of expired leases as failed attempts (LEASED -> SCHEDULED with backoff, or DEAD). If a
--- lease never reached a worker, its attempt is not counted. Only the shard's leading scheduler may call it.
+-- lease never reached a worker, its attempt is not counted. A marked task is cancelled in either case. Only the
+-- shard's leading scheduler may call it.
 -- flags: allow-oom
 -- argv: nonce             the nonce of the caller's leadership
 -- argv: epoch             the epoch of the caller's leadership

@@ -1,4 +1,5 @@
--- release: returns leased tasks to the queue without counting the attempt (LEASED -> READY).
+-- release: returns leased tasks to the queue without counting the attempt (LEASED -> READY). A marked task is
+-- cancelled instead.
 -- flags: allow-oom
 -- argv: 2 per task: id, lease token
 -- returns: {status, revision} per task; if there are fewer results than tasks, send the rest again
@@ -19,9 +20,9 @@ local results = each_item(ARGS + 1, 2, function(id, at)
     local is_followed = t.verdict == FOLLOWED
     t.settled_token, t.verdict, t.token = token, RELEASED, ''
     t.attempt = t.attempt - 1
-    transition('release', t, READY, t.due_ms)
+    if t.request_id == MARK then end_as_cancelled('release', t) else transition('release', t, READY, t.due_ms) end
     if is_followed then return settle_followed('release', id, token, t.revision) end
-    released = released + 1
+    if t.state == READY then released = released + 1 end
     return 'OK', t.revision
   elseif t.settled_token == token and t.verdict == RELEASED then
     return 'OK', t.revision

@@ -5,11 +5,13 @@
 -- argv: schedule          'delay' if value_ms counts from now, 'at' if it counts from 1970
 -- argv: value_ms          the new delay or due time
 -- argv: expected          the revision that the task must have; '' for any
+-- argv: functions         the packed names of the functions whose calls may be rescheduled; '' for any
 -- returns: {status, revision, due_ms}
 -- returns:   OK           the task is rescheduled, by this call or an earlier try of this request
 -- returns:   LEASED       a worker holds the task
 -- returns:   FINISHED     the task has succeeded, is dead, or was cancelled or purged
 -- returns:   REVISION     the task does not have the expected revision
+-- returns:   WRONG_FUNCTION  the task or its successor calls another function, whose name follows after a space
 -- returns:   NOT_FOUND    no task has this id
 -- returns:   MALFORMED    a stored record of the task or of the request is damaged
 local refusal = begin()
@@ -23,7 +25,8 @@ local said, revision, due_ms = recall_refusal('reschedule', request_id, id)
 if said then return finish({ said, revision, due_ms }) end
 local t = load(id)
 if done == false or said == false or t == false then return finish({ 'MALFORMED', 0, 0 }) end
-local status = t == nil and 'NOT_FOUND' or t.state > LEASED and 'FINISHED' or t.state == LEASED and 'LEASED'
+local status = t == nil and 'NOT_FOUND' or wrong_function(t, ARGV[ARGS + 6])
+  or t.state == LEASED and 'LEASED' or (t.state > LEASED or t.request_id == MARK) and 'FINISHED'
   or expected ~= '' and tonumber(expected) ~= t.revision and 'REVISION'
 if status then
   return finish({

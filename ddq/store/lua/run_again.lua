@@ -1,4 +1,5 @@
 -- run_again: acks leased tasks and atomically schedules the next run of each as a new task with the same id.
+-- A marked task is cancelled instead.
 -- flags: allow-oom
 -- argv: 5 per task:
 -- argv:   id              the task's id
@@ -9,7 +10,8 @@
 -- argv:                   content
 -- returns: {status, revision, incarnation, due_ms} per task; if there are fewer results than tasks, send the
 -- returns:   rest again
--- returns:   OK           the next run is scheduled, by this call or an earlier call with this token
+-- returns:   OK           the next run is scheduled, by this call or an earlier call with this token; due_ms
+-- returns:                is 0 if the task was cancelled instead, and the other values are then its own
 -- returns:   LEASE_LOST   the token is not valid for the task any more; nothing changed
 -- returns:   NOT_FOUND    no task has this id
 -- returns:   MALFORMED    a stored record of the task or of the request is damaged
@@ -36,9 +38,17 @@ local results = each_item(ARGS + 1, 5, function(id, at)
   local done = recall_numbers('next', hex(token), id, 2)
   if done then
     return 'OK', done[1], done[1], done[2]
-  elseif done == false or not t then
-    return unreadable(done ~= false and t), 0, 0, 0
-  elseif #token > 0 and t.token == token and t.state <= LEASED then
+  elseif done == false then
+    return 'MALFORMED', 0, 0, 0
+  elseif t and #token > 0 and t.token == token and t.state <= LEASED then
+    local is_followed = t.verdict == FOLLOWED
+    if t.request_id == MARK then
+      t.settled_token, t.verdict = token, LAST_RUN
+      end_as_cancelled('run_again', t)
+      local revision, incarnation = t.revision, t.incarnation
+      if is_followed then settle_followed('last', id, token, revision, incarnation) end
+      return 'OK', revision, incarnation, 0
+    end
     local asked_ms = schedule == 'delay' and now + value_ms or value_ms
     local due_ms = math.max(asked_ms, now)
     local extra = t.options ~= '' and {
@@ -52,7 +62,6 @@ local results = each_item(ARGS + 1, 5, function(id, at)
       length, digest = content:sub(LENGTH_AT, CONTENT_AT - 1), content:sub(1, LENGTH_AT - 1)
       content = content:sub(CONTENT_AT)
     end
-    local is_followed = t.verdict == FOLLOWED
     t.settled_token, t.verdict, t.token = token, ACKED, ''
     transition('ack', t, SUCCEEDED, now)
     forget(id)
@@ -61,8 +70,12 @@ local results = each_item(ARGS + 1, 5, function(id, at)
     earliest_ms = earlier(earliest_ms, due_ms)
     if is_followed then schedule_successor(id) end
     return 'OK', incarnation, incarnation, due_ms
+  elseif t and t.settled_token == token and t.verdict == LAST_RUN then
+    return 'OK', t.revision, t.incarnation, 0
   end
-  return 'LEASE_LOST', t.revision, 0, 0
+  local status, revision, incarnation =
+    settled_or('last', id, token, t and 'LEASE_LOST' or unreadable(t), t and t.revision or 0, 0)
+  return status, revision, incarnation, 0
 end)
 hint_if_earlier(head_ms, earliest_ms)
 return finish(results)

@@ -10,6 +10,7 @@ from ddq.native import compiled
 from ddq.store.schema.keys import pack_id, pack_ids
 from ddq.store.schema.records import (
     DIGEST_BYTES,
+    pack_functions,
     pack_headers_length,
     pack_new_task,
     pack_policy,
@@ -119,7 +120,9 @@ def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
     # A task may have a second digest, which is compared and never stored.
     digest, old_digest = task.digest[:DIGEST_BYTES], task.digest[DIGEST_BYTES:]
     options = len(task.options).to_bytes(2, "big") + task.options
-    extra = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + old_digest
+    compares = task.on_conflict in {OnConflict.FAIL, OnConflict.RETURN_EXISTING}
+    last = old_digest if compares else pack_functions(task.expected_functions)
+    extra = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + last
     return [pack_id(task.id), _when(task.schedule), digest, extra, content]
 
 

@@ -7,7 +7,9 @@ import re
 import redis.exceptions
 
 from ddq.errors import (
+    FUNCTION,
     OVERSIZED,
+    SAME_CONTENT,
     SUCCESSOR_REMOVED,
     DdqError,
     FieldViolation,
@@ -27,10 +29,12 @@ from ddq.errors import (
     TaskReady,
     TopicFull,
     WriteOutcomeUnknown,
+    WrongFunction,
 )
 from ddq.store.reply_errors import error_code
 from ddq.store.schema.scripts import Script
-from ddq.task import Topic
+from ddq.store.schema.types import Enqueued
+from ddq.task import TaskState, Topic
 
 NOT_HERE = (
     redis.exceptions.MovedError,
@@ -156,6 +160,13 @@ def refused(topic: Topic, task_id: str, status: str, revision: int) -> DdqError:
         )
         violations = (FieldViolation("key_limit", problem),)
         return InvalidArgument(f"key_limit: {problem}", metadata=metadata, violations=violations)
+    status, _, function = status.partition(" ")
+    if status == "WRONG_FUNCTION":
+        return WrongFunction(
+            f"{name} is a call of {function!r}, and was left as it is; use that function for this "
+            "id, or give each function its own ids",
+            metadata=metadata | {FUNCTION: function},
+        )
     kind, message = _REFUSALS[status]
     if revision and kind is TopicFull:
         # The script gives the number of dead tasks instead of a revision.
@@ -167,3 +178,22 @@ def refused(topic: Topic, task_id: str, status: str, revision: int) -> DdqError:
     elif status == "OVERSIZED":
         metadata[OVERSIZED] = "true"
     return kind(message.format(name=name, revision=revision, topic=topic.name), metadata=metadata)
+
+
+def stopped(topic: Topic, task: Enqueued, *, has_same_content: bool) -> TaskIdConflict:
+    """Return the error for a plain enqueue of the id of a task that will not run (again)."""
+    state, modes = task.state.name, "REPLACE_IF_FINISHED or DEBOUNCE_OR_FOLLOW"
+    metadata = {"topic": topic.name, "id": task.id, "revision": str(task.revision), "state": state}
+    if has_same_content:
+        metadata |= {
+            SAME_CONTENT: "true",
+            "incarnation": str(task.incarnation),
+            "due_ms": str(task.due_ms),
+        }
+    if task.state <= TaskState.LEASED:
+        state, modes = f"{state} and was cancelled", "DEBOUNCE_OR_FOLLOW"
+    return TaskIdConflict(
+        f"task {task.id!r} in topic {topic.name!r} is {state}, so nothing was enqueued; to use "
+        f"its id again, set on_conflict to {modes}",
+        metadata=metadata,
+    )

@@ -21,7 +21,8 @@ headers: for each, key length u16, key, value length u16, value; keys in byte or
 states[id], written by each transition:
     format u8, state u8, revision u64, incarnation u64, promotion u32, attempt u32, run u32,
     due ms u64, updated ms u64, verdict u8, then with a length u8 before each: token, settled
-    token, digest (tombstones only), request_id of the cancel; with a length u16: last error;
+    token, digest (tombstones only), request_id of the cancel (in a held task, the byte 255 if it
+    was cancelled while leased); with a length u16: last error;
     then how often the run was snoozed u32; then the deadline ms u64 and the snooze reason. The
     last two parts are left out from the end where they are 0 or empty.
     In place of the snooze reason, a succeeded task may have a result: 1 u8 and the value, or 2 u8
@@ -38,7 +39,7 @@ import functools
 import hashlib
 import json
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, fields
 
 from ddq.config import LIMITS
@@ -79,6 +80,8 @@ _UNCOUNTED_VERDICTS = (4, 5)
 """RELEASED and SNOOZED of prelude/control.lua, which give the attempt back."""
 _FOLLOWED = 6
 """The verdict of a leased task that has a successor."""
+_FUNCTION_BYTES = 200
+"""How much of a function's name prelude/calls.lua compares."""
 _THOUSANDTHS = 1_000
 _KEPT, _DROPPED = b"\1", b"\2"
 _WITH_SHORT = b"\x03"  # only in the arguments of ack_result
@@ -146,6 +149,12 @@ def pack_content(digest: bytes, headers: Mapping[str, str], payload: bytes) -> b
     return _CONTENT_HEAD.pack(digest, len(packed)) + packed + payload
 
 
+def pack_functions(names: Iterable[str]) -> bytes:
+    """Pack the names of expected functions, each behind its length."""
+    parts = [name.encode()[:_FUNCTION_BYTES] for name in names]
+    return b"".join([len(part).to_bytes() + part for part in parts])
+
+
 def digest_part(part: bytes) -> bytes:
     """Return a part of what content_digest is over, preceded by its length."""
     return _LENGTH.pack(len(part)) + part
@@ -189,6 +198,14 @@ def last_attempt(state: bytes) -> tuple[int, bool]:
 def has_successor(state: bytes) -> bool:
     """Return whether a state record is that of a leased task with a successor."""
     return len(state) >= _STATE_HEAD.size and state[_STATE_HEAD.size - 1] == _FOLLOWED
+
+
+def _is_marked(state: bytes) -> bool:
+    """Return whether the state record of a held task has the mark of a cancel."""
+    at = _STATE_HEAD.size
+    for _ in range(3):
+        at += 1 + state[at]
+    return state[at] > 0
 
 
 def pack_result(
@@ -333,6 +350,7 @@ def unpack_task(
         raise StoreMalformed(
             f"the record of task {task_id!r} in topic {topic!r} cannot be read: {error}"
         ) from error
+    first_ms = first_due_ms(payload_record) or 0
     whole = record_size_bytes is None or record_size_bytes == len(payload_record)
     return Task(
         topic=topic,
@@ -357,6 +375,8 @@ def unpack_task(
         deadline_ms=deadline_ms,
         snooze_reason=snooze_reason.decode(errors="replace"),
         has_successor=has_successor(state_record),
+        cancel_requested=_is_marked(state_record),
+        first_due_ms=0 if first_ms == due_ms else first_ms,
     )
 
 

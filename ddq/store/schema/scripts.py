@@ -17,6 +17,7 @@ PRELUDE = (
     "prelude/control",
     "prelude/ids",
     "prelude/records",
+    "prelude/calls",
     "prelude/options",
     "prelude/key_slots",
     "prelude/transitions",

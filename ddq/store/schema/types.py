@@ -131,10 +131,16 @@ class Continuation:
 
 @dataclass(frozen=True, slots=True)
 class Continued:
-    """The next run as it was made."""
+    """The next run as it was made; or with ``due_ms`` 0, the task that was cancelled instead."""
 
+    revision: int
     incarnation: int
     due_ms: int
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Return whether the task was cancelled during its attempt, and has no next run."""
+        return not self.due_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +149,8 @@ class CancelItem:
 
     id: str
     revoke: bool = False
+    expected_revision: int | None = None
+    expected_functions: tuple[str, ...] = ()
 
 
 class Changed(NamedTuple):

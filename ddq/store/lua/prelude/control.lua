@@ -15,6 +15,7 @@
 --   leader           The scheduler that may move the shard's tasks. Unrelated to the data nodes' leader.
 --   run              A task's attempts until it is dead. A redrive starts a new run.
 --   successor        An enqueue that is kept until the lease of the task with its id ends.
+--   marked task      A task that was cancelled while leased. Unless an ack ends that lease, it becomes CANCELLED.
 --   deliverable task A ready task that does not wait for a slot of its key.
 --   confirmed write  A write that has reached all the replicas that durability QUORUM or ALL requires.
 --   call counter     The number of calls that one ddq process has made to the shard. It reveals lost writes.
@@ -64,6 +65,11 @@ local HELD = { true, true, true, false, true, false, false }
 local NONE, ACKED, RETRIED, DEAD_LETTERED, RELEASED, SNOOZED = 0, 1, 2, 3, 4, 5
 -- The `verdict` of a leased task that has a successor; other leased tasks have NONE.
 local FOLLOWED = 6
+-- The `verdict` of a marked task whose lease was ended by run_again.lua.
+local LAST_RUN = 7
+-- The `request_id` of a marked task; other held tasks have ''. It is not UTF-8, so no request has this id.
+-- Scripts of 0.10.0 keep the field without reading it, so they may leave a marked task waiting or dead.
+local MARK = '\255'
 
 local COUNTERS = {
   'enqueued', 'scheduled', 'ready', 'leased', 'succeeded', 'dead', 'cancelled', 'purged',

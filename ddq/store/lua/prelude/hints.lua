@@ -26,7 +26,7 @@ local function next_wake_up(taken)
   local expiry = first(K.leases, 0) or -1
   local collect = -1
   local finished, request = first(K.finished, 0), first(K.request_expiry, 0)
-  if taken and counts.purged and not finished then finished = now end
+  if taken and (counts.purged or counts.cancelled) and not finished then finished = now end
   if finished then collect = finished + control.retention_ms end
   if request and (collect < 0 or request < collect) then collect = request end
   local dead = control.dead_retention_ms > 0 and first(K.dead, 0)

@@ -70,6 +70,8 @@ end
 
 -- Reschedules a task whose lease never reached a worker. The attempt is not counted, and there is no backoff.
 local function refund(t)
-  t.attempt, t.token, t.due_ms = t.attempt - 1, '', now
+  t.attempt, t.token = t.attempt - 1, ''
+  if t.request_id == MARK then return end_as_cancelled('refund', t) end
+  t.due_ms = now
   transition('refund', t, SCHEDULED, now)
 end

@@ -264,7 +264,7 @@ local function load(id)
       id = id, state = 0, revision = 0, incarnation = 0, promotion = 0, attempt = 0, run = 0, due_ms = 0,
       updated_ms = 0, verdict = 0, token = '', settled_token = '', digest = '', request_id = '',
       last_error = '', snoozes = 0, record = '', cut_from = false, options = '', origin = 0, deadline_ms = 0,
-      snooze_reason = '',
+      snooze_reason = '', first_due_ms = 0,
     }
     task = t
   end
@@ -280,7 +280,7 @@ local function load(id)
       t.deadline_ms, t.snooze_reason = has_options and unpack_bytes('>I8', record, 78) or 0, ''
     end
     if has_options then t.origin, _, t.options = unpack_bytes('>I8I8I2c0', record, 70) end
-    t.record = record
+    t.record, t.first_due_ms = record, due_ms
     if is_cut(incarnation) then t.cut_from, t.state = t.state, PURGED end
   end
   return t
@@ -351,21 +351,25 @@ end
 
 -- The statuses with which a cancel or a reschedule can be rejected. Rejections are stored too: the original
 -- request may arrive after its retry was rejected, and must then have no effect even if the task has changed
--- since.
-local REFUSALS = { 'ALREADY', 'LEASED', 'FINISHED', 'REVISION', 'NOT_FOUND', 'UNFOLLOWED' }
+-- since. WRONG_FUNCTION is stored for an enqueue as well. A space and a name follow it, also in the record.
+local REFUSALS = { 'ALREADY', 'LEASED', 'FINISHED', 'REVISION', 'NOT_FOUND', 'UNFOLLOWED', 'WRONG_FUNCTION' }
 
 -- Returns the stored rejection of a request: status, revision, and the incarnation (cancel) or due time
 -- (reschedule). Returns nil if the request was not rejected before, and false if the record is damaged.
 local function recall_refusal(kind, request_id, id)
-  local said = recall_numbers('refused ' .. kind, request_id, id, 3)
-  if not said then return said end
-  return REFUSALS[said[1]] or 'MALFORMED', said[2], said[3]
+  local record = recall('refused ' .. kind, request_id, id)
+  if not record then return nil end
+  local whole, number, revision, value, at = pcall(unpack_bytes, '>I8I8I8', record)
+  local status = whole and math.max(revision, value) <= MAX_MS and REFUSALS[number]
+  if not status or (status == 'WRONG_FUNCTION') ~= (#record >= at) then return false end
+  return status .. record:sub(at), revision, value
 end
 
 local function remember_refusal(kind, request_id, id, status, revision, value, until_ms)
+  local word, rest = status:match('^(%S+)(.*)$')
   for number, name in ipairs(REFUSALS) do
-    if name == status then
-      remember('refused ' .. kind, request_id, id, struct.pack('>I8I8I8', number, revision, value), until_ms)
+    if name == word then
+      remember('refused ' .. kind, request_id, id, pack_bytes('>I8I8I8', number, revision, value) .. rest, until_ms)
     end
   end
   return status, revision, value

@@ -45,7 +45,7 @@ local function rescue_successor(id)
   if control.has_successors == 1 and get_field(K.payloads, successor_field(id)) then schedule_successor(id) end
 end
 
--- Completes an ack, nack, release or snooze of a task that has a successor, and returns 'OK' and the numbers in
+-- Completes a request that has ended the lease of a task with a successor, and returns 'OK' and the numbers in
 -- `...`. The new task replaces the state record that identifies a retry, so they are stored under the token.
 local function settle_followed(kind, id, token, ...)
   if #token == 16 then

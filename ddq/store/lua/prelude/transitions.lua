@@ -80,7 +80,12 @@ local function transition(op, t, to, score, in_bulk)
   t.updated_ms = now
   -- A finished task loses its payload. Its state record stays as a tombstone, which is enough to reply correctly
   -- to a late cancel or a retried request.
-  if not HELD[to] then t.last_error = '' end
+  if not HELD[to] then
+    t.last_error = ''
+    if t.request_id == MARK then t.request_id = '' end
+    -- Workers enqueue an occurrence again and again until it is due, so its retention begins only then.
+    if t.first_due_ms > now and is_occurrence(t.record) then score = t.first_due_ms end
+  end
   if in_bulk then
     place_in_bulk(t.id, from, to, score, K.states, pack_state(t))
   else
@@ -93,6 +98,19 @@ local function transition(op, t, to, score, in_bulk)
     set_field(K.states, t.id, pack_state(t))
   end
   if control.journal == 1 then journal(op, t, from) end
+end
+
+-- Makes the attempt of a leased task its last (G4).
+local function mark(t)
+  if t.request_id == MARK then return end
+  t.request_id = MARK
+  transition('request_cancel', t, LEASED, as_ms(get_score(K.leases, t.id)))
+end
+
+-- Ends a marked task in place of the move that `op` stands for. Even a dead task could run again, by a redrive.
+local function end_as_cancelled(op, t)
+  t.token = ''
+  transition(op, t, CANCELLED, now)
 end
 
 -- Creates a scheduled task under an id that is free. Returns its incarnation number, which is also its first
@@ -196,6 +214,7 @@ end
 -- Loads the task for an entry in the index of state `expected`, and returns it if it really is in that state.
 -- Otherwise returns nil and cleans up, so that one bad entry cannot block the shard:
 -- - A purge covers the task: the task is purged now.
+-- - The task is marked, but waits for a delivery (see MARK): the task is cancelled now.
 -- - The state record is damaged but the payload record is intact: the task becomes dead, and can be redriven.
 -- - The payload record is damaged: the entry is removed, and the records stay for repair (counted as
 --   set_aside).
@@ -207,7 +226,11 @@ local function examine(id, expected)
     purge_task(t)
     return nil
   end
-  if t and t.state == expected then return t end
+  if t and t.state == expected then
+    if t.request_id ~= MARK or expected > READY then return t end
+    end_as_cancelled('cancel', t)
+    return nil
+  end
   if t == false then
     local record = get_field(K.payloads, id)
     local incarnation, _, due_ms, has_options = unpack_payload(record)
@@ -253,10 +276,12 @@ local function backoff_ms(policy, attempt, random)
 end
 
 -- Records a failed attempt. Dead-letters the task if `dead` is set or no attempts are left. Otherwise schedules
--- a retry after `delay_ms`, or after the retry policy's backoff if `delay_ms` is negative.
+-- a retry after `delay_ms`, or after the retry policy's backoff if `delay_ms` is negative. A marked task is
+-- cancelled instead.
 local function end_attempt(op, t, delay_ms, dead, random)
   local policy = policy_of(t)
   count_event('failed_attempts')
+  if t.request_id == MARK then return end_as_cancelled(op, t) end
   if dead or t.attempt >= policy.max_attempts then
     t.token = ''
     transition(op, t, DEAD, now)
