@@ -8,7 +8,7 @@ from ddq.cli.common.exits import ExitCode, complain, exit_code
 from ddq.cli.common.output import emit, plain, say, tasks_text, when
 from ddq.cli.sources import Source
 from ddq.client import Enqueued, ItemResult, NewTask, TaskState
-from ddq.errors import SAME_CONTENT, DdqError, OptionIgnored, TaskIdConflict
+from ddq.errors import DdqError, OptionIgnored, TaskIdConflict
 
 _PENDING = {TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED}
 _ENDED = {TaskState.CANCELLED.name, TaskState.PURGED.name, TaskState.DEAD.name}
@@ -61,7 +61,7 @@ class Report:
         """Describe a rejection. The server's advice names the API's options, not the flags."""
         state = error.metadata.get("state") if isinstance(error, TaskIdConflict) else None
         name = f"{self._topic}/{task_id}"
-        if state == TaskState.LEASED.name and error.metadata.get(SAME_CONTENT):
+        if state == TaskState.LEASED.name:
             return f"{name} is running and was cancelled; {_FOLLOW} schedules it after that attempt"
         if state not in _ENDED:
             return str(error)
@@ -96,7 +96,7 @@ class Report:
         if self._has_ended_ids and not self._single:
             complain(
                 "--on-conflict return-existing skips the ids of cancelled, purged and dead tasks; "
-                f"{_REPLACE} schedules them again, and also those that have succeeded"
+                f"to schedule one of them again, enqueue it alone with its --id and {_REPLACE}"
             )
         if self._expired:
             complain(

@@ -67,8 +67,8 @@ class NewTask:
             enqueues. The server compares it instead of ``due`` to tell a duplicate from a conflict.
         key_limit: how many tasks with this ``key`` may be leased at once, 1 to 1,000. The others
             stay ready and use no attempt. It requires ``key``, and a topic with one shard.
-        expected_functions: up to 16 names. If given, the task fails with WrongFunction rather than
-            replace an App's call of any other function.
+        expected_functions: up to 16 names, with an ``on_conflict`` that replaces. The task then
+            fails with WrongFunction rather than replace an App's call of any other function.
     """
 
     payload: bytes = b""

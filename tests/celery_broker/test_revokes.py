@@ -114,9 +114,9 @@ async def holding(context, topic):
 
 @pytest.mark.parametrize("how", ["release", "requeue"])
 async def test_a_task_that_its_worker_returns_during_a_revoke_is_reported(
-    context, monkeypatch, how
+    site, context, monkeypatch, how
 ):
-    client, topic, cancel_batch = context.client, context.topic("a"), Client.cancel_batch
+    client, topic, cancel_batch = context.client, site.topic, Client.cancel_batch
     await client.enqueue_batch(topic, [task("a", "a")])
     settle = await holding(context, topic)
 
@@ -131,8 +131,10 @@ async def test_a_task_that_its_worker_returns_during_a_revoke_is_reported(
     assert await contents(client, topic) == [[], ["a"]]
 
 
-async def test_a_task_that_is_purged_just_after_its_return_is_not_reported(context, monkeypatch):
-    client, topic, release = context.client, context.topic("a"), Client.release
+async def test_a_task_that_is_purged_just_after_its_return_is_not_reported(
+    site, context, monkeypatch
+):
+    client, topic, release = context.client, site.topic, Client.release
     await client.enqueue_batch(topic, [task("a", "a")])
     settle = await holding(context, topic)
 
@@ -146,8 +148,10 @@ async def test_a_task_that_is_purged_just_after_its_return_is_not_reported(conte
     assert await contents(client, topic) == [[], []]
 
 
-async def test_a_task_that_a_worker_takes_during_a_purge_can_be_requeued(context, monkeypatch):
-    client, topic, cancel_batch = context.client, context.topic("a"), Client.cancel_batch
+async def test_a_task_that_a_worker_takes_during_a_purge_can_be_requeued(
+    site, context, monkeypatch
+):
+    client, topic, cancel_batch = context.client, site.topic, Client.cancel_batch
     await client.enqueue_batch(topic, [task("a", "a")])
     taken = []
 

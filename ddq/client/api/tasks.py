@@ -80,8 +80,8 @@ class TaskCalls(Invoker):
             debounce_limit: required with DEBOUNCE, and optional with DEBOUNCE_OR_FOLLOW: the
                 longest time for which repeated enqueues may postpone the task, counted from the
                 first one.
-            expected_functions: up to 16 names. If given, raise WrongFunction rather than replace an
-                App's call of any other function.
+            expected_functions: up to 16 names, with an ``on_conflict`` that replaces: raise
+                WrongFunction rather than replace an App's call of any other function.
             options: the task options ``expire_after``, ``key`` and ``key_limit``; see NewTask.
 
         Raises:
