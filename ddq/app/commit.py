@@ -1,17 +1,17 @@
 """Send requests when a Django transaction commits, for an App that has no outbox.
 
-Django skips a commit's remaining callbacks once one raises. So a failure is logged, may fail the
-running task, and is raised only by the commit's last request, if the App asks for that.
+Django skips a commit's remaining callbacks once one raises. So a failure is logged, and then fails
+the running task, or is raised after the commit's last callback.
 """
 
-import contextvars
 import functools
 import itertools
 import threading
+import time
 import weakref
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from ddq.app.connection import Connection, unsent
@@ -28,63 +28,81 @@ _function_log = escaping_logger("ddq.app.function")
 UNBATCHED_COUNT = 10
 """The first requests of a commit are sent one by one, in turn with its other callbacks."""
 BATCH_WAIT_S = 0.1
-"""How long a batch waits for the commit's last callback, which Django skips after an exception."""
+"""A request that joins a batch of this age sends the batch, in case the callbacks are slow."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, eq=False)
 class _Entry:
+    """A request, and its callback for ``transaction.on_commit``.
+
+    Attributes:
+        waiting: the transaction's entries that are neither sent nor dropped by a rollback.
+    """
+
     request: Request
     connect: Callable[[], Connection]
-    raises: bool
     job: Job | None
+    using: str | None
+    waiting: "weakref.WeakSet[_Entry]"
+
+    def __call__(self) -> None:
+        from django.db import transaction  # noqa: PLC0415 - Django is optional
+
+        self.waiting.discard(self)
+        if (commit := _running.commit) is not None:
+            commit.add(self, is_last=not self.waiting)
+            return
+        # Nothing commits under TestCase. captureOnCommitCallbacks runs a new callback last.
+        commit = _Commit()
+        commit.add(self, is_last=True)
+        if commit.errors:
+            transaction.on_commit(commit.raise_first, using=self.using)
 
 
 class _Commit:
-    """Collects and sends the requests of one commit.
+    """Collects and sends the requests of one commit, and of the commits inside its callbacks.
 
     Attributes:
-        count: the number of requests whose callbacks have run.
-        errors: the failures to raise after the last request.
+        errors: the failures to raise after the last callback.
     """
 
     def __init__(self) -> None:
-        self.count = 0
         self.errors: list[Exception] = []
+        self._count = 0
         self._series = RequestSeries(follows=True)
         self._batch: list[_Entry] = []
-        self._timer: threading.Timer | None = None
-        self._lock = threading.RLock()
+        self._send_at_s = 0.0
 
     def add(self, entry: _Entry, *, is_last: bool) -> None:
         """Send a request now, or with the next batch."""
-        with self._lock:
-            self.count += 1
-            self._batch.append(entry)
-            if is_last or self.count <= UNBATCHED_COUNT:
-                self.flush()
-            elif self._timer is None:
-                unsent.flush = self.flush
-                run = contextvars.copy_context().run
-                self._timer = threading.Timer(BATCH_WAIT_S, run, [self.flush])
-                self._timer.daemon = False
-                try:
-                    self._timer.start()
-                except RuntimeError:  # the interpreter is exiting, or has no thread left
-                    self.flush()
+        if not self._batch:
+            self._send_at_s = time.monotonic() + BATCH_WAIT_S
+        self._count += 1
+        self._batch.append(entry)
+        if is_last or self._count <= UNBATCHED_COUNT or time.monotonic() >= self._send_at_s:
+            self.flush()
+        else:
+            unsent.flush = self.flush
 
     def flush(self) -> None:
         """Send the collected requests."""
-        with self._lock:
-            if self._timer is not None:
-                self._timer.cancel()
-            batch, self._batch, self._timer = self._batch, [], None
-            by_topic: defaultdict[str, list[_Entry]] = defaultdict(list)
-            for entry in batch:
-                by_topic[entry.request.topic].append(entry)
-            # Two Apps may share a topic, and then their requests keep their order too.
-            for entries in by_topic.values():
-                for _, of_app in itertools.groupby(entries, lambda entry: entry.connect):
-                    self._send(list(of_app))
+        batch, self._batch = self._batch, []
+        by_topic: defaultdict[str, list[_Entry]] = defaultdict(list)
+        for entry in batch:
+            by_topic[entry.request.topic].append(entry)
+        # Two Apps may share a topic, and then their requests keep their order too.
+        for entries in by_topic.values():
+            for _, of_app in itertools.groupby(entries, lambda entry: entry.connect):
+                self._send(list(of_app))
+
+    def raise_first(self) -> None:
+        """Raise the first failure, if there is one."""
+        if self.errors:
+            self.errors[0].add_note(
+                f"The transaction has committed, but {len(self.errors)} of its requests failed; "
+                f"the logger {log.name} names each."
+            )
+            raise self.errors[0]
 
     def _send(self, entries: list[_Entry]) -> None:
         requests = [entry.request for entry in entries]
@@ -105,9 +123,9 @@ class _Commit:
             {"topic": request.topic, "action": request.action, "error": with_advice(error)},
             exc_info=error,
         )
-        if entry.raises:
+        if entry.job is None:
             self.errors.append(error)
-        elif entry.job is not None:
+        else:
             _fail(entry.job, request, error)
 
 
@@ -135,74 +153,71 @@ def _send(
     return list(map(failure, requests, outcomes))
 
 
-@dataclass(slots=True)
-class _Database:
-    """The state of one database connection.
+class _Running(threading.local):
+    """The commit whose callbacks this thread is running, if it has requests."""
+
+    commit: _Commit | None = None
+
+
+_running = _Running()
+
+
+class _SetAutocommit:
+    """Wraps ``set_autocommit`` of one connection, to act after a commit's last callback.
+
+    Django has no hook for that moment, but documents that the callbacks run when it restores
+    autocommit.
 
     Attributes:
-        commit: the latest commit. After a rollback it serves the next transaction.
-        waiting: the commit of each request that is neither sent nor rolled back, by its number.
+        waiting: the entries of the current transaction.
     """
 
-    commit: _Commit = field(default_factory=_Commit)
-    waiting: dict[int, _Commit] = field(default_factory=dict)
+    def __init__(self, original: Callable[..., None]) -> None:
+        self._original = original
+        self.waiting: weakref.WeakSet[_Entry] = weakref.WeakSet()
+
+    def __call__(self, autocommit: bool, *args: Any, **kwargs: Any) -> None:
+        if not (autocommit and self.waiting):
+            self._original(autocommit, *args, **kwargs)
+            return
+        self.waiting = weakref.WeakSet()
+        outer = _running.commit
+        commit = _running.commit = outer or _Commit()
+        try:
+            self._original(autocommit, *args, **kwargs)
+        finally:
+            _running.commit = outer
+            commit.flush()
+        if outer is None:
+            commit.raise_first()
 
 
-_databases: weakref.WeakKeyDictionary[Any, _Database] = weakref.WeakKeyDictionary()
-_numbers = itertools.count()
-
-
-def on_commit(
-    request: Request, connect: Callable[[], Connection], using: str | None, *, raises: bool
-) -> None:
+def on_commit(request: Request, connect: Callable[[], Connection], using: str | None) -> None:
     """Send a request when the transaction of this database commits, or now if there is none.
-
-    Args:
-        raises: raise a failure at the commit, after all its requests were tried.
 
     Raises:
         DdqError: the request failed outside a transaction.
     """
-    from django.db import connections, transaction  # noqa: PLC0415 - Django is optional
+    from django.db import transaction  # noqa: PLC0415 - Django is optional
 
     # Wrong TLS or token settings also fail while the transaction can still roll back.
     connection = connect()
-    unsent.send()
-    database = _databases.setdefault(
-        connections["default" if using is None else using], _Database()
-    )
-    if database.commit.count:
-        database.commit = _Commit()
-    commit, waiting, number = database.commit, database.waiting, next(_numbers)
-    entry = _Entry(request, connect, raises, current_job.get())
-    is_deferred = has_run = False
+    if not transaction.get_autocommit(using):
+        entry = _Entry(request, connect, current_job.get(), using, _waiting_in(using))
+        transaction.on_commit(entry, using=using)
+        entry.waiting.add(entry)
+    elif _running.commit is not None:
+        _Entry(request, connect, current_job.get(), using, weakref.WeakSet())()
+    else:
+        (error,) = _send(RequestSeries(follows=False), connection, [request])
+        if error is not None:
+            raise error
 
-    def send() -> None:
-        nonlocal has_run
-        has_run = True
-        waiting.pop(number, None)
-        # With requests waiting, the caller is an earlier callback of their commit.
-        if not (is_deferred or waiting):
-            (error,) = _send(RequestSeries(follows=False), connection, [request])
-            if error is not None:
-                raise error
-            return
-        newest, outer = next(reversed(waiting.items()), (number, None))
-        commit.add(entry, is_last=newest <= number)
-        if newest <= number and commit.errors:
-            errors, commit.errors = commit.errors, []
-            # In a test's transaction, the callbacks of waiting requests never run.
-            if outer is None or not transaction.get_autocommit(using):
-                errors[0].add_note(
-                    f"The transaction has committed, but {len(errors)} of its requests failed; "
-                    f"the logger {log.name} names each."
-                )
-                raise errors[0]
-            outer.errors += errors
 
-    transaction.on_commit(send, using=using)
-    if not has_run:
-        is_deferred = True
-        waiting[number] = commit
-        # Django drops the callback at a rollback.
-        weakref.finalize(send, waiting.pop, number, None)
+def _waiting_in(using: str | None) -> weakref.WeakSet[_Entry]:
+    from django.db import DEFAULT_DB_ALIAS, connections  # noqa: PLC0415 - Django is optional
+
+    database = connections[DEFAULT_DB_ALIAS if using is None else using]
+    if not isinstance(wrapper := database.set_autocommit, _SetAutocommit):
+        wrapper = database.set_autocommit = _SetAutocommit(wrapper)
+    return wrapper.waiting

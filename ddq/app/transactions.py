@@ -10,11 +10,12 @@ from ddq.app.limits import check_name, check_topic
 from ddq.client.codec.arguments import seconds
 from ddq.deferred.requests import Kind, Request
 from ddq.outbox import Outbox
+from ddq.outbox.withdrawal import AsyncWithdrawal, BlockingWithdrawal, run_blocking
 
 
 @dataclass(frozen=True, slots=True)
 class Transactions:
-    """Serves the ``*_on_commit`` methods of an App and of its functions."""
+    """Serves an App's ``*_on_commit`` methods, and lets its direct calls see the outbox."""
 
     connect: Callable[[], Connection]
     outbox: Outbox | None = None
@@ -39,7 +40,7 @@ class Transactions:
                 f"{method}_on_commit needs Django; install it, or call {method} after your "
                 "transaction has committed. For SQLAlchemy, give the App an outbox"
             ) from error
-        on_commit(request, self.connect, using, raises=self.raise_on_commit)
+        on_commit(request, self.connect, using)
 
     async def add_async(self, request: Request, using: object) -> None:
         """Write a request into the outbox; the async form of ``add``."""
@@ -50,6 +51,44 @@ class Transactions:
                 "none; give it outbox=SQLAlchemyOutbox(engine) or outbox=DjangoOutbox()"
             )
         await self.outbox.add_async(request, using)
+
+    def withdraw(self, request: Request) -> int:
+        """Remove the committed calls that a direct cancel concerns, and return their number.
+
+        The caller then sends the cancel to the server. Errors of the database pass through.
+
+        Raises:
+            WrongFunction: a call of another function waits with this id.
+            RevisionMismatch: the cancel expects a revision, but a row will replace the task.
+            OutcomeUnknown: a relay held a row, or the database was silent, until the timeout.
+        """
+        if self.outbox is None:
+            return 0
+        _check(request)
+        return run_blocking(BlockingWithdrawal(self.outbox, request, self.connect().call).run())
+
+    async def withdraw_async(self, request: Request) -> int:
+        """Remove the calls that a direct cancel concerns; the async form of ``withdraw``."""
+        if self.outbox is None:
+            return 0
+        _check(request)
+        return await AsyncWithdrawal(self.outbox, request, self.connect().call_async).run()
+
+    def awaits_replacement(self, request: Request) -> bool:
+        """Return whether a committed row will replace the task that this cancel names."""
+        if self.outbox is None:
+            return False
+        _check(request)
+        withdrawal = BlockingWithdrawal(self.outbox, request, self.connect().call)
+        return run_blocking(withdrawal.finds_replacement())
+
+    async def awaits_replacement_async(self, request: Request) -> bool:
+        """Return whether a row will replace a task; the async form of ``awaits_replacement``."""
+        if self.outbox is None:
+            return False
+        _check(request)
+        withdrawal = AsyncWithdrawal(self.outbox, request, self.connect().call_async)
+        return await withdrawal.finds_replacement()
 
 
 def key_cancel(topic: str, key: str, revoke_lease: bool, timeout_s: float | None = None) -> Request:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from ddq.client import Client
 from ddq.client.rpc.invoker import latest_deadline_s
+from ddq.deferred.guard import IsForeign
 from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import Request
 from ddq.deferred.step import send_step
@@ -41,13 +42,16 @@ async def relaying(
     outbox: Outbox,
     topic: str,
     client: Client,
+    is_foreign: IsForeign | None = None,
 ) -> AsyncIterator[None]:
     """Relay rows inside a worker's lifespan, whose start hooks may create the table."""
     async with lifespan():
         stop, ended, loop = threading.Event(), asyncio.Event(), asyncio.get_running_loop()
         paused = [asyncio.Event() for _ in outbox.tables(topic)]
         sources = [
-            _Source(outbox, topic, position, functools.partial(call_in, loop, event.set))
+            _Source(
+                outbox, topic, position, functools.partial(call_in, loop, event.set), is_foreign
+            )
             for position, event in enumerate(paused)
         ]
 
@@ -90,6 +94,7 @@ class _Source:
     topic: str
     position: int
     on_pause: Callable[[], object]
+    is_foreign: IsForeign | None = None
 
     def open_table(self) -> RelayTable:
         return RelayTable(self.outbox.tables(self.topic)[self.position].database, self.topic)
@@ -141,7 +146,8 @@ class _RelayThread:
         self.active_s = time.monotonic()
         self.is_replaced = False
         self._table, self._on_pause = source.open_table(), source.on_pause
-        self._relay, self._stop = Relay(self._table, send), stop
+        self._relay = Relay(self._table, send, is_foreign=source.is_foreign)
+        self._stop = stop
         thread = HookThreads()
         self.ended = asyncio.get_running_loop().run_in_executor(thread, self._poll)
         self.ended.add_done_callback(lambda _: thread.shutdown())

@@ -2,7 +2,7 @@
 
 import abc
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import ClassVar
 
 from ddq.client.results import Polling
@@ -22,6 +22,8 @@ class Outbox(abc.ABC):
     """
     databases_of_test: ClassVar[Callable[[str], list[Database]] | None] = None
     """Set by ddq.testing: returns the databases to which the test has written a topic's rows."""
+    on_withdrawn: ClassVar[Callable[[Database, Iterable[int]], None] | None] = None
+    """Set by ddq.testing, where a rollback can bring back the rows that a cancel has deleted."""
 
     def tables(self, topic: str) -> list[OutboxTable]:
         """Return the rows of a topic, with one OutboxTable for each database."""
@@ -43,13 +45,17 @@ class Outbox(abc.ABC):
             [await database.read_async(query, left_s) for database, query, left_s in queries]
         )
 
+    def databases_with(self, topic: str) -> list[Database]:
+        """Return the databases that may have rows of a topic."""
+        of_test = Outbox.databases_of_test
+        return self._databases() if of_test is None else of_test(topic)
+
     def _queries(
         self, topic: str, task_id: str, timeout_s: float | None
     ) -> Iterator[tuple[Database, Callable[[Execute], list[OutboxRow]], float | None]]:
         """Yield each database with its query and the time that is left."""
         limit = None if timeout_s is None else Polling(timeout_s)
-        of_test = Outbox.databases_of_test
-        for database in self._databases() if of_test is None else of_test(topic):
+        for database in self.databases_with(topic):
             query = functools.partial(newest_enqueue, database.dialect, topic, task_id)
             yield database, query, None if limit is None else limit.remaining_s
 

@@ -1,5 +1,6 @@
 """The access to a database that an adapter provides, and the differences between databases."""
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeAlias, TypeVar
@@ -36,6 +37,17 @@ def now_ms_sql(dialect: str) -> str:
     return _NOW_MS[dialect]
 
 
+def identity(dialect: str, execute: Execute) -> object:
+    """Return a value that is equal for connections that see the same table, whatever their URLs."""
+    if dialect == "sqlite":
+        path = execute("PRAGMA database_list", {})[0][2]
+        return path and ((file := os.stat(path)).st_dev, file.st_ino)  # noqa: PTH116 - a str
+    # Unlike the system identifier, the start time differs for a copy of the server.
+    sql = f"""SELECT CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) AS TEXT),
+        CAST(current_database() AS TEXT), CAST(CAST(to_regclass('{TABLE}') AS OID) AS BIGINT)"""  # noqa: S608 - constants
+    return tuple(execute(sql, {})[0])
+
+
 class Database(Protocol):
     """One database that has the outbox's table."""
 
@@ -66,6 +78,16 @@ class Database(Protocol):
 
     async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         """Run a query that changes nothing; the async form of ``read``."""
+
+    def run_apart(self, statement: Callable[[Execute], R], timeout_s: float) -> R:
+        """Run and commit one statement outside the caller's transaction, or raise TimeoutError.
+
+        The statement may run twice, or after the timeout. In a test, and for a database in memory,
+        it may use the caller's connection.
+        """
+
+    async def run_apart_async(self, statement: Callable[[Execute], R], timeout_s: float) -> R:
+        """Run and commit one statement; the async form of ``run_apart``."""
 
     def dedicated(self) -> AbstractContextManager[None]:
         """Give the calling thread, which runs only a relay, a connection of its own for a block.

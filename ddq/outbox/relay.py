@@ -6,7 +6,7 @@ any number of relays, which may crash or pause at any point:
 1. A row is sent only after the earlier rows for its id or key have left the waiting state.
 2. A request's deadline is fixed before its claim begins, and passes before the claim expires. A
    paused relay's request therefore has no effect once another relay can hold the row.
-3. A row is always sent with the same request id, by which the store recognizes a replay.
+3. A row that may have taken effect keeps its request id, by which the store recognizes a replay.
 """
 
 import dataclasses
@@ -21,12 +21,14 @@ from google.protobuf.message import DecodeError
 
 from ddq import errors
 from ddq.client import Enqueued, NewTask, OnConflict
+from ddq.client.codec.tasks import already_enqueued
 from ddq.deferred.causes import cause_of
+from ddq.deferred.guard import IsForeign
 from ddq.deferred.order import STEP_MAX_COUNT, Label, labels, limited, steps
 from ddq.deferred.outcomes import Outcome, failure, warn_if_ineffective, with_advice
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.outbox.missing_topic import MARK
-from ddq.outbox.rows import Claimed, RowState, Waiting, request_of
+from ddq.outbox.rows import Claimed, RowState, Waiting, new_request_id, request_of
 from ddq.outbox.table import RelayTable
 from ddq.telemetry.logs import escaping_logger
 
@@ -52,14 +54,24 @@ _CANCELS = {Kind.CANCEL, *KEY_CANCELS}
 
 
 class Relay:
-    """Sends the waiting rows of one topic in one database. Its methods block."""
+    """Sends the waiting rows of one topic in one database. Its methods block.
+
+    Args:
+        is_foreign: see ``Request``.
+    """
 
     def __init__(
-        self, table: RelayTable, send: Send, clock: Callable[[], float] = time.monotonic
+        self,
+        table: RelayTable,
+        send: Send,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        is_foreign: IsForeign | None = None,
     ) -> None:
         self._table = table
         self._send = send
         self._clock = clock
+        self._is_foreign = is_foreign
         self._warned_s: dict[str, float] = {}
         self._found_full = False
 
@@ -126,8 +138,7 @@ class Relay:
     def _send_step(self, rows: list[Waiting]) -> dict[int, bool]:
         """Claim, send and settle rows. Return for each claimed row whether it waits no longer."""
         deadline_s = self._clock() + SEND_S
-        # The prefix makes the store remember the request for the topic's tombstone retention.
-        request_id = f"keep:{uuid.uuid4().hex}"
+        request_id = new_request_id()
         claimed = self._table.claim([row.id for row in rows], request_id, CLAIM_MS)
         if not claimed:
             return {}
@@ -137,18 +148,24 @@ class Relay:
             if row.id in claimed and not _is_obsolete(row):
                 try:
                     requests[row.id] = _request(self._table.topic, row, claimed[row.id])
+                    requests[row.id].is_foreign = self._is_foreign
                 except (ValueError, OverflowError, DecodeError) as damage:
                     text = f"the row is damaged, or a newer version of ddq wrote it: {damage}"
                     failed[row.id] = claimed[row.id], RowState.REJECTED, text
         outcomes = self._send_requests([*requests.values()], deadline_s) if requests else ()
         for (row_id, request), outcome in zip(requests.items(), outcomes, strict=True):
-            if (error := _error_of(request, outcome)) is not None:
-                failed[row_id] = claimed[row_id], *_after_failure(request, error)
+            is_replay = request.request_id != request_id
+            if (error := _error_of(request, outcome, is_replay=is_replay)) is not None:
+                kept = claimed[row_id]
+                # A cancel of a key takes several calls, of which only the last has failed.
+                if request.kind not in KEY_CANCELS and error.definite and not is_replay:
+                    kept = kept._replace(request_id=None)
+                failed[row_id] = kept, *_after_failure(request, error)
                 self._found_full |= isinstance(error, errors.TopicFull)
             elif isinstance(outcome, errors.TaskFinished):
                 self._check_cancel(request, claimed[row_id])
             # A replayed enqueue would find its own effect.
-            elif request.task is None or request.request_id == request_id:
+            elif request.task is None or not is_replay:
                 warn_if_ineffective(log, request, outcome)
         self._check_clock(outcomes, next(iter(claimed.values())), deadline_s - SEND_S)
         self._table.settle([each for each in claimed if each not in failed], [*failed.values()])
@@ -240,8 +257,10 @@ def _first_use(topic: str) -> Request:
     return Request(topic, Kind.REPLACE, unused, task=task, request_id=unused)
 
 
-def _error_of(request: Request, outcome: Outcome) -> errors.DdqError | None:
+def _error_of(request: Request, outcome: Outcome, *, is_replay: bool) -> errors.DdqError | None:
     """Return the error that keeps a row. A restore may bring back the tasks of a missing topic."""
+    if is_replay and isinstance(outcome, errors.DdqError) and already_enqueued("", outcome):
+        return None
     return outcome if isinstance(outcome, errors.TopicNotFound) else failure(request, outcome)
 
 

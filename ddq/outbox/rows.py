@@ -1,6 +1,8 @@
 """Convert between requests and rows. A row holds its task as a BatchEnqueueItem of the API."""
 
 import enum
+import hashlib
+import uuid
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
@@ -20,6 +22,9 @@ CLAIM_MARK = 1 << 52
 """A stored row with a ``key_limit`` may have this bit in ``claimed_until_ms``. It is no claim."""
 _TASK_MARK = b"\0"
 """The task of such a row may follow this byte, with which no message begins."""
+TAG_MARK = b"\xc1\x3e"
+"""Begins a row's tag: a fixed64 field with the number 1000, which decoders skip as unknown."""
+TAG_BYTES = len(TAG_MARK) + 8
 
 
 class RowState(enum.StrEnum):
@@ -90,46 +95,94 @@ class Waiting(NamedTuple):
 
 
 class Claimed(NamedTuple):
-    """The rest of a row, which a relay reads when it claims the row."""
+    """The rest of a row, which a relay reads when it claims the row.
+
+    Attributes:
+        request_id: None once it is certain that no request for the row has had an effect.
+    """
 
     id: int
     task: bytes | None
     created_ms: int
-    request_id: str
+    request_id: str | None
     until_ms: int
     error: str | None = None
 
 
+class Found(NamedTuple):
+    """A waiting or rejected row that a direct call may concern.
+
+    Attributes:
+        is_free: no request for the row can still take effect.
+    """
+
+    id: int
+    state: str
+    kind: str
+    task_id: str
+    key: str | None
+    task: bytes | None
+    is_free: bool
+
+
+def new_request_id() -> str:
+    """Return an id that the store remembers for the topic's tombstone retention."""
+    return f"keep:{uuid.uuid4().hex}"
+
+
 def columns_of(request: Request) -> dict[str, object]:
     """Return the values of a new row, except ``created_ms``, which the database sets."""
-    task = None
+    item = pb.BatchEnqueueItem(expected_revision=request.expected_revision)
     if request.task is not None:
         item = full_item(request.task, request.task_id or "")
         if tracing.current is not None:
             # The task belongs to the caller's trace, and not to the relay's.
             tracing.current.create(request.topic, item.task.id, item.task.headers)
-        task = item.SerializeToString()
+    item.expected_functions[:] = request.functions
     return {
         "topic": request.topic,
         "state": RowState.WAITING.value,
         "kind": request.kind.value,
         "task_id": request.task_id,
         "task_key": request.key,
-        "task": task,
+        "task": _tag(request) + item.SerializeToString() or None,
     }
+
+
+def _tag(request: Request) -> bytes:
+    """Return a prefix by which SQL can tell whether a cancel or a debounce undoes an earlier row.
+
+    That is certain only for one function, and if the cancel expects no revision.
+    """
+    if not request.functions:
+        return b""
+    owner = f"{request.expected_revision} {request.functions[0]}".encode()
+    return TAG_MARK + hashlib.blake2b(owner, digest_size=TAG_BYTES - len(TAG_MARK)).digest()
+
+
+def item_of(stored: bytes | None) -> pb.BatchEnqueueItem:
+    """Decode the column ``task``. For a cancel, it has only the conditions."""
+    return pb.BatchEnqueueItem.FromString(bytes(stored or b"").removeprefix(_TASK_MARK))
 
 
 def request_of(topic: str, row: Waiting, claimed: Claimed) -> Request:
     """Return the request of a row, or raise ValueError or DecodeError if the row is damaged."""
-    kind, task = Kind(row.kind), None
+    kind, item = Kind(row.kind), item_of(claimed.task)
+    request = Request(topic, kind, row.task_id, row.key, request_id=claimed.request_id)
+    request.functions = tuple(item.expected_functions)
     if kind is not Kind.CANCEL and kind not in KEY_CANCELS:
-        task = task_of(claimed.task or b"", claimed.created_ms)
-    return Request(topic, kind, row.task_id, row.key, task, request_id=claimed.request_id)
+        request.task = _task_of(item, claimed.created_ms)
+    elif item.HasField("expected_revision"):
+        request.expected_revision = item.expected_revision
+    return request
 
 
 def task_of(stored: bytes, created_ms: int) -> NewTask:
     """Decode a task. Its delay becomes a due time, so that a slow relay does not lengthen it."""
-    item = pb.BatchEnqueueItem.FromString(bytes(stored).removeprefix(_TASK_MARK))
+    return _task_of(item_of(stored), created_ms)
+
+
+def _task_of(item: pb.BatchEnqueueItem, created_ms: int) -> NewTask:
     spec = item.task
     if not spec.id:
         raise ValueError("the task has no id")
@@ -140,7 +193,7 @@ def task_of(stored: bytes, created_ms: int) -> NewTask:
         for each in OPTIONS
         if spec.HasField(each.name)  # type: ignore[arg-type]
     }
-    due, delay = None, None
+    due, delay = None, span(item, "requested_delay")
     if spec.HasField("due_time"):
         due = spec.due_time.ToDatetime(UTC)
     elif spec.HasField("delay") or "expire_after" in options:

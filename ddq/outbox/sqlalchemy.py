@@ -13,10 +13,11 @@ from typing import Any, TypeAlias, TypeVar
 import sqlalchemy as sa
 from sqlalchemy.orm import Session, scoped_session
 
+from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.deferred.requests import Kind, Request
 from ddq.outbox.base import Outbox
 from ddq.outbox.bounded import in_thread, in_thread_async, within
-from ddq.outbox.database import INDEXES, TABLE, Database, Execute, now_ms_sql
+from ddq.outbox.database import INDEXES, TABLE, Database, Execute, identity, now_ms_sql
 from ddq.outbox.lookup_pool import on_own_connection
 from ddq.outbox.rows import OutboxRow, RowState, columns_of
 from ddq.worker.hooks import HookThreads
@@ -73,6 +74,8 @@ class SQLAlchemyOutbox(Outbox):
         self._bound: sa.Engine | None = None
         # By topic and task id. A reader of a result has no session in which to see these rows.
         self._writers = weakref.WeakValueDictionary[tuple[str, str | None], sa.RootTransaction]()
+        # The pools that are known to reach the same table as an engine.
+        self._checked = weakref.WeakKeyDictionary[sa.Pool, sa.Engine]()
         if engine is not ...:
             self.bind(engine)
 
@@ -99,7 +102,11 @@ class SQLAlchemyOutbox(Outbox):
         return self._bound
 
     def add(self, request: Request, using: object) -> None:
-        """Insert a row in the transaction of a Session or a Connection."""
+        """Insert a row in the transaction of a Session or a Connection.
+
+        Raises:
+            ValueError: that transaction is in another database than the outbox.
+        """
         if isinstance(using, scoped_session):
             using = using()
         if not isinstance(using, Session | sa.Connection):
@@ -142,6 +149,7 @@ class SQLAlchemyOutbox(Outbox):
         if bind is not None and isinstance(using, Session):
             using = using.connection(bind_arguments={"bind": bind})
         if Outbox.observer is None:
+            self._check_database(using)
             using.execute(self._insert, columns_of(request))
             self._note_writer(request, using)
             return
@@ -153,6 +161,23 @@ class SQLAlchemyOutbox(Outbox):
         Outbox.observer(_Database(bind), request, result.scalar_one(), caller.get_transaction())
         if isinstance(bind, sa.Engine):  # the test queue reads through a Connection itself
             self._note_writer(request, using)
+
+    def _check_database(self, using: Session | sa.Connection) -> None:
+        """Raise if the row would go to a table that no relay reads."""
+        engine = self._get_engine()
+        bind = using.get_bind(clause=self._insert) if isinstance(using, Session) else using
+        pool = bind.engine.pool
+        if pool is engine.pool or self._checked.get(pool) is engine:
+            return
+        if isinstance(using, Session):
+            using = using.connection(bind_arguments={"clause": self._insert})
+        if not _reaches(using, engine):
+            raise ValueError(
+                f"using writes to {bind.engine.url!r}, but workers read the outbox of "
+                f"{engine.url!r}, which is another database or has another search_path; give a "
+                "session of the outbox's database, or give this database an App of its own"
+            )
+        self._checked[pool] = engine
 
     def _note_writer(self, request: Request, using: Session | sa.Connection) -> None:
         if not request.keeps_result:
@@ -177,6 +202,20 @@ class SQLAlchemyOutbox(Outbox):
 
     def _databases(self) -> list[Database]:
         return [_Database(self._get_engine())]
+
+
+def _reaches(connection: sa.Connection, engine: sa.Engine) -> bool:
+    """Return whether a connection sees the same outbox table as an engine."""
+    if connection.dialect.name != engine.dialect.name:
+        return False
+    if _is_in_memory(engine):
+        url = connection.engine.url
+        return url.database == engine.url.database and all(
+            "cache=shared" in str(each) or "vfs=memdb" in str(each) for each in (url, engine.url)
+        )
+    query = functools.partial(identity, engine.dialect.name)
+    own = _Database(engine).read(query, DEFAULT_TIMEOUT_S)
+    return own == query(functools.partial(_execute, connection))
 
 
 def _locate(bind: _Bind) -> tuple[object, ...]:
@@ -256,6 +295,10 @@ class _Database:
     async def read_async(self, query: Callable[[Execute], R], timeout_s: float | None = None) -> R:
         reading = self._read_async(query)
         return await (reading if self._shares_connection() else within(reading, timeout_s))
+
+    # A read has a transaction of its own, which commits.
+    run_apart = read
+    run_apart_async = read_async
 
     def _shares_connection(self) -> bool:
         """Return whether a read uses the same connection as its caller."""

@@ -8,8 +8,21 @@ from typing import Any, Self, TypeAlias
 
 from google.protobuf.message import DecodeError
 
+from ddq.deferred.requests import Request
 from ddq.outbox.database import TABLE, Database, Execute, now_ms_sql
-from ddq.outbox.rows import CLAIM_MARK, Claimed, OutboxRow, OutboxStatus, RowState, Waiting, task_of
+from ddq.outbox.rows import (
+    CLAIM_MARK,
+    TAG_BYTES,
+    TAG_MARK,
+    Claimed,
+    Found,
+    OutboxRow,
+    OutboxStatus,
+    RowState,
+    Waiting,
+    new_request_id,
+    task_of,
+)
 
 _Statement: TypeAlias = tuple[str, Mapping[str, object]]
 
@@ -28,9 +41,16 @@ _KEY_CANCELS = "'cancel_key', 'revoke_key'"
 # `|| ''` keeps the planner from an index by which it would read the whole backlog.
 _IS_WAITING = "state || '' = 'waiting'"
 _CLAIM_END_MS = f"(COALESCE(claimed_until_ms, 0) & {CLAIM_MARK - 1})"
+# The store recognizes a plain enqueue by its content. Its request id only marks a replay.
+_FORGET_SENDS = "request_id = CASE WHEN kind <> 'enqueue' THEN request_id END"
+_CLAIM_SPARE_MS = 500
+"""A direct cancel may take a row this long before its claim ends, and so before any relay can.
+
+The claim's request has expired by then, even with the greatest clock skew.
+"""
 
 
-def _has_later(dialect: str, column: str, kinds: str) -> str:
+def _has_later(dialect: str, column: str, kinds: str, condition: str = "TRUE") -> str:
     """Return the condition that a later waiting row of these kinds has the same id or key.
 
     The index lookup must skip the earlier rows, or a repeated id would take quadratic time.
@@ -45,19 +65,28 @@ def _has_later(dialect: str, column: str, kinds: str) -> str:
     found = " OR ".join(
         f"""EXISTS (SELECT 1 FROM {TABLE} AS later
             WHERE later.{column} = {TABLE}.{column} AND {each}
-                AND later.topic || '' = {TABLE}.topic AND later.{_IS_WAITING})"""
+                AND later.topic || '' = {TABLE}.topic AND later.{_IS_WAITING} AND {condition})"""
         for each in ranges
     )
     return f"({column} IS NOT NULL AND ({found}))"
 
 
+def _has_same_tag(dialect: str) -> str:
+    """Return the condition that the later row has this row's tag, or that one of them has none."""
+    mark = f"x'{TAG_MARK.hex()}'" if dialect == "sqlite" else f"decode('{TAG_MARK.hex()}', 'hex')"
+    return f"""(later.task IS NULL
+        OR SUBSTR(later.task, 1, {TAG_BYTES}) = SUBSTR({TABLE}.task, 1, {TAG_BYTES})
+        OR SUBSTR(later.task, 1, {len(TAG_MARK)}) <> {mark}
+        OR SUBSTR({TABLE}.task, 1, {len(TAG_MARK)}) <> {mark})"""
+
+
 def _obsolete_sql(dialect: str) -> str:
     """Return the columns for ``is_overridden`` and ``is_key_cancelled``."""
     later = functools.partial(_has_later, dialect)
+    is_overridden = later("task_id", "'cancel', 'debounce'", _has_same_tag(dialect))
     # A later replace depends on the task's state, and may move the task to another key. Without
     # CASE, SQLite would run every subquery for every row.
-    return f"""CASE WHEN kind IN ({_ENQUEUES}) AND {later("task_id", "'cancel', 'debounce'")}
-            THEN TRUE ELSE FALSE END,
+    return f"""CASE WHEN kind IN ({_ENQUEUES}) AND {is_overridden} THEN TRUE ELSE FALSE END,
         CASE WHEN kind IN ({_ENQUEUES}) AND {later("task_key", _KEY_CANCELS)}
             THEN NOT {later("task_id", "'replace'")} ELSE FALSE END"""
 
@@ -94,6 +123,54 @@ def newest_enqueue(dialect: str, topic: str, task_id: str, execute: Execute) -> 
         WHERE task_id = :task_id AND kind IN ({_ENQUEUES}) AND topic || '' = :topic
         ORDER BY id + 0 DESC LIMIT 1"""  # `+ 0` keeps the planner from the primary key
     return [*map(_outbox_row, execute(sql, {"topic": topic, "task_id": task_id}))]
+
+
+class DirectStatements:
+    """The statements of a direct cancel or reschedule, for ``Database.run_apart``.
+
+    Each statement that changes rows returns their ids.
+    """
+
+    def __init__(self, dialect: str) -> None:
+        self._now_ms = now_ms_sql(dialect)
+        self._is_free = (
+            f"(request_id IS NULL OR {_CLAIM_END_MS} <= {self._now_ms} + {_CLAIM_SPARE_MS})"
+        )
+
+    def find(self, request: Request, execute: Execute) -> list[Found]:
+        """Return the rows of a cancel's id, or of all ids that any row enqueues with its key."""
+        ids, name = ":name", request.task_id
+        if name is None:
+            name = request.key
+            ids = f"SELECT task_id FROM {TABLE} WHERE task_key = :name AND kind IN ({_ENQUEUES})"
+        sql = f"""SELECT id, state, kind, task_id, task_key, task, {self._is_free} FROM {TABLE}
+            WHERE task_id IN ({ids}) AND topic || '' = :topic AND state <> 'superseded'
+            ORDER BY id + 0"""
+        return [Found(*row) for row in execute(sql, {"topic": request.topic, "name": name})]
+
+    def supersede(self, ids: Iterable[int], execute: Execute) -> set[int]:
+        """Rule out a retry of rejected rows."""
+        sql = f"UPDATE {TABLE} SET state = 'superseded' WHERE state || '' = 'rejected'"
+        return _change(sql, ids, execute)
+
+    def delete_free(self, ids: Iterable[int], execute: Execute) -> set[int]:
+        """Delete the waiting rows that no relay is sending."""
+        return _change(f"DELETE FROM {TABLE} WHERE {_IS_WAITING} AND {self._is_free}", ids, execute)
+
+    def claim(self, duration_ms: int, ids: Iterable[int], execute: Execute) -> set[int]:
+        """Claim the waiting rows that no relay is sending, so that later rows wait too."""
+        sql = f"""UPDATE {TABLE} SET claimed_until_ms = {self._now_ms} + {duration_ms:d},
+                request_id = COALESCE(request_id, :request_id)
+            WHERE {_IS_WAITING} AND {self._is_free}"""
+        return _change(sql, ids, execute, request_id=new_request_id())
+
+    def delete(self, ids: Iterable[int], execute: Execute) -> set[int]:
+        """Delete rows that the caller has claimed."""
+        return _change(f"DELETE FROM {TABLE} WHERE TRUE", ids, execute)
+
+
+def _change(sql: str, ids: Iterable[int], execute: Execute, **values: object) -> set[int]:
+    return {row[0] for row in execute(f"{sql} AND {_has_id(ids)} RETURNING id", values)}
 
 
 class _Table:
@@ -156,7 +233,7 @@ class OutboxTable(_Table):
     def retry(self, ids: Iterable[int] | None = None) -> list[int]:
         """Make these rejected rows, or all, wait again. Return the ids of the rows that changed."""
         sql = f"""UPDATE {TABLE}
-            SET state = 'waiting', claimed_until_ms = NULL
+            SET state = 'waiting', claimed_until_ms = NULL, {_FORGET_SENDS}
             WHERE topic = :topic AND state = 'rejected' AND {_has_id(ids)} RETURNING id"""
         return sorted(row[0] for row in self._run(self._supersede, (sql, {})))
 
@@ -233,11 +310,11 @@ class RelayTable(_Table):
         """Delete the rows that are done, and record the new state and the error of the others."""
         statements: list[_Statement] = [(f"DELETE FROM {TABLE} WHERE {_has_id(done)}", {})]
         # A relay whose claim has passed to another relay must not reject the row.
-        sql = f"""UPDATE {TABLE} SET state = :state, error = :error
+        sql = f"""UPDATE {TABLE} SET state = :state, error = :error, request_id = :request_id
             WHERE id = :id AND {_CLAIM_END_MS} = :until_ms"""
         for row, state, error in failed:
             values = {"id": row.id, "until_ms": row.until_ms, "state": state.value, "error": error}
-            statements.append((sql, values))
+            statements.append((sql, values | {"request_id": row.request_id}))
         if any(state is RowState.REJECTED for _, state, _ in failed):
             statements.append(self._supersede)
         self._run(*statements)

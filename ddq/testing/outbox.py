@@ -6,7 +6,7 @@ import functools
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,6 +16,7 @@ from ddq.deferred.outcomes import Outcome
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.deferred.step import send_step
 from ddq.errors import TaskNotFound, TopicNotFound
+from ddq.outbox.base import Outbox
 from ddq.outbox.database import Database
 from ddq.outbox.relay import Relay
 from ddq.outbox.rows import Claimed, OutboxRow, RowState, Waiting
@@ -27,10 +28,11 @@ if TYPE_CHECKING:
 
 
 class _Written(NamedTuple):
-    """When a row was written, by the test's clock, and in which transaction."""
+    """When a row was written, by the test's clock, in which transaction, and for what request."""
 
     time: datetime
     transaction: object
+    request: Request
 
 
 class _RowsOfTest(RelayTable):
@@ -41,7 +43,7 @@ class _RowsOfTest(RelayTable):
         has_limits: returns whether the topic may reject a task for lack of room.
 
     Attributes:
-        step_times: by task id, when the test wrote the rows of the current step.
+        step: the rows of the current step, by task id.
         rejected: the ids of the rows that the queue has rejected.
     """
 
@@ -56,7 +58,7 @@ class _RowsOfTest(RelayTable):
         self._written = written
         self._has_limits = functools.cache(has_limits)
         self._rows: dict[int, Waiting] = {}
-        self.step_times: dict[str | None, datetime] = {}
+        self.step: dict[str | None, _Written] = {}
         self.rejected: set[int] = set()
         # By row id, the failed sends since any row was last done, which may have made room.
         self._failures: Counter[int] = Counter()
@@ -102,7 +104,7 @@ class _RowsOfTest(RelayTable):
         return self.waiting(limit)
 
     def claim(self, ids: Sequence[int], request_id: str, duration_ms: int) -> dict[int, Claimed]:
-        self.step_times = {self._rows[each].task_id: self._written[each].time for each in ids}
+        self.step = {self._rows[each].task_id: self._written[each] for each in ids}
         return super().claim(ids, request_id, duration_ms)
 
     def settle(self, done: Sequence[int], failed: Sequence[tuple[Claimed, RowState, str]]) -> None:
@@ -136,10 +138,20 @@ class OutboxRows:
 
         return DjangoTransactions()
 
-    def watching(self) -> contextlib.AbstractContextManager[None]:
-        """Follow Django's transactions, if the outbox is among Django's installed apps."""
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Follow direct cancels, and Django's transactions if the outbox is an installed app."""
         is_installed = "ddq.outbox.django.models" in sys.modules
-        return self._django.watching() if is_installed else contextlib.nullcontext()
+        before, Outbox.on_withdrawn = Outbox.on_withdrawn, self._forget
+        try:
+            with self._django.watching() if is_installed else contextlib.nullcontext():
+                yield
+        finally:
+            Outbox.on_withdrawn = before
+
+    def _forget(self, database: Database, row_ids: Iterable[int]) -> None:
+        for row_id in row_ids:
+            self._written[database.name].pop(row_id, None)
 
     def observe(
         self, database: Database, request: Request, row_id: int, transaction: object
@@ -149,7 +161,7 @@ class OutboxRows:
         if isinstance(transaction, int):
             transaction = self._django.current(database.name, transaction)
         self._written.setdefault(database.name, {})[row_id] = _Written(
-            datetime.now(UTC), transaction
+            datetime.now(UTC), transaction, request
         )
 
     def databases(self, topic: str) -> list[Database]:
@@ -190,7 +202,7 @@ class OutboxRows:
     def _relay(self, client: SyncClient, database: Database, topic: str) -> None:
         def send(requests: Sequence[Request], _deadline_s: float) -> list[Outcome]:
             return [
-                client.run(self._send(client.client, each, table.step_times.get(each.task_id)))
+                client.run(self._send(client.client, each, table.step.get(each.task_id)))
                 for each in requests
             ]
 
@@ -209,13 +221,16 @@ class OutboxRows:
                 pass
             self.rejected += table.rejected_rows()
 
-    async def _send(self, client: Client, request: Request, written: datetime | None) -> Outcome:
+    async def _send(self, client: Client, request: Request, written: _Written | None) -> Outcome:
         """Send a request as a single call with its original delay, on the test's clock."""
-        enqueue_time.set(written)
-        task = request.task
-        if task is not None and (delay := task.requested_delay) is not None:
+        enqueue_time.set(written.time if written else None)
+        task, original = request.task, written.request if written else request
+        has_due = original.task is not None and original.task.due is not None
+        if task is not None and not has_due and (delay := task.requested_delay) is not None:
             task = dataclasses.replace(task, delay=delay, due=None, requested_delay=None)
-        single = dataclasses.replace(request, task=task, request_id=None)
+        single = dataclasses.replace(
+            request, task=task, request_id=None, is_foreign=original.is_foreign
+        )
         (outcome,) = await send_step(client, [single], DEFAULT_TIMEOUT_S, follows=True)
         if task is None and isinstance(outcome, TopicNotFound):
             # Each test begins without topics, and restores none.

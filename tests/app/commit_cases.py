@@ -7,6 +7,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import transaction
+from django.test import TestCase
 
 from ddq import errors
 from ddq.app import App, commit
@@ -16,7 +17,10 @@ from ddq.errors import TaskIdConflict, TaskLeased
 from ddq.worker import Verdict
 
 settings.configure(
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+    DATABASES={
+        alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+        for alias in ("default", "other")
+    }
 )
 django.setup()
 WAIT = timedelta(seconds=30)
@@ -36,8 +40,8 @@ def batches(ddq_queue, monkeypatch):
     return sizes
 
 
-def note_of(**options):
-    return App("notes", **options).task(lambda text: None, name="note")
+def note_of():
+    return App("notes").task(lambda text: None, name="note")
 
 
 class OversizedError(errors.TopicFull):
@@ -112,26 +116,72 @@ def test_a_task_is_retried_only_if_that_can_help(
     assert "transaction committed" in last_error
 
 
-@pytest.mark.parametrize("in_callback", [False, True])
-def test_the_option_raises_after_the_last_request(ddq_queue, in_callback):
-    note = note_of(raise_on_commit=True)
+def conflict(using="default"):
+    note_of().options(task_id="taken", using=using).enqueue_on_commit("conflict")
 
-    def conflict():
-        note.options(task_id="taken").enqueue_on_commit("conflict")
+
+@pytest.mark.parametrize("place", ["block", "nested", "callback", "default", "other"])
+def test_a_failure_is_raised_after_the_last_callback(ddq_queue, place):
+    note, called = note_of(), []
 
     @transaction.atomic
     def view():
-        transaction.on_commit(conflict) if in_callback else conflict()
+        if place == "block":
+            conflict()
+        elif place == "nested":
+            transaction.atomic(conflict)()
+        elif place == "callback":
+            transaction.on_commit(conflict)
+        else:
+            transaction.on_commit(transaction.atomic(place)(lambda: conflict(place)))
         note.enqueue_on_commit("sent")
         with transaction.atomic():
             note.enqueue_on_commit("rolled back")
             transaction.set_rollback(True)
+        transaction.on_commit(lambda: called.append(texts(ddq_queue)))
 
     with pytest.raises(TaskIdConflict, match="has committed, but 1 of"):
         view()
     with transaction.atomic():
         note.enqueue_on_commit("next")
-    assert texts(ddq_queue) == ["sent", "next"]
+    assert (texts(ddq_queue), called) == (["sent", "next"], [["sent"]])
+
+
+def test_each_database_raises_at_its_own_commit(ddq_queue):
+    with transaction.atomic():
+        note_of().enqueue_on_commit("sent")
+        with pytest.raises(TaskIdConflict), transaction.atomic("other"):
+            conflict("other")
+        assert texts(ddq_queue) == []
+    assert texts(ddq_queue) == ["sent"]
+
+
+def test_a_test_case_raises_after_the_last_callback(ddq_queue):
+    called = []
+
+    def view():
+        conflict()
+        note_of().enqueue_on_commit("sent")
+        transaction.on_commit(lambda: called.append(1))
+
+    with transaction.atomic():
+        with pytest.raises(TaskIdConflict), TestCase.captureOnCommitCallbacks(execute=True):
+            view()
+        with TestCase.captureOnCommitCallbacks(execute=True) as callbacks:
+            note_of().enqueue_on_commit("next")
+        transaction.set_rollback(True)
+    assert (texts(ddq_queue), called, len(callbacks)) == (["sent", "next"], [1], 1)
+
+
+def test_a_batch_does_not_wait_for_slow_callbacks(ddq_queue, monkeypatch):
+    monkeypatch.setattr(commit, "BATCH_WAIT_S", 0)
+    note, counts = note_of(), []
+    with transaction.atomic():
+        for number in range(UNBATCHED_COUNT + 1):
+            note.enqueue_on_commit(number)
+        transaction.on_commit(lambda: counts.append(len(texts(ddq_queue))))
+        note.enqueue_on_commit("last")
+    assert counts == [UNBATCHED_COUNT + 1]
 
 
 def test_a_debounce_follows_only_where_the_caller_cannot_see_the_lease(ddq_queue):
@@ -168,8 +218,7 @@ def test_a_large_commit_is_batched_in_order(ddq_queue, batches):
     assert batches == [100 - UNBATCHED_COUNT]
 
 
-def test_a_batch_is_sent_although_a_later_callback_raises(ddq_queue, monkeypatch):
-    monkeypatch.setattr(commit, "BATCH_WAIT_S", 0.1)
+def test_a_batch_is_sent_although_a_later_callback_raises(ddq_queue):
     note = note_of()
 
     @transaction.atomic
@@ -181,6 +230,4 @@ def test_a_batch_is_sent_although_a_later_callback_raises(ddq_queue, monkeypatch
 
     with pytest.raises(ZeroDivisionError):
         view()
-    for number in range(UNBATCHED_COUNT + 1):
-        (lease,) = ddq_queue.client.retrieve("notes", wait=WAIT)
-        assert lease.payload == note.payload(number)
+    assert texts(ddq_queue) == [*range(UNBATCHED_COUNT + 1)]

@@ -68,7 +68,7 @@ from django.conf import settings
 from django.db import transaction
 from ddq.app import App
 from ddq.client import Client, OnConflict
-from ddq.errors import TaskIdConflict
+from ddq.errors import DdqError, TaskIdConflict
 
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
 # This LOGGING disables the loggers that exist, as those of ddq do by now.
@@ -88,7 +88,7 @@ for name in ("taken", "cancelled", "kept", "moved"):
     up.options(task_id=name).enqueue("old")
 up.options(key="a").enqueue("old")
 up.options(key="b", task_id="key kept").enqueue("old")
-with transaction.atomic():
+with pytest.raises(TaskIdConflict, match="but 2 of"), transaction.atomic():
     up.options(task_id="taken").enqueue_on_commit("conflict")
     up.cancel_on_commit("cancelled")
     up.cancel_on_commit("moved")
@@ -107,7 +107,7 @@ with transaction.atomic("other"):
     up.cancel_on_commit("kept", using="other")
     up.cancel_by_key_on_commit("b", using="other")
     transaction.set_rollback(True, "other")
-with transaction.atomic():
+with pytest.raises(TaskIdConflict), transaction.atomic():
     transaction.on_commit(lambda: up.options(task_id="taken", key="k").enqueue_on_commit("new"))
     up.options(task_id="after a callback").enqueue_on_commit("new")
 with transaction.atomic():
@@ -122,7 +122,7 @@ def noting(self, *args, timeout_s, **options):
     return enqueue(self, *args, timeout_s=timeout_s, **options)
 Client.enqueue = noting
 for commit in range(2):
-    with transaction.atomic():
+    with pytest.raises(DdqError, match="but 20 of"), transaction.atomic():
         for number in range(20):
             down.options(task_id=f"lost {commit}.{number}").enqueue_on_commit("")
         up.options(task_id=f"other queue {commit}").enqueue_on_commit("new")

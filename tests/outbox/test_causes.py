@@ -19,7 +19,7 @@ EFFECTS = {
     ("dead", "rejected"): """InvalidArgument PayloadTooLarge NotFound TaskNotFound AlreadyExists
         TopicExists FailedPrecondition LeaseLost SnoozeLimit TaskFinished TaskNotDead Aborted
         OptionIgnored""",
-    ("acked", "rejected"): "TaskIdConflict",
+    ("acked", "rejected"): "TaskIdConflict WrongFunction",
 }
 
 

@@ -136,11 +136,25 @@ class _Database:
 
         return await within(read(), timeout_s)
 
+    def run_apart(self, statement: Callable[[Execute], R], timeout_s: float) -> R:
+        if Outbox.observer is not None or self._is_in_memory():
+            return self.read(statement)
+        return in_thread(self.name, lambda: self._read_apart(statement), timeout_s)
+
+    async def run_apart_async(self, statement: Callable[[Execute], R], timeout_s: float) -> R:
+        if Outbox.observer is not None or self._is_in_memory():
+            return await sync_to_async(self.read)(statement)
+        running = in_thread_async(self.name, lambda: self._read_apart(statement))
+        return await within(running, timeout_s)
+
+    def _is_in_memory(self) -> bool:
+        return self.dialect == "sqlite" and bool(connections[self.name].is_in_memory_db())
+
     def _shares_connection(self) -> bool:
         """Return whether this thread's connection may see rows that no other connection sees."""
-        connection = connections[self.name]
-        if self.dialect == "sqlite" and connection.is_in_memory_db():
+        if self._is_in_memory():
             return True
+        connection = connections[self.name]
         return connection.connection is not None and not transaction.get_autocommit(self.name)
 
     def _read_apart(self, query: Callable[[Execute], R]) -> R:
