@@ -268,7 +268,7 @@ class RelayTable(_Table):
         """
         sql = f"""WITH oldest AS (
                 SELECT id, topic, kind, task_id, task_key, created_ms, claimed_until_ms,
-                    COALESCE(LENGTH(task), 0) AS size_bytes
+                    COALESCE(LENGTH(task), 0) AS size_bytes, SUBSTR(task, 1, {TAG_BYTES}) AS task
                 FROM {TABLE} WHERE topic = :topic AND state = 'waiting'
                 ORDER BY id LIMIT {_SCAN_MAX_COUNT}
             ), numbered AS (

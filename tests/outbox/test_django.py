@@ -46,6 +46,22 @@ asyncio.run(note.enqueue_on_commit_async("async"))
 with pytest.raises(ValueError, match="DjangoOutbox.'default', 'other', 'third'"):
     note.options(using="third").enqueue_on_commit("")
 
+from django.db import connection
+from ddq.errors import OutcomeUnknown
+note.options(task_id="direct", using="other").enqueue_on_commit("cancelled directly")
+note.options(key="direct").enqueue_on_commit("cancelled directly")
+with transaction.atomic("other"):
+    note.options(using="other").enqueue_on_commit("rolled back")
+    if connection.vendor == "sqlite":
+        with pytest.raises(OutcomeUnknown, match="one writer"):
+            note.options(timeout_s=1).cancel("direct")
+    else:
+        assert note.cancel("direct")
+    transaction.set_rollback(True, "other")
+if connection.vendor == "sqlite":
+    note.cancel("direct")
+assert asyncio.run(note.cancel_by_key_async("direct")).cancelled == 1
+
 from asgiref.sync import async_to_sync
 from ddq.errors import TaskPending
 from tasks import app
@@ -163,6 +179,7 @@ class Base:
         self.queue = self.enterContext(temporary_queue())
 
     def assert_only_single_transactions_renew(self):
+        self.assertEqual([row.task_id for row in self.queue.rejected()], ["two blocks", "no block"])
         ids = {task.id for task in self.queue.tasks("shop")}
         self.assertEqual(ids, {"one block", "nested", "no savepoint"})
 
@@ -187,6 +204,13 @@ class Test(Base, TestCase):
         self.assert_only_single_transactions_renew()
         with self.assertNumQueries(1):
             note.enqueue_on_commit("")
+
+    def test_a_rollback_does_not_undo_a_direct_cancel(self):
+        task_id = note.enqueue_on_commit("a")
+        with atomic():
+            assert note.cancel(task_id)
+            transaction.set_rollback(True)
+        assert self.queue.enqueued(note) == []
 
     def test_sync(self):
         note.options(delay=timedelta(hours=1)).enqueue_on_commit("a")
@@ -271,4 +295,4 @@ def test_a_lookup_survives_a_cut_connection_but_reports_a_lost_database(run, eng
 
 
 def test_the_test_queue_sees_the_rows_of_a_test_case(run):
-    assert "Found 5 test(s)" in run("python", "-m", "django", "test")
+    assert "Found 6 test(s)" in run("python", "-m", "django", "test")

@@ -17,6 +17,7 @@ def test_a_cancelled_enqueue_uses_up_its_id(engine, ddq_queue, cancel):
     for _ in range(2):
         cancel(shop, "a")
         shop.enqueue("a", key="a", delay=HOUR)
+    assert [row.task_id for row in ddq_queue.rejected()] == ["a"]
     assert (ddq_queue.enqueued(shop.note), shop.table.status().waiting) == ([], 0)
 
 
