@@ -2,7 +2,8 @@
 
 from ddq.app.application import App, current_job
 from ddq.app.bulk import PreparedCall
-from ddq.app.function import CancelResult, RescheduleResult, TaskFunction
+from ddq.app.changes import CancelResult, RescheduleResult
+from ddq.app.function import TaskFunction
 from ddq.app.group import AppGroup
 from ddq.app.payload import ArgumentError
 from ddq.app.results import ResultMismatch

@@ -2,7 +2,6 @@
 
 import functools
 import inspect
-import json
 import os
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -12,20 +11,23 @@ from typing import Any, ParamSpec, TypeVar, Unpack, overload
 from pydantic import ValidationError
 
 from ddq.app.bulk import PreparedCall, enqueue_all, requests_of
+from ddq.app.changes import cancel_key, cancel_now, cancel_now_async
 from ddq.app.connection import Connection
-from ddq.app.function import TaskFunction, cancel_key
+from ddq.app.function import TaskFunction
 from ddq.app.hooks import LifeHook, LifeHooks, check_hook
 from ddq.app.limits import check_declared
-from ddq.app.payload import ArgumentError, problems, read_envelope
+from ddq.app.payload import ArgumentError, Envelope, call_prefix, problems, read_envelope
 from ddq.app.recurring import RecurringWorker, Series, skip
 from ddq.app.results import ResultCodec
 from ddq.app.retries import RetryOn, retry_rule
 from ddq.app.schedule import Cron, Interval
+from ddq.app.series import SUFFIX, begin_run
 from ddq.app.signature import name_of
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, RetryPolicy
 from ddq.client.codec.arguments import check_spans, wrong_type
 from ddq.config import DEFAULT_ADDRESS
+from ddq.deferred.requests import Request
 from ddq.outbox import Outbox
 from ddq.outbox.background import relaying
 from ddq.task_options import TaskOptions, check_option_names
@@ -74,8 +76,6 @@ class App:
         access: TLS and token settings. Defaults to ``Access.from_environment()``.
         outbox: a DjangoOutbox or a SQLAlchemyOutbox. The ``*_on_commit`` methods then write rows
             in the caller's transaction, and the app's workers send them.
-        raise_on_commit: without an outbox, raise the first failure of a commit after all its
-            requests were tried. Django then skips the commit's remaining callbacks.
     """
 
     def __init__(
@@ -85,7 +85,6 @@ class App:
         address: str | None = None,
         access: Access | None = None,
         outbox: Outbox | None = None,
-        raise_on_commit: bool = False,
     ) -> None:
         if not isinstance(outbox, Outbox | None):
             raise wrong_type("outbox", outbox, "DjangoOutbox() or SQLAlchemyOutbox(engine)")
@@ -100,7 +99,7 @@ class App:
         self._has_time_limits = False
         self._connection: Connection | None = None
         self._lock = threading.Lock()
-        self._transactions = Transactions(self._connect, outbox, raise_on_commit)
+        self._transactions = Transactions(self._connect, outbox)
 
     @overload
     def task(
@@ -212,6 +211,7 @@ class App:
             variadic=variadic,
             result_codec=ResultCodec(name, function, is_own) if keep_result else None,
             retry_rule=rule,
+            is_foreign=self._is_foreign,
             **options,
         )
         self._has_time_limits |= max_run is not None
@@ -323,20 +323,18 @@ class App:
         """Cancel all pending tasks with this key, whichever function they call.
 
         Args:
-            revoke_lease: also cancel the tasks that are running.
+            revoke_lease: also stop the attempts that are running, which otherwise may finish.
 
         Returns:
             The number of tasks that were cancelled, and the number that are still running.
         """
-        return self._connect().call(
-            lambda client: cancel_key(client, self.topic, key, revoke_lease=revoke_lease)
-        )
+        request = self._key_request(key, revoke_lease)
+        return cancel_now(cancel_key, request, self._connect(), self._transactions)
 
     async def cancel_by_key_async(self, key: str, *, revoke_lease: bool = False) -> KeyCancelled:
         """Cancel all pending tasks with this key; the async form of ``cancel_by_key``."""
-        return await self._connect().call_async(
-            lambda client: cancel_key(client, self.topic, key, revoke_lease=revoke_lease)
-        )
+        request = self._key_request(key, revoke_lease)
+        return await cancel_now_async(cancel_key, request, self._connect(), self._transactions)
 
     def cancel_by_key_on_commit(
         self, key: str, *, revoke_lease: bool = False, using: object = None
@@ -416,7 +414,7 @@ class App:
     def function_name(self, job: Job) -> str | None:
         """Return the name of the function that a job calls, or None if it is not a call."""
         try:
-            return read_envelope(job.payload)["function"]
+            return _name_in(read_envelope(job.payload))
         except ValidationError:
             return None
 
@@ -427,7 +425,7 @@ class App:
         """
         try:
             envelope = read_envelope(job.payload)
-            name = envelope["function"]
+            name = _name_in(envelope)
             payload = self._series[name].call if "occurrence" in envelope else job.payload
             return self._functions[name].codec.decode(payload)
         except (KeyError, ValidationError):
@@ -445,7 +443,12 @@ class App:
         options.setdefault("lifespan", self.life_hooks.lifespan)
         if self.outbox is not None:
             options["lifespan"] = functools.partial(
-                relaying, options["lifespan"], self.outbox, self.topic, client
+                relaying,
+                options["lifespan"],
+                self.outbox,
+                self.topic,
+                client,
+                is_foreign=self._is_foreign,
             )
         if not self._series:
             return Worker(client, self.topic, self.handler, **options)
@@ -479,9 +482,10 @@ class App:
         # This saves parsing twice. An async call whose JSON is laid out otherwise is decoded in a
         # thread, and the worker then runs the returned coroutine in the event loop.
         prefixes = tuple(
-            b'{"function":%b,' % json.dumps(name, ensure_ascii=False).encode()
+            call_prefix(name + suffix)
             for name, each in self._functions.items()
             if inspect.iscoroutinefunction(each.function)
+            for suffix in ("", SUFFIX)
         )
         return MixedHandler(
             functools.partial(self._dispatch, middleware),
@@ -509,8 +513,18 @@ class App:
                 )
             return self._connection
 
+    def _key_request(self, key: str, revoke_lease: bool) -> Request:
+        request = key_cancel(self.topic, key, revoke_lease)
+        request.is_foreign = self._is_foreign
+        return request
+
     def _is_name_of(self, function: Callable[..., Any], name: str) -> bool:
         return name in self._functions and self._functions[name].function == function
+
+    def _is_foreign(self, own: str, found: str) -> bool:
+        """Return whether a stored name is that of another function than the one named ``own``."""
+        other = self._functions.get(found.removesuffix(SUFFIX))
+        return other is not None and not self._is_name_of(other.function, own)
 
     def _max_run_of(self, job: Job) -> timedelta | None:
         if not self._has_time_limits:
@@ -526,7 +540,7 @@ class App:
         payload = job.payload
         try:
             envelope = read_envelope(payload)
-            name = envelope["function"]
+            name = _name_in(envelope)
             if "occurrence" in envelope:
                 series = self._series.get(name)
                 if series is None or not series.includes(envelope["occurrence"]):
@@ -542,16 +556,30 @@ class App:
                     return None
                 if (skipping := skip(series, envelope["occurrence"], job)) is not None:
                     return skipping
-                payload = series.call
+                payload, job.occurrence = series.call, envelope["occurrence"]
             task = self._functions.get(name)
             if task is None:
                 raise _for_another_worker(job, f"unknown function {name!r}")
+            if "series" in envelope and not _begin_run(job):
+                return None
             args, kwargs = task.codec.decode_call(payload)
         except ValidationError as error:
             raise DeadLetter(
                 f"cannot decode the payload as a function call: {problems(error)}"
             ) from None
         return _call(task, args, kwargs, middleware, job)
+
+
+def _name_in(envelope: Envelope) -> str:
+    name = envelope["function"]
+    return name.removesuffix(SUFFIX) if "series" in envelope else name
+
+
+def _begin_run(job: Job) -> bool:
+    try:
+        return begin_run(job)
+    except (KeyError, ValueError) as error:
+        raise _for_another_worker(job, f"cannot read the rule of this series: {error}") from None
 
 
 def _call(

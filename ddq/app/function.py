@@ -1,13 +1,20 @@
 """Enqueue, reschedule and cancel calls of a decorated function, and read their results."""
 
-import contextlib
-import enum
 import functools
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import datetime, timedelta
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from datetime import datetime, timedelta, tzinfo
 from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+from ddq.app import changes, series
 from ddq.app.bulk import PreparedCall
+from ddq.app.changes import (
+    CancelResult,
+    RescheduleResult,
+    cancel_id,
+    cancel_key,
+    cancel_now,
+    cancel_now_async,
+)
 from ddq.app.connection import Connection
 from ddq.app.limits import CONDITIONAL, check_name, check_task
 from ddq.app.payload import ArgumentError, Codec, Encoded
@@ -18,64 +25,25 @@ from ddq.app.waiting import Wait
 from ddq.client import Client, Enqueued, KeyCancelled, NewTask, OnConflict, RetryPolicy
 from ddq.client.codec.tasks import given_id, refused
 from ddq.config import LIMITS
+from ddq.deferred.guard import IsForeign, guarded
 from ddq.deferred.ids import ordered_id
-from ddq.deferred.outcomes import warn_if_ignored
+from ddq.deferred.outcomes import is_other_content
 from ddq.deferred.requests import Kind, Request, kind_of
-from ddq.errors import NotFound, TaskFinished, TaskIdConflict, TaskLeased, TopicNotFound
+from ddq.deferred.series import RequestSeries
+from ddq.errors import DdqError, TaskIdConflict
 from ddq.task_options import TaskOptions
-from ddq.telemetry.logs import escaping_logger
-
-log = escaping_logger(__name__)
+from ddq.worker.job import current_job
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)  # noqa: PLC0105 - the name appears in the reference
 T = TypeVar("T")
 
 _NO_LIMIT = timedelta(milliseconds=LIMITS.delay_max_ms)
-
-
-class CancelResult(enum.Enum):
-    """The outcome of ``TaskFunction.cancel``. Only CANCELLED is truthy.
-
-    Attributes:
-        CANCELLED: this call or an earlier one cancelled the task. It is not delivered again.
-        RUNNING: a worker is running the task, so it was not cancelled. It is retried if it fails.
-            If the task had a successor, the successor was removed.
-        FINISHED: the task has already succeeded, is dead or was purged.
-        NOT_FOUND: the task was never enqueued, or finished so long ago that its id is forgotten.
-    """
-
-    CANCELLED = "cancelled"
-    RUNNING = "running"
-    FINISHED = "finished"
-    NOT_FOUND = "not found"
-
-    def __bool__(self) -> bool:
-        return self is CancelResult.CANCELLED
-
-
-class RescheduleResult(enum.Enum):
-    """The outcome of ``TaskFunction.reschedule``. Only RESCHEDULED is truthy.
-
-    Attributes:
-        RESCHEDULED: the task has its new due time.
-        RUNNING: a worker is running the task, so nothing has changed.
-        FINISHED: the task has already succeeded, is dead, or was cancelled or purged.
-        NOT_FOUND: the task was never enqueued, is still in the outbox, or finished so long ago that
-            its id is forgotten.
-    """
-
-    RESCHEDULED = "rescheduled"
-    RUNNING = "running"
-    FINISHED = "finished"
-    NOT_FOUND = "not found"
-
-    def __bool__(self) -> bool:
-        return self is RescheduleResult.RESCHEDULED
+_KEEPING = {OnConflict.FAIL, OnConflict.RETURN_EXISTING}
 
 
 class Options(TaskOptions, total=False):
-    """The keyword arguments of Client.enqueue."""
+    """The keyword arguments of Client.enqueue, and the rule of a series."""
 
     task_id: str | None
     delay: timedelta | None
@@ -86,14 +54,16 @@ class Options(TaskOptions, total=False):
     expected_revision: int | None
     debounce_limit: timedelta | None
     timeout_s: float | None
+    cron: str | None
+    timezone: str | tzinfo
+    every: timedelta | None
 
 
-async def cancel_key(client: Client, topic: str, key: str, **options: Any) -> KeyCancelled:
-    """Call ``Client.cancel_by_key``. A topic that does not exist yet has nothing to cancel."""
-    try:
-        return await client.cancel_by_key(topic, key, **options)
-    except TopicNotFound:
-        return KeyCancelled(0, 0)
+async def _send_one(request: Request, client: Client) -> Enqueued:
+    (outcome,) = await RequestSeries(follows=False).send([request], client)
+    if isinstance(outcome, DdqError):
+        raise outcome
+    return cast("Enqueued", outcome)
 
 
 def _reject_direct_call() -> NoReturn:
@@ -119,6 +89,7 @@ class TaskFunction(Generic[P, R]):
         variadic: bool = False,
         result_codec: ResultCodec | None = None,
         retry_rule: RetryRule | None = None,
+        is_foreign: IsForeign = lambda _own, _found: False,
         **options: Unpack[TaskOptions],
     ) -> None:
         functools.update_wrapper(self, function)
@@ -133,6 +104,9 @@ class TaskFunction(Generic[P, R]):
         self._transactions = transactions or Transactions(connect)
         self._options = cast("Options", {"retry_policy": retry_policy, **options})
         self._using: object = None
+        self._rule: dict[str, Any] = {}
+        self._names = name, name + series.SUFFIX
+        self._is_foreign = is_foreign
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self.function(*args, **kwargs)
@@ -145,7 +119,11 @@ class TaskFunction(Generic[P, R]):
         pending call and restarts its delay. ``debounce_limit`` is optional here, also for DEBOUNCE.
 
         A ``delay`` or ``due`` replaces the time of an earlier ``options``. ``reschedule`` reads
-        that time too, and the cancels read only ``timeout_s`` and ``using``.
+        that time too. The cancels read ``timeout_s``, ``using`` and ``expected_revision``.
+
+        With ``cron`` and an optional ``timezone``, or with ``every``, the enqueue starts a series
+        under its ``task_id``, which runs until it is cancelled. It begins at ``due`` or after
+        ``delay``; ``every`` needs one of them, and counts from it.
 
         Args:
             using: the transaction of the ``*_on_commit`` methods: the alias of a Django database,
@@ -154,6 +132,10 @@ class TaskFunction(Generic[P, R]):
         # Not copy.copy, which takes four times as long.
         changed = object.__new__(type(self))
         changed.__dict__ = self.__dict__.copy()
+        if "cron" in options or "every" in options or "timezone" in options:
+            given = cast("dict[str, Any]", options)
+            rule = self._rule | {n: given.pop(n) for n in series.OPTION_NAMES if n in given}
+            changed._rule = {n: v for n, v in rule.items() if v is not None or n == "timezone"}
         changed._options = self._options | options
         if options.get("due") is not None:
             if "delay" not in options:
@@ -174,14 +156,18 @@ class TaskFunction(Generic[P, R]):
 
         Raises:
             ArgumentError: the arguments do not match the function's annotations.
+            TaskIdConflict: the id belongs to a different call, to a cancelled or dead task, or to
+                the calling task, and ``on_conflict`` does not replace it.
+            WrongFunction: the task to replace is one of the App's other functions.
             DdqError: the enqueue failed; see ``Client.enqueue``.
         """
-        return self._send(self.codec.encode(args, kwargs))
+        request = self._enqueuer(args, kwargs)
+        return self._connect().call(request)
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Enqueued:
         """Enqueue a call with these arguments; the async form of ``enqueue``."""
-        request = functools.partial(self._enqueue, self.codec.encode(args, kwargs))
-        return self._warn_if_ignored(await self._connect().call_async(request))
+        request = self._enqueuer(args, kwargs)
+        return await self._connect().call_async(request)
 
     def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> PreparedCall:
         """Check and encode a call with its options, for ``App.enqueue_many``.
@@ -209,11 +195,26 @@ class TaskFunction(Generic[P, R]):
         # An option such as delay=30 must fail while the transaction can still roll back.
         check_task(task, task_id)
         equivalents = call.equivalents if call.equivalents and self._compares_content else ()
+        if self._rule:
+            self._check_series()
+            task, equivalents = series.as_series(self.name, task, equivalents, self._rule)
+            check_task(task, task_id)
         request = Request(
             self.topic, kind_of(task), task_id, task.key, task, self.name, equivalents, timeout_s
         )
+        request.functions, request.is_foreign = self._names, self._is_foreign
         request.keeps_result = self.result_codec is not None
         return PreparedCall(task_id, request)
+
+    def _check_series(self) -> None:
+        if self._options.get("task_id") is None:
+            raise ValueError(
+                f'a series needs an id, by which it is cancelled; give task_id="{self.name}:7"'
+            )
+        if self.result_codec is not None:
+            raise TypeError(f"a series cannot keep a result; remove keep_result from {self.name}")
+        if self._options.get("debounce_limit") is not None:
+            raise ValueError("a series runs only at the times of its rule; remove debounce_limit")
 
     def enqueue_on_commit(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Enqueue a call if the current transaction commits, and return its task id now.
@@ -226,10 +227,10 @@ class TaskFunction(Generic[P, R]):
         whatever crashes or is down. A ``delay`` counts from this call.
 
         Without an outbox, the call is sent when Django's transaction commits, or immediately
-        outside a transaction, and a ``delay`` counts from then. A failure at the commit is logged
-        as an error on the logger ``ddq.app.commit``, and fails the attempt of the running task;
-        see also ``raise_on_commit`` of App. After a timeout, the failures of the commit's remaining
-        requests take at most one more second.
+        outside a transaction, and a ``delay`` counts from then. A failure at the commit is raised
+        there, after all of its callbacks have run. Inside a task, it fails the attempt instead.
+        After a timeout, the failures of the commit's remaining requests take at most one more
+        second.
 
         Raises:
             ArgumentError: the arguments do not match the function's annotations.
@@ -299,12 +300,22 @@ class TaskFunction(Generic[P, R]):
         return self.result_codec, Wait(self._transactions, self.topic, task_id, timeout_s)
 
     def cancel(self, task_id: str) -> CancelResult:
-        """Cancel the task with this id if it is still pending."""
-        return self._connect().call(functools.partial(self._cancel, task_id))
+        """Cancel the task with this id, so that no further attempt or run of it starts.
+
+        If the App has an outbox, this first removes a committed call from there. The database's
+        errors pass through.
+
+        Raises:
+            WrongFunction: the task is one of the App's other functions.
+            RevisionMismatch: see ``reschedule``.
+        """
+        request = self._cancel_request(task_id)
+        return cancel_now(cancel_id, request, self._connect(), self._transactions)
 
     async def cancel_async(self, task_id: str) -> CancelResult:
-        """Cancel the task with this id if it is still pending; the async form of ``cancel``."""
-        return await self._connect().call_async(functools.partial(self._cancel, task_id))
+        """Cancel the task with this id; the async form of ``cancel``."""
+        request = self._cancel_request(task_id)
+        return await cancel_now_async(cancel_id, request, self._connect(), self._transactions)
 
     def reschedule(
         self, task_id: str, *, delay: timedelta | None = None, due: datetime | None = None
@@ -315,22 +326,28 @@ class TaskFunction(Generic[P, R]):
         of ``options``, or is due now if the options have none.
 
         Raises:
+            WrongFunction: the task is one of the App's other functions.
             RevisionMismatch: the task does not have the ``expected_revision`` of ``options``. Next
                 to an ``on_conflict`` that replaces tasks, that option applies only to enqueues.
         """
-        return self._connect().call(functools.partial(self._reschedule, task_id, delay, due))
+        request, connection = self._cancel_request(task_id), self._connect()
+        send = self._rescheduler(request, delay, due)
+        if self._transactions.awaits_replacement(request):
+            return RescheduleResult.NOT_FOUND
+        return connection.call(send)
 
     async def reschedule_async(
         self, task_id: str, *, delay: timedelta | None = None, due: datetime | None = None
     ) -> RescheduleResult:
         """Change the due time of a pending task; the async form of ``reschedule``."""
-        request = functools.partial(self._reschedule, task_id, delay, due)
-        return await self._connect().call_async(request)
+        request, connection = self._cancel_request(task_id), self._connect()
+        send = self._rescheduler(request, delay, due)
+        if await self._transactions.awaits_replacement_async(request):
+            return RescheduleResult.NOT_FOUND
+        return await connection.call_async(send)
 
     def cancel_on_commit(self, task_id: str, *, using: object = None) -> None:
         """Cancel a task if the current transaction commits; see ``enqueue_on_commit``.
-
-        A task that is running by then is not cancelled, and a warning says so.
 
         Args:
             using: the transaction; overrides that of ``options``.
@@ -345,21 +362,21 @@ class TaskFunction(Generic[P, R]):
         """Cancel all pending tasks with this key, including calls of the app's other functions.
 
         Args:
-            revoke_lease: also cancel the tasks that are running.
+            revoke_lease: also stop the attempts that are running, which otherwise may finish.
         """
-        return self._connect().call(functools.partial(self._cancel_key, key, revoke_lease))
+        request = self._key_request(key, revoke_lease)
+        return cancel_now(cancel_key, request, self._connect(), self._transactions)
 
     async def cancel_by_key_async(self, key: str, *, revoke_lease: bool = False) -> KeyCancelled:
         """Cancel all pending tasks with this key; the async form of ``cancel_by_key``."""
-        request = functools.partial(self._cancel_key, key, revoke_lease)
-        return await self._connect().call_async(request)
+        request = self._key_request(key, revoke_lease)
+        return await cancel_now_async(cancel_key, request, self._connect(), self._transactions)
 
     def cancel_by_key_on_commit(
         self, key: str, *, revoke_lease: bool = False, using: object = None
     ) -> None:
         """Cancel a key if the current transaction commits; see ``cancel_on_commit``."""
-        request = key_cancel(self.topic, key, revoke_lease, self._options.get("timeout_s"))
-        self._transactions.add(request, using or self._using)
+        self._transactions.add(self._key_request(key, revoke_lease), using or self._using)
 
     async def cancel_by_key_on_commit_async(
         self, key: str, *, revoke_lease: bool = False, using: object = None
@@ -368,19 +385,47 @@ class TaskFunction(Generic[P, R]):
         request = key_cancel(self.topic, key, revoke_lease)
         await self._transactions.add_async(request, using or self._using)
 
+    def _key_request(self, key: str, revoke_lease: bool) -> Request:
+        request = key_cancel(self.topic, key, revoke_lease, self._options.get("timeout_s"))
+        request.is_foreign = self._is_foreign
+        return request
+
     def _cancel_request(self, task_id: str) -> Request:
         check_name("id", task_id)
-        return Request(self.topic, Kind.CANCEL, task_id, timeout_s=self._options.get("timeout_s"))
+        return Request(
+            self.topic,
+            Kind.CANCEL,
+            task_id,
+            timeout_s=self._options.get("timeout_s"),
+            functions=self._names,
+            is_foreign=self._is_foreign,
+            expected_revision=self._expected_revision,
+        )
 
-    async def _cancel_key(self, key: str, revoke: bool, client: Client) -> KeyCancelled:
-        timeout_s = self._options.get("timeout_s")
-        return await cancel_key(client, self.topic, key, revoke_lease=revoke, timeout_s=timeout_s)
+    @property
+    def _expected_revision(self) -> int | None:
+        # An enqueue with these same options may have raised the revision already.
+        guards_enqueue = self._options.get("on_conflict") in CONDITIONAL
+        return None if guards_enqueue else self._options.get("expected_revision")
 
-    def _send(self, call: Encoded) -> Enqueued:
-        return self._warn_if_ignored(self._connect().call(functools.partial(self._enqueue, call)))
+    def _enqueuer(
+        self, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> Callable[[Client], Coroutine[Any, Any, Enqueued]]:
+        if self._rule:
+            return functools.partial(_send_one, self._prepare(args, kwargs).request)
+        call = self.codec.encode(args, kwargs)
+        return functools.partial(self._enqueue, call, self._enqueue_options())
 
-    def _enqueue_options(self) -> Options:
-        options = self._options
+    def _enqueue_options(self) -> dict[str, Any]:
+        options = cast("dict[str, Any]", self._options)
+        job = current_job.get()
+        is_own = job is not None and (job.id, job.topic) == (options.get("task_id"), self.topic)
+        if is_own and self._compares_content:
+            raise TaskIdConflict(
+                f"{self.topic}/{options['task_id']} is the running task, so this enqueue would "
+                "schedule nothing; call current_job().run_again(delay=...), or give "
+                "on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW"
+            )
         if (rule := self.retry_rule) is not None:
             options = options | {"retry_policy": rule.stored(options.get("retry_policy"))}
         if options.get("key_limit") is not None and options.get("key") is None:
@@ -396,58 +441,32 @@ class TaskFunction(Generic[P, R]):
             return options | {"debounce_limit": _NO_LIMIT}
         return options
 
-    async def _enqueue(self, call: Encoded, client: Client) -> Enqueued:
-        options = self._enqueue_options()
-        try:
-            return await client.enqueue(self.topic, call.payload, **options)
-        except TaskIdConflict:
-            if self._compares_content:
-                for payload in call.equivalents:
-                    with contextlib.suppress(TaskIdConflict):
-                        return await client.enqueue(self.topic, payload, **options)
-            raise
+    async def _enqueue(self, call: Encoded, options: dict[str, Any], client: Client) -> Enqueued:
+        if "on_conflict" in options and options["on_conflict"] not in _KEEPING:
+            replace = functools.partial(client.enqueue, self.topic, call.payload, **options)
+            task_id = options.get("task_id") or ""
+            return await guarded(self.topic, task_id, self._names, self._is_foreign, replace)
+        for payload in (call.payload, *call.equivalents):
+            try:
+                return await client.enqueue(self.topic, payload, **options)
+            except TaskIdConflict as error:
+                if not is_other_content(error):
+                    raise
+                conflict = error
+        raise conflict
 
     @property
     def _compares_content(self) -> bool:
         return self._options.get("on_conflict", OnConflict.FAIL) == OnConflict.FAIL
 
-    def _warn_if_ignored(self, result: Enqueued) -> Enqueued:
-        if not result.created and self._compares_content:
-            warn_if_ignored(log, self.topic, result)
-        return result
-
-    async def _cancel(self, task_id: str, client: Client) -> CancelResult:
-        try:
-            await client.cancel(self.topic, task_id, timeout_s=self._options.get("timeout_s"))
-        except TaskLeased:
-            return CancelResult.RUNNING
-        except TaskFinished:
-            return CancelResult.FINISHED
-        except NotFound:
-            return CancelResult.NOT_FOUND
-        return CancelResult.CANCELLED
-
-    async def _reschedule(
-        self, task_id: str, delay: timedelta | None, due: datetime | None, client: Client
-    ) -> RescheduleResult:
-        options = self._options
+    def _rescheduler(
+        self, request: Request, delay: timedelta | None, due: datetime | None
+    ) -> Callable[[Client], Coroutine[Any, Any, RescheduleResult]]:
         if delay is None and due is None:
-            delay, due = options.get("delay"), options.get("due")
-        # An enqueue with these same options may have raised the revision already.
-        guards_enqueue = options.get("on_conflict") in CONDITIONAL
-        try:
-            await client.reschedule(
-                self.topic,
-                task_id,
-                delay=delay,
-                due=due,
-                expected_revision=None if guards_enqueue else options.get("expected_revision"),
-                timeout_s=options.get("timeout_s"),
-            )
-        except TaskLeased:
-            return RescheduleResult.RUNNING
-        except TaskFinished:
-            return RescheduleResult.FINISHED
-        except NotFound:
-            return RescheduleResult.NOT_FOUND
-        return RescheduleResult.RESCHEDULED
+            if self._rule:
+                raise ValueError(
+                    "reschedule moves one run of a series, and needs delay= or due=; to change its "
+                    "rule, enqueue it again with on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW"
+                )
+            delay, due = self._options.get("delay"), self._options.get("due")
+        return functools.partial(changes.reschedule, request, delay, due)

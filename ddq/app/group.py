@@ -65,7 +65,12 @@ class AppGroup:
         for app in self.apps:
             if app.outbox is not None:
                 options["lifespan"] = functools.partial(
-                    relaying, options["lifespan"], app.outbox, app.topic, client
+                    relaying,
+                    options["lifespan"],
+                    app.outbox,
+                    app.topic,
+                    client,
+                    is_foreign=app._is_foreign,  # noqa: SLF001 - same package
                 )
         handler = _by_topic({app.topic: cast("MixedHandler", app.handler) for app in self.apps})
         series = {app.topic: [*app._series.values()] for app in self.apps}  # noqa: SLF001 - same package

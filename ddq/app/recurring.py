@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from ddq.app.schedule import Cron, Interval
+from ddq.app.schedule import Cron, Interval, latest, stamp
 from ddq.client import Client, NewTask, OnConflict, RetryPolicy
 from ddq.config import LIMITS
 from ddq.errors import DdqError, InvalidArgument, PermissionDenied, TaskNotFound, TopicNotFound
@@ -55,38 +55,24 @@ class Series:
                 return
             yield self.occurrence(due)
 
-    def latest(self, now: datetime) -> datetime:
-        """Return the due time of the newest occurrence that is due."""
-        span = timedelta(seconds=1)
-        while (due := self.schedule.after(now - span)) > now:
-            span *= 2
-        while (following := self.schedule.after(due)) <= now:
-            due = following
-        return due
-
     def ids_between(self, first: datetime, last: datetime) -> Iterator[str]:
         """Yield the ids of the occurrences after ``first`` and before ``last``."""
         due = first
         while (due := self.schedule.after(due)) < last:
-            yield f"{self.name}@{_stamp(due)}"
+            yield f"{self.name}@{stamp(due)}"
 
     def occurrence(self, due: datetime) -> NewTask:
         """Return the task of one occurrence."""
-        stamp = _stamp(due)
-        call = {"function": self.name, "arguments": {}, "occurrence": stamp}
+        call = {"function": self.name, "arguments": {}, "occurrence": stamp(due)}
         return NewTask(
             json.dumps(call, separators=(",", ":")).encode(),
-            id=f"{self.name}@{stamp}",
+            id=f"{self.name}@{stamp(due)}",
             due=due,
             retry_policy=self.retry_policy,
             # Another version of the application may have used another retry policy.
             on_conflict=OnConflict.RETURN_EXISTING,
             **self.options,
         )
-
-
-def _stamp(due: datetime) -> str:
-    return due.isoformat().replace("+00:00", "Z")
 
 
 class Backlog:
@@ -111,14 +97,14 @@ class Backlog:
         return None
 
     async def _catch_up(self, series: Series, topic: str, skipped: datetime, now: datetime) -> None:
-        latest = series.latest(now)
+        newest = latest(series.schedule, now)
         # After an outage, no worker has enqueued the occurrence in whose favor this one is skipped.
-        (result,) = await self._client.enqueue_batch(topic, [series.occurrence(latest)])
+        (result,) = await self._client.enqueue_batch(topic, [series.occurrence(newest)])
         result.unwrap()
         if series.options.get("key_limit"):
             # The next skip makes up for a failure.
             with contextlib.suppress(DdqError):
-                await self._cancel(topic, series.ids_between(skipped, latest))
+                await self._cancel(topic, series.ids_between(skipped, newest))
 
     async def _cancel(self, topic: str, ids: Iterator[str]) -> None:
         """Cancel stale occurrences. Under a key limit, each would wait for the whole backlog."""

@@ -23,21 +23,22 @@ _WEEKDAYS = {str(number): number for number in range(8)} | {
 
 
 class Interval:
-    """Multiples of a period since 1970 UTC, so that all workers agree whenever they started."""
+    """Multiples of a period from an origin, so that all workers agree whenever they started."""
 
-    def __init__(self, every: timedelta) -> None:
+    def __init__(self, every: timedelta, origin: datetime = _EPOCH) -> None:
         if not isinstance(every, timedelta):
             raise TypeError(f"the interval every= is {every!r}; give a timedelta")
         if not timedelta(seconds=1) <= every <= timedelta(days=366):
             raise ValueError(f"the interval every= is {every}; give 1 second to 366 days")
         self._every = every
+        self._origin = origin.astimezone(UTC)
 
     def __str__(self) -> str:
         return f"every {self._every}"
 
     def after(self, moment: datetime) -> datetime:
         """Return the first occurrence later than ``moment``, in UTC."""
-        return _EPOCH + ((moment - _EPOCH) // self._every + 1) * self._every
+        return self._origin + ((moment - self._origin) // self._every + 1) * self._every
 
 
 class Cron:
@@ -104,6 +105,21 @@ class Cron:
     def _offset(self, moment: datetime) -> timedelta:
         # Conversion from UTC is the one operation on which all tzinfo classes agree.
         return moment.astimezone(self._zone).replace(tzinfo=UTC) - moment
+
+
+def latest(schedule: Cron | Interval, moment: datetime) -> datetime:
+    """Return the last occurrence that is not later than ``moment``."""
+    span = timedelta(milliseconds=1)
+    while (due := schedule.after(moment - span)) > moment:
+        span *= 2
+    while (following := schedule.after(due)) <= moment:
+        due = following
+    return due
+
+
+def stamp(occurrence: datetime) -> str:
+    """Return an occurrence's time in UTC as it appears in ids and payloads."""
+    return occurrence.astimezone(UTC).isoformat().replace("+00:00", "Z")
 
 
 def _across_sunday(term: str) -> str:

@@ -11,8 +11,19 @@ from ddq.cli.common.output import console, escaped, preview, shortened, table, w
 from ddq.client import Client, Task
 from ddq.diagnosis.summaries import NOT_READ, TOO_LARGE, Summaries, Summary, latest_note
 
-_COLUMNS = ("id", "state", "attempt>", "due", "size>", "call", "key", "deadline", "last error")
-_OPTIONAL = {"call", "key", "deadline"}
+_COLUMNS = (
+    "id",
+    "state",
+    "attempt>",
+    "due",
+    "size>",
+    "call",
+    "schedule",
+    "key",
+    "deadline",
+    "last error",
+)
+_OPTIONAL = {"call", "schedule", "key", "deadline"}
 """Columns that are left out if no task has a value in them."""
 _GAP_CHARS = 2
 
@@ -43,6 +54,7 @@ def _row(task: Task, summary: Summary, *, payloads: bool) -> dict[str, str]:
         "due": when(task.due_time),
         "size>": str(task.payload_size_bytes),
         "call": f"({summary.remark})" if summary in {TOO_LARGE, NOT_READ} else call,
+        "schedule": summary.schedule,
         "key": task.key or "",
         "deadline": when(task.deadline) if task.deadline else "",
         "last error": shortened(latest_note(task)),
@@ -54,5 +66,5 @@ def _row(task: Task, summary: Summary, *, payloads: bool) -> dict[str, str]:
 def _record(row: dict[str, str]) -> str:
     """Return the lines of one task, with nothing cut to the width of the terminal."""
     head = f"{row['id']}  {row['state']}  attempt {row['attempt>']}  {row['size>']} bytes\n"
-    names = ("call", "key", "due", "deadline", "last error", "payload")
+    names = ("call", "schedule", "key", "due", "deadline", "last error", "payload")
     return head + "".join(f"  {name:<10}  {row[name]}\n" for name in names if row[name])

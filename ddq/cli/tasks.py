@@ -33,6 +33,7 @@ from ddq.client import Client, ResultStatus, Task, TaskState
 from ddq.client.api.results import ONLY_READ_S
 from ddq.client.results import Polling, drop_text, result_of
 from ddq.client.rpc.steps import after_steps
+from ddq.diagnosis.summaries import summarize
 from ddq.errors import NoResult
 from ddq.task_options import OPTION_NAMES
 
@@ -43,6 +44,8 @@ Limit = Annotated[
 ]
 Payloads = Annotated[bool, typer.Option("--payloads", help="Include the payloads.")]
 KeyFilter = Annotated[str | None, typer.Option("--key", help="List only the tasks with this key.")]
+
+_WAITING = {TaskState.SCHEDULED, TaskState.READY}
 
 
 class State(StrEnum):
@@ -77,15 +80,15 @@ async def cancel(
         bool,
         typer.Option(
             "--revoke-lease",
-            help="Also cancel tasks that a worker is running, by revoking their leases.",
+            help="Also stop the attempts that are running, by revoking their leases.",
         ),
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Cancel scheduled or ready tasks, so that they are never delivered.
+    """Cancel tasks, so that they are never delivered again.
 
-    Tasks that cannot be cancelled are listed on stderr, and the first one sets the exit status.
-    The successor of a running task is removed even if the attempt continues.
+    A running attempt may finish, but no retry, next run or successor starts. Running, finished and
+    unknown tasks are listed on stderr, and the first one sets the exit status.
     """
     if bool(ids) == bool(keys):
         raise UsageError("give either task ids or --key")
@@ -124,7 +127,10 @@ async def _cancel_by_key(
         return result.cancelled
     say(f"cancelled {tasks_text(result.cancelled)} with key {key} in {topic}")
     if result.running:
-        complain(f"still running: {tasks_text(result.running)}; --revoke-lease cancels those too")
+        complain(
+            f"still running: {tasks_text(result.running)}, for the last time; "
+            "--revoke-lease stops those too"
+        )
     return result.cancelled
 
 
@@ -247,7 +253,9 @@ def _option_text(value: timedelta | str | int | None) -> str:
 def _show(task: Task) -> None:
     headers = ", ".join(f"{key}={value}" for key, value in sorted(task.headers.items()))
     attempts = str(task.attempt)
-    if task.retry_policy is not None:
+    schedule = summarize(task.payload or b"").schedule
+    # The stored policy of a series has no limit, since its worker applies that.
+    if task.retry_policy is not None and not schedule:
         attempts += f" of {attempts_text(task.retry_policy.max_attempts)}"
     error, *traceback = task.last_error.splitlines() or [""]
     pairs = [
@@ -256,12 +264,14 @@ def _show(task: Task) -> None:
         ("attempt", attempts + (f", run {task.run}" if task.run > 1 else "")),
         ("snoozes", task.snoozes or ""),
         ("snooze reason", task.snooze_reason),
-        ("due", when(task.due_time)),
+        ("schedule", schedule),
+        ("next run" if schedule and task.state in _WAITING else "due", when(task.due_time)),
         ("deadline", when(task.deadline)),
         *((name.replace("_", " "), _option_text(getattr(task, name))) for name in OPTION_NAMES),
         ("created", when(task.create_time)),
         ("updated", when(task.update_time)),
         ("lease until", when(task.lease_expire_time)),
+        ("cancelled", "this attempt is the last" if task.cancel_requested else ""),
         ("successor", "will be scheduled when this lease ends" if task.has_successor else ""),
         ("last error", error),
         *(("", line) for line in traceback),

@@ -40,7 +40,7 @@ async def guarded[R](
     topic: str,
     task_id: str,
     functions: tuple[str, ...],
-    is_foreign: IsForeign,
+    is_foreign: IsForeign | None,
     send: Callable[..., Awaitable[R]],
 ) -> R:
     """Call ``send(expected_functions=...)``, or raise WrongFunction."""

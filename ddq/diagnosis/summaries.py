@@ -16,6 +16,7 @@ from itertools import islice
 
 from ddq.client import Client, Task, TaskState
 from ddq.diagnosis.error_lines import headline
+from ddq.durations import exact_span_text
 from ddq.errors import DdqError, NotFound
 
 SMALL_MAX_BYTES = 16_384
@@ -39,11 +40,13 @@ class Summary:
         function: the function that the payload calls; empty if it is not a call.
         text: the arguments of a call, or else the beginning of a payload that is text.
         remark: the reason why there is neither.
+        schedule: the rule of a series, such as ``0 9 * * MON in Europe/Berlin``.
     """
 
     function: str = ""
     text: str = ""
     remark: str = ""
+    schedule: str = ""
 
     @property
     def call(self) -> str:
@@ -89,7 +92,20 @@ def _call(payload: bytes) -> Summary | None:
         for name, value in islice(arguments.items(), _ARGUMENTS_MAX_COUNT)
     ]
     text = _joined(parts, len(arguments))
-    return Summary(_cut(function, TEXT_MAX_CHARS), _cut(text, TEXT_MAX_CHARS))
+    schedule = ""
+    if isinstance(rule := found.get("series"), dict):
+        function = function.removesuffix("@series")
+        schedule = "" if "failed" in found else _cut(_rule_text(rule), TEXT_MAX_CHARS)
+    return Summary(_cut(function, TEXT_MAX_CHARS), _cut(text, TEXT_MAX_CHARS), schedule=schedule)
+
+
+def _rule_text(rule: dict[str, object]) -> str:
+    """Describe a rule of ddq.app.series."""
+    if "cron" in rule:
+        return f"{rule['cron']} in {rule.get('timezone')}"
+    every_ms = str(rule.get("every_ms"))
+    is_span = every_ms.isdecimal() and len(every_ms) < 15
+    return f"every {exact_span_text(int(every_ms))}" if is_span else ""
 
 
 def _value(value: object, depth: int) -> str:

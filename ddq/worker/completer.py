@@ -12,17 +12,26 @@ from datetime import timedelta
 from operator import attrgetter
 
 from ddq.batching import Batcher, BatchPolicy, Entry
-from ddq.client import Acked, Client, ItemResult, Lease, TaskState
+from ddq.client import Acked, Client, ItemResult, Lease, NewTask, TaskState
 from ddq.client.rpc.coalesce import IN_FLIGHT_MAX_COUNT
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.config import LIMITS
 from ddq.durations import span_text
-from ddq.errors import DdqError, InvalidArgument, LeaseLost, NotFound, OutcomeUnknown, SnoozeLimit
+from ddq.errors import (
+    DdqError,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    OutcomeUnknown,
+    SnoozeLimit,
+    TransportError,
+    Unavailable,
+)
 from ddq.pacing import Pace
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker.execution import BLOCKED_NOTE, End, Outcome, error_report, error_text, task_label
 from ddq.worker.heartbeater import REQUEST_MAX_S, StoreClock
-from ddq.worker.job import DeadLetter, Job, Retry, Snooze, Verdict
+from ddq.worker.job import DeadLetter, Job, KnownFailure, Retry, Snooze, Verdict
 from ddq.worker.options import WorkerOptions
 from ddq.worker.primitives import BackgroundTasks, Timer
 from ddq.worker.results import ResultSender
@@ -250,7 +259,8 @@ class Completer:
         verdict = Verdict.RELEASED
         if error is not None:
             self._on_error(job, TimeoutError(error))
-            verdict = _dead(job) if job.is_last_attempt else Verdict.NACKED
+            is_dead = job.is_last_attempt and job.failed_run is None
+            verdict = _dead(job) if is_dead else Verdict.NACKED
         self.settled((job,), verdict)
 
     async def _send_result(
@@ -346,14 +356,17 @@ class Completer:
     async def _fail(
         self, job: Job, error: BaseException, text: str, delay: timedelta | None = None
     ) -> Verdict:
-        _log_failure(job, error)
-        self._on_error(job, error)
+        if not isinstance(error, KnownFailure):
+            _log_failure(job, error)
+            self._on_error(job, error)
         delay = error.delay if isinstance(error, Retry) else delay
         return await self._nack(job, text, delay, dead_letter=isinstance(error, DeadLetter))
 
     async def _nack(
         self, job: Job, text: str, delay: timedelta | None = None, *, dead_letter: bool = False
     ) -> Verdict:
+        if job.failed_run is not None and (dead_letter or job.is_last_attempt):
+            return await self._go_on_after(job, job.failed_run(text))
         timeout_s = retry_timeout_s([job])
         if job.forbids_retry:
             delay, dead_letter = None, True
@@ -367,6 +380,30 @@ class Completer:
                 raise
             return failed_verdict(job, error)
         return _dead(job) if result.state is TaskState.DEAD else Verdict.NACKED
+
+    async def _go_on_after(self, job: Job, failed_run: NewTask) -> Verdict:
+        """Keep the final failure of a series' run as a task of its own, and plan the next run."""
+        assert job.next_run is not None
+        try:
+            # A full topic must leave time for the next run.
+            timeout_s = retry_timeout_s([job]) / 2
+            (kept,) = await self._client.enqueue_batch(job.topic, [failed_run], timeout_s=timeout_s)
+            kept.unwrap()
+        except (OutcomeUnknown, TransportError, Unavailable) as error:
+            return failed_verdict(job, error)
+        except DdqError as error:
+            log.error(  # noqa: TRY400 - the traceback says nothing
+                "%(topic)s/%(task)s goes on, but its failed run could not be kept as a dead task: "
+                "%(error)s",
+                {"topic": job.topic, "task": job.id, "error": error},
+            )
+        try:
+            await self._client.run_again(
+                job.lease, due=job.next_run.due, timeout_s=retry_timeout_s([job])
+            )
+        except DdqError as error:
+            return failed_verdict(job, error)
+        return Verdict.NACKED
 
 
 def overrun_text(job: Job, reason: StopReason) -> str:

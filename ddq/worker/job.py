@@ -9,13 +9,13 @@ import math
 import threading
 import time
 import weakref
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Literal
 
-from ddq.client import Lease
+from ddq.client import Lease, NewTask
 from ddq.client.codec.tasks import sendable_result
 
 
@@ -39,6 +39,10 @@ class DeadLetter(Exception):  # noqa: N818 - a request, not an error
     Args:
         reason: stored as the task's last error, followed by the exception after ``from``.
     """
+
+
+class KnownFailure(DeadLetter):
+    """Ends a task with a failure that the log and the error hook have had already."""
 
 
 class Snooze(Exception):  # noqa: N818 - a request, not an error
@@ -102,7 +106,7 @@ class Verdict(enum.Enum):
     ACKED = "acked"
     """The task succeeded."""
     NACKED = "nacked"
-    """The attempt failed, and the task will be retried."""
+    """The attempt failed. The task is retried, unless it was cancelled meanwhile."""
     SNOOZED = "snoozed"
     """The task is due again later, and the attempt does not count."""
     DEAD = "dead"
@@ -147,6 +151,8 @@ class Job:
     Attributes:
         lease: the task, and the token that lets this worker complete it.
         max_run: the time limit of this attempt, from its function, its worker or its topic.
+        occurrence: the time of the schedule that this run stands for, in UTC. It is the same in
+            every attempt, and None for a task without a schedule.
         next_run: the next run that the handler has planned with ``run_again``, if any.
         result: the bytes from ``set_result``; None if there are none, or they were dropped. The
             worker ignores a value of another type that the program assigns.
@@ -157,6 +163,7 @@ class Job:
     """
 
     # Class-level defaults: most jobs never change these.
+    occurrence: datetime | None = None
     next_run: NextRun | None = None
     result: bytes | None = None
     result_dropped: bool = False
@@ -170,6 +177,11 @@ class Job:
     _encoding_problem = ""
     # The function's retry_on.
     retried_errors: tuple[type[BaseException], ...] | None = None
+    # Replaces the limit of the stored retry policy.
+    max_attempts: int | None = None
+    # Set for a series, which goes on with next_run even after a final failure. Given the error, it
+    # returns the task that keeps that failure as a dead letter.
+    failed_run: Callable[[str], NewTask] | None = None
     # The task is dead unless this attempt succeeds: it is neither retried nor released.
     forbids_retry = False
     _is_lost = False
@@ -236,7 +248,7 @@ class Job:
         if self.forbids_retry:
             return True
         policy = self.lease.task.retry_policy
-        return policy is not None and self.attempt >= (policy.max_attempts or math.inf)
+        return self.attempt >= (self.max_attempts or (policy and policy.max_attempts) or math.inf)
 
     @property
     def due_time(self) -> datetime | None:
@@ -315,7 +327,15 @@ class Job:
         Nothing is enqueued if the handler fails. The last call wins, from any thread. The arguments
         are those of ``Client.run_again``; invalid ones raise TypeError or ValueError. A negative
         delay counts as zero.
+
+        Raises:
+            RuntimeError: the task is a series, whose rule plans its runs.
         """
+        if self.failed_run is not None:
+            raise RuntimeError(
+                f"{self.id} is a series, which plans its own runs; to change its rule, enqueue it "
+                "again with on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW"
+            )
         self.next_run = NextRun(delay, due, payload, headers)
 
     def set_result(self, data: bytes, *, short: bytes | None = None) -> None:

@@ -29,6 +29,9 @@ VALUES = {
     "expire_after": HOUR,
     "key": "other",
     "key_limit": 2,
+    "cron": "@daily",
+    "timezone": "Asia/Tokyo",
+    "every": HOUR,
     "timeout_s": 7,
     "using": "other",
 }
@@ -37,6 +40,8 @@ COMPANIONS = {
     "expected_revision": {"on_conflict": OnConflict.REPLACE_IF_SCHEDULED},
     "debounce_limit": {"on_conflict": OnConflict.DEBOUNCE_OR_FOLLOW},
     "key_limit": {"key": "a"},
+    "timezone": {"cron": "@daily"},
+    "every": {"due": VALUES["due"]},
 }
 METHODS = [name for name in vars(TaskFunction) if name[0] != "_" and name != "options"]
 
@@ -61,7 +66,7 @@ def test_every_method_and_option_is_classified():
     assert VALUES.keys() == set().union(*table.values())
     for method in ("enqueue", "reschedule", "cancel", "cancel_by_key"):
         assert keywords(getattr(Client, method)) & VALUES.keys() <= table[method]
-    assert keywords(Client.enqueue) <= VALUES.keys()
+    assert keywords(Client.enqueue) - {"expected_functions"} <= VALUES.keys()
 
 
 def test_every_method_of_an_app_is_classified():
@@ -125,6 +130,8 @@ def effect(app, function, method):
         return asyncio.run(result) if inspect.iscoroutine(result) else result
     except SentError as sent:
         return sent.args
+    except ValueError as rejection:
+        return str(rejection)
 
 
 @pytest.mark.parametrize(
@@ -134,7 +141,8 @@ def effect(app, function, method):
 )
 def test_a_method_reads_its_documented_options(method, has_outbox):
     app = App("shop", outbox=Recorder() if has_outbox else None)
-    function = app.task(lambda text: text, name="echo", keep_result=True).options(task_id="a")
+    function = app.task(lambda text: text, name="echo", keep_result="result" in method)
+    function = function.options(task_id="a")
     expected = documented()[method.removesuffix("_async")]
     read = set()
     for name, value in VALUES.items():

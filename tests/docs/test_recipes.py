@@ -130,19 +130,16 @@ def test_a_task_moves_or_is_replaced(ddq_queue):
     service.schedule("a", "ada", "tea", DUE)
     assert service.move("a", DUE + HOUR)
     assert pending() == [("tea", DUE + HOUR)]
-    service.replace("a", "ada", "coffee", DUE + 9000 * HOUR)
+    service.schedule("a", "ada", "coffee", DUE + 9000 * HOUR)
     assert pending() == [("coffee", DUE + 9000 * HOUR)]
     ddq_queue.run(service.app)
     assert not service.move("a", DUE)
 
-    service.replace("a", "ada", "milk", DUE)
+    service.schedule("a", "ada", "milk", DUE)
     assert pending() == [("milk", DUE)]
     service.remind.cancel("a")
-    service.schedule("a", "ada", "milk", DUE)
-    with pytest.raises(TaskIdConflict):
-        service.schedule("a", "ada", "milk", DUE + HOUR)
     assert pending() == []
-    service.replace("a", "ada", "milk", DUE)
+    service.schedule("a", "ada", "milk", DUE)
     assert pending() == [("milk", DUE)]
 
 
@@ -242,6 +239,20 @@ async def test_two_workers_enqueue_one_task_for_the_next_morning(ddq_queue):
     assert {(time.hour, time.minute, time.weekday() < 5) for time in times} == {(8, 0, True)}
 
 
+def test_a_user_subscribes_moves_and_unsubscribes(ddq_queue, capsys):
+    service = load("series")
+    for zone in ("Europe/Berlin", "Asia/Tokyo"):
+        service.subscribe("ada", zone)
+        (call,) = ddq_queue.enqueued(service.digest)
+        assert f"{call.task.due_time.astimezone(ZoneInfo(zone)):%a %H:%M}" == "Mon 09:00"
+    ddq_queue.run(service.app)
+    assert capsys.readouterr().out == f"ada: your week up to {call.task.due_time}\n"
+    (following,) = ddq_queue.enqueued(service.digest)
+    assert following.task.due_time == call.task.due_time + timedelta(weeks=1)
+    service.unsubscribe("ada")
+    assert ddq_queue.enqueued(service.digest) == []
+
+
 def test_a_burst_leaves_one_task_with_the_newest_arguments(ddq_queue, capsys):
     service = load("debounce")
     service.on_edit("ada", "Draft")
@@ -296,7 +307,7 @@ def test_only_a_commit_schedules_moves_or_cancels(ddq_queue, tmp_path, monkeypat
 
 async def test_the_tests_pass_with_all_recipes_in_one_file(tmp_path):
     added = ["move", "cancel", "inspect", "async", "retry", "cron", "debounce", "result"]
-    (tmp_path / "reminders.py").write_text(source("key limit", *added))
+    (tmp_path / "reminders.py").write_text(source("key limit", "series", *added))
     (tmp_path / "conftest.py").write_text(BLOCKS["conftest"])
     (tmp_path / "test_reminders.py").write_text(BLOCKS["tests"])
     assert "3 passed" in await shell("PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 pytest -q")

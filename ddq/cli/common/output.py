@@ -16,6 +16,7 @@ from rich.text import Text
 
 from ddq.cli.common.exits import one_line
 from ddq.client import Task
+from ddq.diagnosis.summaries import summarize
 from ddq.durations import exact_span_text, span_text
 from ddq.tables import GAP, table_lines
 
@@ -118,6 +119,8 @@ def task_document(task: Task, *, utf8: bool) -> dict[str, Any]:
     document: dict[str, Any] = plain(task)
     for name in ("payload", "result", "result_status", "drop_cause"):
         document.pop(name, None)
+    if task.payload and b'"series"' in task.payload:
+        document["schedule"] = summarize(task.payload).schedule or None
     return document | payload_fields(task.payload, utf8=utf8)
 
 
