@@ -63,12 +63,13 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         declared.declare(task)
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
-        """Send a task to the server, now or at the commit, or write the task into the outbox.
+        """Write a task into the outbox or send it to the server, unless a transaction rolls back.
 
         Raises:
             InvalidTask: the backend cannot run the task.
             TypeError, ValueError: an argument cannot be stored as JSON.
-            DdqError: the enqueue failed; see ``Client.enqueue``.
+            TransactionManagementError: the task would have to wait for a manual commit.
+            DdqError: there is no outbox, and the enqueue failed outside a transaction.
         """
         self.validate_task(task)
         declared.check_path(task)
@@ -80,12 +81,10 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         own_id = ids.new_id(task.module_path) if self.shared.options.results else None
         sender = self.shared.sender(task.queue_name, task.module_path)
         function = sender.options(due=due, task_id=own_id)
-        if self.shared.options.outbox is not None:
-            task_id = function.enqueue_on_commit(**call)
-        elif (database := self.shared.options.on_commit) is not None:
-            task_id = function.options(using=database).enqueue_on_commit(**call)
-        else:
-            task_id = function.enqueue(**call).id
+        app, databases = self.shared.app(task.queue_name), self.shared.followed_databases()
+        is_direct = not (databases or app.outbox or self.shared.options.on_commit)
+        prepared = None if is_direct else function.prepare(**call)
+        task_id = function.enqueue(**call).id if prepared is None else prepared.id
         result = (KeptResult if own_id else TaskResult)(
             task=task,
             id=task_id,
@@ -100,11 +99,13 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
             errors=[],
             worker_ids=[],
         )
+        if prepared is not None:
+            app.submit(prepared.request, result, databases)
         task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Return the current state of a task, also while the task is in the outbox.
+        """Return the current state of a task, also before the server has the task.
 
         Raises:
             NotImplementedError: the backend lacks the option ``results``.
@@ -120,7 +121,7 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
         """Return the problems that ``manage.py check`` reports."""
-        return list(check_backend(self.alias, self.options))
+        return list(check_backend(self.alias, self.shared.options.outbox))
 
 
 def queue_app(queue: str = "default", *, backend: str = "default") -> App:

@@ -1,9 +1,10 @@
-"""Find a task by its id, in the outbox or in any queue, and describe it as a TaskResult."""
+"""Find a task by its id, wherever it waits, and describe it as a TaskResult."""
 
+import copy
 import json
 from collections.abc import Collection
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
 from django.tasks import Task as DjangoTask
 from django.tasks import TaskResultStatus
@@ -16,7 +17,7 @@ from ddq.app.waiting import late_lookup, rejection
 from ddq.client import Task, TaskState
 from ddq.client.results import Polling, result_of
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
-from ddq.django_tasks import declared, ids
+from ddq.django_tasks import declared, ids, transactions
 from ddq.django_tasks.queues import Queues
 from ddq.django_tasks.results import TIMES, KeptResult, class_path, django_time, task_error
 from ddq.errors import InvalidArgument, NoResult, ResultMissing, TaskCancelled, TaskDead
@@ -36,6 +37,8 @@ def find_result(shared: Queues, queues: Collection[str], task_id: str) -> KeptRe
         check_name("id", task_id)
     except (InvalidArgument, TypeError):
         raise TaskResultDoesNotExist(task_id) from None
+    if waiting := transactions.uncommitted.get((shared.alias, task_id)):
+        return cast("KeptResult", copy.copy(waiting))
     apps = {queue: shared.app(queue) for queue in sorted(queues or shared.used_queues())}
     polling = Polling(shared.options.timeout_s or DEFAULT_TIMEOUT_S)
     # Rows come first, for the reason in ddq.app.waiting, and need no server.

@@ -40,7 +40,11 @@ OPTIONS: dict[str, tuple[Any, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The ``OPTIONS`` of a backend."""
+    """The ``OPTIONS`` of a backend.
+
+    Attributes:
+        sends_at_once: ``outbox`` is given as None, and ``on_commit`` names no database.
+    """
 
     address: str | None = None
     access: Access | None = None
@@ -56,6 +60,7 @@ class Options:
     results: bool = False
     at_most_once: bool = False
     retry_on: RetryOn | None = None
+    sends_at_once: bool = False
 
     def of_task(self, path: str) -> dict[str, Any]:
         """Return the keyword arguments of ``App.task`` for the task with this dotted path."""
@@ -85,7 +90,8 @@ def read_options(alias: str, params: Mapping[str, Any]) -> Options:
     given, queues = params.get("OPTIONS", {}), params.get("QUEUES", ["default"])
     try:
         _check_types("OPTIONS", given, OPTIONS)
-        options = Options(**given)
+        at_once = given.get("outbox", "") is None and given.get("on_commit") is None
+        options = Options(**given, sends_at_once=at_once)
         _check_names("imports", options.imports)
         _check_names("QUEUES", queues)
         for queue in queues:

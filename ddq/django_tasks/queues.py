@@ -4,6 +4,7 @@ A payload is an ordinary call, in which empty parts are left out:
 ``{"function": "shop.tasks.remind", "arguments": {"args": [7], "kwargs": {"again": true}}}``.
 """
 
+import functools
 import inspect
 import threading
 from collections.abc import Callable, Sequence
@@ -11,6 +12,8 @@ from datetime import datetime
 from typing import Any
 
 from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS
+from django.tasks import TaskResult
 from django.utils import timezone
 from pydantic import AwareDatetime
 
@@ -19,8 +22,10 @@ from ddq.app.connection import Connection
 from ddq.app.payload import Codec
 from ddq.app.retries import retry_rule
 from ddq.client import Task
-from ddq.django_tasks import declared
+from ddq.deferred.requests import Request
+from ddq.django_tasks import declared, transactions
 from ddq.django_tasks.attempt import Attempt
+from ddq.django_tasks.checks import default_has_outbox
 from ddq.django_tasks.options import Options
 from ddq.errors import NotFound
 from ddq.outbox.django import DjangoOutbox
@@ -37,16 +42,37 @@ class Queues:
         self.options = options
         self.main_app: App | None = None
         self.alias = alias
-        self._outbox = None if options.outbox is None else DjangoOutbox(options.outbox)
         self._apps: dict[str, _QueueApp] = {}
         self._senders: dict[tuple[str, str], TaskFunction[..., Any]] = {}
         self._lock = threading.RLock()
+
+    @functools.cached_property
+    def outbox_database(self) -> str | None:
+        """The alias of the database whose outbox the queues use."""
+        options = self.options
+        if options.outbox or options.on_commit or options.sends_at_once:
+            return options.outbox
+        return DEFAULT_DB_ALIAS if default_has_outbox() else None
+
+    def followed_databases(self) -> list[str]:
+        """Return the databases whose open transactions have to commit for an enqueue to count.
+
+        Raises:
+            TransactionManagementError: Django would not report one of these commits.
+        """
+        if self.options.sends_at_once:
+            return []
+        only = self.options.outbox or self.options.on_commit
+        databases = [each for each in transactions.open_databases() if only in (None, each)]
+        if only is None and databases != [self.outbox_database]:
+            transactions.check_can_wait(databases)
+        return databases
 
     def app(self, queue: str) -> "_QueueApp":
         """Return the App of a queue."""
         with self._lock:
             if queue not in self._apps:
-                self._apps[queue] = _QueueApp(self, queue, self._outbox)
+                self._apps[queue] = _QueueApp(self, queue)
                 self.main_app = self.main_app or self._apps[queue]
             return self._apps[queue]
 
@@ -77,8 +103,9 @@ class Queues:
 
 
 class _QueueApp(App):
-    def __init__(self, queues: Queues, queue: str, outbox: DjangoOutbox | None) -> None:
-        options = queues.options
+    def __init__(self, queues: Queues, queue: str) -> None:
+        options, database = queues.options, queues.outbox_database
+        outbox = None if database is None else DjangoOutbox(database)
         topic = options.topic(queue)
         super().__init__(topic, address=options.address, access=options.access, outbox=outbox)
         self._queues, self._queue = queues, queue
@@ -101,6 +128,19 @@ class _QueueApp(App):
         self._functions[path] = function
         self._has_time_limits |= max_run is not None
         return function
+
+    def submit(self, request: Request, result: TaskResult, databases: list[str]) -> None:
+        """Make an enqueue take effect if the open transactions of these databases all commit."""
+        queues = self._queues
+        last = queues.outbox_database or queues.options.on_commit or databases[0]
+        if any(each != last for each in databases):
+            again = functools.partial(self.submit, request, result)
+            transactions.after_first_commit(databases, result, again)
+            return
+        self._transactions.add(request, last)
+        if self.outbox is None and queues.options.results and databases:
+            # Lets get_result find the task until the commit.
+            transactions.after_first_commit(databases, result, lambda _: None)
 
     def find_task(self, task_id: str) -> Task | None:
         """Read a task of this queue from the server."""

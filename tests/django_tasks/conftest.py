@@ -6,6 +6,7 @@ import tempfile
 import django
 import pytest
 from django.conf import settings
+from django.core.management import call_command
 from django.tasks import signals
 from django.test import override_settings
 
@@ -29,14 +30,20 @@ def pytest_configure(config):
         TASKS={"default": BACKEND, "immediate": IMMEDIATE},
     )
     django.setup()
+    for alias in settings.DATABASES:
+        call_command("migrate", database=alias, verbosity=0)
+    # As in a project without the outbox, unless a test asks for it.
+    settings.INSTALLED_APPS = []
 
 
 @pytest.fixture
-def configure():
+def configure(monkeypatch):
     """Return a function that gives the default backend other options until the test ends."""
+    monkeypatch.setattr("ddq.django_tasks.backend._shared", [])
     with contextlib.ExitStack() as stack:
 
-        def configure(queues=BACKEND["QUEUES"], **options):
+        def configure(queues=BACKEND["QUEUES"], apps=(), **options):
+            monkeypatch.setattr(settings, "INSTALLED_APPS", list(apps))
             backend = BACKEND | {"QUEUES": queues, "OPTIONS": options}
             stack.enter_context(override_settings(TASKS=settings.TASKS | {"default": backend}))
 

@@ -18,8 +18,7 @@ def plain():
     return "ran"
 
 
-def test_a_task_waits_for_the_commit_and_sends_djangos_signals(ddq_queue, configure, sent):
-    configure(on_commit="default")
+def test_a_task_waits_for_the_commit_and_sends_djangos_signals(ddq_queue, sent):
     with transaction.atomic():
         result = greet.enqueue("ann")
         assert ddq_queue.tasks("mail") == []

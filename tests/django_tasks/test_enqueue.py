@@ -1,14 +1,11 @@
 """What the backend accepts, and what it stores."""
 
-import asyncio
 import functools
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
-from django.core.management import call_command
-from django.db import transaction
 from django.tasks import TaskResultStatus, default_task_backend, task
 from django.tasks.exceptions import InvalidTask
 from django.test import override_settings
@@ -158,30 +155,3 @@ def test_threads_and_queues_share_one_connection(ddq_address, configure):
         assert from_thread.address == ddq_address
     finally:
         queue_app("mail").close()
-
-
-@pytest.mark.parametrize(
-    "options", [{}, {"outbox": None}, {"outbox": "other"}, {"on_commit": "other"}]
-)
-def test_only_an_option_ties_a_task_to_the_transaction(options, ddq_queue, configure):
-    configure(**options)
-    call_command("migrate", database="other", verbosity=0)
-    with transaction.atomic("other"):
-        rolled_back = echo.enqueue()
-        transaction.set_rollback(True, "other")
-    with transaction.atomic("other"):
-        kept = [echo.using(run_after=HOUR).enqueue()]
-    kept.append(asyncio.run(echo.aenqueue()))
-    expected = kept if any(options.values()) else [*kept, rolled_back]
-    assert {each.id for each in ddq_queue.tasks("default")} == {each.id for each in expected}
-
-
-def test_on_commit_sends_the_arguments_of_the_call_after_the_commit(ddq_queue, configure, sent):
-    configure(on_commit="default")
-    with transaction.atomic():
-        result = echo.enqueue(names := ["ann"])
-        names.clear()
-        assert ddq_queue.tasks("default") == []
-        assert sent["enqueued"] == [result]
-    assert list(ddq_queue.run(queue_app())) == [result.id]
-    assert sent["finished"][0].args == [["ann"]]

@@ -8,7 +8,6 @@ from datetime import timedelta
 
 import pytest
 from django.core.exceptions import PermissionDenied
-from django.core.management import call_command
 from django.db import connection, transaction
 from django.tasks import default_task_backend, task
 from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
@@ -39,6 +38,12 @@ def fail(is_builtin):
 @task
 def deny():
     raise PermissionDenied
+
+
+@task(takes_context=True)
+def cancel_itself(context):
+    queue_app()._connect().client.cancel("default", context.task_result.id)
+    raise ValueError("no")
 
 
 @pytest.fixture(autouse=True)
@@ -95,6 +100,14 @@ def test_a_cancelled_task_has_failed(ddq_queue):
     assert (result.status, result.errors[0].exception_class) == ("FAILED", errors.TaskCancelled)
 
 
+def test_a_task_that_is_cancelled_during_a_failing_attempt_has_failed(ddq_queue):
+    result = cancel_itself.enqueue()
+    ddq_queue.run(queue_app(), raise_errors=False)
+    result.refresh()
+    assert (result.status, result.attempts) == ("FAILED", 1)
+    assert result.errors[-1].exception_class is errors.TaskCancelled
+
+
 @pytest.mark.parametrize("times", [0, 70_000])
 def test_a_dropped_value_is_not_mistaken_for_none(ddq_queue, times):
     result = measure.enqueue("", times)
@@ -125,7 +138,6 @@ def test_arguments_leave_half_of_the_budget_to_values(ddq_queue):
 
 def test_a_locked_outbox_ends_a_lookup(configure, monkeypatch):
     configure(results=True, outbox="default", timeout_s=0.05)
-    call_command("migrate", verbosity=0)
     monkeypatch.setattr(Outbox, "databases_of_test", None)
     with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as other:
         other.execute("BEGIN EXCLUSIVE")
@@ -150,7 +162,6 @@ def test_an_id_without_a_task(ddq_queue, task_id):
 
 def test_a_task_in_the_outbox(ddq_queue, configure):
     configure(results=True, outbox="default")
-    call_command("migrate", verbosity=0)
     with transaction.atomic():
         result, rejected = measure.enqueue("a"), measure.enqueue("b")
         assert measure.get_result(result.id) == result

@@ -1,6 +1,5 @@
 """A mistake in TASKS is reported with its place and its remedy."""
 
-import ast
 import re
 from datetime import timedelta
 
@@ -8,6 +7,7 @@ import pytest
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
+from django.tasks import default_task_backend
 from django.test import override_settings
 
 from ddq.client import RetryPolicy
@@ -66,25 +66,31 @@ def test_the_system_check_asks_for_the_outboxs_app(configure):
     assert run_checks() == []
 
 
-@pytest.mark.parametrize(
-    ("options", "check", "remedies"), [({}, "ddq.W001", 3), ({"outbox": "other"}, "ddq.W002", 1)]
-)
-def test_each_remedy_of_a_warning_works(options, check, remedies, configure, monkeypatch):
+@pytest.fixture
+def _outbox_on_mysql(configure, monkeypatch):
     monkeypatch.setattr(connections["other"], "vendor", "mysql")
-    configure(**options)
+    configure(outbox="other")
+
+
+def test_the_default_settings_pass_the_checks():
+    assert run_checks() == []
+
+
+@pytest.mark.usefixtures("_outbox_on_mysql")
+def test_the_remedy_for_an_unsupported_database_works(configure):
     (warning,) = run_checks()
-    advised = re.findall(r'"(\w+)": ("\w+"|None)', warning.hint)
-    assert (warning.id, warning.is_serious(), len(advised)) == (check, False, remedies)
-    for name, value in advised:
-        configure(**{name: ast.literal_eval(value)})
-        assert run_checks() == []
+    assert (warning.id, warning.is_serious()) == ("ddq.W002", False)
+    configure(**dict(re.findall(r'"(\w+)": "(\w+)"', warning.hint)))
+    assert default_task_backend.options == {"on_commit": "other"}
+    assert run_checks() == []
 
 
-@pytest.mark.parametrize("silenced", [[], ["ddq.W001"]])
+@pytest.mark.usefixtures("_outbox_on_mysql")
+@pytest.mark.parametrize("silenced", [[], ["ddq.W002"]])
 def test_a_worker_logs_a_warning_unless_it_is_silenced(silenced, caplog):
     with override_settings(SILENCED_SYSTEM_CHECKS=silenced):
         worker_apps()
-    assert ("ddq.W001" in caplog.text) == (not silenced)
+    assert ("ddq.W002" in caplog.text) == (not silenced)
 
 
 def test_the_manual_lists_every_option(pytestconfig):

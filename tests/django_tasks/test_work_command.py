@@ -45,6 +45,14 @@ call_command("migrate")
 call_command("maintenance_tasks", "run", "newsletter.maintenance_tasks.Backfill")
 welcome.enqueue("cy")
 """
+ENQUEUE_IN_BOTH_QUEUES = """
+from django.core.management import call_command
+from newsletter.tasks import subscribe, welcome
+
+call_command("migrate")
+welcome.enqueue("ann")
+subscribe.enqueue("bob")
+"""
 POOL_SETTINGS = """
 import psycopg
 
@@ -120,7 +128,7 @@ def python(*arguments, status=0, **environment):
 
 def test_a_worker_of_one_queue_enqueues_for_another_at_its_own_address(ddq_queue):
     append("urls.py", VIEWS)
-    append("settings.py", 'TASKS["default"]["OPTIONS"] = {"outbox": None}\n')
+    append("settings.py", 'INSTALLED_APPS.remove("ddq.outbox.django")\n')
     append("settings.py", 'ROOT_URLCONF = "newsletter.urls"')
     append("tasks.py", 'from ddq.django_tasks import queue_app; queue_app("mail")')
     python(
@@ -141,6 +149,14 @@ def test_a_worker_of_one_queue_enqueues_for_another_at_its_own_address(ddq_queue
     assert "state=RUNNING" not in said
     assert "2 acked" in said
     assert len(ddq_queue.tasks("mail")) == 2
+
+
+def test_a_worker_relays_the_rows_of_every_queue(ddq_queue):
+    python(*SHELL, ENQUEUE_IN_BOTH_QUEUES)
+    assert list(ddq_queue.client.list_topics()) == []
+    said = python(*WORK, "django.tasks:default", "--count=2")
+    assert "Welcome, ann" in said
+    assert "2 acked" in said
 
 
 def test_a_published_package_runs_through_the_outbox(ddq_queue, monkeypatch):
@@ -170,7 +186,7 @@ def test_two_relays_and_a_task_run_with_a_pool_of_one_connection(settings):
 def test_get_result_survives_a_cut_connection(settings):
     with running_postgres() as server:
         append("settings.py", POOL_SETTINGS.format(**server.environment) + settings)
-        append("settings.py", '\nTASKS["default"]["OPTIONS"]["results"] = True')
+        append("settings.py", '\nTASKS["default"]["OPTIONS"] = {"results": True}')
         assert python(*SHELL, POLL_AFTER_CUT.format(**server.environment)).count("READY") == 3
 
 

@@ -16,7 +16,6 @@ TASKS = {
         "QUEUES": ["default", "mail"],
         "OPTIONS": {
             "topic_prefix": "newsletter.",
-            "outbox": "default",
             "max_run": timedelta(minutes=5),
             "tasks": {"newsletter.tasks.welcome": {"retry_policy": RetryPolicy(max_attempts=20)}},
         },

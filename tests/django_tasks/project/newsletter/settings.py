@@ -6,7 +6,6 @@ TASKS = {
     "default": {
         "BACKEND": "ddq.django_tasks.DdqBackend",
         "QUEUES": ["default", "mail"],
-        "OPTIONS": {"outbox": "default"},
     }
 }
 # Only on SQLite, so that the site and the worker wait for each other's writes:
