@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from tests.stateful.conftest import stateful_socket
+from tests.stateful.conftest import connect_machine, start_machine, stateful_socket
 
-__all__ = ["stateful_socket"]
+__all__ = ["connect_machine", "start_machine", "stateful_socket"]

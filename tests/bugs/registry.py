@@ -161,6 +161,90 @@ RESULT_BUGS = tuple(
 )  # fmt: skip
 
 
+_MARKED = "t.request_id == MARK"
+CALL_BUGS = tuple(
+    _in_script(name, _set(*promises.split()), source, *edit)
+    for name, promises, source, *edit in (
+        (
+            "an enqueue of a cancelled id succeeds", "G2", "a timer that is set again never fires",
+            "enqueue", "(t.state > SUCCEEDED or", "(t.state == DEAD or",
+        ),
+        (
+            "an enqueue of a marked id succeeds", "G2", "the task that it reports will not run",
+            "enqueue", f"{_MARKED} and", "false and",
+        ),
+        (
+            "a cancel leaves no mark", "G4", "a series goes on after a cancel during its run",
+            "remove", "    mark(t)\n", "",
+        ),
+        (
+            "a cancel by key leaves no mark", "G4", "one of two ways to cancel is forgotten",
+            "cancel_by_key", "mark(t)", "",
+        ),
+        (
+            "a marked task is retried", "G4 G8 G10", "a cancelled task fails, and runs again",
+            "prelude/transitions", f"  if {_MARKED} then return end_as_cancelled(op, t) end\n", "",
+        ),
+        (
+            "a marked task runs again", "G4 G13", "a series goes on after a cancel during its run",
+            "run_again", _MARKED, "false",
+        ),
+        (
+            "a marked task is snoozed", "G4 G8", "a task that polls outlives its cancel",
+            "snooze", _MARKED, "false",
+        ),
+        (
+            "a marked task is released", "G4", "a deploy brings a cancelled task back",
+            "release", _MARKED, "false",
+        ),
+        (
+            "a marked task is refunded", "G4 G10", "a lease that no worker has seen",
+            "prelude/offers", _MARKED, "false",
+        ),
+        (
+            "removing a successor removes the mark", "G4", "two facts in one field",
+            "prelude/successors", "  t.verdict = NONE\n", "  t.verdict, t.request_id = NONE, ''\n",
+        ),
+        (
+            "a cancel ignores the expected revision", "G4", "an option that is accepted and inert",
+            "remove", "tonumber(expected) ~= t.revision", "false",
+        ),
+        (
+            "a replacement ignores the function", "G2", "two functions use one record's id",
+            "enqueue", "wrong_function(t, functions)", "nil",
+        ),
+        (
+            "a cancel ignores the function", "G4", "two functions use one record's id",
+            "remove", "wrong_function(t, ARGV[at + 3])", "nil",
+        ),
+        (
+            "a reschedule ignores the function", "G13", "two functions use one record's id",
+            "reschedule", "wrong_function(t, ARGV[ARGS + 6])", "nil",
+        ),
+        (
+            "a successor's function is ignored", "G2 G4 G13", "only the visible task is checked",
+            "prelude/calls", "t.verdict == FOLLOWED and", "false and",
+        ),
+        (
+            "only the usual order of a call is read", "G2 G4 G13", "JSON of another language",
+            "prelude/calls", "  local is_json,", "  if not name then return end\n  local is_json,",
+        ),
+        (
+            "a refused replacement comes back", "G2", "a late copy meets an expected function",
+            "enqueue", "if said ~= nil then", "if false then",
+        ),
+        (
+            "an occurrence's tombstone goes early", "G4", "a cancelled occurrence comes back",
+            "prelude/transitions", "and is_occurrence(t.record)", "and false",
+        ),
+        (
+            "every tombstone waits for the due time", "G4", "cancelled timers fill the store",
+            "prelude/transitions", "and is_occurrence(t.record)", "",
+        ),
+    )
+)  # fmt: skip
+
+
 def _leaking(name: str, breaks: frozenset[str], script: str, condition: str) -> Bug:
     """Return a mutation in which a condition, once true, stays true for the rest of a batch."""
     start = "if refusal then return refusal end\n"
@@ -451,8 +535,8 @@ BUGS: tuple[Bug, ...] = (
         (
             (
                 "remove",
-                "return refuse_cancel(id, 'LEASED', t)",
-                "return 'CANCELLED', t.revision, t.incarnation",
+                "    mark(t)\n",
+                "    do return 'CANCELLED', t.revision, t.incarnation end\n",
             ),
         ),
     ),
@@ -637,9 +721,9 @@ BUGS: tuple[Bug, ...] = (
             ("run_again", "  if done then", "  if false then"),
             (
                 "run_again",
-                "elseif #token > 0 and t.token == token and t.state <= LEASED then",
+                "elseif t and #token > 0 and t.token == token and t.state <= LEASED then",
                 (
-                    "elseif #token > 0 and (t.token == token or done and t.state <= READY)\n"
+                    "elseif t and #token > 0 and (t.token == token or done and t.state <= READY)\n"
                     "      and t.state <= LEASED then"
                 ),
             ),
@@ -808,8 +892,8 @@ BUGS: tuple[Bug, ...] = (
         _set("G4"),
         "a cancelled reminder comes back after the running attempt",
         "remove",
-        "elseif t.verdict == FOLLOWED then",
-        "elseif t.verdict == FOLLOWED and revoke then",
+        "if is_followed then unfollow(t) end",
+        "if is_followed and revoke then unfollow(t) end",
     ),
     _in_script(
         "a successor is due when the lease ends",
@@ -1104,6 +1188,14 @@ BUGS: tuple[Bug, ...] = (
         (("prelude/control", "  announce_room()\n", ""),),
         searches=(Search.DIRECTED,),
         directed=partial(_first_late_delivery, limits=(1, 0)),
+    ),
+    *CALL_BUGS,
+    Bug(
+        "the first due time is not reported",
+        _set("G13"),
+        "a retry takes its own due time for that of its occurrence",
+        patch=partial(mock.patch, "ddq.store.schema.records.first_due_ms", return_value=None),
+        searches=(Search.STEPS,),
     ),
     *KEY_LIMIT_BUGS,
     Bug(

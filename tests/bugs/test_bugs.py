@@ -7,12 +7,13 @@ import contextlib
 import pytest
 
 from models import operations as ops
-from tests.bugs.registry import ANY, BUGS, texts_of
+from tests.bugs.registry import ANY, BUGS, CALL_BUGS, texts_of
 from tests.bugs.scenarios import scenario_of
 from tests.profiles import LONG
 from tests.stateful import short_search
 from tests.stateful.dump import DisagreementError
 from tests.stateful.find import find_by_simulations, find_by_steps
+from tests.stateful.machine import CALL, FOLLOW, FUNCTIONS, OCCURRENCE, PAYLOADS, QueueMachine
 from tests.stateful.simulate import Scenario
 
 pytestmark = LONG
@@ -90,3 +91,30 @@ def test_the_crossing_judges_slots_and_results(stateful_socket, monkeypatch, nam
     bug = next(bug for bug in BUGS if bug.name == name)
     with pytest.raises(DisagreementError, match="|".join(bug.breaks)):
         short_search.run_crossing(stateful_socket, texts_of(bug))
+
+
+@pytest.mark.parametrize("bug", CALL_BUGS, ids=lambda bug: bug.name)
+def test_the_rules_judge_marks_functions_and_occurrences(start_machine, monkeypatch, bug):
+    monkeypatch.setattr(QueueMachine, "replace", texts_of(bug))
+    with pytest.raises(DisagreementError, match=f"^({'|'.join(bug.breaks)}) "):
+        _run_rules_of_calls(start_machine(QueueMachine))
+
+
+def test_the_rules_judge_first_due_times(start_machine):
+    bug = next(bug for bug in BUGS if bug.name == "the first due time is not reported")
+    with bug.patch(), pytest.raises(DisagreementError, match=r"^G13 "):
+        start_machine(QueueMachine).task_ends_early("a", CALL, "ack")
+
+
+def _run_rules_of_calls(machine):
+    for payload in (OCCURRENCE, CALL):
+        machine.task_ends_early("a", payload, "cancel")
+    machine.ask(ops.Cancel("a", expected_revision=1))
+    machine.guarded_request_meets(
+        "a", PAYLOADS[4], "followed", FUNCTIONS[0], [FOLLOW, "cancel", "reschedule"]
+    )
+    for is_by_key, successor, ends in (
+        (True, "removed", [ops.Nack]),
+        (False, "", [ops.Nack, ops.RunAgain, ops.Snooze, ops.Release, "refund"]),
+    ):
+        machine.marked_lease_ends("a", is_by_key, 2, successor, ends)

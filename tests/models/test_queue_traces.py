@@ -76,7 +76,7 @@ def test_the_same_content_is_a_repeat_and_other_content_a_conflict(model: Specif
     assert model.ask(ops.Enqueue("a", b"x")) == ("EXISTS", *created[1:])
     assert model.ask(ops.Enqueue("a", b"y"))[0] == "CONFLICT"
     model.ask(ops.Cancel("a"))
-    assert model.ask(ops.Enqueue("a", b"x"))[0] == "EXISTS", "a finished id stays taken"
+    assert model.ask(ops.Enqueue("a", b"x"))[0] == "STOPPED", "a cancelled id stays taken"
 
 
 def test_an_attempt_that_fails_comes_back_after_its_backoff_and_then_is_dead(

@@ -199,6 +199,14 @@ async def task_ready(server: RunningServer) -> Failure:
 
 
 @plain
+async def wrong_function(server: RunningServer) -> Failure:
+    task = task_pb2.TaskSpec(id="a", payload=b'{"function":"g"}')
+    await server.queue.Enqueue(pb.EnqueueRequest(topic="jobs", task=task))
+    request = pb.CancelRequest(topic="jobs", id="a", expected_functions=["f"])
+    return await failure_of(server.queue.Cancel(request))
+
+
+@plain
 async def task_leased(server: RunningServer) -> Failure:
     await Producer(server.queue).take_one()
     failures = [

@@ -171,7 +171,7 @@ def _task_promise(want: Any, have: Any) -> str:
     if want.last_error.startswith("expired") != have.last_error.startswith("expired"):
         return "G15 never stale"
     if want.cancel_requested != have.cancel_requested:
-        return "G4 cancel is final" if want.cancel_requested else "G2 no loss"
+        return "G4 cancel is final"
     if want.state > ops.State.DEAD and want._replace(at_ms=have.at_ms) == have:
         return "G4 cancel is final"  # The tombstone goes at another time.
     if (want.successor is None) != (have.successor is None):

@@ -728,14 +728,15 @@ class QueueMachine(RuleBasedStateMachine):
                 self.ask(follow, request_id=self._request_id("new"))
             cancel_id = self._request_id("new")
             self.ask(cancel, request_id=cancel_id)
+            self.same_state()
             self.ask(task)
             if successor in {"after", "removed"}:
                 self.ask(follow, request_id=self._request_id("new"))
                 self.ask(cancel, request_id=cancel_id)
             if successor == "removed":
                 self.ask(ops.CancelByKey("k0"), request_id=self._request_id("new"))
-            self.ask(ops.Get(task_id))
             self.same_state()
+            self.ask(ops.Get(task_id))
             ending, ending_id = self._ending(task_id, end), self._request_id("new")
             self.ask(ending, request_id=ending_id)
             self.same_state()
@@ -805,6 +806,7 @@ class QueueMachine(RuleBasedStateMachine):
         self.ask(ops.Get(task_id))
         named = {"ack": ops.Ack(*self._lease_of(task_id)), "delete": ops.DeleteDead(task_id)}
         self.ask(named.get(end) or self._ending(task_id, end), request_id=self._request_id("new"))
+        self.same_state()
         self.now_ms += self.spec.settings.retention_ms
         self.ask(ops.Collect(500))
         self.ask(ops.Enqueue(task_id, payload, on_conflict="existing"))

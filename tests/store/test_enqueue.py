@@ -25,7 +25,7 @@ async def test_a_task_is_due_when_it_says_and_not_a_millisecond_sooner(queue: Qu
     assert [lease.task.id for lease in await queue.retrieve()] == ["past", "at", "delay"]
 
 
-async def test_the_same_content_is_the_same_task_in_every_state(queue: Queue) -> None:
+async def test_the_same_content_is_the_same_task_until_it_is_cancelled(queue: Queue) -> None:
     first = await queue.add("a")
     for state, step in (
         (TaskState.READY, queue.promote),
@@ -36,7 +36,9 @@ async def test_the_same_content_is_the_same_task_in_every_state(queue: Queue) ->
         assert (again.created, again.state) == (False, state)
         assert again.incarnation == first.incarnation
     await queue.cancel("a", revoke=True)
-    assert (await queue.add("a")).state is TaskState.CANCELLED
+    assert (await error_of(queue.add("a"))).metadata["state"] == "CANCELLED"
+    kept = await queue.add("a", on_conflict=OnConflict.RETURN_EXISTING)
+    assert (kept.created, kept.state) == (False, TaskState.CANCELLED)
     assert (await error_of(queue.add("a", b"other"))).reason == "TASK_ID_CONFLICT"
 
 

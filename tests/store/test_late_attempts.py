@@ -21,7 +21,13 @@ async def of_no_task(_: Queue) -> Callable[[], Awaitable[object]]:
 
 async def of_a_leased_task(queue: Queue) -> Callable[[], Awaitable[object]]:
     leased = await queue.add_leased("a")
-    return lambda: queue.release(leased)
+
+    async def go_on() -> None:
+        await queue.release(leased)
+        if await queue.state("a") is TaskState.CANCELLED:
+            await replace(queue)
+
+    return go_on
 
 
 async def of_a_finished_task(queue: Queue) -> Callable[[], Awaitable[object]]:

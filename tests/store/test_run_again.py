@@ -110,9 +110,9 @@ async def test_a_cancel_reaches_the_next_run_and_not_the_one_that_has_finished(
     queue: Queue,
 ) -> None:
     lease = await queue.add_leased("a")
-    assert (await error_of(queue.cancel("a", request_id="c"))).reason == "TASK_LEASED"
     made = await queue.run_again(lease)
     cancelled = await queue.cancel("a", request_id="d")
+    assert not cancelled.already
     assert cancelled.incarnation == made.incarnation
     assert await queue.run_again(lease) == made
     assert await queue.state("a") is TaskState.CANCELLED

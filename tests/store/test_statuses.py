@@ -33,6 +33,7 @@ Case = Callable[[Queue], Awaitable[None]]
 CASES: dict[tuple[str, str], Case] = {}
 TOKEN = bytes(16)
 DAY_MS = 86_400_000
+CALL = b'{"function":"g","arguments":{}}'
 
 
 def reaches(script: str, status: str) -> Callable[[Case], Case]:
@@ -105,6 +106,24 @@ async def _(queue: Queue) -> None:
     await queue.add("a", b"one")
     assert (await error_of(queue.add("a", b"two"))).reason == "TASK_ID_CONFLICT"
     assert (await queue.get("a")).payload == b"one"
+
+
+@reaches("enqueue", "STOPPED")
+async def _(queue: Queue) -> None:
+    await queue.add_dead("a")
+    assert (await error_of(queue.add("a"))).metadata["same_content"] == "true"
+
+
+@reaches("enqueue", "STOPPED_OTHER")
+async def _(queue: Queue) -> None:
+    await queue.add_dead("a")
+    assert "same_content" not in (await error_of(queue.add("a", b"other"))).metadata
+
+
+@reaches("enqueue", "WRONG_FUNCTION")
+async def _(queue: Queue) -> None:
+    await queue.add("a", CALL)
+    assert (await error_of(queue.follow("a", functions=("f",)))).reason == "WRONG_FUNCTION"
 
 
 async def replaced_in_vain(queue: Queue, mode: OnConflict) -> DdqError:
@@ -229,6 +248,19 @@ async def _(queue: Queue) -> None:
     assert (await error_of(queue.cancel("a", revoke=True))).reason == "TASK_FINISHED"
 
 
+@reaches("remove", "REVISION")
+async def _(queue: Queue) -> None:
+    revision = (await queue.add("a")).revision
+    assert (await error_of(queue.cancel("a", expected=revision + 1))).reason == "REVISION_MISMATCH"
+    assert not (await queue.cancel("a", expected=revision)).already
+
+
+@reaches("remove", "WRONG_FUNCTION")
+async def _(queue: Queue) -> None:
+    await queue.add("a", CALL)
+    assert (await error_of(queue.cancel("a", functions=("f",)))).reason == "WRONG_FUNCTION"
+
+
 @reaches("remove", "NOT_FOUND")
 async def _(queue: Queue) -> None:
     assert (await error_of(queue.cancel("a"))).reason == "TASK_NOT_FOUND"
@@ -247,6 +279,12 @@ async def _(queue: Queue) -> None:
 async def _(queue: Queue) -> None:
     await queue.add("a", delay_ms=5_000)
     assert (await queue.reschedule("a", 9_000)).at_ms == queue.clock.store_ms + 9_000
+
+
+@reaches("reschedule", "WRONG_FUNCTION")
+async def _(queue: Queue) -> None:
+    await queue.add("a", CALL)
+    assert (await error_of(queue.reschedule("a", 1, functions=("f",)))).reason == "WRONG_FUNCTION"
 
 
 @reaches("reschedule", "LEASED")

@@ -65,6 +65,7 @@ def new_task(
     debounce_limit_ms: int = 0,
     expire_after_ms: int | None = None,
     key: str | None = None,
+    functions: tuple[str, ...] = (),
     **retry: Any,
 ) -> NewTask:
     """A task; ``retry`` goes into its retry policy."""
@@ -80,6 +81,7 @@ def new_task(
         expected_revision=expected_revision,
         debounce_limit_ms=debounce_limit_ms,
         options=pack_options({EXPIRE_AFTER: expire_after_ms, KEY: key}),
+        expected_functions=functions,
     )
 
 
@@ -150,10 +152,18 @@ class Queue:
         mode = OnConflict.DEBOUNCE_OR_FOLLOW
         return await self.add(task_id, payload, on_conflict=mode, **options)
 
-    async def cancel(self, task_id: str, *, revoke: bool = False, request_id: str = "") -> Removed:
+    async def cancel(
+        self,
+        task_id: str,
+        *,
+        revoke: bool = False,
+        request_id: str = "",
+        expected: int | None = None,
+        functions: tuple[str, ...] = (),
+    ) -> Removed:
         """Cancels one task."""
         (outcome,) = await self.store.jobs.remove(
-            self.name, [CancelItem(task_id, revoke)], call(request_id)
+            self.name, [CancelItem(task_id, revoke, expected, functions)], call(request_id)
         )
         return outcome.unwrap()
 
@@ -173,10 +183,11 @@ class Queue:
         request_id: str = "r",
         expected: int | None = None,
         absolute: bool = False,
+        functions: tuple[str, ...] = (),
     ) -> Changed:
         """Gives one task another due time."""
         outcome = await self.store.jobs.reschedule(
-            self.name, task_id, Schedule(delay_ms, absolute), expected, call(request_id)
+            self.name, task_id, Schedule(delay_ms, absolute), expected, call(request_id), functions
         )
         return outcome.unwrap()
 

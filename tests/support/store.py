@@ -235,7 +235,7 @@ class RecordingTopology(SingleTopology):
         return RecordingConnection(super().connect(node), self._recording)
 
 
-_STATUS = re.compile(rb"[A-Z][A-Z_]+")
+_STATUS = re.compile(rb"[A-Z][A-Z_]+\Z|WRONG_FUNCTION(?= )")
 
 
 class Recording:
@@ -298,8 +298,8 @@ def _statuses(value: object) -> Iterator[str]:
     if isinstance(value, list):
         for inner in value:
             yield from _statuses(inner)
-    elif isinstance(value, bytes) and _STATUS.fullmatch(value):
-        yield value.decode()
+    elif isinstance(value, bytes) and (found := _STATUS.match(value)):
+        yield found[0].decode()
 
 
 class ControlledStore:

@@ -122,6 +122,8 @@ class Draw(random.Random):
             deadline_ms=self.moment(),
             snooze_reason=self.choice(["", "", "", "why"]),
             has_successor=self.random() < 0.1,
+            cancel_requested=self.random() < 0.1,
+            first_due_ms=self.moment() if self.random() < 0.1 else 0,
         )
 
     def leases(self) -> list[Leased]:
@@ -184,6 +186,8 @@ def test_leases_with_options_headers_and_policies_stay_in_compiled_code() -> Non
     rows = [[b"a", record, STATE, 9] for record in RECORDS]
     leases = codec.leases_of_rows(rows, *SHARD, lambda _: None)
     assert leases == [any_lease(row) for row in rows]
+    # The Python encoder writes a task whose due time has changed.
+    leases = [each._replace(task=each.task._replace(first_due_ms=0)) for each in leases]
     with mock.patch.object(encode, "put_leased_tasks", side_effect=AssertionError):
         reply = pb.RetrieveResponse.FromString(encode.leased_tasks(leases))
     assert reply == pb.RetrieveResponse.FromString(TWINS["leased_tasks"][0](leases))
