@@ -35,7 +35,7 @@ def _listening(port, folder, *command):
 
 def _store(port, folder):
     flags = "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"
-    return _listening(port, folder, str(find_server()), *flags)
+    return _listening(port, folder, str(find_server()), *flags, "--appendfsync", "always")
 
 
 class Redis(contextlib.ExitStack):
