@@ -150,7 +150,8 @@ async def answer(client: Client, request: dict[str, Any]) -> None:
         # The cancel of a running task has an effect: no further attempt starts.
         is_last_run = request["type"] == "cancel" and isinstance(error, TaskLeased)
         outcome = "unknown" if is_last_run or isinstance(error, OutcomeUnknown) else "failed"
-        emit("result", **line, outcome=outcome, error=f"{error.reason}: {error}")
+        reason = error.metadata.get("last_reason", error.reason)
+        emit("result", **line, outcome=outcome, error=f"{reason}: {error}")
     except ValueError as error:
         emit("result", **line, outcome="failed", error=str(error))
     else:
