@@ -27,6 +27,7 @@ class Mutant:
 
     def build(self, driver: Path, folder: Path) -> list[str]:
         """Return the command of the Go driver at ``driver``, rebuilt with the change."""
+        driver = driver.resolve()  # Go ignores an overlay whose path has a symbolic link.
         source = driver.parents[1] / self.file
         if (text := source.read_text()).count(self.old) != 1:
             raise ClusterError(
