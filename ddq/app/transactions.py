@@ -19,7 +19,6 @@ class Transactions:
 
     connect: Callable[[], Connection]
     outbox: Outbox | None = None
-    raise_on_commit: bool = False
 
     def add(self, request: Request, using: object) -> None:
         """Make a request take effect if the transaction that ``using`` names commits."""

@@ -155,7 +155,10 @@ class Relay:
         outcomes = self._send_requests([*requests.values()], deadline_s) if requests else ()
         for (row_id, request), outcome in zip(requests.items(), outcomes, strict=True):
             is_replay = request.request_id != request_id
-            if (error := _error_of(request, outcome, is_replay=is_replay)) is not None:
+            error = _error_of(request, outcome)
+            if is_replay and error and already_enqueued(request.task_id or "", error):
+                continue  # an earlier claim may have created the task, which has ended since
+            if error is not None:
                 kept = claimed[row_id]
                 # A cancel of a key takes several calls, of which only the last has failed.
                 if request.kind not in KEY_CANCELS and error.definite and not is_replay:
@@ -257,10 +260,8 @@ def _first_use(topic: str) -> Request:
     return Request(topic, Kind.REPLACE, unused, task=task, request_id=unused)
 
 
-def _error_of(request: Request, outcome: Outcome, *, is_replay: bool) -> errors.DdqError | None:
+def _error_of(request: Request, outcome: Outcome) -> errors.DdqError | None:
     """Return the error that keeps a row. A restore may bring back the tasks of a missing topic."""
-    if is_replay and isinstance(outcome, errors.DdqError) and already_enqueued("", outcome):
-        return None
     return outcome if isinstance(outcome, errors.TopicNotFound) else failure(request, outcome)
 
 
