@@ -20,6 +20,7 @@ from google.protobuf.message import DecodeError
 
 from ddq import errors
 from ddq.client import Client, OnConflict
+from ddq.client.api.results import LAST_READ_S
 from ddq.client.results import Polling
 from ddq.client.rpc.invoker import DEFAULT_TIMEOUT_S
 from ddq.deferred.guard import wrong_function
@@ -53,6 +54,8 @@ class _Withdrawal(abc.ABC):
         self._request, self._call = request, call
         timeout_s = request.timeout_s
         self._polling = Polling(DEFAULT_TIMEOUT_S if timeout_s is None else timeout_s)
+        # Without this, the last look before the timeout would blame the database.
+        self._least_s = min(self._polling.remaining_s, LAST_READ_S)
         self._stopped_ids: set[str] = set()
         # The row ids and task ids of the rows that would replace a task, which may have any key.
         self._displacing: set[tuple[int, str]] = set()
@@ -172,8 +175,9 @@ class _Withdrawal(abc.ABC):
         return await self._execute(database, functools.partial(statement, [row.id for row in rows]))
 
     async def _execute(self, database: Database, statement: Callable[[Execute], R]) -> R:
+        timeout_s = max(self._polling.remaining_s, self._least_s)
         try:
-            return await self._run_apart(database, statement, self._polling.remaining_s)
+            return await self._run_apart(database, statement, timeout_s)
         except TimeoutError:
             late = self._late(f"the database {database.name} did not reply in time")
             raise _with_advice(late, database, is_locked=True) from None
