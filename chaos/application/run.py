@@ -41,6 +41,7 @@ REQUESTS_END_TIMEOUT_S = 2 * (INSIST_S + REPLY_TIMEOUT_S)
 """How long the drain waits for the last stories, which may still have two steps to insist on."""
 EMPTY_INVENTORIES = 3
 """Consecutive empty inventories that end the drain. One listing can miss a task that moves."""
+_FINAL_ERRORS = frozenset({"TopicNotFound", "TaskNotFound", "TaskFinished", "TaskLeased"})
 _NO_RESULT = Result("call", "", "unknown")
 
 
@@ -261,7 +262,7 @@ class Application:
         for number in itertools.count(1):
             again = msgspec.structs.replace(request, id=f"{request.id}/{number}")
             result = await self._request(again)
-            is_done = result.outcome == "ok" or result.error == "TopicNotFound"
+            is_done = result.outcome == "ok" or result.error in _FINAL_ERRORS
             if is_done or self.problems or time.monotonic() > until_s:
                 return
             await asyncio.sleep(INSIST_PERIOD_S)

@@ -215,7 +215,9 @@ def judge_history(
         shifted_ms = Spans((wall_ms + begin // MS, wall_ms + end // MS) for begin, end in spells)
         early_ms = 2 * bounds.clock_error_ms if spells else end_to_end.ROUNDING_MS
         calm = _calm_of_application(view)
-        view.application = end_to_end.check(application, early_ms, calm, shifted_ms)
+        view.application = end_to_end.check(
+            application, early_ms, calm, shifted_ms, old_release=view.run.old_release
+        )
     unknowns = resolve(view)
     gates = measure(view, unknowns, dict(required))
     return Judgement(_results(view, unknowns, gates, checkers, problems), view)

@@ -24,6 +24,9 @@ import msgspec
 
 from chaos.history.reader import BadHistoryError
 
+SERIES_PREFIX = "series"
+"""The ids of ``start_series`` begin with this, and so do those of their failed runs."""
+
 
 class Line(msgspec.Struct, tag=str.lower, kw_only=True, omit_defaults=True):
     """One line.
@@ -106,8 +109,10 @@ Op = Literal[
     "update_topic",
     "delete_topic",
     "read",
+    "start_series",
 ]
-"""``revoke`` is a cancel that also takes a running task from its worker."""
+"""``revoke`` is a cancel that also takes a running task from its worker. ``start_series``
+enqueues one task that runs again and again, until it is cancelled."""
 
 
 class Call(Line):
@@ -155,13 +160,12 @@ class Ready(Line):
 
 
 class Result(Line):
-    """Answers a request; ``failed`` means that it certainly had no effect.
+    """Answers a request; ``failed`` means no effect, except for a cancel's TaskLeased.
 
     Attributes:
         created: False if an enqueue found a task under its id, and left it.
         revision: of the task after the request; it never decreases for one id. 0: not known.
         running: how many tasks a cancel by key left with their workers; 1 for a successor.
-        task_state: the state that an enqueue has reported, for the conformance suite.
     """
 
     op: Literal["enqueue", "cancel", "call"]
@@ -172,7 +176,6 @@ class Result(Line):
     created: bool = True
     revision: int = 0
     running: int = 0
-    task_state: str = ""
 
 
 class Inventory(Line):
@@ -218,6 +221,21 @@ class Start(Line):
     isolated: bool = False
 
 
+class Occurrence(Line):
+    """Reports that a task of ``start_series`` began a run. No other line is about that run.
+
+    Attributes:
+        time_ms: the time that the run stands for.
+        incarnation: changes whenever the queue has accepted the end of a run.
+    """
+
+    topic: str
+    task: str
+    time_ms: float
+    incarnation: int
+    due_ms: float
+
+
 class End(Line):
     """Reports that a handler is about to return or raise.
 
@@ -261,7 +279,7 @@ class Count(Line):
 
 
 Request = Enqueue | Cancel | Call | Inspect
-Output = Ready | Result | Inventory | Start | End | Acked | Settled | Count
+Output = Ready | Result | Inventory | Start | Occurrence | End | Acked | Settled | Count
 Declaration = Topic | Series
 Event = Request | Output | Declaration | Signalled
 

@@ -265,6 +265,7 @@ def ran_again(done: ddq.RanAgain) -> RanAgain:
         **stamp(done.revision, done.receipt),
         incarnation=done.incarnation,
         due_ms=ms(done.due_time) or 0,
+        cancelled=done.cancelled,
     )
 
 

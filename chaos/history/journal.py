@@ -24,7 +24,8 @@ class Entry(Value, rename={"before": "from", "after": "to"}):
         stream_id: its place in the stream, ``ms-sequence``.
         op: what made it: enqueue, promote, lease, extend, ack, nack, release, snooze, expire,
             expire_task, refund, cancel, reschedule, replace, purge, redrive, set_aside; follow and
-            unfollow store and remove the successor of a leased task.
+            unfollow store and remove the successor of a leased task. request_cancel marks a leased
+            task; a run_again has an entry of that name only if it ends a marked task.
         before, after: the task's state; "none" before its enqueue.
         epoch: of the leadership at that moment.
         owner: digest of the nonce of the scheduler that made it; "" if a client did.

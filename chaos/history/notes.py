@@ -36,6 +36,7 @@ class RunNote(Value):
         terms: whether the store uses terms during the whole run.
         commit: the commit of the checkout that made the run; empty: not known.
         store: the store's product and version, such as "Valkey 9.1.0"; empty: not known.
+        old_release: whether the last release runs too, whose scripts ignore a cancel's mark.
     """
 
     wall_ms: int = 0
@@ -51,6 +52,7 @@ class RunNote(Value):
     terms: bool = False
     commit: str = ""
     store: str = ""
+    old_release: bool = False
 
 
 class FaultNote(Value):

@@ -179,14 +179,15 @@ class Settled(Stamp):
 
 
 class RanAgain(Stamp):
-    """The next run; the revision is the one at which it was made."""
+    """The next run, with the revision that made it. ``cancelled``: the ended task instead."""
 
     incarnation: int = 0
     due_ms: int = 0
+    cancelled: bool = False
 
 
 class Nacked(Stamp):
-    """Scheduled again, or dead."""
+    """Scheduled again, dead or cancelled."""
 
     state: State = "scheduled"
     due_ms: int = 0
@@ -210,6 +211,7 @@ class Cancel(Value):
     topic: str
     id: str
     revoke: bool = False
+    expected_revision: int | None = None
 
 
 class Cancelled(Stamp):
@@ -382,8 +384,11 @@ LEASE_LOST_ON_RETRY = "LEASE_LOST_ON_RETRY"
 
 
 SUCCESSOR_REMOVED = "SUCCESSOR_REMOVED"
-"""The error of a cancel that got TASK_LEASED, but removed the task's successor. This is the only
-definite error that has an effect."""
+"""The error of a cancel that got TASK_LEASED, and removed the task's successor."""
+
+MARKING = frozenset({"TASK_LEASED", SUCCESSOR_REMOVED})
+"""With these errors a cancel has *marked* its task: unless an ack ends the lease, the task becomes
+cancelled. No other definite error has an effect."""
 
 
 class Failed(Value):

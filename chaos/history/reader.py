@@ -27,6 +27,8 @@ import msgspec
 from chaos.history.notes import NOTES, RunNote
 from chaos.history.operations import (
     BATCHES,
+    CUT_OFF,
+    MARKING,
     OPERATIONS,
     Failed,
     Stamp,
@@ -215,7 +217,18 @@ def read_history(path: Path) -> History:
     # What was never completed stays as it began: info, to the end of time.
     if not history.ops:
         history.problems.append(f"{path.name}: no operation is in it")
+    for op in history.ops if history.run.old_release else ():
+        _allow_for_old_release(op)
     return history
+
+
+def _allow_for_old_release(op: Op) -> None:
+    """Weaken a reply to what it means if scripts of 0.10.0 may run before or after it."""
+    if (op.op == "cancel" and op.error in MARKING) or getattr(op.reply, "running", 0):
+        # The task may be cancelled at any later time, or never.
+        op.outcome, op.error, op.reply, op.end_ns = "info", CUT_OFF, None, FOREVER_NS
+    elif op.op == "enqueue" and op.ok and not (op.request.replaces or op.reply.created):
+        op.reply.store_ms = 0  # as if the library had made this success of a conflict
 
 
 def _note(event: HistoryEvent) -> Note:

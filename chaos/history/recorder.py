@@ -233,7 +233,9 @@ class Recorder:
     cancel = _recorded(
         Client.cancel,
         "cancel",
-        lambda given: Cancel(given.topic, given.task_id, given.revoke_lease),
+        lambda given: Cancel(
+            given.topic, given.task_id, given.revoke_lease, given.expected_revision
+        ),
         convert.cancelled,
     )
     cancel_batch = _recorded_batch(

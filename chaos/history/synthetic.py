@@ -58,7 +58,7 @@ REASONS = {
     "NOT_FOUND": "TASK_NOT_FOUND", "LEASED": "TASK_LEASED", "FINISHED": "TASK_FINISHED",
     "READY": "TASK_READY", "SCHEDULED": "TASK_ID_CONFLICT",
     "LEASE_LOST": "LEASE_LOST", "SNOOZED_OUT": "SNOOZE_LIMIT", "UNFOLLOWED": SUCCESSOR_REMOVED,
-    "CONFLICT": "TASK_ID_CONFLICT", "REVISION": "REVISION_MISMATCH",
+    "CONFLICT": "TASK_ID_CONFLICT", "REVISION": "REVISION_MISMATCH", "STOPPED": "TASK_ID_CONFLICT",
 }  # fmt: skip
 
 
@@ -232,7 +232,8 @@ class SyntheticHistory(SyntheticStore):
             process, "run_again",
             RunAgain(self.topic, lease.id, lease.token, delay_ms, None, payload),
             spec.RunAgain(lease.id, bytes.fromhex(lease.token), spec.When(delay_ms), content),
-            lambda r: RanAgain(**self._stamp(r[1]), incarnation=r[1], due_ms=r[2]), **how,
+            lambda r: RanAgain(**self._stamp(r[1]), incarnation=r[1], due_ms=r[2]) if r[0] == "OK"
+            else RanAgain(**self._stamp(r[1]), incarnation=r[2], cancelled=True), **how,
         )  # fmt: skip
         return reply
 

@@ -72,9 +72,11 @@ class SyntheticStore:
             if old is not None and old.successor and task.incarnation != old.incarnation:
                 self._write_succession(request, before, task, tag)
                 continue
-            if old is not None and old.successor and task.state == State.CANCELLED:
+            name = _name(operation, before, task)
+            removes = name == "cancel" or (name == "request_cancel" and not task.successor)
+            if old is not None and old.successor and removes:
                 self._write("unfollow", old, old._replace(revision=task.revision - 1), tag)
-            self._write(_name(operation, before, task), old, task, tag)
+            self._write(name, old, task, tag)
             if task.successor and isinstance(operation, spec.Enqueue):
                 self.journal[-1]["successor_due_ms"] = task.successor.due_ms
         return response.results[0]
@@ -161,6 +163,10 @@ def _name(operation: spec.Operation, before: Shard, new: Task) -> str:
     name, old = type(operation).__name__.lower(), before.tasks.get(new.id)
     if name == "deletedead" or (name != "purge" and new.state == State.PURGED):
         return "purge"
+    if new.cancel_requested and old is not None and not old.cancel_requested:
+        return "request_cancel"
+    if name == "runagain" and new.state == State.CANCELLED:
+        return "run_again"
     if name in {"enqueue", "cancel", "cancelbykey"} and new.state == State.LEASED:
         return "follow" if name == "enqueue" else "unfollow"
     # A reap refunds only a withdrawn lease. Any other attempt that it gives back must stay an

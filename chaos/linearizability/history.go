@@ -64,6 +64,7 @@ type reply struct {
 	Key         string `json:"key"`
 	Created     bool   `json:"created"`
 	Already     bool   `json:"already"`
+	Cancelled   bool   `json:"cancelled"`
 
 	IsSuccessor  bool `json:"is_successor"`
 	HasSuccessor bool `json:"has_successor"`
@@ -133,6 +134,7 @@ type history struct {
 	longestMs  map[string]int64     // the longest lease that a request_id asked for
 	cleared    map[name]bool        // by a deletion of several dead tasks; without an id: of all
 	keyCancels map[name][]operation // by topic and key
+	oldRelease bool                 // scripts of 0.10.0 run too, which ignore marks
 }
 
 // Errors that say something of the task at that moment. The others are not judged: the client
@@ -167,10 +169,11 @@ func read(path string) (*history, error) {
 		switch {
 		case e.Op == "run" && e.Type == "info":
 			var run struct {
-				Topics map[string]topicSettings `json:"topics"`
+				Topics     map[string]topicSettings `json:"topics"`
+				OldRelease bool                     `json:"old_release"`
 			}
 			err = json.Unmarshal(e.Reply, &run)
-			h.topics = run.Topics
+			h.topics, h.oldRelease = run.Topics, run.OldRelease
 		case e.Type == "invoke":
 			under[e.Process] = e
 		case isOpen && begun.Op == e.Op:
@@ -232,6 +235,10 @@ func (h *history) one(begin, end event, asked request, came result) error {
 		kind: begin.Op, index: begin.Index, outcome: came.Type, failure: came.Error, request: asked,
 		beginNs: begin.TimeNs, endNs: end.TimeNs,
 	}
+	marks := op.kind == "cancel" && (op.failure == "TASK_LEASED" || op.failure == successorRemoved)
+	if h.oldRelease && (marks || op.kind == "cancel_by_key") {
+		op.outcome = "info"
+	}
 	if op.outcome == "info" {
 		op.endNs = math.MaxInt64
 	}
@@ -263,6 +270,9 @@ func (h *history) one(begin, end event, asked request, came result) error {
 		if err := json.Unmarshal(came.Reply, &op.reply); err != nil {
 			return err
 		}
+	}
+	if h.oldRelease && op.kind == "enqueue" && !op.reply.Created {
+		op.reply.StoreMs = 0
 	}
 	h.add(name{asked.Topic, asked.ID}, op)
 	return nil
@@ -357,7 +367,8 @@ func (h *history) prepare(of name) ([]*operation, task) {
 	ops, keys := slices.Clone(h.tasks[of]), map[string]bool{}
 	for _, op := range h.tasks[of] {
 		known.lastRun = max(known.lastRun, op.reply.Run)
-		known.follows = known.follows || op.request.OnConflict == "debounce_or_follow"
+		known.follows = known.follows || op.request.OnConflict == "debounce_or_follow" ||
+			op.kind == "cancel" || op.request.Key != ""
 		if key := op.request.Key; op.kind == "enqueue" && !keys[key] {
 			keys[key] = true
 			for _, call := range h.keyCancels[name{of.topic, key}] {

@@ -55,7 +55,9 @@ func enqueue(t task, op *operation) []task {
 	replaces := request.OnConflict != "" && request.OnConflict != "fail" && request.OnConflict != "existing"
 	if t.state != none && !replaces {
 		// It is there already. The client's own first attempt may have made it.
-		if op.outcome == "info" || (!reply.Created && t.is(reply.Incarnation)) {
+		// Only the library's retry succeeds if the task will not run, and then without a receipt.
+		stopped := request.OnConflict != "existing" && (t.state > succeeded || t.marked) && reply.StoreMs != 0
+		if op.outcome == "info" || (!reply.Created && !stopped && t.is(reply.Incarnation)) {
 			return []task{t}
 		}
 		return nil
@@ -121,7 +123,7 @@ func retrieve(t task, op *operation) []task {
 func settle(t task, op *operation, verdict string, held bool, after func(task) task) []task {
 	token := op.request.Token
 	if held && t.token == token {
-		t = after(t)
+		t = after(t).unlessMarked()
 		t.token, t.settled, t.verdict = "", token, verdict
 		if t.successor.waits {
 			t.next += record(op)
@@ -191,6 +193,13 @@ func runAgain(t task, op *operation) []task {
 	if t.state == none || t.state > leased || t.token != op.request.Token {
 		return nil
 	}
+	if op.outcome == "ok" && op.reply.Cancelled != t.marked {
+		return nil
+	}
+	if t.marked {
+		t.next += record(op)
+		return []task{t.unlessMarked().named(0, op.reply.Revision).afterLease()}
+	}
 	payload := t.payload
 	if op.request.Payload != nil {
 		payload = *op.request.Payload
@@ -205,19 +214,19 @@ func runAgain(t task, op *operation) []task {
 
 func cancel(t task, op *operation) []task {
 	held := t.state == scheduled || t.state == ready || (t.state == leased && op.request.Revoke)
-	if t.successor.waits && !held {
-		if op.outcome == "info" || op.failure == successorRemoved {
-			return []task{t.withoutSuccessor()}
-		}
-		if op.outcome == "fail" {
+	if t.state == leased && !held && op.outcome != "ok" {
+		said := map[bool]string{false: "TASK_LEASED", true: successorRemoved}[t.successor.waits]
+		if op.outcome == "fail" && op.failure != said {
 			return nil
 		}
+		t.marked = true
+		return []task{t.withoutSuccessor()}
 	}
 	if op.outcome == "fail" {
 		return refused(t, op, !held && t.state != cancelled)
 	}
 	if held && t.is(op.reply.Incarnation) {
-		t.state, t.token, t.settled, t.verdict = cancelled, "", "", ""
+		t.state, t.token, t.settled, t.verdict, t.marked = cancelled, "", "", "", false
 		return []task{t.named(op.reply.Incarnation, op.reply.Revision).withoutSuccessor()}
 	}
 	if op.reply.Already && (t.wasCancelled || (t.state == cancelled && t.is(op.reply.Incarnation))) {
@@ -240,13 +249,15 @@ func cancelByKey(t task, op *operation) []task {
 }
 
 func cancelByOwnKey(t task, op *operation) []task {
-	held := t.state == scheduled || t.state == ready || (t.state == leased && op.request.Revoke)
-	if !held || t.key != op.request.Key {
+	if t.state == none || t.state > leased || t.key != op.request.Key {
 		return []task{t}
 	}
 	after := t
-	after.state, after.token, after.settled, after.verdict = cancelled, "", "", ""
-	after = after.afterLease()
+	after.marked = t.state == leased && !op.request.Revoke
+	if !after.marked {
+		after.state, after.token, after.settled, after.verdict = cancelled, "", "", ""
+		after = after.afterLease()
+	}
 	if t.confirmedNs < op.beginNs {
 		return []task{after}
 	}

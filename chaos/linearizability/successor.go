@@ -41,6 +41,6 @@ func (t task) afterLease() task {
 	return task{
 		state: scheduled, payload: s.payload, run: 1, maxAttempts: s.maxAttempts, dueMs: s.dueMs,
 		deadlineMs: s.deadlineMs, options: s.options,
-		revision: t.revision, clockMs: t.clockMs, next: t.next, unseen: t.unseen, wasCancelled: t.wasCancelled,
+		revision: t.revision, clockMs: t.clockMs, next: t.next, unseen: t.unseen, wasCancelled: t.wasCancelled || t.state == cancelled,
 	}
 }

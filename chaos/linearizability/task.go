@@ -45,6 +45,7 @@ type task struct {
 	options
 	deadlineMs int64 // 0: none, or no reply has shown it
 	successor  successor
+	marked     bool // cancelled during its lease
 }
 
 // options are those of an enqueue; a next run keeps them.
@@ -61,7 +62,7 @@ type rules struct {
 	refunds  bool // a lease that no server has sent may give its attempt back
 	forgets  bool // tombstones may be removed within the history
 	deletes  bool // dead tasks may end, by a deletion of several or by their retention
-	follows  bool // the task may get successors, which change its revision during a lease
+	follows  bool // the task may get successors or a mark, which change its revision during a lease
 
 	lastRun int64 // the greatest that a reply names
 }
@@ -120,7 +121,7 @@ func (t task) nextAlone(r rules) []task {
 		} else {
 			after.state, after.dueMs = scheduled, after.clockMs
 		}
-		found = append(found, after.afterLease())
+		found = append(found, after.unlessMarked().afterLease())
 	case dead:
 		// Expiries and redrives could alternate without end; one run more than any reply names is enough.
 		if r.redrives && (t.expireAfterMs == 0 || t.run <= r.lastRun) {
@@ -133,13 +134,22 @@ func (t task) nextAlone(r rules) []task {
 	}
 	if (r.purges && t.state != none && t.state <= leased) || ((r.purges || r.deletes) && t.state == dead) {
 		after := t.withoutSuccessor()
-		after.state, after.token = purged, ""
+		after.state, after.token, after.marked = purged, "", false
 		found = append(found, after)
 	}
 	if r.forgets && (t.state == succeeded || t.state >= cancelled) {
 		found = append(found, task{unseen: t.unseen, revision: t.revision, next: t.next, clockMs: t.clockMs})
 	}
 	return found
+}
+
+// unlessMarked returns a task whose lease has just ended. Only an ack outranks a mark.
+func (t task) unlessMarked() task {
+	if t.marked && t.state != succeeded {
+		t.state, t.token = cancelled, ""
+	}
+	t.marked = false
+	return t
 }
 
 // deadline returns the deadline that an operation gives a task; 0 if there is none, or no reply.

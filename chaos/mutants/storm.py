@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from chaos.mutants.mistakes import Patch
+from chaos.mutants.mistakes import Patch, edited
 from ddq.app.retries import RetryRule
 from ddq.errors import Overloaded
 from ddq.node.terms.guard import Guard
@@ -84,6 +84,12 @@ STORM_MISTAKES: Mapping[str, tuple[str, str, str, Patch]] = {
         "E2E",
         "",
         partial(_acked_after, StopReason.LOST),
+    ),
+    "retry-after-cancel": (
+        "a task that was cancelled during its attempt is retried if that attempt fails",
+        "G4",
+        "",
+        partial(edited, "MARK then return end_as_cancelled(op, t)", "MARK then t.request_id = ''"),
     ),
     "once-released": (
         "a stopping worker releases a started at_most_once task",

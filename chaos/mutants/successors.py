@@ -16,11 +16,7 @@ SUCCESSORS: Mapping[str, tuple[str, frozenset[str], Patch]] = {
     "cancel-leaves-successor": (
         "a cancel that is rejected for a lease leaves the successor in place",
         frozenset({"G4"}),
-        partial(
-            edited,
-            "FOLLOWED then\n    unfollow(t)",
-            "FOLLOWED and revoke then\n    unfollow(t)",
-        ),
+        partial(edited, "is_followed then unfollow(t)", "is_followed and revoke then unfollow(t)"),
     ),
     "successor-due-at-once": (
         "a successor is due when the lease ends, whatever its delay",

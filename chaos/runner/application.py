@@ -34,6 +34,7 @@ from chaos.application.traffic import bursts
 from chaos.checker.end_to_end import Calm, check
 from chaos.checker.end_to_end.calm import LONG_HANDLERS, STARTS_JUDGED
 from chaos.checker.end_to_end.endings import ENDINGS
+from chaos.checker.end_to_end.log import SERIES_RUNS
 from chaos.history import notes
 from chaos.history.application import Declaration, Series, Topic, read_events
 from chaos.history.run_folder import Run
@@ -77,7 +78,7 @@ def application_gates(plan: RunPlan) -> dict[str, int]:
     design = generated_design(plan)
     drawn = [gate for name, gate in _FEATURE_GATES.items() if design and name in design.features]
     large = ["large payloads"] if "large-payloads" in plan.variant else []
-    endings = ENDINGS if _storm_design(plan) else ()
+    endings = (*ENDINGS, SERIES_RUNS) if _storm_design(plan) else ()
     return _GATES | dict.fromkeys([*drawn, *large, *endings], 1)
 
 

@@ -244,6 +244,7 @@ class RecordedSession:
                 terms=has_terms(self.deployment.cluster),
                 commit=await asyncio.to_thread(checkout_commit),
                 store=await store_version(self.deployment.cluster),
+                old_release=self._experiment.needs.previous,
             ),
         )
         for what in self._experiment.left_out:

@@ -20,6 +20,7 @@ from chaos.history.journal import Entry, read_journal
 from chaos.simulation import rpc
 from chaos.simulation.outcome import Finding
 from chaos.simulation.plan import LEAD_S, Moment
+from chaos.simulation.series import Series
 from chaos.simulation.worker_handlers import Handlers, Script, draw_script
 from chaos.simulation.worker_log import Life, WatchedClient
 from chaos.simulation.worker_rules import MAX_ATTEMPTS, RULE, judge
@@ -55,6 +56,7 @@ class Application:
         self._stops_share = self._rng.choice((0.0, 0.1, 0.3))
         self._is_producing = self._clocks_agree = True
         self._moment = asyncio.Event()
+        self._series = Series(world)
 
     def _fail(self, summary: str) -> None:
         self._findings.append(Finding(self._loop.now_s, RULE, summary))
@@ -62,14 +64,16 @@ class Application:
     # The producer
 
     async def create_topic(self, client: ddq.Client) -> None:
-        """Create the topic."""
+        """Create the topics."""
         policy = ddq.RetryPolicy(MAX_ATTEMPTS, timedelta(seconds=0.1), timedelta(seconds=0.1))
         settings = ddq.TopicSettings(default_retry_policy=policy, journal=True)
         await client.create_topic(TOPIC, shards=1, settings=settings)
+        await self._series.create_topic(client)
 
     def start(self, client: Callable[[], ddq.Client]) -> None:
         """Start the producer in a process of its own."""
         self._world.start(FEEDER, lambda: self._produce(client()))
+        self._series.start(client)
         self._world.listeners.append(self._aim)
 
     def _aim(self, moment: Moment) -> None:
@@ -100,7 +104,7 @@ class Application:
                 delivery, task_id = rng.choice([*self._handlers.running.items()])
                 # No Moment ends this handler, so that it lives to see its next heartbeat.
                 self._handlers.waiters.pop(delivery, None)
-                process.start(self._revoke(client, task_id))
+                process.start(self._cancel(client, task_id, revokes=rng.random() < 0.7))
             self._moment.clear()
             try:
                 await asyncio.wait_for(self._moment.wait(), pause_s)
@@ -123,15 +127,16 @@ class Application:
             results = await client.enqueue_batch(TOPIC, tasks)
             self._confirmed += [each.id for each in results if each.error is None]
 
-    async def _revoke(self, client: ddq.Client, task_id: str) -> None:
+    async def _cancel(self, client: ddq.Client, task_id: str, *, revokes: bool) -> None:
         with suppress(DdqError):
-            await client.cancel(TOPIC, task_id, revoke_lease=True)
+            await client.cancel(TOPIC, task_id, revoke_lease=revokes)
 
     # The workers
 
     async def work(self, servers: Sequence[str]) -> None:
         """Run one Worker after another in the running process."""
         process = self._loop.current
+        process.start(self._series.work(servers))
         while process.is_alive:
             name = f"{process.name}_{next(self._numbers)}"
             life = self._draw_life(random.Random(f"{self._world.seed} {name}"))
@@ -186,12 +191,14 @@ class Application:
     def stop(self) -> None:
         """Stop the producer, and let the handlers end soon."""
         self._is_producing, self._handlers.hurries = False, True
+        self._series.stop()
         self._clocks_agree &= not any(self._world.clock_errors_s.values())
         for delivery, waiter in self._handlers.waiters.items():
             delivery.life.process.soon(waiter.set)
 
     async def finish(self, client: ddq.Client) -> list[Finding]:
         """Let the Workers finish after ``stop``, and return the findings."""
+        self._findings += await self._series.finish(client, clocks_agree=self._clocks_agree)
         if await self._drain(client):
             await self._call_the_roll(client)
         deliveries, confirmed = {**self._handlers.deliveries}, [*self._confirmed]

@@ -111,6 +111,9 @@ class Bursts:
             # The holder of a superseded lease reports while the new lease lasts.
             self._start(self._send(subject, rng.choice(self.moves.on_leases)(subject)))
         subject.leases.append(lease)
+        if rng.random() < 0.15:
+            self._start(self._cancel_during_run(subject))
+            return False
         self._held.append(held := (subject, asyncio.Event()))
         # The lease lasts, ends at this instant, has ended, or has been superseded.
         is_late = rng.random() < 0.25
@@ -192,11 +195,21 @@ class Bursts:
             request = first if is_repeat else rng.choice(self._rivals(subject, kind))(subject)
             sent = self._start(self._send(subject, request))
 
+    async def _cancel_during_run(self, subject: Subject) -> None:
+        """Cancel a leased task, perhaps give it a successor, and end its lease in any way."""
+        rng, moves = self._rng, self.moves
+        await self._send(subject, rng.choice((moves.cancel, moves.cancel_by_key))(subject))
+        if rng.random() < 0.5:
+            await self._send(subject, rng.choice((moves.reuse, moves.create_again))(subject))
+        # After a read, the lease expires.
+        ends = (moves.ack, moves.nack, moves.release, moves.snooze, moves.run_again, moves.read)
+        await self._race(subject, rng.choice(ends), 0.0)
+
     def _rivals(self, subject: Subject, kind: Kind) -> list[Kind]:
         """Return the kinds of request that would show or undo the effect of this kind."""
         moves = self.moves
         if kind in {moves.cancel, moves.cancel_by_key}:
-            return [moves.reuse, moves.reuse, moves.reuse, moves.read, moves.create, moves.cancel]
+            return [*[moves.reuse] * 3, moves.read, moves.create, moves.create_again, moves.cancel]
         if kind == moves.nack:
             return [moves.redrive, moves.redrive, moves.reuse, moves.read, *moves.on_leases]
         with_token = moves.on_leases if subject.leases else []

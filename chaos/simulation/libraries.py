@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import time
 from collections.abc import Callable, Coroutine
+from datetime import datetime
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -34,6 +36,10 @@ def stand_ins(network: Network) -> dict[str, object]:
         "ddq.worker.execution.traceback": SimpleNamespace(format_exception=lambda *_: [""]),
         # The workers of one event loop share their rounds, and all processes share this loop.
         "ddq.worker.poison._rounds": SimpleNamespace(setdefault=lambda _, rounds: rounds),
+        # datetime.now does not ask time.time.
+        "ddq.app.series.datetime": SimpleNamespace(
+            now=lambda zone: datetime.fromtimestamp(time.time(), zone)
+        ),
         # A test may have loaded Django or Sentry.
         "ddq.worker.worker.detected_middleware": list,
         "ddq.worker.integrations.uses_django": bool,

@@ -16,6 +16,8 @@ TOPIC = "t"
 PARKED = timedelta(minutes=10)
 """A task with this delay waits for a client to cancel or move it."""
 DELAYS_S = (0.0, 0.0, 0.01, 0.1, 0.4, 1.0)
+_CALLS = ('{"function":"own","n":"%s"}', '{"n": "%s", "function": "own"}')
+_KEEPING = frozenset({OnConflict.FAIL, OnConflict.RETURN_EXISTING})
 
 Request = Callable[[Recorder], Awaitable[object]]
 """Sends the same request each time that it is called."""
@@ -28,6 +30,7 @@ class Subject:
     Attributes:
         options: the key and the key limit of each task with this id.
         leases: all that workers have received, oldest first.
+        first: the latest task that was sent in the default mode.
         revision: the task's revision in its latest enqueue's reply.
         requests_count: the requests that were aimed at it.
         doubts_count: those of them that are open, or have an unknown outcome.
@@ -36,6 +39,7 @@ class Subject:
     id: str
     options: dict[str, Any]
     leases: list[Lease] = field(default_factory=list)
+    first: NewTask | None = None
     revision: int | None = None
     requests_count: int = 0
     doubts_count: int = 0
@@ -50,7 +54,10 @@ class Moves:
         self._has_deadlines, self._has_revisions = rng.random() < 0.4, rng.random() < 0.4
         self._revoking_share = rng.choice((0.0, 0.3, 0.7))
         self._fatal_share = rng.choice((0.0, 0.3, 0.7))
+        self._has_calls = rng.random() < 0.4
+        self._functions = ("other", "own") * self._has_calls
         others = [self.enqueue, self.reschedule, self.cancel_by_key, self.read, self.redrive]
+        others += [self.create_again, *[self.trespass] * self._has_calls]
         self.on_tasks = [*self._some(others, 0.6), *[self.cancel] * rng.choice((1, 2, 2, 4))]
         verdicts = [self.nack, self.nack, self.extend, self.release, self.snooze, self.run_again]
         self.on_leases = [*self._some(verdicts, 0.5), self.ack, self.ack]
@@ -66,16 +73,20 @@ class Moves:
         """Return a task with a payload that no other task has."""
         has_deadline = self._has_deadlines and self._rng.random() < 0.3
         expects = self._has_revisions and mode is OnConflict.REPLACE_IF_SCHEDULED
-        return NewTask(
-            f"{subject.id}/{self._rng.getrandbits(32):x}".encode(),
+        text = f"{subject.id}/{self._rng.getrandbits(32):x}"
+        task = NewTask(
+            (self._rng.choice(_CALLS) % text if self._has_calls else text).encode(),
             subject.id,
             delay=delay,
             on_conflict=mode,
             debounce_limit=timedelta(seconds=0.5) if mode is OnConflict.DEBOUNCE else None,
             expected_revision=subject.revision if expects else None,
             expire_after=timedelta(seconds=self._rng.choice((0.01, 0.5))) if has_deadline else None,
+            expected_functions=() if mode in _KEEPING else self._functions,
             **subject.options,
         )
+        subject.first = task if mode is OnConflict.FAIL else subject.first
+        return task
 
     # Requests of producers
 
@@ -93,6 +104,26 @@ class Moves:
         """Enqueue the id as most applications do."""
         return self.enqueue(subject, OnConflict.FAIL)
 
+    def create_again(self, subject: Subject) -> Request:
+        """Repeat the id's enqueue, whatever has become of its task."""
+        task = subject.first
+        return (
+            partial(Recorder.enqueue_task, topic=TOPIC, task=task) if task else self.create(subject)
+        )
+
+    def trespass(self, subject: Subject) -> Request:
+        """Expect another function. The history lacks the request, so any effect is an anomaly."""
+        task = self.task(subject, OnConflict.REPLACE_IF_SCHEDULED, PARKED)
+        # The revision keeps the enqueue from taking an id that is free.
+        task.expected_functions, task.expected_revision = ("other",), subject.revision or 1
+        guard: Any = {"expected_functions": task.expected_functions}
+        requests: list[Request] = [
+            lambda via: via.unrecorded.enqueue_batch(TOPIC, [task]),
+            lambda via: via.unrecorded.cancel(TOPIC, subject.id, **guard),
+            lambda via: via.unrecorded.reschedule(TOPIC, subject.id, delay=PARKED, **guard),
+        ]
+        return self._rng.choice(requests)
+
     def reuse(self, subject: Subject) -> Request:
         """Give the id a new task, which a late retry of an earlier request must leave alone."""
         modes = (OnConflict.REPLACE_IF_FINISHED, OnConflict.DEBOUNCE_OR_FOLLOW)
@@ -101,7 +132,15 @@ class Moves:
     def cancel(self, subject: Subject) -> Request:
         """Cancel the task by its id."""
         revokes = self._rng.random() < self._revoking_share
-        return lambda via: via.cancel(TOPIC, subject.id, revoke_lease=revokes)
+        expects = self._has_revisions and self._rng.random() < 0.3
+        return partial(
+            Recorder.cancel,
+            topic=TOPIC,
+            task_id=subject.id,
+            revoke_lease=revokes,
+            expected_revision=subject.revision if expects else None,
+            expected_functions=self._functions,
+        )
 
     def cancel_by_key(self, subject: Subject) -> Request:
         """Cancel the task and its neighbours."""
@@ -117,7 +156,11 @@ class Moves:
         """Make the task due soon."""
         delay, revision = self.delay(), subject.revision if self._has_revisions else None
         return lambda via: via.reschedule(
-            TOPIC, subject.id, delay=delay, expected_revision=revision
+            TOPIC,
+            subject.id,
+            delay=delay,
+            expected_revision=revision,
+            expected_functions=self._functions,
         )
 
     def read(self, subject: Subject) -> Request:

@@ -23,7 +23,7 @@ SLACK_S = 0.25
 _REPORTS = {
     None: {"release", "snooze"},  # The Worker snoozes a suspect that must wait for its round.
     End.RETURNS: {"ack"},
-    End.RUNS_AGAIN: {"ack"},
+    End.RUNS_AGAIN: {"ack", "run_again"},
     End.RAISES: {"nack"},
     End.RETRIES: {"nack"},
     End.GIVES_UP: {"nack"},
@@ -48,7 +48,8 @@ class Lease(NamedTuple):
     @property
     def report(self) -> Entry | None:
         """Return the entry of the Worker's report. An ack also counts after the expiry."""
-        reports = (each for each in (self.last, *self.later) if each.op in _CONFIRMED.values())
+        ops = {*_CONFIRMED.values(), "run_again"}
+        reports = (each for each in (self.last, *self.later) if each.op in ops)
         return next(reports, None)
 
 
@@ -107,6 +108,8 @@ def _wrong_reports(lease: Lease, delivery: Delivery) -> Iterator[str]:
     if last.op not in allowed:
         yield f"{what}, but the Worker sent '{last.op}'"
         return
+    if last.after == "cancelled":
+        return
     is_final = end is End.GIVES_UP or delivery.is_once or lease.first.attempt >= MAX_ATTEMPTS
     # A retry whose backoff ends after the task's deadline makes the task dead too.
     may_expire = bool(lease.first.deadline_ms) and not is_final
@@ -125,7 +128,7 @@ def _wrong_verdicts(lease: Lease, delivery: Delivery) -> Iterator[str]:
     if verdict is None:
         return
     is_denied = verdict is Verdict.LOST and op == "ack" and delivery.end is End.RETURNS
-    if is_denied or _CONFIRMED.get(verdict, op) != op:
+    if is_denied or _CONFIRMED.get(verdict, op) not in {op, "ack" if op == "run_again" else op}:
         yield f"the Worker's verdict was {verdict.name}, but the lease ended by '{op}'"
 
 

@@ -8,9 +8,10 @@ from datetime import timedelta
 from typing import Any
 
 from chaos.application.driver.design import Design
-from chaos.application.driver.handlers import Handlers
+from chaos.application.driver.handlers import Handlers, run_occurrence
 from chaos.application.driver.lines import emit
 from ddq.app import App, TaskFunction, current_job
+from ddq.client import RetryPolicy
 from ddq.worker import AttemptStopped, Job
 
 
@@ -36,6 +37,10 @@ def make_app(
     async def coroutine_once(text: str) -> None:  # noqa: ARG001 - the handler reads it from the job
         await handlers.coroutine(current_job())
 
+    @app.task(retry_policy=RetryPolicy(2, timedelta(seconds=0.1)))
+    async def repeated(text: str) -> None:  # noqa: ARG001 - like the other functions
+        await run_occurrence(current_job(), lambda line: emit("occurrence", **line))
+
     if design.every_ms:
 
         @app.recurring(every=timedelta(milliseconds=design.every_ms), skip_stale=design.skip_stale)
@@ -45,7 +50,7 @@ def make_app(
     if "hooks" in design.features:
         _add_hooks(app)
     once = {"blocking_once": blocking_once, "coroutine_once": coroutine_once}
-    return app, {"blocking": blocking, "coroutine": coroutine, **once}
+    return app, {"blocking": blocking, "coroutine": coroutine, "repeated": repeated, **once}
 
 
 def _add_hooks(app: App) -> None:

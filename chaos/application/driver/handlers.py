@@ -7,15 +7,21 @@ import json
 import time
 import zlib
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from typing import Any
 
 import msgspec
 
 from chaos.application.driver.lines import emit
+from chaos.history.application import SERIES_PREFIX
 from ddq.worker import DeadLetter, Job, Retry, Snooze, Verdict
 from ddq.worker.poison import is_suspect
 
 WATCH_PERIOD_S = 0.1
+SERIES_RULE: dict[str, Any] = {
+    "every": timedelta(seconds=1),
+    "due": datetime(2020, 1, 1, tzinfo=UTC),
+}
 _CALL = b'{"function":'
 
 
@@ -45,6 +51,8 @@ class Orders(msgspec.Struct, omit_defaults=True):
 
 def read_payload(task_id: str, payload: bytes) -> tuple[Orders, bytes]:
     """Return the orders in the payload of a task or of a function call, and their text."""
+    if task_id.startswith(SERIES_PREFIX):
+        return Orders(task_id.replace("@", " at ")), b""
     try:
         if payload.startswith(_CALL):
             call = json.loads(payload)
@@ -181,8 +189,20 @@ class Handlers:
             run.finish()
 
 
+async def run_occurrence(job: Job, report: Callable[[dict[str, Any]], None]) -> None:
+    """Report a run of a series, which may then fail once or for good, as its time says."""
+    time_ms, incarnation = _ms(job.occurrence), job.lease.task.incarnation
+    about = {"topic": job.topic, "task": job.id, "due_ms": _ms(job.due_time)}
+    report(about | {"time_ms": time_ms, "incarnation": incarnation})
+    await asyncio.sleep(0.4)
+    if job.attempt <= (0, 1, 0, 2, 0)[int(time_ms) // 1_000 % 5]:
+        raise RuntimeError("this attempt fails on purpose")
+
+
 def report_verdict(job: Job, verdict: Verdict) -> None:
     """Report how a delivery was settled."""
+    if job.id.startswith(SERIES_PREFIX):
+        return
     name = read_payload(job.id, job.payload)[0].id
     if verdict is Verdict.ACKED:
         emit("acked", id=name, run=_run_name(job))

@@ -16,8 +16,9 @@ from typing import Any
 import msgspec
 
 from chaos.application.driver.design import Design
-from chaos.application.driver.handlers import Handlers, read_payload
+from chaos.application.driver.handlers import SERIES_RULE, Handlers, read_payload
 from chaos.application.driver.lines import emit, requests
+from chaos.history.application import SERIES_PREFIX
 from ddq.client import Client, Enqueued, NewTask, OnConflict, Task, TaskState, TopicSettings
 from ddq.config import DEFAULTS
 from ddq.errors import DdqError, TaskFinished, TaskLeased, TaskNotFound, TopicNotFound
@@ -123,6 +124,11 @@ class Producer:
             ),
             "update_topic": lambda: client.update_topic(topic, settings),
             "delete_topic": lambda: client.delete_topic(topic),
+            "start_series": lambda: (
+                self._functions[topic]["repeated"]
+                .options(task_id=task, **SERIES_RULE)
+                .enqueue_async("")
+            ),
             "read": lambda: _read(client, topic, task),
         }
         return await calls[request.op or request.type]()
@@ -165,8 +171,10 @@ class Producer:
     async def _cancel(self, client: Client, request: Request) -> object:
         topic, task = request.topic, request.task
         if topic in self._functions:
-            result = await self._functions[topic]["blocking"].cancel_async(task)
-            if not result:
+            # A call of "coroutine" is another function's task, so its cancel must have no effect.
+            name = "repeated" if task.startswith(SERIES_PREFIX) else "blocking"
+            result = await self._functions[topic][name].cancel_async(task)
+            if result.name in _REJECTED_CANCELS:
                 raise _REJECTED_CANCELS[result.name](result.value)
             return result
         if request.options.get("batch"):

@@ -16,7 +16,7 @@ from chaos.application.generator.design import ENDINGS, MAX_RUN_MS, Design, Topi
 from chaos.application.generator.stories import Stories
 from chaos.application.generator.streams import STORIES_AT_ONCE
 from chaos.application.traffic import Step, Story, Stream
-from chaos.history.application import Enqueue
+from chaos.history.application import SERIES_PREFIX, Enqueue
 from chaos.workloads.actor import ms
 from ddq.client import RetryPolicy, TopicSettings
 
@@ -25,6 +25,7 @@ GRACE_MS = 200
 LONG_MS = 6_000
 SHORT_GAP_S, LONG_GAP_S = 0.7, 1.5
 REVOKE_AFTER_S = 0.5
+SERIES_AT_ONCE, SERIES_LIFE_S = 3, (3.0, 40.0)
 _LATE_RETRY = msgspec.to_builtins(RetryPolicy(6, ms(3_000), ms(3_000)))
 """An ack counts until the task is leased again, so a wrong ack after an outage takes effect."""
 _FUNCTIONS = ("blocking", "coroutine")
@@ -49,6 +50,7 @@ def ending_streams(design: Design) -> list[Stream]:
     return [
         Stream(((story, SHORT_GAP_S) for story in _short(timed, functions)), STORIES_AT_ONCE),
         Stream(((story, LONG_GAP_S) for story in _long(functions)), STORIES_AT_ONCE),
+        Stream(((story, LONG_GAP_S) for story in _series(design)), SERIES_AT_ONCE),
     ]
 
 
@@ -68,6 +70,14 @@ def _long(functions: Stories) -> Iterator[Story]:
         request = _call(functions, function, at_most_once=once, sleep_ms=LONG_MS, slow_attempts=1)
         request.options["retry_policy"] = _LATE_RETRY
         yield [Step([request])]
+
+
+def _series(design: Design) -> Iterator[Story]:
+    stories = Stories(design, design.topics[-1], SERIES_PREFIX)
+    while True:
+        task, life_s = stories.new_id(), stories.rng.uniform(*SERIES_LIFE_S)
+        start, cancel = stories.call("start_series", task), stories.call("cancel", task)
+        yield [Step([start], need="always"), Step([cancel], life_s, "always")]
 
 
 def _call(stories: Stories, function: str, *, at_most_once: bool = False, **orders: Any) -> Enqueue:

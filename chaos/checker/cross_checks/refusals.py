@@ -61,7 +61,7 @@ def false_refusals(view: RunView) -> Iterator[Anomaly]:
         ):
             continue
         case = view.grouped.case(op.request.topic, op.request.id)
-        found = _of_a_producer(case, op) or _of_a_snooze(case, op)
+        found = _of_a_producer(view, case, op) or _of_a_snooze(case, op) or _of_a_guard(op)
         if found is None and are_known(view, case.topic):
             found = (
                 _of_a_token(view, case, op)
@@ -81,11 +81,11 @@ Finding = tuple[str, str] | tuple[str, str, Op] | None
 """The broken promise, why the rejection was false, and optionally an operation as evidence."""
 
 
-# Checks that need no journal ----------------------------------------------------------------------
+# Checks against other requests --------------------------------------------------------------------
 
 
-def _of_a_producer(case: Case, op: Op) -> Finding:
-    """Find an enqueue conflict although the id was free, or was used by an identical request."""
+def _of_a_producer(view: RunView, case: Case, op: Op) -> Finding:
+    """Find an enqueue conflict although the id was free, or has a live task of the same request."""
     if op.op != "enqueue" or op.error not in TAKEN:
         return None
     if op.request.on_conflict == "debounce_or_follow":
@@ -94,9 +94,19 @@ def _of_a_producer(case: Case, op: Op) -> Finding:
     if not makers:
         return "G13", "although its id was free"
     is_for_content = op.error == "TASK_ID_CONFLICT" and not _true_in(op)
-    if is_for_content and all(each.request == op.request for each in makers):
+    if not is_for_content or any(each.request != op.request for each in makers):
+        return None
+    stopped = {"dead", "cancelled", "purged", *(["leased"] if case.markers else [])}
+    if are_known(view, case.topic) and stopped.isdisjoint(states_during(view, case, op)):
         return "G13", "although the request was identical to the first enqueue", makers[0]
     return None
+
+
+def _of_a_guard(op: Op) -> Finding:
+    """Find a WRONG_FUNCTION. A request that expects another function is never recorded."""
+    return (
+        ("G4", "although it expected no other function") if op.error == "WRONG_FUNCTION" else None
+    )
 
 
 def _of_a_snooze(case: Case, op: Op) -> Finding:
@@ -123,7 +133,8 @@ def _of_a_token(view: RunView, case: Case, op: Op) -> Finding:
     if not behind or behind[0].revision != delivery.lease.revision:
         return None
     keeps = _ACK_KEEPS if op.op in {"ack", "run_again"} else _KEEPS
-    end = next((each for each in behind[1:] if each.op not in keeps or each.after == "dead"), None)
+    ends = (e for e in behind[1:] if e.op not in keeps or e.after in {"dead", "cancelled"})
+    end = next(ends, None)
     held = "G8", "although its lease token was valid", delivery.op
     if end is None or follows(view, end, op.end_ns):
         return held
@@ -170,10 +181,15 @@ def _of_a_retry(view: RunView, case: Case, op: Op) -> Finding:
         same = case.with_token(op.request.token, op.op)
         kept_ms = REMEMBERED_MS - view.bounds.clock_error_ms
         is_kept = op.closed_ns < same[0].begin_ns + kept_ms * MS
-        return found if is_kept and any(each.ok for each in same) else None
+        # A marked task's run_again is recalled only by the tombstone, which may be replaced.
+        has_run = any(each.ok and not each.reply.cancelled for each in same)
+        return found if is_kept and has_run else None
     behind = [entry for _, entry in case.entries if entry.revision > delivery.lease.revision]
     changes = [entry for entry in behind if entry.op not in {"extend", "promote", "reschedule"}]
     if not changes or changes[0].op != op.op:
+        return None
+    forgotten_ms = changes[0].at_ms + view.settings(case.topic).retention_ms
+    if changes[0].after == "cancelled" and moment_ns(view, forgotten_ms)[0] < op.closed_ns:
         return None
     is_latest = len(changes) == 1 or follows(view, changes[1], op.closed_ns)
     is_purged = may_be_purged(view, case, delivery.lease.incarnation, op.closed_ns)
@@ -206,7 +222,7 @@ def _of_a_revision(view: RunView, case: Case, op: Op) -> Finding:
     entries = entries_during(view, case, op)
     if len(entries) > 1 or entries[0] is None or entries[0].revision != expected:
         return None
-    if any(case.own_revision(each.revision) == expected for _, each in case.successor_entries):
+    if any(case.own_revision(each.revision) == expected for _, each in case.side_entries):
         return None
     return "G8", f"although the task had the expected revision {expected} throughout"
 

@@ -30,6 +30,8 @@ PROMISES: Mapping[str, str] = MappingProxyType(
         "follow": "G2",
         "unfollow": "G2",
         "cancel": "G4",
+        "request_cancel": "G2",
+        "run_again": "G8",
         "reschedule": "G5",
         "nack": "G8",
         "extend": "G8",
@@ -54,7 +56,7 @@ def unasked_changes(view: RunView) -> Iterator[Anomaly]:
             continue
         # The end of a lease schedules its successor, which replaces the task one revision earlier.
         successors = {entry.revision for _, entry in case.entries if entry.follows}
-        for witness in (*case.entries, *case.successor_entries):
+        for witness in (*case.entries, *case.side_entries):
             entry = witness[1]
             if entry.revision + (entry.op == "replace") in successors:
                 continue
@@ -104,6 +106,8 @@ def _able(view: RunView, case: Case, entry: Entry) -> Iterable[Op]:
         return [op for op in asked if op.outcome == "info" or is_successor(op)]
     if kind == "unfollow":
         return _removers(case, entry)
+    if kind == "request_cancel":
+        return [op for op in asked if op in case.markers]
     return [op for op in asked if op.outcome != "fail"]
 
 
@@ -119,6 +123,8 @@ def _requests(view: RunView, case: Case, entry: Entry) -> Iterable[Op]:
         "enqueue": case.makers,
         "replace": (op for op in case.enqueues if op.request.replaces),
         "cancel": (*case.cancels, *_by_key(case, entry)),
+        "request_cancel": (*case.cancels, *_by_key(case, entry)),
+        "run_again": (*case.run_agains, *case.last_runs),
         "reschedule": case.reschedules,
         "nack": case.nacks,
         "release": case.releases,
@@ -131,7 +137,8 @@ def _requests(view: RunView, case: Case, entry: Entry) -> Iterable[Op]:
 
 def _removers(case: Case, unfollow: Entry) -> list[Op]:
     """Return the cancels that may have removed a successor, by its id or by its own key."""
-    earlier = [each for _, each in case.successor_entries if each.revision < unfollow.revision]
+    follows = (each for _, each in case.side_entries if each.op == "follow")
+    earlier = [each for each in follows if each.revision < unfollow.revision]
     stored_by = [op for op in case.follows if earlier and op.reply.revision == earlier[-1].revision]
     keys = {op.request.key for op in stored_by or case.enqueues}
     return [
@@ -143,14 +150,15 @@ def _removers(case: Case, unfollow: Entry) -> list[Op]:
 
 def _by_key(case: Case, entry: Entry) -> list[Op]:
     """Return the cancels by key that may have made an entry."""
-    if entry.op != "cancel" or not case.key_cancels:
+    if entry.op not in {"cancel", "request_cancel"} or not case.key_cancels:
         return []
+    ends_lease = entry.op == "cancel" and entry.before == "leased"
     return [
         op
         for life in lives(case)
-        if entry in life.entries
+        if any(each.incarnation == entry.incarnation for each in life.entries)
         for op in case.key_cancels
-        if life.may_be_reached_by(op) and (op.request.revoke or entry.before != "leased")
+        if life.may_be_reached_by(op) and (op.request.revoke or not ends_lease)
     ]
 
 

@@ -6,6 +6,7 @@ line or field is skipped for logs that lack it.
 
     log.py      groups the lines by task
     safety.py   rules that hold at all times
+    series.py   rules for tasks that run again and again
     drain.py    rules for the queue's contents at the end of the run
     calm.py     rules for the calm phase, in which no fault excuses a delay or a duplicate
     endings.py  counts the ways in which attempts ended
@@ -16,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from chaos.checker.end_to_end import calm as calm_rules
-from chaos.checker.end_to_end import drain, safety
+from chaos.checker.end_to_end import drain, safety, series
 from chaos.checker.end_to_end.endings import endings_of
 from chaos.checker.end_to_end.findings import Calm, Findings, Kind, Violation
 from chaos.checker.end_to_end.log import Log, Task
@@ -39,6 +40,8 @@ def check(
     early_ms: float = ROUNDING_MS,
     calm: Calm | None = None,
     shifted_ms: Spans | None = None,
+    *,
+    old_release: bool = False,
 ) -> Findings:
     """Check the log of an application.
 
@@ -47,6 +50,7 @@ def check(
         calm: the run's calm phase, or None if it had none.
         shifted_ms: when a clock was wrong. If given, ``early_ms`` applies only to the runs of
             tasks that existed then.
+        old_release: whether 0.10.0 runs too, which retries a task that was cancelled in a run.
     """
     log = Log(events, calm)
     found = Findings(counts=log.counts, complete=log.inventory is not None)
@@ -57,6 +61,9 @@ def check(
         found.violations += safety.wrong_runs(log, task, ROUNDING_MS if is_exact else early_ms)
     found.violations += safety.wrong_orders(log)
     found.violations += safety.missed_by_key(log)
+    found.violations += series.violations(log, early_ms)
+    if not old_release:
+        found.violations += safety.retried_after_cancel(log, early_ms)
     if log.inventory is not None:
         found.violations += drain.unfinished(log, log.inventory, early_ms)
     if calm is not None:

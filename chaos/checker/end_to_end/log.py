@@ -20,6 +20,7 @@ covers the request's timeout plus clock skew."""
 SERIES_AHEAD_MS = 55_000
 """When a series (a recurring task) is first set up, its occurrences are enqueued at least this far
 ahead."""
+SERIES_RUNS = "runs of series"
 REVOKING = frozenset({"revoke", "revoke_key", "purge", "delete_topic"})
 """Calls that remove a task even while it is leased."""
 _FOLLOW = "DEBOUNCE_OR_FOLLOW"
@@ -59,7 +60,12 @@ class Request:
     @property
     def failed(self) -> bool:
         """Return whether the request certainly had no effect."""
-        return self.result is not None and self.result.outcome == "failed"
+        return self.result is not None and self.result.outcome == "failed" and not self.marks
+
+    @property
+    def marks(self) -> bool:
+        """Return whether this cancel found a task running, and so made that attempt its last."""
+        return self.op == "cancel" and self.result is not None and self.result.error == "TaskLeased"
 
     @property
     def may_follow(self) -> bool:
@@ -91,7 +97,7 @@ class Request:
 
     def precedes(self, other: Request) -> bool:
         """Return whether this request's effect, if any, certainly preceded that of ``other``."""
-        if not (self.ok or self.failed):
+        if not (self.ok or self.failed or self.marks):
             return self.answered_ms + UNKNOWN_EFFECT_MS < other.sent_ms
         return self.answered_ms < other.sent_ms or self.is_queued_before(other)
 
@@ -205,6 +211,7 @@ class Log:
         self.tasks: dict[str, Task] = {}
         self.topics: dict[str, lines.Topic] = {}
         self.series: list[lines.Series] = []
+        self.occurrences: list[lines.Occurrence] = []
         self.requests: defaultdict[tuple[str, str], list[Request]] = defaultdict(list)
         self.key_calls: defaultdict[tuple[str, str], list[Request]] = defaultdict(list)
         self.processes: defaultdict[str, list[lines.Ready | lines.Signalled]] = defaultdict(list)
@@ -257,12 +264,7 @@ class Log:
     def removers(self, task: Task) -> list[Request]:
         """Return the calls that may have cancelled, replaced or deleted a task."""
         ops = _REMOVING | _REMOVING_DEAD if self.may_have_died(task) else _REMOVING
-        found, own = task.reached_by(ops), task.request
-        if own is not None and own.may_follow:
-            # A cancel removes a successor, although it fails for the running task.
-            cancels = (c for c in task.calls if c.op == "cancel" and not c.precedes(own))
-            found += [c for c in cancels if c.result and c.result.error == "TaskLeased"]
-        return found
+        return task.reached_by(ops)
 
     def final_calls(self, task: Task) -> list[Request]:
         """Return the confirmed calls after which a task must not run.
@@ -349,6 +351,9 @@ class Log:
                 self.topics[event.name] = event
             case lines.Series():
                 self.series.append(event)
+            case lines.Occurrence():
+                self.occurrences.append(event)
+                self.counts[SERIES_RUNS] += 1
             case lines.Count():
                 self.counts[event.name] += 1
             case lines.Inventory(error=""):

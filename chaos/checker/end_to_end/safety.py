@@ -126,6 +126,21 @@ def _after_the_end(log: Log, task: Task, early_ms: float) -> Iterator[Violation]
         yield Violation(last.at_ms, Kind.AFTER_CANCEL, task.name, detail)
 
 
+def retried_after_cancel(log: Log, early_ms: float) -> Iterator[Violation]:
+    """Yield the tasks that fell due after a cancel, although it only spares a running attempt."""
+    for task in log.tasks.values():
+        own = task.request
+        if own is None or not own.ok or not task.runs or log.may_return(task):
+            continue
+        last = task.runs[-1].start
+        for call in task.reached_by({"cancel", "cancel_key"}):
+            has_spared = call.marks or (call.ok and call.result and call.result.running)
+            if has_spared and own.precedes(call) and call.answered_ms + early_ms < last.due_ms:
+                detail = "was cancelled during an attempt, and got another one"
+                yield Violation(last.at_ms, Kind.AFTER_CANCEL, task.name, detail)
+                break
+
+
 def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Violation]:
     last, (_, deadline_ms) = task.runs[-1].start, own.deadline_ms
     # Outside the calm phase, a Retrieve's reply may be lost. The retry returns the same lease, but
@@ -141,7 +156,7 @@ def _stale(log: Log, task: Task, own: Request, early_ms: float) -> Iterator[Viol
 def missed_by_key(log: Log) -> Iterator[Violation]:
     """Yield the tasks that ran after a cancel of their key.
 
-    The cancel leaves running tasks alone, and reports how many there were but not which. If it
+    The cancel lets running attempts go on, and reports how many there were but not which. If it
     reported 2 as running, any 2 tasks may run afterwards, and a third is a violation.
     """
     survivors: defaultdict[Request, list[Task]] = defaultdict(list)

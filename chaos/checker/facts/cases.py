@@ -10,6 +10,7 @@ import msgspec
 
 from chaos.history.journal import Entry, Journal
 from chaos.history.operations import (
+    MARKING,
     SUCCESSOR_REMOVED,
     Get,
     Lease,
@@ -95,8 +96,9 @@ class Case:
         key_cancels: cancels by key that may have reached the task. Their replies name no task, so
             they are not among ``all_ops``.
         entries: the task's journal entries in order, each with its position in the file.
-        successor_entries: the follow and unfollow entries. They leave the leased task as it is, so
-            they are not among ``entries``.
+        side_entries: the follow, unfollow and request_cancel entries. They leave the lease as it
+            is, so they are not among ``entries``.
+        last_runs: the run_agains that ended a marked task. They are not among ``run_agains``.
         follows: the enqueues that were confirmed as successors. ``enqueues`` has a copy of each;
             see ``link_successors``.
     """
@@ -113,14 +115,15 @@ class Case:
         "gets",
         "id",
         "key_cancels",
+        "last_runs",
         "nacks",
         "redrives",
         "releases",
         "reschedules",
         "run_agains",
         "settles",
+        "side_entries",
         "snoozes",
-        "successor_entries",
         "tokens",
         "topic",
     )
@@ -133,6 +136,7 @@ class Case:
         self.deliveries: list[Delivery] = []
         self.acks: Sequence[Op] = ()
         self.run_agains: Sequence[Op] = ()
+        self.last_runs: Sequence[Op] = ()
         self.nacks: Sequence[Op] = ()
         self.extends: Sequence[Op] = ()
         self.releases: Sequence[Op] = ()
@@ -146,7 +150,7 @@ class Case:
         self.settles: dict[str, list[Op]] = {}
         self.tokens: dict[str, Delivery] = {}
         self.entries: list[tuple[int, Entry]] = []
-        self.successor_entries: Sequence[tuple[int, Entry]] = ()
+        self.side_entries: Sequence[tuple[int, Entry]] = ()
         self.follows: Sequence[Op] = ()
 
     def add(self, kind: str, op: Op) -> None:
@@ -171,6 +175,7 @@ class Case:
             *[delivery.sightings for delivery in self.deliveries],
             self.acks,
             self.run_agains,
+            self.last_runs,
             self.nacks,
             self.extends,
             self.releases,
@@ -219,6 +224,21 @@ class Case:
         """Return the cancels that were rejected, but removed a successor."""
         return [op for op in self.cancels if op.error == SUCCESSOR_REMOVED]
 
+    @property
+    def marks(self) -> list[Op]:
+        """Return the cancels that were told that the task is leased, and so have marked it."""
+        return [op for op in self.cancels if op.error in MARKING]
+
+    @property
+    def markers(self) -> list[Op]:
+        """Return the cancels, by id or by key, that may have marked the task."""
+        return [
+            op
+            for op in (*self.cancels, *self.key_cancels)
+            if not op.request.revoke
+            if op.outcome == "info" or op.error in MARKING or getattr(op.reply, "running", 0)
+        ]
+
     def may_be_replayed(self, op: Op) -> bool:
         """Return whether ``op`` may be the retry of a request that scheduled a successor.
 
@@ -230,13 +250,13 @@ class Case:
             and self.may_follow
         )
 
-    def successor_entry(self, revision: int) -> Entry | None:
-        """Return the follow or unfollow with this revision, or None."""
-        return next((each for _, each in self.successor_entries if each.revision == revision), None)
+    def side_entry(self, revision: int) -> Entry | None:
+        """Return the side entry with this revision, or None."""
+        return next((each for _, each in self.side_entries if each.revision == revision), None)
 
     def own_revision(self, revision: int) -> int:
-        """Return the revision that the task would have had without changes to its successor."""
-        if self.successor_entry(revision) is None:
+        """Return the revision that the task would have had without its side entries."""
+        if self.side_entry(revision) is None:
             return revision
         earlier = (each.revision for _, each in self.entries if each.revision < revision)
         return max(earlier, default=revision)
@@ -248,7 +268,7 @@ class Case:
         incarnation yet. Its copy names the incarnation that the journal gives it later. If there is
         none, the copy has incarnation 0 and is not ``created``.
 
-        A retried Retrieve may report its lease with the revision of a follow.
+        A retried Retrieve may report its lease with the revision of a side entry.
         """
         replace = msgspec.structs.replace
         scheduled = {each.follows: each.incarnation for _, each in self.entries if each.follows}
@@ -310,12 +330,12 @@ class Grouped:
                 case.deliveries.sort(key=lambda delivery: delivery.order)
         for position, entry in enumerate(journal.entries if journal else ()):
             case = self.case(entry.topic, entry.id)
-            if entry.op in {"follow", "unfollow"}:
-                case.successor_entries = [*case.successor_entries, (position, entry)]
+            if entry.op in {"follow", "unfollow", "request_cancel"}:
+                case.side_entries = [*case.side_entries, (position, entry)]
             else:
                 case.entries.append((position, entry))
         for case in self.cases.values():
-            if case.successor_entries or any(map(is_successor, case.enqueues)):
+            if case.side_entries or any(map(is_successor, case.enqueues)):
                 case.link_successors()
 
     def _place_key_cancels(self) -> None:
@@ -449,7 +469,7 @@ class Grouped:
     def settle(self, op: Op, kind: str) -> None:
         """Record an ack, run_again, nack, extend, release or snooze."""
         case = self.case(op.request.topic, op.request.id)
-        case.add(kind, op)
+        case.add("last_runs" if getattr(op.reply, "cancelled", False) else kind, op)
         case.settles.setdefault(op.request.token, []).append(op)
 
     def listing(self, op: Op) -> None:

@@ -71,13 +71,14 @@ def _unknown(ops: Iterable[Op]) -> list[Op]:
 def _by_journal(case: Case, *, complete: bool) -> None:
     by_op: dict[str, list[Entry]] = {}
     next_runs = case.next_runs() if case.run_agains else set()
-    for _, entry in (*case.entries, *case.successor_entries):
+    for _, entry in (*case.entries, *case.side_entries):
         if not (entry.op == "enqueue" and (entry.follows or entry.incarnation in next_runs)):
             by_op.setdefault(entry.op, []).append(entry)
     _match(case.enqueues, by_op.get("enqueue", []) + by_op.get("follow", []), complete=complete)
     # A cancel entry may also come from a cancel by key, and then proves nothing about a cancel.
-    # Likewise, an unfollow does not say which cancel made it.
-    if not (case.key_cancels and "cancel" in by_op) and "unfollow" not in by_op:
+    # Likewise, an unfollow or a mark does not say which cancel made it.
+    is_unclear = "unfollow" in by_op or "request_cancel" in by_op
+    if not (case.key_cancels and "cancel" in by_op) and not is_unclear:
         _match(case.cancels, by_op.get("cancel", []), complete=complete)
     _match(case.reschedules, by_op.get("reschedule", []), complete=complete)
     for token, ops in case.settles.items():
@@ -155,7 +156,7 @@ def _settles(case: Case, token: str, ops: list[Op], open_ops: list[Op]) -> None:
 def _run_agains(case: Case, ops: list[Op], open_ops: list[Op], at: int) -> None:
     """Resolve unknown run_agains. If applied, they leave an ack and an enqueue with one lineage."""
     mine = [op for op in open_ops if op.op == "run_again"]
-    if not mine:
+    if not mine or any(entry.op == "run_again" for _, entry in case.entries[at + 1 :]):
         return
     for (_, before), (_, after) in pairwise(case.entries[at + 1 :]):
         if before.op == "lease":
@@ -191,7 +192,7 @@ def _by_sight(case: Case) -> None:
     )
     open_cancels = _unknown(cancels)
     known = [op for op in cancels if op.ok and not op.reply.already]
-    if seen and len(open_cancels) == 1 and not known and not case.key_cancels:
+    if seen and len(open_cancels) == 1 and not (known or case.key_cancels or case.marks):
         open_cancels[0].fate = "applied"
 
 

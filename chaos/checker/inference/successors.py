@@ -39,13 +39,13 @@ class Successor:
 
 def successors(case: Case) -> dict[int, Successor]:
     """Return the successors of a task, by the revision of their follow."""
-    if not case.successor_entries:
+    if not case.side_entries:
         return {}
     found: dict[int, Successor] = {}
     waiting: Successor | None = None
-    for witness in sorted((*case.entries, *case.successor_entries), key=itemgetter(0)):
+    for witness in sorted((*case.entries, *case.side_entries), key=itemgetter(0)):
         entry = witness[1]
-        if entry.op == "extend":
+        if entry.op in {"extend", "request_cancel"}:
             continue
         since_ms = entry.at_ms
         if waiting is not None:

@@ -129,7 +129,7 @@ class _Index:
         self.offsets_ns = offset_range_ns(view.history, view.wrong_clocks)
         cases: dict[tuple[str, int], list[Case]] = {}
         for case in view.cases:
-            for shard in {entry.shard for _, entry in (*case.entries, *case.successor_entries)}:
+            for shard in {entry.shard for _, entry in (*case.entries, *case.side_entries)}:
                 cases.setdefault((case.topic, shard), []).append(case)
         self.shards = {shard: _Revisions(view, each) for shard, each in cases.items()}
 

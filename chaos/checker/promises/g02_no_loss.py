@@ -114,18 +114,21 @@ def _ended(view: RunView, case: Case, incarnation: int, enqueue: Op, *, certain:
 
 
 def _ended_with_others(view: RunView, case: Case, incarnation: int) -> bool:
-    """Return whether a cancel by key, a bulk deletion or retention may have ended an incarnation.
+    """Return whether a mark, a key's cancel, a bulk deletion or retention may have ended a task.
 
-    No reply names the task in these cases. So if the journal is complete, it must have a cancel or
-    purge entry for the task. chaos/checker/cross_checks/unasked.py checks that a request or the
+    No reply names the task in these cases. So if the journal is complete, it must show the task as
+    cancelled or purged. chaos/checker/cross_checks/unasked.py checks that a request or the
     retention justifies that entry.
     """
-    ends = {"cancel"} if case.key_cancels else set()
+    ends = {"cancelled"} if case.key_cancels or case.markers else set()
     if view.settings(case.topic).dead_retention_ms or view.grouped.dead_deletions_of(case):
-        ends.add("purge")
+        ends.add("purged")
     if not view.journaled(case.topic) or not view.journal_complete:
         return bool(ends)
-    return any(entry.op in ends and entry.incarnation == incarnation for _, entry in case.entries)
+    return any(
+        each.after in ends and each.op != "replace" and each.incarnation == incarnation
+        for _, each in case.entries
+    )
 
 
 def _vanished(view: RunView, found: Found, case: Case, acknowledged: dict[int, Op]) -> None:

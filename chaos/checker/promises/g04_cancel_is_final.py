@@ -7,6 +7,7 @@ from typing import Any
 from chaos.checker.facts.cases import Case
 from chaos.checker.rules.chain import illegal_transitions
 from chaos.checker.rules.keys import broken_key_cancels
+from chaos.checker.rules.marks import broken_marks
 from chaos.checker.rules.operators import alive_after_its_end, served_after_its_end
 from chaos.checker.rules.order import broken_order
 from chaos.checker.rules.successors import broken_successions
@@ -26,6 +27,7 @@ def check(view: RunView) -> Found:
             *alive_after_its_end(view),
             *served_after_its_end(view),
             *broken_key_cancels(view),
+            *broken_marks(view),
             *broken_successions(view, "G4"),
         ],
         looked_at=sum(op.ok for op in view.grouped.key_cancels),

@@ -25,6 +25,7 @@ VERDICTS = ("ack", "run_again", "nack", "release", "snooze")
 
 SETTLING = {
     "ack": ("ack", "run_again"),
+    "run_again": ("run_again",),
     "nack": ("nack",),
     "release": ("release",),
     "snooze": ("snooze",),
@@ -71,7 +72,7 @@ def _without_its_token(view: RunView, found: Found, case: Case) -> None:
     # A run_again writes an ack entry, then an enqueue entry for the next run. Its reply has the
     # revision of the enqueue, so subtract 1 to find the ack.
     accepted = {
-        op.reply.revision - (op.op == "run_again"): op
+        op.reply.revision - (op.op == "run_again" and not op.reply.cancelled): op
         for ops in case.settles.values()
         for op in ops
         if op.ok
@@ -169,6 +170,8 @@ def _cancelled(
             continue
         if delivery.begin_ns > cancel.end_ns:
             continue  # the lease came after the cancel, which G4 reports
+        if cancel.reply.already and case.markers:
+            continue  # the verdict itself may have cancelled the task, and its retry succeeds
         for op in accepted:
             # If an ack succeeds after a cancel without revoke, the task was leased, and the cancel
             # should have been rejected. G4 reports that.

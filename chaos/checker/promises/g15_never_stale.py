@@ -106,7 +106,7 @@ def _not_as_asked(view: RunView, case: Case) -> Iterator[Anomaly]:
             else:
                 continue
             # A successor's deadline is fixed when it is stored, however long the lease lasts.
-            follow = case.successor_entry(entry.follows)
+            follow = case.side_entry(entry.follows)
             if entry.follows and follow is None:
                 continue
             # The deadline of a task that a debounce creates overdue counts from that debounce.

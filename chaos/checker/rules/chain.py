@@ -18,6 +18,7 @@ LEGAL: dict[str, frozenset[str]] = {
     "lease": frozenset({"ready"}),
     "extend": frozenset({"leased"}),
     "ack": frozenset({"scheduled", "ready", "leased"}),
+    "run_again": frozenset({"scheduled", "ready", "leased"}),
     "nack": frozenset({"leased"}),
     "release": frozenset({"leased"}),
     "snooze": frozenset({"leased"}),

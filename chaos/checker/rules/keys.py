@@ -1,7 +1,7 @@
 """Compares each confirmed cancel by key with the deliveries after it and with the journal (G4).
 
 The call looks at each task of its key once, at some moment between request and reply. A task whose
-enqueue was confirmed before the call is then cancelled, counted as running, or has finished.
+enqueue was confirmed before the call is then cancelled, marked as running, or has finished.
 The opposite error, cancelling a task that has another key or was enqueued after the call, is found
 by chaos/checker/cross_checks/unasked.py.
 """
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from chaos.checker.facts.cases import Case
 from chaos.checker.facts.store_clock import ERROR_MARGIN_MS
-from chaos.checker.inference.options import lives
+from chaos.checker.inference.options import Life, lives
 from chaos.checker.inference.states import are_known, may_be_purged
 from chaos.checker.inference.timing import follows, moment_ns, precedes
 from chaos.checker.verdict import Anomaly
@@ -60,12 +60,12 @@ class _Call:
         self._name = f"the cancel of key {op.request.key!r} at {view.at(op)}"
 
     def delivered_afterwards(self) -> Iterator[Anomaly]:
-        """Yield tasks that were delivered after a call that reported none as running.
+        """Yield tasks that were delivered after the call.
 
         This rule needs no journal, so it also sees a cancel in a lineage that was lost.
         """
         view, op = self._view, self._op
-        for case in self._cases if not op.reply.running else ():
+        for case in self._cases:
             covered = {
                 each.reply.incarnation
                 for each in case.enqueues
@@ -112,7 +112,7 @@ class _Call:
                     and not may_be_purged(view, case, life.entries[0].incarnation, op.end_ns)
                 )
                 may_run = "leased" in states and not op.request.revoke
-                if outlived and not may_run:
+                if outlived and not (may_run and self._may_be_marked(case, life)):
                     state = " or ".join(sorted(states)) or "a successor"
                     summary = f"was {state} throughout {self._name}"
                     yield view.anomaly("G4", f"{summary}, which did not cancel it", case, op)
@@ -129,9 +129,19 @@ class _Call:
                 )
                 yield Anomaly("G4", summary, op.request.topic, events=(op.end,))
 
+    def _may_be_marked(self, case: Case, life: Life) -> bool:
+        """Return whether the task may have had a mark when the call ended."""
+        incarnations = {entry.incarnation for entry in life.entries}
+        return any(
+            entry.op == "request_cancel"
+            and entry.incarnation in incarnations
+            and not follows(self._view, entry, self._op.end_ns)
+            for _, entry in case.side_entries
+        )
+
     def _count_successors(self, case: Case, cancelled: _Range) -> None:
         """Add the successors of a task that the call removed, or may have."""
-        removals = [entry for _, entry in case.successor_entries if entry.op == "unfollow"]
+        removals = [entry for _, entry in case.side_entries if entry.op == "unfollow"]
         for entry in self._split(removals)[1] if case.entries else ():
             cancelled.add(certain=not self._has_rival(case, entry), possible=True)
 

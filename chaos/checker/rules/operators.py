@@ -321,9 +321,10 @@ def changed_at_another_revision(view: RunView) -> Iterator[Anomaly]:
     for case in view.cases:
         if not view.journaled(case.topic):
             continue
-        for op in (*case.enqueues, *case.reschedules, *case.deletes):
+        for op in (*case.enqueues, *case.reschedules, *case.cancels, *case.deletes):
             expected = op.request.expected_revision
-            if not op.ok or expected is None or not op.reply.revision:
+            is_repeat = getattr(op.reply, "already", False)
+            if not op.ok or expected is None or not op.reply.revision or is_repeat:
                 continue
             position = next(
                 (
@@ -341,7 +342,7 @@ def changed_at_another_revision(view: RunView) -> Iterator[Anomaly]:
                 for _, entry in case.entries[:position]
                 if entry.lineage != case.entries[position][1].lineage
             ]
-            if before and before[-1].revision != expected:
+            if before and before[-1].revision != case.own_revision(expected):
                 entry = case.entries[position][1]
                 if op.op == "delete_dead" and _found_it_purged(view, case, op, before[-1], entry):
                     continue

@@ -43,7 +43,7 @@ def _fault(refund: Entry, latest: Entry | None) -> str:
 
     ``latest`` is None if the journal begins after the refunded lease.
     """
-    if refund.due_ms != refund.at_ms:
+    if refund.due_ms != refund.at_ms and refund.after != "cancelled":
         return f"and is due at {refund.due_ms} ms instead of at once"
     if latest is not None and latest.op != "lease":
         return f"after {latest.op} at {latest.at_ms} ms, but only a lease can be refunded"

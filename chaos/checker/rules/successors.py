@@ -7,7 +7,7 @@
 - G13: a successor is stored once, and scheduled once.
 
 Once scheduled, a successor is checked like any task. The rules about leases never see a follow
-(``Case.successor_entries``), so they accept no change to the running attempt because of one. The
+(``Case.side_entries``), so they accept no change to the running attempt because of one. The
 search (chaos/checker/search) finds a cancel that left a successor in place.
 """
 
@@ -93,7 +93,7 @@ def _in_replies(view: RunView, case: Case, stored: Mapping[int, Successor]) -> I
     if 0 < asked_count < len(stored):
         summary = f"got {len(stored)} successors from only {asked_count} request(s)"
         yield view.of_entries("G13", summary, *(each.follow for each in stored.values()))
-    removed_count = len(case.successor_entries) - len(stored)
+    removed_count = sum(entry.op == "unfollow" for _, entry in case.side_entries)
     if len(case.unfollows) > removed_count:
         summary = (
             f"had a successor removed according to {len(case.unfollows)} cancel(s), the last at "
@@ -149,8 +149,7 @@ def _lost(view: RunView, case: Case, last: Op) -> Iterator[Anomaly]:
         *view.grouped.purges.get(case.topic, ()),
     )
     if max(incarnations, default=0) < last.reply.revision and not any(
-        (op.may_have_happened or op in case.unfollows) and op.end_ns >= last.begin_ns
-        for op in enders
+        (op.may_have_happened or op in case.marks) and op.end_ns >= last.begin_ns for op in enders
     ):
         summary = (
             f"got a successor at {view.at(last)}, which was never delivered, and is not in the "

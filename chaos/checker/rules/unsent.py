@@ -40,10 +40,10 @@ def unrefunded_leases(view: RunView, case: Case) -> Iterator[Anomaly]:
     """Yield the unsent leases of a task whose attempt was counted."""
     if view.replies is None or not view.clock.known:
         return
-    # A retried Retrieve may send a lease with the revision of a follow or unfollow.
+    # A retried Retrieve may send a lease with the revision of a side entry.
     resent = {
         case.own_revision(entry.revision)
-        for _, entry in case.successor_entries
+        for _, entry in case.side_entries
         if Sent(case.topic, case.id, entry.revision) in view.replies.sent
     }
     for at, witness in enumerate(case.entries):
@@ -54,7 +54,8 @@ def unrefunded_leases(view: RunView, case: Case) -> Iterator[Anomaly]:
             continue
         later = [entry for _, entry in case.entries[at + 1 :]]
         following = next((entry for entry in later if entry.op not in {"expire", "promote"}), None)
-        if not later or later[0].op != "expire" or (following and following.op == "refund"):
+        is_counted = later and later[0].op == "expire" and later[0].after != "cancelled"
+        if not is_counted or (following and following.op == "refund"):
             continue
         until_ns = view.store_span_ns(following.at_ms)[0] if following else view.history.end_ns
         if _could_withdraw(view, view.store_span_ns(lease.at_ms)[1], until_ns):

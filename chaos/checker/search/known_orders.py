@@ -9,7 +9,7 @@ between its request and its reply, and the store's clock must never run backward
 
 If the times do not fit the cached order, another order may still fit, so the search runs again. An
 order is not cached if it needs an unreported lease, the expiry of the task, a redrive or deletion
-of a dead task, or the removal of a tombstone. Nor is the order of a task with a successor.
+of a dead task, or the removal of a tombstone. Nor is that of a task with a successor or a mark.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def explains(view: RunView, case: Case, doubted: list[Op]) -> bool:
     Raises:
         TooLargeError: the search reached its limit without a result.
     """
-    if case.may_follow:
+    if case.may_follow or case.marks:
         return Search(view, case, doubted).explains()
     ops = asked(view, case, doubted)
     shape = _shape(view, case, ops)
@@ -87,7 +87,7 @@ def _shape(view: RunView, case: Case, ops: list[Asked]) -> tuple[Any, ...]:
                 request.on_conflict,
                 _fields(request.policy),
                 names.setdefault(request.key, len(names)),
-                reply is not None and reply.created,
+                reply is not None and (reply.created, not reply.store_ms),
             )
         elif kind == "cancel":
             shape += (request.revoke, reply is not None and reply.already)
@@ -96,7 +96,7 @@ def _shape(view: RunView, case: Case, ops: list[Asked]) -> tuple[Any, ...]:
         elif kind == "nack":
             shape += (request.dead, request.delay_ms is None)
         elif kind == "run_again":
-            shape.append(names.setdefault(request.payload, len(names)))
+            shape += (names.setdefault(request.payload, len(names)), reply and reply.cancelled)
     return tuple(shape)
 
 

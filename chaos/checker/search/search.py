@@ -88,7 +88,7 @@ def _without_numbers(node: _Node) -> _Node:
         return node
     successor = task.successor and task.successor._replace(revision=0)
     return node._replace(
-        task=task._replace(revision=0, incarnation=0, origin=0, successor=successor)
+        task=task._replace(revision=0, incarnation=0, origin=0, first_due_ms=0, successor=successor)
     )
 
 
@@ -100,14 +100,15 @@ def asked(view: RunView, case: Case, doubted: list[Op]) -> list[Asked]:
     """Return the operations that an order must explain, sorted by start time.
 
     Args:
-        doubted: rejected operations to include; the others had no effect and are left out.
+        doubted: rejected operations to include. Of the others, only marks had an effect.
     """
-    doubt = {id(op) for op in (*doubted, *case.unfollows)}
+    doubt = {id(op) for op in (*doubted, *case.marks)}
     found = [
         (op.begin_ns, op.end_ns, op)
         for ops in (
             case.enqueues,
             case.run_agains,
+            case.last_runs,
             case.reschedules,
             case.cancels,
             case.key_cancels,
@@ -182,7 +183,7 @@ class Search:
             store that has no marker, such as a ghost lease.
 
     Args:
-        doubted: rejected operations to explain; the others had no effect and are left out.
+        doubted: rejected operations to explain. The order may omit the others.
         optional: operations that the order may omit, whatever their replies say.
         ignored: fields of leases that are not compared.
     """
@@ -197,11 +198,13 @@ class Search:
         ignored: Collection[str] = (),
     ) -> None:
         self.order: tuple[int, ...] | None = None
-        self._optional = {id(op) for op in optional}
+        trusted = [op for op in case.marks if op not in doubted and op not in case.unfollows]
+        self._optional = {id(op) for op in (*optional, *trusted)}
         self._compared = [name for name in ("promotion", "run", "attempt") if name not in ignored]
         self._view = view
         self._case = case
         self._may_follow = case.may_follow
+        self._has_side_steps = case.may_follow or bool(case.markers)
         settings = view.settings(case.topic)
         self._retention_ms = settings.retention_ms
         self._lease_ms = settings.lease_ms
@@ -374,7 +377,7 @@ class Search:
             after,
             now_ms,
             incarnation or now,
-            max(node.revision, revision if _is_exact(op, may_follow=self._may_follow) else 0),
+            max(node.revision, revision if _is_exact(op, self._has_side_steps) else 0),
             node.ghosts,
         )
 
@@ -613,7 +616,7 @@ def _purges(view: RunView, case: Case) -> list[Op]:
     return [op for op in purges if op.end_ns >= first_ns and op.begin_ns <= last_ns]
 
 
-def _is_exact(op: Op, *, may_follow: bool) -> bool:
+def _is_exact(op: Op, has_side_steps: bool) -> bool:
     """Return whether a reply's revision is that of the request's own change.
 
     Otherwise the reply may belong to a retry, and report a later revision of the task.
@@ -621,7 +624,7 @@ def _is_exact(op: Op, *, may_follow: bool) -> bool:
     if op.op == "enqueue":
         return bool(op.ok and op.reply.created) or is_successor(op)
     if op.op == "retrieve":
-        return not may_follow
+        return not has_side_steps
     if op.op == "cancel":
         return bool(op.ok and not op.reply.already)
     return op.op in {"extend", "ack", "run_again", "reschedule"}
@@ -635,7 +638,11 @@ def _fits(op: Op, status: str) -> bool:
         return status == "FOLLOWS"
     if op.op == "enqueue":
         # A retry by the client library finds the task that its first attempt created.
-        return status == "CREATED" or (not op.reply.created and status == "EXISTS")
+        # If that task will not run, the library makes a success without a receipt of the conflict.
+        found = {"EXISTS"} if op.reply.store_ms else {"EXISTS", "STOPPED"}
+        return status == "CREATED" or (not op.reply.created and status in found)
+    if op.op == "run_again":
+        return status == ("CANCELLED" if op.reply.cancelled else "OK")
     if op.op == "cancel":
         return status == "CANCELLED" or (op.reply.already and status == "ALREADY")
     return op.op in {"purge", "cancel_by_key"} or status == (

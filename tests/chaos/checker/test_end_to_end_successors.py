@@ -21,9 +21,9 @@ def test_a_successor_spares_the_running_task_and_a_late_cancel_removes_it(is_suc
     ]
     log = Log(events, None)
     old, new = log.tasks["old"], log.tasks["new"]
-    assert log.removers(old) == [new.request]
+    assert [call.name for call in log.removers(old)] == ["new", "late"]
     assert log.final_calls(old) == ([] if is_successor else [new.request])
-    assert [call.name for call in log.removers(new)] == (["late"] if is_successor else [])
+    assert [call.name for call in log.removers(new)] == ["late"]
 
 
 @pytest.mark.parametrize(("start_ms", "found"), [(14_050, set()), (15_000, {Kind.LATE})])

@@ -153,13 +153,9 @@ def _as_it_changes(run: Edited, *, op: str, error: str, **request: Any) -> None:
     _refused(run, task, task.leases[0][0].end["time_ns"], op, error, **request)
 
 
-BESIDE: tuple[tuple[str, str, dict[str, Any]], ...] = (
-    ("cancel", "TASK_LEASED", {}),
-    ("reschedule", "REVISION_MISMATCH", {"delay_ms": 50}),
-)
-for op, error, asked in BESIDE:
-    legal("The task had been promoted and leased just before.", f"a_{op}_beside_a_lease")(
-        partial(_as_it_changes, op=op, error=error, **asked)
+for error in ("TASK_LEASED", "REVISION_MISMATCH"):
+    legal("The task had been promoted and leased just before.", f"{error}_beside_a_lease")(
+        partial(_as_it_changes, op="reschedule", error=error, delay_ms=50)
     )
 
 

@@ -70,6 +70,8 @@ def false_statements(view: RunView, case: Case) -> Iterator[FalseReply]:
             )
             continue
         made = _made(op)
+        if getattr(op.reply, "already", False) and witness[1].after == "cancelled":
+            made = witness[1].op  # any end of a marked task's lease cancels it
         if made and witness[1].op != made:
             yield from _of_a_later_revision(view, case, op, witness)
             continue
@@ -87,7 +89,7 @@ def false_statements(view: RunView, case: Case) -> Iterator[FalseReply]:
             yield from _another_expiry(view, case, op, witness)
         if op.op == "get" and witness[1].after == "leased":
             yield from _another_end(view, case, op, witness)
-        if op.op == "nack" and op.reply.state != "dead":
+        if op.op == "nack" and op.reply.state == "scheduled":
             yield from _spared(view, case, op, witness)
         if _COMPARED[type(op.reply)]:
             yield from _another(view, case, op, witness)
@@ -142,7 +144,7 @@ def _not_current(view: RunView, case: Case, op: Op, witness: Witness) -> Iterato
 
 def by_revision(case: Case) -> dict[int, Witness]:
     """Return the task's journal entries by revision."""
-    return {witness[1].revision: witness for witness in (*case.entries, *case.successor_entries)}
+    return {witness[1].revision: witness for witness in (*case.entries, *case.side_entries)}
 
 
 def _spoken(case: Case) -> Iterator[Op]:
@@ -171,7 +173,7 @@ def _made(op: Op) -> str:
         return "follow"
     if op.op == "enqueue":
         return "enqueue" if op.reply.created else ""
-    return MADE.get(op.op, "")
+    return "run_again" if getattr(op.reply, "cancelled", False) else MADE.get(op.op, "")
 
 
 _SAME = ("incarnation", "promotion", "attempt", "run")
