@@ -9,18 +9,19 @@ import sys
 import tempfile
 from collections.abc import Iterator
 
-from ddq.app import commit
 from ddq.app.connection import Connection
 from ddq.child import launched
 from ddq.client import Access
 from ddq.client.access import VARIABLES
 from ddq.outbox import Outbox
-from ddq.testing.clocks import DueTimes, use_real_time
+from ddq.testing.calls import follow_test_clock
+from ddq.testing.clocks import use_real_time
 from ddq.testing.external import VARIABLE, ExternalServer
 from ddq.testing.loop import close_loop
 from ddq.testing.outbox import OutboxRows
 from ddq.testing.patches import Patcher, Patches
 from ddq.testing.queue import Queue
+from ddq.testing.timetable import Timetable
 from ddq.worker.hooks import HookThreads
 from ddq.worker.integrations import sessions
 from ddq.worker.integrations.django import DjangoConnections
@@ -125,19 +126,17 @@ def emptied_queue(address: str, patches: Patcher) -> Iterator[Queue]:
     patches.setattr(DjangoConnections, "enabled", False)
     patches.setattr(sessions, "enabled", False)
     use_real_time(patches, address)
-    connection, due_times = Connection(address, Access()), DueTimes()
-    due_times.translate_for(connection.client, patches)
+    connection, timetable = Connection(address, Access()), Timetable()
+    follow_test_clock(timetable, address, patches)
     patches.setattr(Connection, "override", connection)
-    # Only single enqueues are on the test's clock.
-    patches.setattr(commit, "UNBATCHED_COUNT", sys.maxsize)
     rows = OutboxRows()
     patches.setattr(Outbox, "observer", rows.observe)
     patches.setattr(Outbox, "databases_of_test", rows.databases)
     with connection.client as client, rows.watching():
         if server := ExternalServer.in_use.get(address):
             with server.reserved(client):
-                yield Queue(address, client, due_times, rows, server.require_own)
+                yield Queue(address, client, timetable, rows, server.require_own)
             return
         for topic in list(client.list_topics()):
             client.delete_topic(topic.name)
-        yield Queue(address, client, due_times, rows)
+        yield Queue(address, client, timetable, rows)

@@ -4,7 +4,6 @@ import contextlib
 import dataclasses
 import functools
 import sys
-import warnings
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
@@ -188,16 +187,6 @@ class OutboxRows:
         """Return the rows that were rejected since the last call."""
         rows, self._reported_count = self.rejected[self._reported_count :], len(self.rejected)
         return rows
-
-    def warn_of_rejections(self) -> None:
-        """Warn once about each rejected row. A test that passes shows no log."""
-        for row in self.take_unreported():
-            warnings.warn(
-                f"the queue rejected the outbox row to {row.kind} {row.task_id or row.key}: "
-                f"{row.error}. If the test expects that, call ddq_queue.rejected() first",
-                RuntimeWarning,
-                stacklevel=3,
-            )
 
     def _relay(self, client: SyncClient, database: Database, topic: str) -> None:
         def send(requests: Sequence[Request], _deadline_s: float) -> list[Outcome]:

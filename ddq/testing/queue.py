@@ -3,25 +3,35 @@
 import asyncio
 import contextlib
 import functools
+import json
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, cast
+from unittest import mock
 
 from pydantic import ValidationError
 
-from ddq.app import App, AppGroup, TaskFunction
+from ddq.app import App, AppGroup, TaskFunction, commit
+from ddq.app.application import _name_in
+from ddq.app.commit import _fail
+from ddq.app.group import _by_topic
 from ddq.app.payload import read_envelope
-from ddq.client import SyncClient, Task, TaskState
-from ddq.errors import TaskFinished, TopicNotFound
+from ddq.client import Client, SyncClient, Task, TaskState
+from ddq.config import DEFAULTS, LIMITS
+from ddq.deferred.requests import Request
+from ddq.errors import TopicNotFound
 from ddq.outbox import OutboxRow
+from ddq.spawning import start_soon
 from ddq.testing.asgi import django_queries_in
-from ddq.testing.clocks import DueTimes
+from ddq.testing.feed import Feed
 from ddq.testing.loop import CallerThread
 from ddq.testing.outbox import OutboxRows
-from ddq.testing.results import warn_of_dropped_results
+from ddq.testing.results import dropped_result
+from ddq.testing.timetable import WAITING, Times, Timetable
 from ddq.worker import Handler, Job, Verdict, Worker
+from ddq.worker.handlers import MixedHandler
 from ddq.worker.hooks import call_hook
 
 
@@ -31,7 +41,8 @@ class Call:
 
     Attributes:
         arguments: the arguments that the function will receive, by parameter name.
-        delay: the time from the enqueue to the due time.
+        delay: the time to the due time from the enqueue, or from the latest reschedule, retry or
+            snooze.
     """
 
     id: str
@@ -46,19 +57,33 @@ class Queue:
 
     address: str
     client: SyncClient
-    _due_times: DueTimes = field(default_factory=DueTimes, repr=False)
+    _timetable: Timetable = field(default_factory=Timetable, repr=False)
     _outbox_rows: OutboxRows = field(default_factory=OutboxRows, repr=False)
     _require_own: Callable[[Iterable[Task]], None] = field(default=lambda _: None, repr=False)
 
     def relay(self) -> None:
-        """Send the outbox rows that the test has written. The other methods do this first."""
+        """Send the outbox rows that the test has written. The other methods do this first.
+
+        Raises:
+            RuntimeError: the queue has rejected a row, and ``rejected`` has not returned it.
+        """
         self._outbox_rows.relay(self.client)
-        self._outbox_rows.warn_of_rejections()
+        self._raise_rejections()
+
+    def _raise_rejections(self) -> None:
+        if rows := self._outbox_rows.take_unreported():
+            first = rows[0]
+            more = f", and {len(rows) - 1} more" if rows[1:] else ""
+            raise RuntimeError(
+                f"the queue rejected the outbox row to {first.kind} {first.task_id or first.key}"
+                f"{more}: {first.error}. If the test expects that, call ddq_queue.rejected() "
+                "first, or give raise_errors=False to the run whose task writes the row"
+            )
 
     def rejected(self) -> list[OutboxRow]:
         """Return the test's outbox rows that the queue has rejected, such as for a taken id.
 
-        The other methods issue a RuntimeWarning for a rejected row that this has not returned.
+        The other methods raise RuntimeError for a rejected row that this has not returned.
         """
         self._outbox_rows.relay(self.client)
         self._outbox_rows.take_unreported()
@@ -78,28 +103,37 @@ class Queue:
             key: return only the tasks with this key.
         """
         self.relay()
-        return self._tasks([topic], *states, key=key)
+        return [task for task, _ in self._tasks([topic], states or WAITING, key)]
 
     def _tasks(
-        self, topics: Iterable[str], *states: TaskState, key: str | None = None
-    ) -> list[Task]:
-        found = {}
-        for topic in topics:
-            with contextlib.suppress(TopicNotFound):
-                self._due_times.expire(self.client, topic)
-                for state in states or (TaskState.SCHEDULED, TaskState.READY):
-                    for task in self.client.list_tasks(topic, state, key=key, with_payload=True):
-                        found[topic, task.id] = task
-        self._require_own(found.values())
-        stored = sorted(found.values(), key=lambda task: (_due_time(task), task.id))
-        # The second sort is stable, so the order of enqueueing decides while the clock is frozen.
-        return sorted(map(self._due_times.shown, stored), key=_due_time)
+        self, topics: Iterable[str], states: Sequence[TaskState] = WAITING, key: str | None = None
+    ) -> list[tuple[Task, Times]]:
+        async def read(client: Client) -> list[tuple[Task, Times]]:
+            found = {}
+            for topic in topics:
+                with contextlib.suppress(TopicNotFound):
+                    for state in states:
+                        async for task in client.list_tasks(
+                            topic,
+                            state,
+                            key=key,
+                            with_payload=True,
+                            page_size=LIMITS.batch_max_items,
+                        ):
+                            if times := self._timetable.find(topic, task.id):
+                                found[topic, task.id] = task, times
+            return sorted(found.values(), key=lambda each: each[1].order())
+
+        tasks = self.client.run(read(self.client.client))
+        self._require_own(task for task, _ in tasks)
+        return tasks
 
     def enqueued(self, function: TaskFunction[..., Any]) -> list[Call]:
         """Return the pending calls of a function, ordered by due time."""
+        self.relay()
         return [
-            Call(task.id, function.codec.decode(task.payload or b""), _delay(task), task)
-            for task in self.tasks(function.topic)
+            Call(task.id, function.codec.decode(task.payload or b""), times.delay, task)
+            for task, times in self._tasks([function.topic])
             if _function(task) == function.name
         ]
 
@@ -116,12 +150,13 @@ class Queue:
         Tasks run in the calling thread. Async tasks share one event loop for the whole test
         session. If any task is pending, the App's start and stop hooks run before and after the
         tasks. The tasks of an AppGroup run in one order across its Apps, inside the hooks of all.
-        A result that is dropped issues a RuntimeWarning.
+        What the tasks enqueue, including retries and next runs, waits for the next call.
 
         Args:
             target: an App, an AppGroup, or the name of a topic together with a ``handler``.
             within: skip tasks that are not due yet and were enqueued with a longer delay than this.
-            raise_errors: after all tasks have run, raise the first exception that a task raised.
+            raise_errors: after all tasks have run, raise the first failure: a task's exception, a
+                rejected request of its transaction, an unknown function or a dropped result.
 
         Returns:
             The Verdict (outcome) of each attempt, keyed by task id. Where pending tasks of an
@@ -136,7 +171,10 @@ class Queue:
             async with django_queries_in(thread):
                 return await self._run(target, handler, within, raise_errors, thread)
 
-        return thread.run(work())
+        verdicts = thread.run(work())
+        if raise_errors:
+            self.relay()
+        return verdicts
 
     async def run_async(
         self,
@@ -151,8 +189,12 @@ class Queue:
         Sync tasks run in another thread, as in a worker.
         """
         await self.relay_async()
-        self._outbox_rows.warn_of_rejections()
-        return await self._run(target, handler, within, raise_errors, None)
+        self._raise_rejections()
+        verdicts = await self._run(target, handler, within, raise_errors, None)
+        if raise_errors:
+            await self.relay_async()
+            self._raise_rejections()
+        return verdicts
 
     async def _run(
         self,
@@ -162,104 +204,108 @@ class Queue:
         raise_errors: bool,
         thread: CallerThread | None,
     ) -> dict[str, Verdict]:
-        apps: Sequence[App] = ()
+        apps: dict[str, App] = {}
         if isinstance(target, App | AppGroup):
-            apps = target.apps if isinstance(target, AppGroup) else [target]
-            handlers = {app.topic: app.handler for app in apps}
+            apps = {
+                app.topic: app
+                for app in (target.apps if isinstance(target, AppGroup) else [target])
+            }
+            handlers = {name: cast("MixedHandler", app.handler) for name, app in apps.items()}
+            topics, handler = [*apps], _by_topic(handlers)
         elif handler is not None:
-            handlers = {target: handler}
+            topics = [target]
         else:
             raise TypeError("the handler is missing; give an App, or a topic and its handler")
-        hooks = {app.topic: app.error_hook for app in apps}
-        lifespan = functools.partial(_lifespan, apps, thread)
-        verdicts: dict[tuple[str, str], Verdict] = {}
-        errors: list[BaseException] = []
-        with_results: list[Job] = []
+        now = datetime.now(UTC)
+        tasks = {
+            times: task
+            for task, times in self._tasks(topics)
+            if task.state is TaskState.READY or times.due <= now or times.delay <= within
+        }
+        if not tasks:
+            return {}
+        feed = Feed(self._timetable, [*tasks])
+        attempts = _Attempts(apps, feed, self.client)
+        worker = Worker(
+            feed.client_like(self.client.client),
+            topics,
+            thread.adopt(handler) if thread else handler,
+            concurrency=1,
+            prefetch=0,
+            lease=timedelta(milliseconds=DEFAULTS.lease_ms),  # only sets the heartbeats
+            handle_signals=False,
+            on_settled=attempts.settled,
+            on_error=attempts.failed,
+            lifespan=functools.partial(_lifespan, apps.values(), thread),
+        )
+        worker.observers.append(feed)
+        try:
+            has_key_limits = any(task.key_limit for task in tasks.values())
+            self.client.run(feed.prepare(self.client.client, has_key_limits=has_key_limits))
+            with mock.patch.object(commit, "_fail", attempts.failed_at_commit):
+                await worker.run()
+        finally:
+            self.client.run(feed.finish(self.client.client))
+        if attempts.errors and raise_errors:
+            raise attempts.errors[0]
+        return _by_id([*tasks], attempts.verdicts)
 
-        def settled(job: Job, verdict: Verdict) -> None:
-            verdicts[job.topic, job.id] = verdict
-            if verdict is Verdict.ACKED and job.result_to_send() is not None:
-                with_results.append(job)
 
-        async def failed(job: Job, error: BaseException) -> None:
-            errors.append(error)
-            if (hook := hooks.get(job.topic)) is not None:
-                await call_hook(functools.partial(hook, job, error), None)
+class _Attempts:
+    """Collects the outcomes of a run. The next task starts after the last one's error hook."""
 
-        def worker(topic: str, **options: Any) -> Worker:
-            return Worker(
-                self.client.client,
-                topic,
-                thread.adopt(handlers[topic]) if thread else handlers[topic],
-                concurrency=1,
-                prefetch=0,  # a task may cancel or replace the next task
-                stop_when_idle=timedelta(seconds=2),  # one task may cancel another
-                handle_signals=False,
-                on_settled=settled,
-                on_error=failed,
-                **options,
+    def __init__(self, apps: dict[str, App], feed: Feed, client: SyncClient) -> None:
+        self._apps = apps
+        self._feed = feed
+        self._client = client
+        self._hook = asyncio.Lock()
+        self._waiting: asyncio.Task[None] | None = None
+        self.verdicts: dict[tuple[str, str], Verdict] = {}
+        self.errors: list[BaseException] = []
+
+    async def failed(self, job: Job, error: BaseException) -> None:
+        self.errors.append(error)
+        if (app := self._apps.get(job.topic)) and app.error_hook is not None:
+            async with self._hook:
+                await call_hook(functools.partial(app.error_hook, job, error), None)
+
+    def failed_at_commit(self, job: Job, request: Request, error: Exception) -> None:
+        """Note also the failures that a worker only logs, such as a taken id."""
+        _fail(job, request, error)
+        if job.failure is None:
+            error.add_note(f"{job.topic}/{job.id} committed, but could not {request.action}.")
+            self.errors.append(error)
+
+    def settled(self, job: Job, verdict: Verdict) -> None:
+        async def after_hook() -> None:
+            async with self._hook:
+                self._feed.settled(job, verdict)
+
+        self.verdicts[job.topic, job.id] = verdict
+        app = self._apps.get(job.topic)
+        if verdict is Verdict.ACKED and (problem := dropped_result(self._client, job)):
+            self.errors.append(RuntimeError(problem))
+        if verdict is Verdict.SNOOZED and app and app.function_name(job) not in app.functions:
+            self.errors.append(
+                RuntimeError(
+                    f"{job.topic}/{job.id} calls the unknown function {app.function_name(job)!r}, "
+                    "so a worker would postpone it forever; import the module that declares it"
+                )
             )
-
-        tasks = [task for task in self._tasks(handlers) if _is_due(task) or _delay(task) <= within]
-        # One worker for several topics would take turns between them, whatever the due times.
-        if tasks and (len(handlers) > 1 or any(task.key_limit for task in tasks)):
-            async with lifespan():
-                await self._run_singly(tasks, worker)
-        elif tasks and await self._make_ready(tasks[0].topic, tasks):
-            await worker(tasks[0].topic, max_jobs=len(tasks), lifespan=lifespan).run()
-        if errors and raise_errors:
-            raise errors[0]
-        warn_of_dropped_results(self.client, with_results)
-        return _by_id(tasks, verdicts)
-
-    async def _run_singly(self, tasks: list[Task], worker: Callable[..., Worker]) -> None:
-        """Run tasks in this order, each while no other task of its topic is ready.
-
-        A task that has waited for its key would otherwise follow those that the run has enqueued.
-        """
-        with contextlib.ExitStack() as stack:
-            for task in tasks:
-                topic = task.topic
-                found = self.client.get_task(topic, task.id)
-                is_pending = found.state in (TaskState.SCHEDULED, TaskState.READY)
-                if not is_pending or found.incarnation != task.incarnation:
-                    continue  # an earlier task has cancelled or replaced it
-                if self.client.get_topic(topic).paused or not await self._make_ready(topic, [task]):
-                    continue
-                for other in list(self.client.list_tasks(topic, TaskState.READY)):
-                    if other.id != task.id:
-                        stack.enter_context(self._due_times.set_aside(self.client, other))
-                # The test itself may hold a lease of the key.
-                if not self.client.stats(topic).waiting_for_key:
-                    await worker(topic, max_jobs=1).run()
-
-    async def _make_ready(self, topic: str, tasks: list[Task]) -> bool:
-        """Make the tasks ready in this order; return False if the topic is paused."""
-        for task in tasks:
-            with contextlib.suppress(TaskFinished):  # it has expired since it was listed
-                self._due_times.reschedule(self.client, self.client.get_task(topic, task.id))
-            await asyncio.sleep(0.002)  # due times are whole milliseconds; keep the order
-        # On a busy machine the worker could be idle and exit before the tasks are ready.
-        for task in tasks:
-            while self.client.get_task(topic, task.id).state is TaskState.SCHEDULED:
-                if self.client.get_topic(topic).paused:
-                    return False
-                await asyncio.sleep(0.01)
-        return True
+        self._waiting = start_soon(after_hook())
 
 
 @contextlib.asynccontextmanager
-async def _lifespan(apps: Sequence[App], thread: CallerThread | None) -> AsyncIterator[None]:
+async def _lifespan(apps: Iterable[App], thread: CallerThread | None) -> AsyncIterator[None]:
     async with contextlib.AsyncExitStack() as stack:
         for app in apps:
             await stack.enter_async_context(app.life_hooks.lifespan(thread))
         yield
 
 
-def _by_id(tasks: list[Task], verdicts: dict[tuple[str, str], Verdict]) -> dict[str, Verdict]:
+def _by_id(tasks: list[Times], verdicts: dict[tuple[str, str], Verdict]) -> dict[str, Verdict]:
     """Key the verdicts by id, or by "topic/id" where one would hide another."""
-    # Acks may be confirmed in another order than that in which the tasks ran.
-    order = dict.fromkeys([*((task.topic, task.id) for task in tasks), *verdicts])
+    order = [(task.topic, task.id) for task in tasks]
     counts = Counter(task_id for _, task_id in order)
     keys = {each: "/".join(each) if counts[each[1]] > 1 else each[1] for each in order}
     if len(set(keys.values())) < len(keys):  # an id itself looks like "topic/id"
@@ -275,22 +321,13 @@ def _is_in_event_loop() -> bool:
     return True
 
 
-def _is_due(task: Task) -> bool:
-    """Return whether the task is due by the queue's clock or by the test's."""
-    now = datetime.now(UTC)
-    return task.state is TaskState.READY or (task.due_time is not None and task.due_time <= now)
-
-
-def _due_time(task: Task) -> datetime:
-    return task.due_time or task.update_time or datetime.max.replace(tzinfo=UTC)
-
-
-def _delay(task: Task) -> timedelta:
-    return task.due_time - task.create_time if task.due_time and task.create_time else timedelta(0)
-
-
 def _function(task: Task) -> str | None:
+    """Return the name of the function that the task's next attempt calls, if any."""
+    payload = task.payload or b""
     try:
-        return read_envelope(task.payload or b"")["function"]
+        envelope = read_envelope(payload)
     except ValidationError:
         return None
+    # The record of a series' failed run calls the function only after a redrive.
+    is_record = "series" in envelope and task.run == 1 and "failed" in json.loads(payload)
+    return None if is_record else _name_in(envelope)

@@ -74,6 +74,19 @@ def test_a_taken_id_is_only_logged(app, ddq_queue, kind, caplog):
     assert (texts(ddq_queue), called) == (["sent"], [1])
 
 
+def test_a_taken_id_in_a_task_fails_the_test(app, ddq_queue):
+    note = note_of()
+
+    @app.task
+    @transaction.atomic
+    def step():
+        note.options(task_id="taken").enqueue_on_commit("conflict")
+
+    step.enqueue()
+    with pytest.raises(TaskIdConflict, match="committed, but could not"):
+        ddq_queue.run(app)
+
+
 @pytest.mark.parametrize("kind", ["sync", "async", "middleware"])
 @pytest.mark.parametrize(
     ("failures", "verdict"),

@@ -117,7 +117,7 @@ def test_async_middleware_wraps_async_tasks_and_is_rejected_beside_sync_ones(app
 
     ship.enqueue()
     ddq_queue.client.enqueue("shop", b'{"function":"of_a_newer_version","arguments":{}}')
-    assert set(ddq_queue.run(app).values()) == {Verdict.ACKED, Verdict.SNOOZED}
+    assert set(ddq_queue.run(app, raise_errors=False).values()) == {Verdict.ACKED, Verdict.SNOOZED}
     assert seen[:2] == ["before", "task"]
     app.task(lambda: None, name="blocking")
     with pytest.raises(TypeError, match="around is async and cannot wrap the sync function 'blo"):

@@ -45,6 +45,6 @@ def test_a_program_may_replace_or_remove_the_bytes(ddq_queue, app, assigned, sto
 
     task = export.enqueue()
     is_dropped = assigned and not stored
-    with pytest.warns(RuntimeWarning, match="64 KiB") if is_dropped else contextlib.nullcontext():
+    with pytest.raises(RuntimeError, match="64 KiB") if is_dropped else contextlib.nullcontext():
         assert ddq_queue.run(app) == {task.id: Verdict.ACKED}
     assert ddq_queue.client.get_task(app.topic, task.id).result == stored

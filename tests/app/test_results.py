@@ -106,8 +106,8 @@ UNSTORABLE = {
 def test_a_value_that_cannot_be_stored_is_dropped(app, ddq_queue, caplog, case):
     export = returning(app, *UNSTORABLE[case])
     export.enqueue()
-    with pytest.warns(RuntimeWarning, match="shop/export succeeded, but its result was dropped"):
-        assert ddq_queue.run(app) == {"export": Verdict.ACKED}
+    with pytest.raises(RuntimeError, match="shop/export succeeded, but its result was dropped"):
+        ddq_queue.run(app)
     with pytest.raises(errors.ResultDropped, match="64 KiB" if case == "large" else "encode"):
         export.result("export", timeout_s=60)
     assert "dropped" in caplog.text
@@ -138,10 +138,10 @@ def test_only_keep_result_looks_at_the_annotation(app, ddq_queue, annotation, ad
 )
 def test_the_warning_names_the_actual_cause(app, ddq_queue, caplog, value, cause, wrong):
     returning(app, value, bytes).enqueue()
-    with pytest.warns(RuntimeWarning, match="64 KiB" if value else "Input should be") as warned:
+    with pytest.raises(RuntimeError, match="64 KiB" if value else "Input should be") as raised:
         ddq_queue.run(app)
     assert cause in caplog.text
-    assert wrong not in caplog.text + str(warned[0].message)
+    assert wrong not in caplog.text + str(raised.value)
 
 
 @pytest.mark.parametrize("span", [86_400, timedelta(days=1)])

@@ -83,7 +83,7 @@ def test_an_undecodable_payload_is_dead_with_the_reason(app, ddq_queue, payload,
 
 def test_an_unknown_function_waits_for_a_newer_worker_without_using_attempts(app, ddq_queue):
     task = app.task(lambda: None, retry_policy=RetryPolicy(max_attempts=1)).enqueue()
-    assert ddq_queue.run(App("shop")) == {task.id: Verdict.SNOOZED}
+    assert ddq_queue.run(App("shop"), raise_errors=False) == {task.id: Verdict.SNOOZED}
     assert ddq_queue.run(app) == {task.id: Verdict.ACKED}
 
 

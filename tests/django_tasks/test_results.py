@@ -111,7 +111,7 @@ def test_a_task_that_is_cancelled_during_a_failing_attempt_has_failed(ddq_queue)
 @pytest.mark.parametrize("times", [0, 70_000])
 def test_a_dropped_value_is_not_mistaken_for_none(ddq_queue, times):
     result = measure.enqueue("", times)
-    with pytest.warns(RuntimeWarning, match="dropped"):
+    with pytest.raises(RuntimeError, match="dropped"):
         ddq_queue.run(queue_app("mail"))
     assert ddq_queue.client.get_task("mail", result.id).result_status is ResultStatus.DROPPED
     result.refresh()

@@ -38,18 +38,25 @@ def test_each_row_of_an_id_has_its_own_time(engine, ddq_queue):
         assert [task.due_time for task in ddq_queue.tasks("shop")] == [start + 3 * HOUR]
 
 
-@pytest.mark.filterwarnings("error")
-def test_a_rejected_row_warns_unless_the_test_has_asked_for_it(engine, ddq_queue):
+def test_a_rejected_row_raises_unless_the_test_has_asked_for_it(engine, ddq_queue):
     shop = Shop(engine)
     shop.enqueue("a", "first")
     shop.enqueue("a", "second")
-    with pytest.warns(RuntimeWarning, match=r"enqueue a: .* call ddq_queue.rejected\(\) first"):
+    with pytest.raises(RuntimeError, match=r"enqueue a: .* call ddq_queue.rejected\(\) first"):
         ddq_queue.enqueued(shop.note)
     shop.enqueue("a", "third")
     shop.cancel("a")
     payloads = [row.payload for row in ddq_queue.rejected()]
     assert payloads == [shop.note.payload("second"), shop.note.payload("third")]
     assert ddq_queue.enqueued(shop.note) == []
+
+
+def test_a_rejected_row_of_a_task_fails_its_run(engine, ddq_queue):
+    shop = Shop(engine)
+    shop.enqueue("a", "first", delay=HOUR)
+    shop.app.task(lambda: shop.enqueue("a", "second")).enqueue()
+    with pytest.raises(RuntimeError, match="rejected the outbox row to enqueue a"):
+        ddq_queue.run(shop.app)
 
 
 def test_a_full_topic_does_not_hang_the_test(engine, ddq_queue, monkeypatch):
@@ -83,8 +90,7 @@ def test_an_enqueue_that_its_own_transaction_cancels_leaves_its_id_free(engine, 
     assert len(ddq_queue.enqueued(shop.note)) == 1
 
 
-def test_a_moved_timer_shows_the_delay_of_its_last_row(engine, ddq_queue, monkeypatch):
-    monkeypatch.setattr("ddq.testing.clocks._TOLERANCE", HOUR)  # as on an idle machine
+def test_a_moved_timer_shows_the_delay_of_its_last_row(engine, ddq_queue):
     shop = Shop(engine)
     for delay in (2 * HOUR, HOUR):
         shop.enqueue("a", delay=delay, on_conflict=OnConflict.DEBOUNCE)
