@@ -57,6 +57,7 @@ def _describe(shard: Shard, task: Task | None) -> str:
         return "absent"
     marks = {
         "followed": task.successor,
+        "marked": task.cancel_requested,
         "under a purge": effective(shard, task) != task,
         f"result {task.result_status.lower()}": task.result_status != "NONE",
     }

@@ -77,7 +77,8 @@ def test_every_operation_and_enqueue_mode_is_an_action(connect_machine):
 
 
 def test_every_task_option_is_counted():
-    no_options = {"id", "content", "when", "on_conflict", "expected_revision", "limit_ms"}
+    no_options = {"id", "content", "when", "on_conflict", "limit_ms"}
+    no_options |= {"expected_revision", "expected_functions"}
     names = {field.name for field in fields(ops.Enqueue)} | set(OPTION_NAMES)
     deadline = {"expire_after", "expire_after_ms"}
     assert names - no_options - deadline <= set(OPTIONS)
