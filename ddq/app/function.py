@@ -446,14 +446,13 @@ class TaskFunction(Generic[P, R]):
             replace = functools.partial(client.enqueue, self.topic, call.payload, **options)
             task_id = options.get("task_id") or ""
             return await guarded(self.topic, task_id, self._names, self._is_foreign, replace)
-        for payload in (call.payload, *call.equivalents):
-            try:
-                return await client.enqueue(self.topic, payload, **options)
-            except TaskIdConflict as error:
-                if not is_other_content(error):
-                    raise
-                conflict = error
-        raise conflict
+        try:
+            return await client.enqueue(self.topic, call.payload, **options)
+        except TaskIdConflict as error:
+            if not (call.equivalents and is_other_content(error)):
+                raise
+        following = Encoded(call.equivalents[0], call.equivalents[1:])
+        return await self._enqueue(following, options, client)
 
     @property
     def _compares_content(self) -> bool:
