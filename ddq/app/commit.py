@@ -16,14 +16,13 @@ from typing import Any
 
 from ddq.app.connection import Connection, unsent
 from ddq.deferred.causes import Cause, cause_of
-from ddq.deferred.outcomes import failure, warn_if_ineffective, with_advice
+from ddq.deferred.outcomes import failure, with_advice
 from ddq.deferred.requests import Request
 from ddq.deferred.series import RequestSeries
 from ddq.telemetry.logs import enable_own_loggers, escaping_logger
 from ddq.worker.job import DeadLetter, Job, current_job
 
 log = escaping_logger(__name__)
-_function_log = escaping_logger("ddq.app.function")
 
 UNBATCHED_COUNT = 10
 """The first requests of a commit are sent one by one, in turn with its other callbacks."""
@@ -148,8 +147,6 @@ def _send(
     series: RequestSeries, connection: Connection, requests: list[Request]
 ) -> list[Exception | None]:
     outcomes = connection.call(functools.partial(series.send, requests))
-    for request, outcome in zip(requests, outcomes, strict=True):
-        warn_if_ineffective(_function_log, request, outcome)
     return list(map(failure, requests, outcomes))
 
 

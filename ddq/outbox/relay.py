@@ -25,7 +25,7 @@ from ddq.client.codec.tasks import already_enqueued
 from ddq.deferred.causes import cause_of
 from ddq.deferred.guard import IsForeign
 from ddq.deferred.order import STEP_MAX_COUNT, Label, labels, limited, steps
-from ddq.deferred.outcomes import Outcome, failure, warn_if_ineffective, with_advice
+from ddq.deferred.outcomes import Outcome, failure, with_advice
 from ddq.deferred.requests import KEY_CANCELS, Kind, Request
 from ddq.outbox.missing_topic import MARK
 from ddq.outbox.rows import Claimed, RowState, Waiting, new_request_id, request_of
@@ -167,9 +167,6 @@ class Relay:
                 self._found_full |= isinstance(error, errors.TopicFull)
             elif isinstance(outcome, errors.TaskFinished):
                 self._check_cancel(request, claimed[row_id])
-            # A replayed enqueue would find its own effect.
-            elif request.task is None or not is_replay:
-                warn_if_ineffective(log, request, outcome)
         self._check_clock(outcomes, next(iter(claimed.values())), deadline_s - SEND_S)
         self._table.settle([each for each in claimed if each not in failed], [*failed.values()])
         for each in failed.values():

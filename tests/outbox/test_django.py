@@ -48,16 +48,16 @@ with pytest.raises(ValueError, match="DjangoOutbox.'default', 'other', 'third'")
 
 from django.db import connection
 from ddq.errors import OutcomeUnknown
-note.options(task_id="direct", using="other").enqueue_on_commit("cancelled directly")
-note.options(key="direct").enqueue_on_commit("cancelled directly")
-with transaction.atomic("other"):
-    note.options(using="other").enqueue_on_commit("rolled back")
+note.options(task_id="direct").enqueue_on_commit("cancelled directly")
+note.options(key="direct", using="other").enqueue_on_commit("cancelled directly")
+with transaction.atomic():
+    note.enqueue_on_commit("rolled back")
     if connection.vendor == "sqlite":
         with pytest.raises(OutcomeUnknown, match="one writer"):
             note.options(timeout_s=1).cancel("direct")
     else:
         assert note.cancel("direct")
-    transaction.set_rollback(True, "other")
+    transaction.set_rollback(True)
 if connection.vendor == "sqlite":
     note.cancel("direct")
 assert asyncio.run(note.cancel_by_key_async("direct")).cancelled == 1

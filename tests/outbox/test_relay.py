@@ -118,7 +118,7 @@ def test_a_rejected_row_is_kept_blocks_nothing_and_can_be_retried(shop, caplog):
     (row,) = shop.table.rows(RowState.REJECTED)
     assert (row.task_id, row.payload) == ("a", shop.note.payload("new"))
     assert row.error in caplog.text
-    shop.note.cancel("a")
+    shop.client.cancel("shop", "a")
     assert shop.table.retry([]) == []
     assert shop.table.retry() == [row.id]
     shop.relay()
