@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Seque
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from ddq.app import recurring
 from ddq.client import (
     Client,
     Enqueued,
@@ -57,6 +58,9 @@ def follow_test_clock(timetable: Timetable, address: str, patches: Patcher) -> N
         "retrieve": calls.retrieve,
     }.items():
         _replace(name, wrapper, address, patches)
+    offset = recurring._offset  # noqa: SLF001 - of this package
+    # A worker would correct the test's clock by the store's, and plan occurrences in real time.
+    patches.setattr(recurring, "_offset", lambda at: offset(at if Now.read().is_real else None))
     list_dead = Client.list_dead
 
     async def dead(client: Client, topic: str, **options: Any) -> AsyncGenerator[Task]:

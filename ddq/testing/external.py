@@ -137,7 +137,7 @@ class ExternalServer:
         """Without a scheduler, ``Queue.run`` would wait for its tasks forever."""
         if self._has_scheduler:
             return
-        probe = client.enqueue(LOCK_TOPIC, delay=timedelta(milliseconds=1)).id
+        probe = client.enqueue(LOCK_TOPIC).id
         deadline_s = RealTime.monotonic() + WAIT_S
         while client.get_task(LOCK_TOPIC, probe).state is TaskState.SCHEDULED:
             if RealTime.monotonic() >= deadline_s:

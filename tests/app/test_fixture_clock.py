@@ -1,5 +1,6 @@
 """Every call to the test queue follows the test's clock."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 
 import freezegun
@@ -7,7 +8,7 @@ import pytest
 import time_machine
 
 from ddq.app import current_job
-from ddq.client import NewTask, OnConflict, RetryPolicy, SyncClient, TaskState
+from ddq.client import Client, NewTask, OnConflict, RetryPolicy, SyncClient, TaskState
 from ddq.errors import TaskReady
 from ddq.testing.timetable import stored_task
 from ddq.worker import DeadLetter, Retry, Snooze, Verdict
@@ -248,3 +249,18 @@ def test_each_run_takes_a_series_one_occurrence_further(app, ddq_queue):
     for _ in range(3):
         assert ddq_queue.run(app) == {"a": Verdict.ACKED}
     assert seen == [start + weeks * WEEK for weeks in range(3)]
+
+
+async def test_a_worker_plans_recurring_tasks_by_the_clock(app, ddq_queue, clock):
+    seen = []
+    app.recurring(every=HOUR, name="report")(lambda: seen.append(current_job().occurrence))
+    async with Client(ddq_queue.address) as client:
+        worker = app.worker(client, handle_signals=False)
+        working = asyncio.create_task(worker.run())
+        while not ddq_queue.tasks("shop"):  # noqa: ASYNC110 - no event tells
+            await asyncio.sleep(0.01)
+        worker.stop()
+        await working
+    clock.at(HOUR)
+    await ddq_queue.run_async(app, within=NOW)
+    assert seen == [clock.start + HOUR]
