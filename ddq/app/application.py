@@ -10,19 +10,19 @@ from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from pydantic import ValidationError
 
+from ddq.app.arguments.payload import ArgumentError, Envelope, call_prefix, problems, read_envelope
+from ddq.app.arguments.signature import name_of
 from ddq.app.bulk import PreparedCall, enqueue_all, requests_of
 from ddq.app.changes import cancel_key, cancel_now, cancel_now_async
 from ddq.app.connection import Connection
 from ddq.app.function import TaskFunction
 from ddq.app.hooks import LifeHook, LifeHooks, check_hook
 from ddq.app.limits import check_declared
-from ddq.app.payload import ArgumentError, Envelope, call_prefix, problems, read_envelope
 from ddq.app.recurring import RecurringWorker, Series, skip
 from ddq.app.results import ResultCodec
 from ddq.app.retries import RetryOn, retry_rule
 from ddq.app.schedule import Cron, Interval
 from ddq.app.series import SUFFIX, begin_run
-from ddq.app.signature import name_of
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, RetryPolicy
 from ddq.client.codec.arguments import check_spans, wrong_type

@@ -6,6 +6,7 @@ from datetime import datetime, timedelta, tzinfo
 from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from ddq.app import changes, series
+from ddq.app.arguments.payload import ArgumentError, Codec, Encoded
 from ddq.app.bulk import PreparedCall
 from ddq.app.changes import (
     CancelResult,
@@ -17,7 +18,6 @@ from ddq.app.changes import (
 )
 from ddq.app.connection import Connection
 from ddq.app.limits import CONDITIONAL, check_name, check_task
-from ddq.app.payload import ArgumentError, Codec, Encoded
 from ddq.app.results import ResultCodec
 from ddq.app.retries import RetryRule
 from ddq.app.transactions import Transactions, key_cancel

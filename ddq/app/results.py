@@ -1,6 +1,6 @@
 """Encode a return value as JSON: ``{"function": "export", "value": "orders/7.pdf"}``.
 
-The value is converted as an argument is, and may have ``python_details``; see ddq.app.payload.
+The value is converted as an argument is, and may have ``python_details``; see ddq.app.arguments.payload.
 """
 
 import contextlib
@@ -12,8 +12,8 @@ from typing import Any, get_args, get_origin
 
 from pydantic import ValidationError
 
-from ddq.app.payload import TYPED, ArgumentError, Codec, problems, read_envelope, remedy
-from ddq.app.signature import Parameters
+from ddq.app.arguments.payload import TYPED, ArgumentError, Codec, problems, read_envelope, remedy
+from ddq.app.arguments.signature import Parameters
 from ddq.errors import NoResult
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker import Job

@@ -17,8 +17,8 @@ from zoneinfo import ZoneInfo
 
 from pydantic import AwareDatetime, TypeAdapter
 
+from ddq.app.arguments.payload import call_prefix
 from ddq.app.limits import check_name
-from ddq.app.payload import call_prefix
 from ddq.app.schedule import Cron, Interval, latest, stamp
 from ddq.client import NewTask, OnConflict, RetryPolicy
 from ddq.config import DEFAULTS, LIMITS, UNLIMITED_ATTEMPTS

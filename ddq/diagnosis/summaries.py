@@ -65,7 +65,7 @@ class _Number(str):
 
 
 def summarize(payload: bytes) -> Summary:
-    """Return the short form of any payload. Calls have the form of ddq.app.payload."""
+    """Return the short form of any payload. Calls have the form of ddq.app.arguments.payload."""
     if (call := _call(payload)) is not None:
         return call
     head = payload[: 4 * (TEXT_MAX_CHARS + 1)]

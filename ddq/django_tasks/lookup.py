@@ -11,8 +11,8 @@ from django.tasks import TaskResultStatus
 from django.tasks.base import TaskError
 from django.tasks.exceptions import TaskResultDoesNotExist
 
+from ddq.app.arguments.payload import read_envelope
 from ddq.app.limits import check_name
-from ddq.app.payload import read_envelope
 from ddq.app.waiting import late_lookup, rejection
 from ddq.client import Task, TaskState
 from ddq.client.results import Polling, result_of

@@ -18,8 +18,8 @@ from django.utils import timezone
 from pydantic import AwareDatetime
 
 from ddq.app import App, TaskFunction
+from ddq.app.arguments.payload import Codec
 from ddq.app.connection import Connection
-from ddq.app.payload import Codec
 from ddq.app.retries import retry_rule
 from ddq.client import Task
 from ddq.deferred.requests import Request

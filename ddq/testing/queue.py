@@ -15,9 +15,9 @@ from pydantic import ValidationError
 
 from ddq.app import App, AppGroup, TaskFunction, commit
 from ddq.app.application import _name_in
+from ddq.app.arguments.payload import read_envelope
 from ddq.app.commit import _fail
 from ddq.app.group import _by_topic
-from ddq.app.payload import read_envelope
 from ddq.client import Client, SyncClient, Task, TaskState
 from ddq.config import DEFAULTS, LIMITS
 from ddq.deferred.requests import Request

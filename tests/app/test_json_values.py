@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ddq.app.payload import Codec
+from ddq.app.arguments.payload import Codec
 from tools.repo import ROOT
 
 ROWS = json.loads((ROOT / "tests/conformance/json_values.json").read_bytes())

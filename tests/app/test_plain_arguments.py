@@ -3,7 +3,7 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from ddq.app.payload import ArgumentError, Codec
+from ddq.app.arguments.payload import ArgumentError, Codec
 
 
 def function(count: int, share: float, text: str, flag: bool): ...

@@ -6,7 +6,7 @@ from datetime import date, timedelta
 from decimal import Decimal
 from typing import Any, TypeVar
 
-from ddq.app.structure import parts
+from ddq.app.arguments.structure import parts
 
 R = TypeVar("R")
 

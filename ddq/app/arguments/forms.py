@@ -11,9 +11,9 @@ from typing import Any
 
 from pydantic import AliasChoices, AliasPath, BaseModel, RootModel
 
-from ddq.app.rejections import Path, form_field_error, mapping_error, repeated_key_error
-from ddq.app.structure import SCALARS, Replay, parts, rebuilt
-from ddq.app.subclasses import Copies, is_multi_dict
+from ddq.app.arguments.rejections import Path, form_field_error, mapping_error, repeated_key_error
+from ddq.app.arguments.structure import SCALARS, Replay, parts, rebuilt
+from ddq.app.arguments.subclasses import Copies, is_multi_dict
 
 _SEQUENCES = (list, tuple, deque, UserList, MappingView, Replay)
 

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from pydantic import BaseModel, PydanticUserError, Secret, SecretBytes, SecretStr, TypeAdapter
 
-from ddq.app.subclasses import has_months, is_multi_dict, is_plain
+from ddq.app.arguments.subclasses import has_months, is_multi_dict, is_plain
 
 Path = tuple[str, ...]
 

@@ -11,8 +11,8 @@ from zoneinfo import ZoneInfo
 from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
 
-from ddq.app.members import originals
-from ddq.app.rejections import (
+from ddq.app.arguments.members import originals
+from ddq.app.arguments.rejections import (
     Path,
     class_error,
     key_error,
@@ -22,8 +22,8 @@ from ddq.app.rejections import (
     table_error,
     value_error,
 )
-from ddq.app.structure import parts, rebuilt
-from ddq.app.subclasses import (
+from ddq.app.arguments.structure import parts, rebuilt
+from ddq.app.arguments.subclasses import (
     class_of,
     has_months,
     is_multi_dict,
@@ -32,8 +32,8 @@ from ddq.app.subclasses import (
     may_reduce,
     with_keys_of,
 )
-from ddq.app.table_rows import is_table_row
-from ddq.app.untyped import TypeName, parsed, type_name
+from ddq.app.arguments.table_rows import is_table_row
+from ddq.app.arguments.untyped import TypeName, parsed, type_name
 
 
 class Details(TypedDict, total=False):

@@ -9,8 +9,8 @@ from datetime import datetime, time, timedelta
 from numbers import Integral
 from typing import Any
 
-from ddq.app.structure import SCALARS, parts, rebuilt
-from ddq.app.table_rows import is_table_row, with_expired_fields
+from ddq.app.arguments.structure import SCALARS, parts, rebuilt
+from ddq.app.arguments.table_rows import is_table_row, with_expired_fields
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 

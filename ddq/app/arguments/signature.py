@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Self, get_type_hints
 
-from ddq.app.defaults import is_default
-from ddq.app.variadic import ARGS
+from ddq.app.arguments.defaults import is_default
+from ddq.app.arguments.variadic import ARGS
 from ddq.worker.callables import signature_of
 from ddq.worker.handlers import check_handler
 

@@ -1,6 +1,6 @@
 """Encode a call as JSON: ``{"function": "cancel_unpaid", "arguments": {"order_id": 7}}``.
 
-Two more keys appear only where a call needs them: ``python_details`` (see ddq.app.exact), and
+Two more keys appear only where a call needs them: ``python_details`` (see ddq.app.arguments.exact), and
 ``positional``, the number of arguments that a decorated function got by position. A call whose
 details restore a UUID, Decimal, date or time also has the argument ``"*typed"``.
 
@@ -30,14 +30,14 @@ from pydantic import (
 )
 from pydantic_core import from_json, to_json
 
-from ddq.app.defaults import can_be_read_again, without_rejected
-from ddq.app.exact import Details, check_conversion, differences, has_types, restored
-from ddq.app.forms import check_forms, reject_mappings, with_flat_forms
-from ddq.app.rejections import conversion_advice
-from ddq.app.signature import Parameters
-from ddq.app.structure import are_scalars, same_scalars, with_replays, with_sorted_sets
-from ddq.app.subclasses import Copies, readable
-from ddq.app.variadic import ARGS, KWARGS, fields_of, with_other_keys
+from ddq.app.arguments.defaults import can_be_read_again, without_rejected
+from ddq.app.arguments.exact import Details, check_conversion, differences, has_types, restored
+from ddq.app.arguments.forms import check_forms, reject_mappings, with_flat_forms
+from ddq.app.arguments.rejections import conversion_advice
+from ddq.app.arguments.signature import Parameters
+from ddq.app.arguments.structure import are_scalars, same_scalars, with_replays, with_sorted_sets
+from ddq.app.arguments.subclasses import Copies, readable
+from ddq.app.arguments.variadic import ARGS, KWARGS, fields_of, with_other_keys
 
 TYPED = "*typed"
 
