@@ -9,7 +9,6 @@ import abc
 import asyncio
 import contextlib
 import functools
-import itertools
 import json
 import time
 from collections import defaultdict
@@ -138,8 +137,8 @@ class _Withdrawal(abc.ABC):
         # An earlier row that is still on its way could follow the cancel of its id.
         first_left = {row.task_id: row.id for row in reversed(rows) if row.id not in deleted}
         displacing = [row for row in displacing if first_left[row.task_id] == row.id]
-        for batch in itertools.batched(displacing, STEP_MAX_COUNT, strict=False):
-            deleted |= await self._cancel_replaced(database, batch)
+        for at in range(0, len(displacing), STEP_MAX_COUNT):
+            deleted |= await self._cancel_replaced(database, displacing[at : at + STEP_MAX_COUNT])
         if deleted and Outbox.on_withdrawn is not None:
             Outbox.on_withdrawn(database, deleted)
         self._stopped_ids |= {row.task_id for row in rows if row.id in deleted}
@@ -250,7 +249,7 @@ def _replaces(row: Found) -> bool:
     if row.state != RowState.WAITING or row.kind not in {Kind.DEBOUNCE, Kind.REPLACE}:
         return False
     try:
-        return item_of(row.task).on_conflict != OnConflict.REPLACE_IF_FINISHED
+        return int(item_of(row.task).on_conflict) != int(OnConflict.REPLACE_IF_FINISHED)
     except DecodeError:
         return False
 

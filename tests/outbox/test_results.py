@@ -85,7 +85,7 @@ def test_the_newest_call_of_an_id_decides(shop, ddq_queue):
     shop.enqueue("a", "conflict")
     shop.relay()
     ddq_queue.run(shop.app)
-    with pytest.raises(errors.TaskDead, match=r"rejected.*to reuse an id"):
+    with pytest.raises(errors.TaskDead, match=r"rejected.*to replace that task"):
         shop.note.result("a", timeout_s=60)
     shop.enqueue("a", "last", **DEBOUNCE)
     with pending():
