@@ -363,7 +363,7 @@ class Job:
         """Tell readers that the task had a result which could not be encoded.
 
         Args:
-            problem: a description for the warning of the test queue. Readers do not get it.
+            problem: a description for the error of the test queue. Readers do not get it.
         """
         self._give_result(None, 0, "")
         self._encoding_problem = problem
