@@ -27,6 +27,7 @@ class RetryRule:
     def apply(self, job: Job) -> None:
         """Apply the rule to a delivered call, or raise DeadLetter if the call must not run."""
         job.retried_errors = self.retry_on
+        job.has_started = not self.at_most_once
         # A call from an earlier deploy or from another language may have more attempts.
         if self.at_most_once and job.attempt > 1:
             raise DeadLetter(
@@ -37,9 +38,9 @@ class RetryRule:
         """Return whether the function may start. Call this immediately before the function."""
         if self.at_most_once:
             # In this order: the worker asks for a stop first, and then decides on a release.
-            job.forbids_retry = True
+            job.forbids_retry = job.has_started = True
             if job.is_lost:
-                job.forbids_retry = False
+                job.forbids_retry = job.has_started = False
                 return False
         return True
 

@@ -58,7 +58,7 @@ INTERVAL_S = 0.03
 
 _STOPPED_ONCE = (
     "the attempt was stopped before it finished, for example by the worker's shutdown; the task "
-    "is not run again, because its function has at_most_once=True"
+    "is not run again, because it has only one attempt"
 )
 
 _UNSENDABLE = (TypeError, ValueError, AttributeError, OverflowError)
@@ -289,7 +289,7 @@ class Completer:
             self._on_error(job, TimeoutError(text))
             return await self._nack(job, text)
         if reason is StopReason.OVERTIME or end is End.STOPPED or self.is_overtime:
-            if job.forbids_retry:
+            if not job.may_be_released:
                 return await self._fail(job, DeadLetter(_STOPPED_ONCE), _STOPPED_ONCE)
             return await self._release(job.lease, job.deadline_s)
         cancelled = asyncio.CancelledError()
@@ -368,7 +368,7 @@ class Completer:
         if job.failed_run is not None and (dead_letter or job.is_last_attempt):
             return await self._go_on_after(job, job.failed_run(text))
         timeout_s = retry_timeout_s([job])
-        if job.forbids_retry:
+        if job.forbids_retry or (job.max_attempts and job.is_last_attempt):
             delay, dead_letter = None, True
         try:
             result = await self._client.nack(

@@ -184,6 +184,8 @@ class Job:
     failed_run: Callable[[str], NewTask] | None = None
     # The task is dead unless this attempt succeeds: it is neither retried nor released.
     forbids_retry = False
+    # A handler clears it while it has certainly done none of the task's work.
+    has_started = True
     _is_lost = False
     max_run: timedelta | None = None
     saw_stop = False
@@ -245,10 +247,17 @@ class Job:
 
         ``retry_on`` counts only once the attempt has failed, as in an error hook.
         """
-        if self.forbids_retry:
-            return True
+        return self.forbids_retry or self.attempt >= self._attempts_limit
+
+    @property
+    def may_be_released(self) -> bool:
+        """Whether a stopped attempt may be given back: a task with one attempt starts only once."""
+        return not (self.has_started and (self.forbids_retry or self._attempts_limit == 1))
+
+    @property
+    def _attempts_limit(self) -> float:
         policy = self.lease.task.retry_policy
-        return self.attempt >= (self.max_attempts or (policy and policy.max_attempts) or math.inf)
+        return self.max_attempts or (policy and policy.max_attempts) or math.inf
 
     @property
     def due_time(self) -> datetime | None:
