@@ -127,7 +127,8 @@ class Task:
         last_error: the error of the latest nack, or a note that a lease or the task expired.
         payload_size_bytes: the size of the payload, even if the payload was not requested.
         snoozes: the number of times that the task was snoozed since it was enqueued or redriven.
-        snooze_reason: the reason given with the latest snooze. The next lease clears it.
+        snooze_reason: the reason given with the latest snooze. The next lease shows it too. It is
+            cleared when an attempt fails or the task finishes.
         deadline: the time after which the task is no longer delivered. None without
             ``expire_after``.
         has_successor: whether a successor waits for the task's lease to end; see
@@ -213,6 +214,9 @@ class Lease(LeaseRef):
         expire_time: when the lease expires, by the store's clock.
         remaining: the time left on the lease when the store replied.
         max_run: the topic's time limit for one attempt, or None if it has no limit.
+        topic_max_attempts: the topic's current ``max_attempts``; None if the server did not say.
+        has_topic_attempts: whether the task stated no ``max_attempts``, and so took the topic's.
+            For a task from before a change of that setting, it only says that the two are equal.
     """
 
     task: Task
@@ -220,6 +224,8 @@ class Lease(LeaseRef):
     remaining: timedelta
     receipt: Receipt
     max_run: timedelta | None = None
+    topic_max_attempts: int | None = None
+    has_topic_attempts: bool = False
 
     @classmethod
     def reading(cls, topic: str, task_id: str, token: bytes, read: Callable[[str], Any]) -> Lease:

@@ -602,6 +602,8 @@ class LeasedTask(_message.Message):
     RECEIPT_FIELD_NUMBER: _builtins.int
     MAX_RUN_FIELD_NUMBER: _builtins.int
     HAS_DELIVERY_LIMITS_FIELD_NUMBER: _builtins.int
+    TOPIC_MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
+    HAS_TOPIC_ATTEMPTS_FIELD_NUMBER: _builtins.int
     lease_token: _builtins.bytes
     """Secret that identifies this lease. Send it with Ack, Nack, Extend, Release,
     Snooze or RunAgain.
@@ -610,6 +612,14 @@ class LeasedTask(_message.Message):
     """Whether the topic has max_leased or max_leases_per_second. Those limits
     count leases, so a worker should then lease only tasks that it can start at
     once.
+    """
+    topic_max_attempts: _builtins.int
+    """The current max_attempts of the topic's retry policy."""
+    has_topic_attempts: _builtins.bool
+    """Whether the task stated no max_attempts, and so took the topic's. The
+    server compares the task's value with the topic's current one. After a
+    change of that setting, an older task therefore has this set only if its
+    value equals the new one.
     """
     @_builtins.property
     def task(self) -> _task_pb2.Task: ...
@@ -644,14 +654,21 @@ class LeasedTask(_message.Message):
         receipt: _task_pb2.Receipt | None = ...,
         max_run: _duration_pb2.Duration | None = ...,
         has_delivery_limits: _builtins.bool | None = ...,
+        topic_max_attempts: _builtins.int | None = ...,
+        has_topic_attempts: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_delivery_limits", b"_has_delivery_limits", "has_delivery_limits", b"has_delivery_limits", "lease_expire_time", b"lease_expire_time", "lease_remaining", b"lease_remaining", "max_run", b"max_run", "receipt", b"receipt", "task", b"task"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_delivery_limits", b"_has_delivery_limits", "_topic_max_attempts", b"_topic_max_attempts", "has_delivery_limits", b"has_delivery_limits", "lease_expire_time", b"lease_expire_time", "lease_remaining", b"lease_remaining", "max_run", b"max_run", "receipt", b"receipt", "task", b"task", "topic_max_attempts", b"topic_max_attempts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_delivery_limits", b"_has_delivery_limits", "has_delivery_limits", b"has_delivery_limits", "lease_expire_time", b"lease_expire_time", "lease_remaining", b"lease_remaining", "lease_token", b"lease_token", "max_run", b"max_run", "receipt", b"receipt", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_delivery_limits", b"_has_delivery_limits", "_topic_max_attempts", b"_topic_max_attempts", "has_delivery_limits", b"has_delivery_limits", "has_topic_attempts", b"has_topic_attempts", "lease_expire_time", b"lease_expire_time", "lease_remaining", b"lease_remaining", "lease_token", b"lease_token", "max_run", b"max_run", "receipt", b"receipt", "task", b"task", "topic_max_attempts", b"topic_max_attempts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__has_delivery_limits: _TypeAlias = _typing.Literal["has_delivery_limits"]  # noqa: Y015
     _WhichOneofArgType__has_delivery_limits: _TypeAlias = _typing.Literal["_has_delivery_limits", b"_has_delivery_limits"]  # noqa: Y015
+    _WhichOneofReturnType__topic_max_attempts: _TypeAlias = _typing.Literal["topic_max_attempts"]  # noqa: Y015
+    _WhichOneofArgType__topic_max_attempts: _TypeAlias = _typing.Literal["_topic_max_attempts", b"_topic_max_attempts"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__has_delivery_limits) -> _WhichOneofReturnType__has_delivery_limits | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__topic_max_attempts) -> _WhichOneofReturnType__topic_max_attempts | None: ...
 
 Global___LeasedTask: _TypeAlias = LeasedTask  # noqa: Y015
 
@@ -1397,10 +1414,16 @@ class NackVerdict(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     DELAY_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_FIELD_NUMBER: _builtins.int
+    MAX_ATTEMPTS_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """Error message, stored as the task's last_error and cut to 2,048 bytes."""
     dead_letter: _builtins.bool
     """Make the task DEAD now, even if it has attempts left."""
+    max_attempts: _builtins.int
+    """Use this number instead of the task's own to decide whether attempts are
+    left. It has the range of RetryPolicy.max_attempts. It is not stored, so
+    the task's own number applies to other nacks and to an expired lease.
+    """
     @_builtins.property
     def delay(self) -> _duration_pb2.Duration:
         """Time until the retry; 0 to 10 years. Defaults to the backoff of the task's
@@ -1413,12 +1436,15 @@ class NackVerdict(_message.Message):
         error: _builtins.str = ...,
         delay: _duration_pb2.Duration | None = ...,
         dead_letter: _builtins.bool = ...,
+        max_attempts: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["delay", b"delay"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_attempts", b"_max_attempts", "delay", b"delay", "max_attempts", b"max_attempts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter", b"dead_letter", "delay", b"delay", "error", b"error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_attempts", b"_max_attempts", "dead_letter", b"dead_letter", "delay", b"delay", "error", b"error", "max_attempts", b"max_attempts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__max_attempts: _TypeAlias = _typing.Literal["max_attempts"]  # noqa: Y015
+    _WhichOneofArgType__max_attempts: _TypeAlias = _typing.Literal["_max_attempts", b"_max_attempts"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_attempts) -> _WhichOneofReturnType__max_attempts | None: ...
 
 Global___NackVerdict: _TypeAlias = NackVerdict  # noqa: Y015
 

@@ -525,7 +525,9 @@ class Task(_message.Message):
     redriven.
     """
     snooze_reason: _builtins.str
-    """The reason given with the latest snooze. Cleared by the next lease."""
+    """The reason given with the latest snooze. The next lease shows it too. It is
+    cleared when an attempt fails or the task finishes.
+    """
     key: _builtins.str
     """The key of the TaskSpec. Unset after the task has finished."""
     has_successor: _builtins.bool

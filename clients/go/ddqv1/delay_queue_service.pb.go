@@ -984,8 +984,15 @@ type LeasedTask struct {
 	// count leases, so a worker should then lease only tasks that it can start at
 	// once.
 	HasDeliveryLimits *bool `protobuf:"varint,7,opt,name=has_delivery_limits,json=hasDeliveryLimits,proto3,oneof" json:"has_delivery_limits,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The current max_attempts of the topic's retry policy.
+	TopicMaxAttempts *uint32 `protobuf:"varint,8,opt,name=topic_max_attempts,json=topicMaxAttempts,proto3,oneof" json:"topic_max_attempts,omitempty"`
+	// Whether the task stated no max_attempts, and so took the topic's. The
+	// server compares the task's value with the topic's current one. After a
+	// change of that setting, an older task therefore has this set only if its
+	// value equals the new one.
+	HasTopicAttempts bool `protobuf:"varint,9,opt,name=has_topic_attempts,json=hasTopicAttempts,proto3" json:"has_topic_attempts,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *LeasedTask) Reset() {
@@ -1063,6 +1070,20 @@ func (x *LeasedTask) GetMaxRun() *durationpb.Duration {
 func (x *LeasedTask) GetHasDeliveryLimits() bool {
 	if x != nil && x.HasDeliveryLimits != nil {
 		return *x.HasDeliveryLimits
+	}
+	return false
+}
+
+func (x *LeasedTask) GetTopicMaxAttempts() uint32 {
+	if x != nil && x.TopicMaxAttempts != nil {
+		return *x.TopicMaxAttempts
+	}
+	return 0
+}
+
+func (x *LeasedTask) GetHasTopicAttempts() bool {
+	if x != nil {
+		return x.HasTopicAttempts
 	}
 	return false
 }
@@ -2465,7 +2486,11 @@ type NackVerdict struct {
 	// retry policy. Not allowed with dead_letter.
 	Delay *durationpb.Duration `protobuf:"bytes,2,opt,name=delay,proto3" json:"delay,omitempty"`
 	// Make the task DEAD now, even if it has attempts left.
-	DeadLetter    bool `protobuf:"varint,3,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
+	DeadLetter bool `protobuf:"varint,3,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
+	// Use this number instead of the task's own to decide whether attempts are
+	// left. It has the range of RetryPolicy.max_attempts. It is not stored, so
+	// the task's own number applies to other nacks and to an expired lease.
+	MaxAttempts   *uint32 `protobuf:"varint,4,opt,name=max_attempts,json=maxAttempts,proto3,oneof" json:"max_attempts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2519,6 +2544,13 @@ func (x *NackVerdict) GetDeadLetter() bool {
 		return x.DeadLetter
 	}
 	return false
+}
+
+func (x *NackVerdict) GetMaxAttempts() uint32 {
+	if x != nil && x.MaxAttempts != nil {
+		return *x.MaxAttempts
+	}
+	return 0
 }
 
 type NackResponse struct {
@@ -5436,7 +5468,7 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\vextra_tasks\x18\v \x01(\rR\n" +
 	"extraTasks\"<\n" +
 	"\x10RetrieveResponse\x12(\n" +
-	"\x05tasks\x18\x01 \x03(\v2\x12.ddq.v1.LeasedTaskR\x05tasks\"\x87\x03\n" +
+	"\x05tasks\x18\x01 \x03(\v2\x12.ddq.v1.LeasedTaskR\x05tasks\"\xff\x03\n" +
 	"\n" +
 	"LeasedTask\x12 \n" +
 	"\x04task\x18\x01 \x01(\v2\f.ddq.v1.TaskR\x04task\x12\x1f\n" +
@@ -5446,8 +5478,11 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x0flease_remaining\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0eleaseRemaining\x12)\n" +
 	"\areceipt\x18\x05 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\x122\n" +
 	"\amax_run\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06maxRun\x123\n" +
-	"\x13has_delivery_limits\x18\a \x01(\bH\x00R\x11hasDeliveryLimits\x88\x01\x01B\x16\n" +
-	"\x14_has_delivery_limits\"\xbb\x01\n" +
+	"\x13has_delivery_limits\x18\a \x01(\bH\x00R\x11hasDeliveryLimits\x88\x01\x01\x121\n" +
+	"\x12topic_max_attempts\x18\b \x01(\rH\x01R\x10topicMaxAttempts\x88\x01\x01\x12,\n" +
+	"\x12has_topic_attempts\x18\t \x01(\bR\x10hasTopicAttemptsB\x16\n" +
+	"\x14_has_delivery_limitsB\x15\n" +
+	"\x13_topic_max_attempts\"\xbb\x01\n" +
 	"\x15StreamRetrieveRequest\x122\n" +
 	"\tsubscribe\x18\x01 \x01(\v2\x14.ddq.v1.SubscriptionR\tsubscribe\x12(\n" +
 	"\x10add_credit_tasks\x18\x02 \x01(\rR\x0eaddCreditTasks\x12(\n" +
@@ -5557,12 +5592,14 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\vlease_token\x18\x03 \x01(\fR\n" +
 	"leaseToken\x12-\n" +
 	"\averdict\x18\x04 \x01(\v2\x13.ddq.v1.NackVerdictR\averdict\x127\n" +
-	"\tnot_after\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"u\n" +
+	"\tnot_after\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"\xae\x01\n" +
 	"\vNackVerdict\x12\x14\n" +
 	"\x05error\x18\x01 \x01(\tR\x05error\x12/\n" +
 	"\x05delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x1f\n" +
 	"\vdead_letter\x18\x03 \x01(\bR\n" +
-	"deadLetter\"e\n" +
+	"deadLetter\x12&\n" +
+	"\fmax_attempts\x18\x04 \x01(\rH\x00R\vmaxAttempts\x88\x01\x01B\x0f\n" +
+	"\r_max_attempts\"e\n" +
 	"\fNackResponse\x12*\n" +
 	"\x06result\x18\x01 \x01(\v2\x12.ddq.v1.NackResultR\x06result\x12)\n" +
 	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\x88\x01\n" +
@@ -6106,6 +6143,7 @@ func file_ddq_v1_delay_queue_service_proto_init() {
 		(*NextRun_Delay)(nil),
 		(*NextRun_DueTime)(nil),
 	}
+	file_ddq_v1_delay_queue_service_proto_msgTypes[29].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[57].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[61].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_service_proto_msgTypes[66].OneofWrappers = []any{

@@ -722,7 +722,8 @@ type Task struct {
 	// Number of times that the task was snoozed since it was enqueued or
 	// redriven.
 	Snoozes uint32 `protobuf:"varint,18,opt,name=snoozes,proto3" json:"snoozes,omitempty"`
-	// The reason given with the latest snooze. Cleared by the next lease.
+	// The reason given with the latest snooze. The next lease shows it too. It is
+	// cleared when an attempt fails or the task finishes.
 	SnoozeReason string `protobuf:"bytes,19,opt,name=snooze_reason,json=snoozeReason,proto3" json:"snooze_reason,omitempty"`
 	// The time after which the task is no longer delivered. A retry, snooze or
 	// release keeps the deadline; Reschedule, RunAgain and a redrive compute it

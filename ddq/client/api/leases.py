@@ -180,6 +180,7 @@ class LeaseCalls(Invoker):
         error: str = "",
         delay: timedelta | None = None,
         dead_letter: bool = False,
+        max_attempts: int | None = None,
         timeout_s: float | None = None,
     ) -> Nacked:
         """Report a failed attempt. The task is retried, or becomes dead after its last attempt.
@@ -189,11 +190,15 @@ class LeaseCalls(Invoker):
             delay: the time until the retry. Defaults to the backoff of the task's retry policy.
                 A negative delay counts as zero.
             dead_letter: make the task dead now, even if it has attempts left.
+            max_attempts: use this number instead of the task's own to decide whether attempts are
+                left. It is not stored, so it does not apply to an expired lease.
 
         Raises:
             LeaseLost, TaskNotFound, OutcomeUnknown
         """
-        verdict = convert.verdict(error, _at_least(_AT_ONCE, delay), dead_letter=dead_letter)
+        verdict = convert.verdict(
+            error, _at_least(_AT_ONCE, delay), dead_letter=dead_letter, max_attempts=max_attempts
+        )
         return await self._settle(_NACK, lease, timeout_s, verdict=verdict)
 
     async def nack_batch(
@@ -273,7 +278,7 @@ class LeaseCalls(Invoker):
         Args:
             delay: the time until the task is due again, at most 10 years. A delay below 1 ms, or a
                 negative delay, counts as 1 ms.
-            reason: a note that is shown as the task's ``snooze_reason`` until its next lease.
+            reason: a note that is shown as the task's ``snooze_reason``, also in its next lease.
 
         Raises:
             SnoozeLimit: the task has been snoozed 10,000 times. The lease is still valid.

@@ -254,10 +254,14 @@ def note(field: str, value: str) -> str:
     return value.encode(errors="replace")[: LIMITS.error_max_bytes].decode(errors="ignore")
 
 
-def verdict(error: str, delay: timedelta | None, *, dead_letter: bool) -> queue_pb.NackVerdict:
+def verdict(
+    error: str, delay: timedelta | None, *, dead_letter: bool, max_attempts: int | None = None
+) -> queue_pb.NackVerdict:
     """Encode why an attempt failed and what happens next."""
     message = queue_pb.NackVerdict(error=note("error", error), dead_letter=dead_letter)
     put_duration("delay", message.delay, delay)
+    if max_attempts is not None:
+        message.max_attempts = uint("max_attempts", max_attempts, bits=32)
     return message
 
 
@@ -422,6 +426,10 @@ _LEASE_READERS: Mapping[str, Callable[[queue_pb.LeasedTask], object]] = {
     "has_delivery_limits": lambda message: (
         message.has_delivery_limits if message.HasField("has_delivery_limits") else None
     ),
+    "topic_max_attempts": lambda message: (
+        message.topic_max_attempts if message.HasField("topic_max_attempts") else None
+    ),
+    "has_topic_attempts": lambda message: message.has_topic_attempts,
     # Of the task; handlers ask for these.
     "due_time": lambda message: time(message.task, "due_time"),
     "payload": lambda message: message.task.payload,

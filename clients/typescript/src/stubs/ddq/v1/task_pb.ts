@@ -362,7 +362,8 @@ export type Task = Message<"ddq.v1.Task"> & {
   snoozes: number;
 
   /**
-   * The reason given with the latest snooze. Cleared by the next lease.
+   * The reason given with the latest snooze. The next lease shows it too. It is
+   * cleared when an attempt fails or the task finishes.
    *
    * @generated from field: string snooze_reason = 19;
    */
