@@ -24,9 +24,6 @@ import msgspec
 
 from chaos.history.reader import BadHistoryError
 
-SERIES_PREFIX = "series"
-"""The ids of ``start_series`` begin with this, and so do those of their failed runs."""
-
 
 class Line(msgspec.Struct, tag=str.lower, kw_only=True, omit_defaults=True):
     """One line.
@@ -112,7 +109,7 @@ Op = Literal[
     "start_series",
 ]
 """``revoke`` is a cancel that also takes a running task from its worker. ``start_series``
-enqueues one task that runs again and again, until it is cancelled."""
+enqueues one task that runs again and again, until it is cancelled; its id begins with "series"."""
 
 
 class Call(Line):

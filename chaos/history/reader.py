@@ -224,7 +224,7 @@ def read_history(path: Path) -> History:
 
 def _allow_for_old_release(op: Op) -> None:
     """Weaken a reply to what it means if scripts of 0.10.0 may run before or after it."""
-    if (op.op == "cancel" and op.error in MARKING) or getattr(op.reply, "running", 0):
+    if (op.op == "cancel" and op.error in MARKING) or getattr(op.reply, "running", False):
         # The task may be cancelled at any later time, or never.
         op.outcome, op.error, op.reply, op.end_ns = "info", CUT_OFF, None, FOREVER_NS
     elif op.op == "enqueue" and op.ok and not (op.request.replaces or op.reply.created):

@@ -13,11 +13,11 @@ from typing import Any
 import msgspec
 
 from chaos.application.driver.lines import emit
-from chaos.history.application import SERIES_PREFIX
 from ddq.worker import DeadLetter, Job, Retry, Snooze, Verdict
 from ddq.worker.poison import is_suspect
 
 WATCH_PERIOD_S = 0.1
+SERIES_PREFIX = "series"
 SERIES_RULE: dict[str, Any] = {
     "every": timedelta(seconds=1),
     "due": datetime(2020, 1, 1, tzinfo=UTC),

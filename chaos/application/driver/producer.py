@@ -16,9 +16,8 @@ from typing import Any
 import msgspec
 
 from chaos.application.driver.design import Design
-from chaos.application.driver.handlers import SERIES_RULE, Handlers, read_payload
+from chaos.application.driver.handlers import SERIES_PREFIX, SERIES_RULE, Handlers, read_payload
 from chaos.application.driver.lines import emit, requests
-from chaos.history.application import SERIES_PREFIX
 from ddq.client import Client, Enqueued, NewTask, OnConflict, Task, TaskState, TopicSettings
 from ddq.config import DEFAULTS
 from ddq.errors import DdqError, TaskFinished, TaskLeased, TaskNotFound, TopicNotFound

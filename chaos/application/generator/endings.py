@@ -16,7 +16,7 @@ from chaos.application.generator.design import ENDINGS, MAX_RUN_MS, Design, Topi
 from chaos.application.generator.stories import Stories
 from chaos.application.generator.streams import STORIES_AT_ONCE
 from chaos.application.traffic import Step, Story, Stream
-from chaos.history.application import SERIES_PREFIX, Enqueue
+from chaos.history.application import Enqueue
 from chaos.workloads.actor import ms
 from ddq.client import RetryPolicy, TopicSettings
 
@@ -73,7 +73,7 @@ def _long(functions: Stories) -> Iterator[Story]:
 
 
 def _series(design: Design) -> Iterator[Story]:
-    stories = Stories(design, design.topics[-1], SERIES_PREFIX)
+    stories = Stories(design, design.topics[-1], "series")
     while True:
         task, life_s = stories.new_id(), stories.rng.uniform(*SERIES_LIFE_S)
         start, cancel = stories.call("start_series", task), stories.call("cancel", task)

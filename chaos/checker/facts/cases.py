@@ -236,7 +236,7 @@ class Case:
             op
             for op in (*self.cancels, *self.key_cancels)
             if not op.request.revoke
-            if op.outcome == "info" or op.error in MARKING or getattr(op.reply, "running", 0)
+            if op.outcome == "info" or op.error in MARKING or getattr(op.reply, "running", False)
         ]
 
     def may_be_replayed(self, op: Op) -> bool:

@@ -18,7 +18,7 @@ _LUA = {
         "prelude/transitions": ["incarnation and not state", "state.state == expected"],
     },
     "a leased task's record outlasts the simulation: tests/stateful/branches.py": {
-        "ack extend nack release run_again snooze": ["not t then"],
+        "ack extend nack release snooze": ["not t then"],
     },
     "it only passes on a rejection of begin(), which is rare: tests/store/test_statuses.py": {
         "ack cancel_by_key expire_tasks extend nack reap release": ["if refusal"],

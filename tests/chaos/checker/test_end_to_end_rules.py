@@ -81,7 +81,7 @@ AT_ALL_TIMES = {
         None,
         KEYED,
         call("cancel_key", 11_100, key="k", running=1),
-        run(at=11_520),
+        run(at=11_520, due_ms=11_050),
     ),
     "another key": (Kind.LOST, KEYED, call("revoke_key", 11_100, key="k0")),
     "a later task of the key": (

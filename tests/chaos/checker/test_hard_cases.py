@@ -191,7 +191,7 @@ def lost_retrieve() -> SyntheticHistory:
     history.enqueue("a")
     history.promote()
     history.retrieve(lease_ms=500, lost=True)
-    history.cancel("a", process="q")
+    history.reschedule("a", process="q")
     history.wait(1)
     history.reap()
     history.promote()
@@ -243,7 +243,7 @@ def repeated_behind_the_next_run() -> SyntheticHistory:
     history.events.pop()
     history.promote()
     lease = history.lease()
-    history.cancel("a", process="q")
+    history.reschedule("a", process="q")
     history.run_again(lease, delay_ms=50)
     history.enqueue("a")
     del history.events[-2]
@@ -252,13 +252,13 @@ def repeated_behind_the_next_run() -> SyntheticHistory:
 
 def lapsed_before_the_repeat(wait_ms: int = 0) -> SyntheticHistory:
     """A Retrieve is repeated by the client library when its lease has expired: its reply names no
-    lease, and yet a cancel was refused because of it."""
+    lease, and yet a reschedule was refused because of it."""
     history = SyntheticHistory(policy=QUICK)
     history.enqueue("a")
     history.promote()
     history.retrieve(lease_ms=500, wait_ms=wait_ms, request_id="r", lost=True)
     history.events.pop()
-    history.cancel("a", process="q")
+    history.reschedule("a", process="q")
     history.wait(1)
     history.reap()
     history.retrieve(lease_ms=500, request_id="r")

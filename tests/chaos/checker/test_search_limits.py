@@ -20,7 +20,7 @@ def test_a_redrive_without_a_reply_does_not_revive_a_task_for_each_lost_retrieve
     for number in range(100):
         history.retrieve(process=f"w{number}", lease_ms=1, lost=True, arrives=False)
     lease = history.lease()
-    history.cancel("a")
+    history.reschedule("a")
     history.ack(lease)
     view = judge(write_run(tmp_path, history), Bounds(search_nodes=50)).view
     for op in view.lost_retrieves:

@@ -152,7 +152,7 @@ def deletes_nothing(shard, *_):
 
 
 WRONG = [
-    (keyed, spec.CancelByKey, without("scheduled"), "G4", "was scheduled throughout"),
+    (keyed, spec.CancelByKey, without("scheduled"), "G4", "scheduled was delivered at"),
     (keyed, spec.CancelByKey, without("leased"), "G4", "reported 0 tasks as running"),
     (revoked, spec.CancelByKey, without("leased"), "G4", "leased throughout"),
     (revoked, spec.CancelByKey, without("ready"), "G4", "was delivered at .* after the cancel"),

@@ -74,8 +74,8 @@ def test_a_script_reports_the_defences_that_decide(engine, word, lines):
     [
         (nullcontext(), []),
         (
-            edited("t.state > LEASED then\n    return refuse_cancel", "false then\n\n return f"),
-            ["remove: if t.state > LEASED then"],
+            edited("status then return refuse_cancel", "false then return refuse_cancel"),
+            ["remove: if status then"],
         ),
     ],
 )
