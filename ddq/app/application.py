@@ -10,19 +10,20 @@ from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
 from pydantic import ValidationError
 
-from ddq.app.arguments.payload import ArgumentError, Envelope, call_prefix, problems, read_envelope
+from ddq.app.arguments.payload import ArgumentError, call_prefix, read_envelope
 from ddq.app.arguments.signature import name_of
 from ddq.app.bulk import PreparedCall, enqueue_all, requests_of
 from ddq.app.changes import cancel_key, cancel_now, cancel_now_async
 from ddq.app.connection import Connection
+from ddq.app.dispatch import dispatch, name_in
 from ddq.app.function import TaskFunction
 from ddq.app.hooks import LifeHook, LifeHooks, check_hook
 from ddq.app.limits import check_declared
-from ddq.app.recurring import RecurringWorker, Series, skip
+from ddq.app.recurring import RecurringWorker, Series
 from ddq.app.results import ResultCodec
 from ddq.app.retries import RetryOn, retry_rule
 from ddq.app.schedule import Cron, Interval
-from ddq.app.series import SUFFIX, begin_run
+from ddq.app.series import SUFFIX
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, RetryPolicy
 from ddq.client.codec.arguments import check_spans, wrong_type
@@ -31,14 +32,11 @@ from ddq.deferred.requests import Request
 from ddq.outbox import Outbox
 from ddq.outbox.background import relaying
 from ddq.task_options import TaskOptions, check_option_names
-from ddq.telemetry.logs import escaping_logger
-from ddq.worker import DeadLetter, Handler, Job, Snooze, Worker
+from ddq.worker import Handler, Job, Worker
 from ddq.worker.handlers import MixedHandler, has_async
 from ddq.worker.job import current_job as _job
-from ddq.worker.middleware import Middleware, check_middleware, check_wraps_sync, with_middleware
+from ddq.worker.middleware import Middleware, check_middleware, check_wraps_sync
 from ddq.worker.rollback import with_rollback
-
-log = escaping_logger(__name__)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -46,10 +44,6 @@ Hook = Callable[[Job, BaseException], Any]
 H = TypeVar("H", bound=Hook)
 L = TypeVar("L", bound=LifeHook)
 M = TypeVar("M", bound=Middleware)
-
-UNKNOWN_DELAY = timedelta(seconds=5)
-"""How soon a task that this version of the application does not know is offered again."""
-OBSOLETE_SNOOZES = timedelta(hours=1) // UNKNOWN_DELAY
 
 
 def current_job() -> Job:
@@ -148,7 +142,8 @@ class App:
         Args:
             name: the name by which workers find the function; it is stored in each task. Defaults
                 to the function's name, without its module.
-            retry_policy: overrides the topic's retry policy.
+            retry_policy: overrides the topic's retry policy. Its ``max_attempts``, like
+                ``expire_after``, also holds for a call that states none, as from Go.
             max_run: the time limit of an attempt. It replaces the worker's ``max_run``, and may be
                 longer. If the topic has a smaller limit, that limit applies.
             variadic: accept a function with ``*args`` or ``**kwargs``. By default these parameters
@@ -176,7 +171,7 @@ class App:
                 "True or False. A result lasts for the topic's tombstone_retention",
             )
         check_declared(options)
-        rule = retry_rule(at_most_once, retry_on, retry_policy)
+        rule = retry_rule(at_most_once, retry_on, retry_policy, options.get("expire_after"))
         check_spans({"max_run": max_run}, optional=True)
         if max_run is not None and max_run <= timedelta(0):
             raise ValueError(f"max_run is {max_run}; give a positive duration or None")
@@ -358,7 +353,7 @@ class App:
         """Decorate a function that workers call as ``hook(job, exception)`` when an attempt fails.
 
         The failure is final if ``job.is_last_attempt`` is true or the exception is a DeadLetter.
-        The hook runs in the event loop, so a hook that blocks or queries with Django must be async.
+        A sync hook runs in a thread.
 
         Raises:
             ValueError: the app already has an error hook.
@@ -414,7 +409,7 @@ class App:
     def function_name(self, job: Job) -> str | None:
         """Return the name of the function that a job calls, or None if it is not a call."""
         try:
-            return _name_in(read_envelope(job.payload))
+            return name_in(read_envelope(job.payload))
         except ValidationError:
             return None
 
@@ -425,7 +420,7 @@ class App:
         """
         try:
             envelope = read_envelope(job.payload)
-            name = _name_in(envelope)
+            name = name_in(envelope)
             payload = self._series[name].call if "occurrence" in envelope else job.payload
             return self._functions[name].codec.decode(payload)
         except (KeyError, ValidationError):
@@ -487,9 +482,15 @@ class App:
             if inspect.iscoroutinefunction(each.function)
             for suffix in ("", SUFFIX)
         )
+        run = functools.partial(dispatch, self._functions, self._series, middleware)
+
+        async def run_async(job: Job) -> None:
+            if inspect.isawaitable(running := run(job)):
+                await running
+
         return MixedHandler(
-            functools.partial(self._dispatch, middleware),
-            functools.partial(self._dispatch_async, middleware),
+            run,
+            run_async,
             lambda job: job.payload.startswith(prefixes),
             self._max_run_of,
             any(has_async(each.function) for each in self._functions.values()),
@@ -531,92 +532,3 @@ class App:
             return None  # saves parsing the payload
         task = self._functions.get(self.function_name(job) or "")
         return task.max_run if task else None
-
-    async def _dispatch_async(self, middleware: Sequence[Middleware], job: Job) -> None:
-        if inspect.isawaitable(running := self._dispatch(middleware, job)):
-            await running
-
-    def _dispatch(self, middleware: Sequence[Middleware], job: Job) -> Any:
-        payload = job.payload
-        try:
-            envelope = read_envelope(payload)
-            name = _name_in(envelope)
-            if "occurrence" in envelope:
-                series = self._series.get(name)
-                if series is None or not series.includes(envelope["occurrence"]):
-                    if job.lease.task.snoozes < OBSOLETE_SNOOZES:
-                        raise _for_another_worker(
-                            job, f"no schedule of {name!r} includes this task's time"
-                        )
-                    log.warning(
-                        "%(topic)s/%(task)s: dropped this occurrence of a recurring task, "
-                        "because for an hour no worker had a schedule that includes it",
-                        {"topic": job.topic, "task": job.id},
-                    )
-                    return None
-                if (skipping := skip(series, envelope["occurrence"], job)) is not None:
-                    return skipping
-                payload, job.occurrence = series.call, envelope["occurrence"]
-            task = self._functions.get(name)
-            if task is None:
-                raise _for_another_worker(job, f"unknown function {name!r}")
-            if "series" in envelope and not _begin_run(job):
-                return None
-            args, kwargs = task.codec.decode_call(payload)
-        except ValidationError as error:
-            raise DeadLetter(
-                f"cannot decode the payload as a function call: {problems(error)}"
-            ) from None
-        return _call(task, args, kwargs, middleware, job)
-
-
-def _name_in(envelope: Envelope) -> str:
-    name = envelope["function"]
-    return name.removesuffix(SUFFIX) if "series" in envelope else name
-
-
-def _begin_run(job: Job) -> bool:
-    try:
-        return begin_run(job)
-    except (KeyError, ValueError) as error:
-        raise _for_another_worker(job, f"cannot read the rule of this series: {error}") from None
-
-
-def _call(
-    task: TaskFunction[..., Any],
-    args: Sequence[Any],
-    kwargs: Mapping[str, Any],
-    middleware: Sequence[Middleware],
-    job: Job,
-) -> Any:
-    """Call a function within the middleware, and return what the worker has to await, if any."""
-    results, rule = task.result_codec, task.retry_rule
-    if not middleware and results is None and rule is None:
-        return task.function(*args, **kwargs)
-    if rule is not None:
-        rule.apply(job)
-
-    def call(_: Job) -> Any:
-        if rule is not None and not rule.begin(job):
-            return None
-        # Encoded inside the middleware, since the value may need its database session.
-        returned = task.function(*args, **kwargs)
-        return returned if results is None else results.keep(job, returned)
-
-    async def call_async(job: Job) -> None:
-        if (running := call(job)) is not None:
-            await running
-
-    is_async = inspect.iscoroutinefunction(task.function)
-    return with_middleware(call_async if is_async else call, middleware)(job)
-
-
-def _for_another_worker(job: Job, reason: str) -> Snooze:
-    # Not Retry: the default five attempts would be used up 15 s into a rolling deploy.
-    if job.lease.task.snoozes % OBSOLETE_SNOOZES == 0:
-        log.warning(
-            "this worker cannot run %(topic)s/%(task)s: %(reason)s; the task is postponed and "
-            "left for another worker",
-            {"topic": job.topic, "task": job.id, "reason": reason},
-        )
-    return Snooze(UNKNOWN_DELAY, reason)

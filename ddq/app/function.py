@@ -428,6 +428,9 @@ class TaskFunction(Generic[P, R]):
             )
         if (rule := self.retry_rule) is not None:
             options = options | {"retry_policy": rule.stored(options.get("retry_policy"))}
+            if rule.expire_after and options.get("expire_after") is None:
+                # The worker would apply the function's limit to a call that states none.
+                options["expire_after"] = _NO_LIMIT
         if options.get("key_limit") is not None and options.get("key") is None:
             raise refused(
                 "task.key_limit",

@@ -19,10 +19,11 @@ from pydantic import AwareDatetime, TypeAdapter
 
 from ddq.app.arguments.payload import call_prefix
 from ddq.app.limits import check_name
+from ddq.app.retries import RetryRule, check_attempts, check_deadline, leased_at
 from ddq.app.schedule import Cron, Interval, latest, stamp
 from ddq.client import NewTask, OnConflict, RetryPolicy
 from ddq.config import DEFAULTS, LIMITS, UNLIMITED_ATTEMPTS
-from ddq.worker.job import DeadLetter, Job, KnownFailure, NextRun
+from ddq.worker.job import Job, KnownFailure, NextRun
 
 SUFFIX = "@series"
 OPTION_NAMES = ("cron", "timezone", "every")
@@ -37,7 +38,7 @@ class _Rule(TypedDict):
     timezone: NotRequired[str]
     every_ms: NotRequired[int]
     start: NotRequired[AwareDatetime]
-    max_attempts: int
+    max_attempts: NotRequired[int]
     expire_after_ms: NotRequired[int]
 
 
@@ -78,7 +79,8 @@ def as_series(
     start = task.due if task.delay is None else now + task.delay
     rule = _rule_of(options, start and start.astimezone(UTC))
     policy = task.retry_policy or RetryPolicy()
-    rule["max_attempts"] = policy.max_attempts or DEFAULTS.max_attempts
+    if policy.max_attempts is not None:
+        rule["max_attempts"] = policy.max_attempts
     if task.expire_after is not None:
         rule["expire_after_ms"] = -(-task.expire_after // _MILLISECOND)
     begin = now if start is None else max(now, start) - timedelta.resolution
@@ -101,7 +103,7 @@ def as_series(
 
 def _rule_of(options: dict[str, Any], start: datetime | None) -> _Rule:
     cron, every = options.get("cron"), options.get("every")
-    rule = _Rule(max_attempts=0)
+    rule = _Rule()
     if cron is not None and every is None:
         zone = _zone_name(options.get("timezone", "UTC"))
         (_cron if isinstance(cron, str) else Cron)(cron, zone)
@@ -133,8 +135,11 @@ def _zone_name(zone: object) -> str:
 # Running it
 
 
-def begin_run(job: Job) -> bool:
+def begin_run(job: Job, declared: RetryRule | None) -> bool:
     """Plan the next run, and return whether to call the function now.
+
+    Args:
+        declared: the function's limits, for those that the series does not state.
 
     Raises:
         DeadLetter: this occurrence has failed without reaching the function. The series goes on.
@@ -148,7 +153,7 @@ def begin_run(job: Job) -> bool:
         return True
     rule = stored["series"]
     schedule = _schedule(rule)
-    now = job.lease.receipt.store_time or datetime.now(UTC)
+    now = leased_at(job)
     planned = task.first_due_time or task.due_time or now
     # An occurrence that had passed when it was planned stands for all that had.
     occurrence = latest(schedule, planned)
@@ -156,23 +161,20 @@ def begin_run(job: Job) -> bool:
     def plan(due: datetime) -> None:
         job.next_run = NextRun(due=min(due, now + _HORIZON))
 
-    job.occurrence, job.max_attempts = occurrence, rule["max_attempts"]
+    attempts = rule.get("max_attempts") or (declared and declared.max_attempts)
+    job.max_attempts = attempts or job.lease.topic_max_attempts or DEFAULTS.max_attempts
+    job.occurrence = occurrence
     job.failed_run = functools.partial(_failed_run, job, occurrence)
     plan(schedule.after(occurrence))
     if task.create_time and occurrence < task.create_time < planned:
         # No occurrence has come yet: the zone's rules have changed, or it is years away.
         return False
-    if job.attempt > job.max_attempts:
-        # Only an expired lease ends an attempt without a call of the error hook.
-        has_crashed = job.last_error == f"the lease of attempt {job.attempt - 1} expired"
-        raise (DeadLetter if has_crashed else KnownFailure)(job.last_error)
-    if "expire_after_ms" in rule:
-        grace = rule["expire_after_ms"] * _MILLISECOND
-        is_rescheduled = task.first_due_time and job.attempt == 1 and not task.snoozes
-        if now >= ((is_rescheduled and task.due_time) or occurrence) + grace:
-            plan(schedule.after(max(occurrence, now - grace)))
-            failure = f"; last failure: {job.last_error}" if job.last_error else ""
-            raise DeadLetter(f"expired{failure}")
+    check_attempts(job)
+    if grace := rule.get("expire_after_ms", 0) * _MILLISECOND or (
+        declared and declared.expire_after
+    ):
+        plan(schedule.after(max(occurrence, now - grace)))
+        check_deadline(job, occurrence, grace)
     plan(schedule.after(max(occurrence, now)))
     return True
 

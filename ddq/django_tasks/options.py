@@ -71,7 +71,11 @@ class Options:
             inherited |= {"retry_policy": None, "retry_on": None}
         elif own.get("retry_on") or (getattr(own.get("retry_policy"), "max_attempts", 0) or 0) > 1:
             inherited["at_most_once"] = False
-        return inherited | dict(own)
+        options = inherited | dict(own)
+        # Django has no retries, so its tasks are written to run once.
+        if options["retry_on"] is None and options["retry_policy"] is None:
+            options["retry_on"] = ()
+        return options
 
     def topic(self, queue: str) -> str:
         """Return the topic of a queue, or raise ValueError if its name is invalid."""

@@ -121,7 +121,12 @@ class _QueueApp(App):
         self._first = self._first or self.task(call, name=path)
         options = self._queues.options.of_task(path)
         max_run = options.pop("max_run")
-        rule = retry_rule(options.pop("at_most_once"), options.pop("retry_on"), None)
+        rule = retry_rule(
+            options.pop("at_most_once"),
+            options.pop("retry_on"),
+            options["retry_policy"],
+            options["expire_after"],
+        )
         function = self._first.options(**options)
         function.retry_rule = rule
         function.name, function.function, function.max_run = path, call, max_run

@@ -14,9 +14,9 @@ from unittest import mock
 from pydantic import ValidationError
 
 from ddq.app import App, AppGroup, TaskFunction, commit
-from ddq.app.application import _name_in
 from ddq.app.arguments.payload import read_envelope
 from ddq.app.commit import _fail
+from ddq.app.dispatch import name_in
 from ddq.app.group import _by_topic
 from ddq.client import Client, SyncClient, Task, TaskState
 from ddq.config import DEFAULTS, LIMITS
@@ -156,7 +156,8 @@ class Queue:
             target: an App, an AppGroup, or the name of a topic together with a ``handler``.
             within: skip tasks that are not due yet and were enqueued with a longer delay than this.
             raise_errors: after all tasks have run, raise the first failure: a task's exception, a
-                rejected request of its transaction, an unknown function or a dropped result.
+                rejected request of its transaction, a call that does not fit the App, or a dropped
+                result.
 
         Returns:
             The Verdict (outcome) of each attempt, keyed by task id. Where pending tasks of an
@@ -282,15 +283,11 @@ class _Attempts:
                 self._feed.settled(job, verdict)
 
         self.verdicts[job.topic, job.id] = verdict
-        app = self._apps.get(job.topic)
         if verdict is Verdict.ACKED and (problem := dropped_result(self._client, job)):
             self.errors.append(RuntimeError(problem))
-        if verdict is Verdict.SNOOZED and app and app.function_name(job) not in app.functions:
+        if job.misfit:
             self.errors.append(
-                RuntimeError(
-                    f"{job.topic}/{job.id} calls the unknown function {app.function_name(job)!r}, "
-                    "so a worker would postpone it forever; import the module that declares it"
-                )
+                RuntimeError(f"no worker could run {job.topic}/{job.id}: {job.misfit}")
             )
         self._waiting = start_soon(after_hook())
 
@@ -330,4 +327,4 @@ def _function(task: Task) -> str | None:
         return None
     # The record of a series' failed run calls the function only after a redrive.
     is_record = "series" in envelope and task.run == 1 and "failed" in json.loads(payload)
-    return None if is_record else _name_in(envelope)
+    return None if is_record else name_in(envelope)

@@ -372,7 +372,12 @@ class Completer:
             delay, dead_letter = None, True
         try:
             result = await self._client.nack(
-                job.lease, error=text, delay=delay, dead_letter=dead_letter, timeout_s=timeout_s
+                job.lease,
+                error=text,
+                delay=delay,
+                dead_letter=dead_letter,
+                max_attempts=job.max_attempts,
+                timeout_s=timeout_s,
             )
         except DdqError as error:
             # If the handler's delay is invalid, `complete` tries again without it.

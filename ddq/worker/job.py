@@ -186,6 +186,8 @@ class Job:
     forbids_retry = False
     # A handler clears it while it has certainly done none of the task's work.
     has_started = True
+    # Why the call does not fit this worker's code.
+    misfit = ""
     _is_lost = False
     max_run: timedelta | None = None
     saw_stop = False

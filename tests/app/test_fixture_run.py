@@ -78,7 +78,7 @@ def test_a_task_can_change_one_that_the_store_would_deliver_before_it(app, ddq_q
 
 def test_a_call_of_an_unknown_function_fails_the_test(app, ddq_queue):
     App("shop").task(lambda: None, name="gone").options(task_id="a").enqueue()
-    with pytest.raises(RuntimeError, match="shop/a calls the unknown function 'gone'"):
+    with pytest.raises(RuntimeError, match="run shop/a: unknown function 'gone'"):
         ddq_queue.run(app)
     assert ddq_queue.run(app, raise_errors=False) == {"a": Verdict.SNOOZED}
     app.task(lambda: None, name="gone")

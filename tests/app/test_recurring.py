@@ -203,6 +203,14 @@ def test_a_series_still_runs_on_a_topic_that_always_lags():
     assert ran == [3, 7]
 
 
+def after_waiting(task, span):
+    job = make_job(task.payload)
+    reason = f"unknown; waits for another worker since {datetime.now(UTC) - span - SECOND}"
+    waited = dataclasses.replace(job.lease.task, snooze_reason=reason)
+    job.lease = dataclasses.replace(job.lease, task=waited)
+    return job
+
+
 @pytest.mark.parametrize("cron", ["0 */2 * * *", None])
 def test_an_occurrence_outside_the_schedule_is_offered_for_an_hour_then_dropped(app, cron):
     ran = []
@@ -210,16 +218,16 @@ def test_an_occurrence_outside_the_schedule_is_offered_for_an_hour_then_dropped(
     old = Series("f", Interval(HOUR))
     (odd,), (even,) = old.upcoming(NOW), old.upcoming(NOW + HOUR)
     with pytest.raises(Snooze):
-        app.handler(make_job(odd.payload, snoozes=719))
-    app.handler(make_job(odd.payload, snoozes=720))
+        app.handler(after_waiting(odd, 0.99 * HOUR))
+    app.handler(after_waiting(odd, HOUR))
     assert ran == []
-    app.handler(make_job(even.payload, snoozes=720))
+    app.handler(after_waiting(even, HOUR))
     assert ran == ([1] if cron else [])
 
 
 def test_an_occurrence_of_a_removed_function_is_dropped():
     (task,) = Series("f", Interval(HOUR)).upcoming(NOW)
-    assert App("shop").handler(make_job(task.payload, snoozes=720)) is None
+    assert App("shop").handler(after_waiting(task, HOUR)) is None
 
 
 @pytest.mark.parametrize("skew", [0 * HOUR, -2 * HOUR, 2 * HOUR])

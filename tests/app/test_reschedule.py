@@ -30,7 +30,8 @@ async def test_a_pending_task_moves_and_keeps_its_arguments(ddq_queue, remind):
 
 def test_a_task_that_is_not_pending_is_reported(ddq_queue, app, remind):
     seen = [remind.reschedule("cart")]
-    app.task(lambda: seen.append(remind.reschedule("a")), name="a").options(task_id="a").enqueue()
+    mover = app.task(lambda: seen.append(mover.reschedule("a")), name="a")
+    mover.options(task_id="a").enqueue()
     ddq_queue.run(app)
     seen += remind.reschedule("a"), remind.reschedule("cart")
     assert [each.name for each in seen] == ["NOT_FOUND", "RUNNING", "FINISHED", "NOT_FOUND"]

@@ -134,7 +134,7 @@ def test_a_second_attempt_does_not_start_until_a_redrive(ddq_queue, app):
         ("sync", {"at_most_once": True}, TaskState.DEAD),
         ("async", {"at_most_once": True}, TaskState.DEAD),
         ("middleware", {"at_most_once": True}, TaskState.READY),
-        ("sync", {"retry_policy": RetryPolicy(max_attempts=1)}, TaskState.READY),
+        ("sync", {"retry_policy": RetryPolicy(max_attempts=1)}, TaskState.DEAD),
         ("sync", {"retry_on": ()}, TaskState.READY),
     ],
 )
@@ -169,7 +169,7 @@ async def test_a_shutdown_releases_a_task_unless_it_has_started_and_runs_at_most
         task = await client.get_task(app.topic, sent.id)
     assert (task.state, len(runs)) == (state, where != "middleware")
     assert errors == [DeadLetter] * (state is TaskState.DEAD)
-    assert ("at_most_once=True" in task.last_error) == (state is TaskState.DEAD)
+    assert ("only one attempt" in task.last_error) == (state is TaskState.DEAD)
 
 
 ONCE = """
@@ -194,7 +194,7 @@ def test_a_handler_that_ignores_the_stop_of_its_process_is_not_released(command,
 
     def is_dead():
         dead = command.client.list_tasks("unruly", TaskState.DEAD)
-        return any("at_most_once=True" in each.last_error for each in dead)
+        return any("only one attempt" in each.last_error for each in dead)
 
     until(lambda: is_dead() or len(command.pids("began")) > 1 or command.process.poll() is not None)
     with contextlib.suppress(ProcessLookupError):

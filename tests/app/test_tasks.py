@@ -66,8 +66,6 @@ def test_cancel_returns_a_result_in_every_state(app, ddq_queue):
         (b"\x80\x04", "Invalid JSON"),
         (b"[]", "should be an object"),
         (b'{"function": "ship"}', "arguments: Field required"),
-        (b'{"function": "ship", "arguments": {"n": "x"}}', "arguments.n: "),
-        (b'{"function": "ship", "arguments": {"n": 1, "m": 2}}', "arguments.m: "),
     ],
 )
 def test_an_undecodable_payload_is_dead_with_the_reason(app, ddq_queue, payload, reason):
@@ -122,34 +120,9 @@ def test_a_producer_outlives_event_loops_and_close(ddq_address):
     app.close()
 
 
-@pytest.mark.parametrize("ending", ["CANCELLED", "SUCCEEDED"])
-@pytest.mark.parametrize("option", ["REPLACE_IF_FINISHED", "DEBOUNCE"])
-def test_enqueueing_a_finished_id_warns_and_names_the_option(
-    app, ddq_queue, caplog, ending, option
-):
-    def warnings():
-        return [text for name, _, text in caplog.record_tuples if name.startswith("ddq.app")]
-
+def test_repeating_a_call_that_has_succeeded_adds_nothing(app, ddq_queue):
     timer = app.task(lambda: None).options(task_id="a", delay=HOUR)
     assert [timer.enqueue().created for _ in range(2)] == [True, False]
-    assert timer.cancel("a") if ending == "CANCELLED" else ddq_queue.run(app)
-    assert not timer.options(on_conflict=OnConflict.RETURN_EXISTING).enqueue().created
-    assert warnings() == []
-    assert not timer.enqueue().created
-    assert not asyncio.run(timer.enqueue_async()).created
-    assert len(warnings()) == 2
-    assert all(word in warnings()[0] for word in ("shop/a", ending, option))
-    assert timer.options(on_conflict=OnConflict[option]).enqueue().created
-    assert len(ddq_queue.enqueued(timer)) == 1
-
-
-def test_a_task_that_enqueues_its_own_id_is_told_about_run_again(app, ddq_queue, caplog):
-    @app.task
-    def poll():
-        poll.options(task_id="a", delay=HOUR).enqueue()
-        current_job().run_again(delay=HOUR)
-
-    poll.options(task_id="a", delay=HOUR).enqueue()
     ddq_queue.run(app)
-    assert "run_again" in caplog.text
-    assert len(ddq_queue.enqueued(poll)) == 1
+    assert not timer.enqueue().created
+    assert timer.options(on_conflict=OnConflict.REPLACE_IF_FINISHED).enqueue().created
