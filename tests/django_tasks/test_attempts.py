@@ -109,7 +109,10 @@ def test_only_the_last_failure_finishes_a_task(actor, ddq_queue, sent, configure
         ("give up", None, Verdict.DEAD, ["FAILED"]),
         ("fail at commit", ONCE, Verdict.DEAD, ["FAILED"]),
         ("snooze", ONCE, Verdict.SNOOZED, []),
-        ("stop", ONCE, Verdict.RELEASED, []),
+        ("stop", ONCE, Verdict.DEAD, []),
+        ("stop", None, Verdict.RELEASED, []),
+        ("fail", None, Verdict.DEAD, ["FAILED"]),
+        ("fail", RetryPolicy(), Verdict.NACKED, []),
         ("return an object", None, Verdict.ACKED, ["SUCCESSFUL"]),
     ],
 )
@@ -123,7 +126,7 @@ def test_the_signal_agrees_with_the_queue(
 
 
 @pytest.mark.parametrize(
-    ("signal", "verdict"), [(task_started, Verdict.NACKED), (task_finished, Verdict.ACKED)]
+    ("signal", "verdict"), [(task_started, Verdict.DEAD), (task_finished, Verdict.ACKED)]
 )
 def test_a_broken_receiver_never_repeats_finished_work(signal, verdict, actor, ddq_queue, connect):
     connect(signal, lambda **_: 1 / 0)
@@ -153,11 +156,11 @@ def test_a_payload_can_name_only_a_declared_task(ddq_queue, configure, tmp_path,
     assert set(verdicts(ddq_queue)) == {Verdict.ACKED, Verdict.SNOOZED}
 
 
-def test_a_malformed_call_is_a_dead_letter(ddq_queue):
+def test_a_call_that_does_not_fit_waits_and_says_why(ddq_queue):
     enqueue_raw(ddq_queue, in_thread.module_path, args="fail")
     worker_apps()
-    assert verdicts(ddq_queue) == [Verdict.DEAD]
-    assert "arguments.args" in ddq_queue.tasks("default", TaskState.DEAD)[0].last_error
+    assert verdicts(ddq_queue) == [Verdict.SNOOZED]
+    assert "arguments.args" in ddq_queue.tasks("default", TaskState.SCHEDULED)[0].snooze_reason
 
 
 def test_a_worker_finds_a_task_of_another_backend(ddq_queue, sent, monkeypatch):
@@ -174,6 +177,7 @@ def test_a_worker_finds_a_task_of_another_backend(ddq_queue, sent, monkeypatch):
         ({"at_most_once": True}, "stop", Verdict.DEAD, []),
         ({"at_most_once": True}, "fail", Verdict.DEAD, ["FAILED"]),
         ({"retry_on": (OSError,)}, "fail", Verdict.DEAD, ["FAILED"]),
+        ({"retry_on": Exception}, "fail", Verdict.NACKED, []),
         ({"retry_on": (LookupError,)}, "fail", Verdict.NACKED, []),
     ],
 )
