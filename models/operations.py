@@ -27,13 +27,21 @@ HELD = frozenset({State.SCHEDULED, State.READY, State.LEASED, State.DEAD})
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """When a failed attempt is retried; the multiplier and jitter are in thousandths."""
+    """When a failed attempt is retried; the multiplier and jitter are in thousandths.
+
+    ``repeats_topic`` is set if the task stated ``max_attempts``, and the topic had the same value.
+    """
 
     max_attempts: int = 5
     initial_backoff_ms: int = 1_000
     max_backoff_ms: int = 600_000
     multiplier_milli: int = 2_000
     jitter_milli: int = 100
+    repeats_topic: bool = False
+
+    def has_topic_attempts(self, topic_max_attempts: int) -> bool:
+        """Return whether a lease says that its task took ``max_attempts`` from the topic."""
+        return self.max_attempts == topic_max_attempts and not self.repeats_topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +129,10 @@ class RunAgain:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """Reports a failed attempt. If ``delay_ms`` is None, the retry policy sets the delay."""
+    """Reports a failed attempt. If ``delay_ms`` is None, the retry policy sets the delay.
+
+    ``max_attempts`` replaces the retry policy's for this nack only.
+    """
 
     id: str
     token: bytes
@@ -129,6 +140,7 @@ class Nack:
     dead: bool = False
     error: str = ""
     random: float = 0.0
+    max_attempts: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,7 +129,7 @@ class Task(NamedTuple):
     cancelled_by: str = ""  # the id of the request that cancelled the task
     last_error: str = ""
     snoozes: int = 0  # the number of snoozes since the enqueue or the last redrive
-    snooze_reason: str = ""
+    snooze_reason: str = ""  # kept until an attempt fails, or the task is redriven or finishes
     expire_after_ms: int = 0
     deadline_ms: int = 0  # 0 means no deadline
     key: str = ""
@@ -223,10 +223,8 @@ def move(shard: Shard, task: Task, to: State, at_ms: int, **changes: Any) -> tup
             task = task._replace(at_ms=max(at_ms, task.first_due_ms))
         task = task._replace(
             last_error="", expire_after_ms=0, deadline_ms=0, key="", origin=0, key_limit=0,
-            cancel_requested=False, first_due_ms=0,
+            cancel_requested=False, first_due_ms=0, snooze_reason="",
         )  # fmt: skip
-    if to not in HELD or task.settled[1] != "snoozed":
-        task = task._replace(snooze_reason="")
     return shard._replace(tasks={**shard.tasks, task.id: task}), task
 
 
@@ -353,11 +351,11 @@ def backoff_ms(policy: Policy, attempt: int, random: float) -> int:
 def end_attempt(
     shard: Shard, task: Task, now_ms: int, *, delay_ms: int | None, dead: bool, random: float
 ) -> tuple[Shard, Task]:
-    """Ends an attempt without success: SCHEDULED again, or DEAD when no attempt is left."""
-    shard = count_event(shard, "failed_attempts")
+    """Ends an attempt without success: SCHEDULED again, or with ``dead``, DEAD."""
+    shard, task = count_event(shard, "failed_attempts"), task._replace(snooze_reason="")
     if task.cancel_requested:
         return end_as_cancelled(shard, task, now_ms)
-    if dead or task.attempt >= task.policy.max_attempts:
+    if dead:
         return move(count_event(shard, "dead_lettered"), task, State.DEAD, now_ms, token=b"")
     if delay_ms is None:
         delay_ms = backoff_ms(task.policy, task.attempt, random)
@@ -960,7 +958,7 @@ def nack(shard: Shard, op: Nack, context: Context) -> tuple[Shard, Result]:
     if task is None:
         return shard, ("NOT_FOUND", 0, 0, 0)
     if task.state == State.LEASED and task.token == op.token:
-        dead = op.dead or task.attempt >= task.policy.max_attempts
+        dead = op.dead or task.attempt >= (op.max_attempts or task.policy.max_attempts)
         task = task._replace(
             token=b"", last_error=op.error,
             settled=(op.token, "dead" if dead else "retried"),
@@ -1094,7 +1092,7 @@ def redrive(shard: Shard, op: Redrive, context: Context) -> tuple[Shard, Result]
     def again(shard: Shard, task: Task) -> Shard:
         return move(
             shard, task, State.SCHEDULED, context.now_ms, run=task.run + 1, attempt=0, snoozes=0,
-            due_ms=context.now_ms, token=b"", settled=(b"", ""),
+            due_ms=context.now_ms, token=b"", settled=(b"", ""), snooze_reason="",
             deadline_ms=deadline_ms(task.expire_after_ms, When(), context.now_ms),
         )[0]  # fmt: skip
 
@@ -1296,8 +1294,9 @@ def reap(shard: Shard, op: Reap, context: Context) -> tuple[Shard, Result]:
             shard, _ = refund(shard, task, context.now_ms)
         else:
             task = task._replace(last_error=f"the lease of attempt {task.attempt} expired")
+            is_last = task.attempt >= task.policy.max_attempts
             shard, after = end_attempt(
-                shard, task, context.now_ms, delay_ms=None, dead=False, random=random
+                shard, task, context.now_ms, delay_ms=None, dead=is_last, random=random
             )
             shard = _note(shard, "expired", task.token, (after.revision, task.id), context)
         shard = schedule_successor(shard, task.successor, context)

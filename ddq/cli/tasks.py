@@ -254,16 +254,17 @@ def _show(task: Task) -> None:
     headers = ", ".join(f"{key}={value}" for key, value in sorted(task.headers.items()))
     attempts = str(task.attempt)
     schedule = summarize(task.payload or b"").schedule
-    # The stored policy of a series has no limit, since its worker applies that.
-    if task.retry_policy is not None and not schedule:
-        attempts += f" of {attempts_text(task.retry_policy.max_attempts)}"
+    limit = task.retry_policy.max_attempts if task.retry_policy else None
+    # A worker applies the limit of a series, and may allow more attempts than the stored limit.
+    if limit and task.attempt <= limit and not schedule:
+        attempts += f" of {attempts_text(limit)}"
     error, *traceback = task.last_error.splitlines() or [""]
     pairs = [
         ("task", f"{task.topic}/{task.id}"),
         ("state", task.state.name),
         ("attempt", attempts + (f", run {task.run}" if task.run > 1 else "")),
         ("snoozes", task.snoozes or ""),
-        ("snooze reason", task.snooze_reason),
+        ("snooze reason", "" if task.state is TaskState.LEASED else task.snooze_reason),
         ("schedule", schedule),
         ("next run" if schedule and task.state in _WAITING else "due", when(task.due_time)),
         ("deadline", when(task.deadline)),

@@ -140,8 +140,8 @@ def has_expired(task: Task) -> bool:
 
 def latest_note(task: Task) -> str:
     """Return the headline of the snooze reason or of the last error, whichever is newer."""
-    # A lease clears the snooze reason, so only an expiry can come after it.
-    snoozed = task.snooze_reason and task.state is not TaskState.DEAD
+    # A failed attempt clears the snooze reason, so a waiting task has no newer error.
+    snoozed = task.snooze_reason and task.state in {TaskState.SCHEDULED, TaskState.READY}
     return headline(f"snoozed: {task.snooze_reason}" if snoozed else task.last_error)
 
 

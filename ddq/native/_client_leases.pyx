@@ -137,7 +137,7 @@ def leases_of_reply(reply):
     cdef bint has_store_time = False, failed = False
     cdef list leases = []
     cdef Unread unread
-    expire_time = remaining = receipt = max_run = topic_text = None
+    expire_time = remaining = receipt = max_run = topic_text = topic_attempts = has_topics = None
     while has_more(&message):
         tag = read_varint(&message)
         if tag != (1 << 3 | LENGTH):
@@ -203,6 +203,8 @@ def leases_of_reply(reply):
             remaining = read_field(common, "remaining")
             receipt = read_field(common, "receipt")
             max_run = read_field(common, "max_run")
+            topic_attempts = read_field(common, "topic_max_attempts")
+            has_topics = read_field(common, "has_topic_attempts")
             store_time = common.receipt.store_time
             has_store_time = common.receipt.HasField("store_time")
             store_us = store_time.seconds * US_PER_S + store_time.nanos // NANOS_PER_US
@@ -223,6 +225,8 @@ def leases_of_reply(reply):
         PyObject_GenericSetAttr(made, "remaining", remaining)
         PyObject_GenericSetAttr(made, "receipt", receipt)
         PyObject_GenericSetAttr(made, "max_run", max_run)
+        PyObject_GenericSetAttr(made, "topic_max_attempts", topic_attempts)
+        PyObject_GenericSetAttr(made, "has_topic_attempts", has_topics)
         PyObject_GenericSetAttr(made, "_read", unread)
         leases.append(made)
         failed = failed or lease.failed or task.failed

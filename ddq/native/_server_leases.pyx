@@ -29,6 +29,7 @@ from ddq.native.protobuf cimport (
 from ddq.config import LIMITS
 from ddq.server.services import encode as wire
 from ddq.server.status import to_status
+from ddq.store.schema.options import REPEATS_TOPIC
 from ddq.store.schema.types import Settlement
 from ddq.task import ResultStatus
 from ddq.task_options import OPTIONS, Kind
@@ -140,10 +141,11 @@ def settled_results(outcomes):
 def leased_tasks(leases):
     cdef list tasks = []
     cdef bytes topic_field = b"", receipt_field = b"", policy_field = b""
+    cdef uint64_t attempts = 0
     last_topic = last_receipt = last_policy = None
     for lease in leases:
         # A named tuple is not taken apart as fast as a tuple.
-        task, token, expiry_ms, receipt, max_run_ms, is_limited = <tuple>lease
+        task, token, expiry_ms, receipt, max_run_ms, is_limited, topic_attempts = <tuple>lease
         if task[0] is not last_topic:
             last_topic = task[0]
             topic_field = field(1, last_topic.encode())
@@ -152,13 +154,14 @@ def leased_tasks(leases):
             receipt_field = field(5, wire.receipt(receipt).SerializeToString())
         if task[15] is not last_policy:
             last_policy = task[15]
-            policy_field = b""
+            policy_field, attempts = b"", 0
             if last_policy is not None:
+                attempts = last_policy.max_attempts
                 policy_field = field(15, wire.retry_policy(last_policy).SerializeToString())
         try:
             data = leased_task(
                 task, token, expiry_ms, receipt.store_ms, max_run_ms, is_limited,
-                topic_field, receipt_field, policy_field,
+                topic_attempts, attempts, topic_field, receipt_field, policy_field,
             )
         except OverflowError:  # a time of a damaged record
             data = None
@@ -209,6 +212,7 @@ cdef bytes option_fields(bytes block):
 
 cdef bytes leased_task(
     task, bytes token, int64_t expiry_ms, int64_t store_ms, int64_t max_run_ms, bint is_limited,
+    uint64_t topic_attempts, uint64_t attempts,
     bytes topic_field, bytes receipt_field, bytes policy_field,
 ):
     (
@@ -261,10 +265,12 @@ cdef bytes leased_task(
     at = put_moment(at, 3, expiry_ms)
     at = put_moment(at, 4, expiry_ms - store_ms if expiry_ms > store_ms else 0)
     cdef Py_ssize_t lease_size = at - lease
-    cdef uint8_t bound[32]
+    cdef uint8_t bound[48]
     at = put_moment(bound, 6, max_run_ms) if max_run_ms else bound
     # Written also if it is false.
     at = write_varint(write_tag(at, 7, VARINT), is_limited)
+    at = put_number(at, 8, topic_attempts)
+    at = put_number(at, 9, 0 < topic_attempts == attempts and not (block and block.startswith(REPEATS_TOPIC)))
     cdef Py_ssize_t bound_size = at - bound
 
     cdef Py_ssize_t task_size = (

@@ -7,7 +7,7 @@ Each function has the name, the arguments and the result of a Python function, w
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t
 
-from ddq.store.schema.options import NUMBER_BYTES
+from ddq.store.schema.options import NUMBER_BYTES, REPEATS_TOPIC
 from ddq.store.schema.records import DIGEST_BYTES, pack_headers
 from ddq.store.schema.types import Enqueued
 from ddq.task import NO_OVERRIDES, STATES, NewTask, Outcome
@@ -26,12 +26,13 @@ cdef enum:
     # The fields of a NewTask that have no default.
     REQUIRED_COUNT = 6
     OPTIONS_AT = 9
+    POLICY_BYTES = 28
 
 
 def task_arguments(tasks, any_task, pack_overrides=None):
     cdef list args = []
     cdef tuple fields
-    policy = last_overrides = None
+    policy = internal = last_overrides = None
     for task in tasks:
         fields = <tuple>task
         id, payload, headers, schedule, overrides, digest = (
@@ -45,6 +46,8 @@ def task_arguments(tasks, any_task, pack_overrides=None):
         if has_terms:
             if overrides is not last_overrides:
                 policy, last_overrides = pack_overrides(overrides), overrides
+                policy, internal = policy[:POLICY_BYTES], policy[POLICY_BYTES:]
+            options = internal + options
             packed = pack_headers(headers) if headers else b""
             sizes = len(packed).to_bytes(4, "big") + len(options).to_bytes(2, "big")
             terms = policy + sizes + options + b"fail  0 " + digest[DIGEST_BYTES:]
@@ -103,6 +106,8 @@ cdef list options_of(bytes block):
     cdef const uint8_t* end = at + len(block)
     cdef Py_ssize_t size
     cdef list values = []
+    if block.startswith(REPEATS_TOPIC):
+        at += <Py_ssize_t>len(REPEATS_TOPIC)
     for tag, width, maximum in OPTION_ROWS:
         value, is_name = None, width is None
         if end - at >= 3 and at[0] == tag:

@@ -56,7 +56,7 @@ cdef object text_of(bytes packed):
 
 
 def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
-    max_run_ms, is_limited = of_topic
+    max_run_ms, is_limited, topic_attempts = of_topic
     cdef list leases = []
     cdef bytes packed, record, state, options, packed_policy, last_policy = None
     cdef const uint8_t* at
@@ -151,22 +151,25 @@ def leases_of_rows(rows, topic, bytes policies, receipt, of_topic, any_lease):
             is_marked,
             0 if first_due_ms == number(at + 30, 8) else first_due_ms,
         ))
-        leases.append(new(Leased, (task, token, expiry_ms, receipt, max_run_ms, is_limited)))
+        leases.append(new(Leased, (
+            task, token, expiry_ms, receipt, max_run_ms, is_limited, topic_attempts
+        )))
     return leases
 
 
 def reply_bytes(leases):
     cdef int64_t contents = 0, envelopes = 0, payload_size
-    cdef Py_ssize_t id_size, error_size
+    cdef Py_ssize_t id_size, error_size, reason_size
     cdef int64_t envelope = ENVELOPE_BYTES
     for lease in leases:
         task = (<tuple>lease)[0]
         PyUnicode_AsUTF8AndSize((<tuple>task)[1], &id_size)
         PyUnicode_AsUTF8AndSize((<tuple>task)[10], &error_size)
+        PyUnicode_AsUTF8AndSize((<tuple>task)[20], &reason_size)
         payload_size = (<tuple>task)[17]
         headers = (<tuple>task)[14]
         contents += payload_size + (len(pack_headers(headers)) if headers else 0)
-        envelopes += envelope + id_size + error_size + len(<bytes>(<tuple>task)[18])
+        envelopes += envelope + id_size + error_size + reason_size + len(<bytes>(<tuple>task)[18])
     return contents, envelopes
 
 

@@ -339,19 +339,24 @@ def options(problems: Problems, spec: task_pb2.TaskSpec) -> dict[Option, int | s
     return values
 
 
+def max_attempts(problems: Problems, attempts: int) -> int:
+    """Validate the max_attempts of a retry policy or a nack."""
+    if attempts != UNLIMITED_ATTEMPTS and not 1 <= attempts <= LIMITS.max_attempts_max_count:
+        problems.add(
+            "max_attempts",
+            f"is {attempts}; give 1 to {LIMITS.max_attempts_max_count}, or "
+            f"{UNLIMITED_ATTEMPTS} for unlimited",
+        )
+    return attempts
+
+
 def retry_policy(problems: Problems, message: task_pb2.RetryPolicy) -> RetryOverrides:
     """The values that a retry policy sets."""
     if not message.ByteSize():
         return NO_OVERRIDES
     attempts = initial_ms = longest_ms = multiplier = jitter = None
     if message.HasField("max_attempts"):
-        attempts = message.max_attempts
-        if attempts != UNLIMITED_ATTEMPTS and not 1 <= attempts <= LIMITS.max_attempts_max_count:
-            problems.add(
-                "max_attempts",
-                f"is {attempts}; give 1 to {LIMITS.max_attempts_max_count}, or "
-                f"{UNLIMITED_ATTEMPTS} for unlimited",
-            )
+        attempts = max_attempts(problems, message.max_attempts)
     if message.HasField("initial_backoff"):
         initial_ms = duration_ms(
             problems,

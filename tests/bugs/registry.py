@@ -637,9 +637,9 @@ BUGS: tuple[Bug, ...] = (
         "off by one",
         (
             (
-                "prelude/transitions",
-                "if dead or t.attempt >= policy.max_attempts then",
-                "if dead or t.attempt > policy.max_attempts then",
+                "reap",
+                "t.attempt >= policy_of(t).max_attempts",
+                "t.attempt > policy_of(t).max_attempts",
             ),
         ),
     ),
@@ -650,11 +650,8 @@ BUGS: tuple[Bug, ...] = (
         (
             (
                 "nack",
-                "or t.attempt >= policy_of(t).max_attempts",
-                (
-                    "or t.attempt >= policy_of(t).max_attempts "
-                    "or policy_of(t).max_attempts == 4294967295"
-                ),
+                "or t.attempt >= max_attempts",
+                "or t.attempt >= max_attempts or max_attempts == 4294967295",
             ),
         ),
         searches=(Search.STEPS,),
@@ -1022,6 +1019,22 @@ BUGS: tuple[Bug, ...] = (
         "enqueue",
         "deadline_of(extra.options, asked_ms, due_ms)",
         "deadline_of(extra.options, now, now)",
+    ),
+    _in_script(
+        "a nack can only lower the limit of attempts",
+        _set("G8", "G10"),
+        "the stored limit is checked a second time",
+        "prelude/transitions",
+        "  if dead then",
+        "  if dead or t.attempt >= policy_of(t).max_attempts then",
+    ),
+    _in_script(
+        "a failed attempt keeps the snooze reason",
+        _set("G10"),
+        "a later worker takes an old wait for the current one, and gives up",
+        "prelude/transitions",
+        "  t.snooze_reason = ''\n",
+        "",
     ),
     _in_script(
         "a retry loses the deadline",

@@ -100,6 +100,20 @@ def test_the_rules_judge_marks_functions_and_occurrences(start_machine, monkeypa
         _run_rules_of_calls(start_machine(QueueMachine))
 
 
+@pytest.mark.parametrize(
+    "name",
+    ["a nack can only lower the limit of attempts", "a failed attempt keeps the snooze reason"],
+)
+def test_the_rules_judge_limits_of_nacks_and_snooze_reasons(start_machine, monkeypatch, name):
+    bug = next(bug for bug in BUGS if bug.name == name)
+    monkeypatch.setattr(QueueMachine, "replace", texts_of(bug))
+    machine = start_machine(QueueMachine)
+    promises = f"^({'|'.join(bug.breaks)}) "
+    with pytest.raises(DisagreementError, match=promises):  # noqa: PT012 - either rule may find it
+        machine.fail_by_another_limit("a", 1, 2, is_last_lost=False)
+        machine.lease_after_a_snooze("b", ops.Policy(), ops.Nack)
+
+
 def test_the_rules_judge_first_due_times(start_machine):
     bug = next(bug for bug in BUGS if bug.name == "the first due time is not reported")
     with bug.patch(), pytest.raises(DisagreementError, match=r"^G13 "):

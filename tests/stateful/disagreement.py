@@ -186,6 +186,7 @@ def _task_promise(want: Any, have: Any) -> str:
         ("attempt", "G10 retry bound"),
         ("run", "G10 retry bound"),
         ("snoozes", "G10 retry bound"),
+        ("snooze_reason", "G10 retry bound"),
         ("created_ms", "G6 bounded lateness"),
         ("state", {
             ops.State.CANCELLED: "G4 cancel is final",

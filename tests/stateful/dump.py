@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 import uuid
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import redis
@@ -176,6 +177,7 @@ def _read_task(task_id: bytes, keys: dict[str, Any]) -> Task:
         incarnation, created_ms, first_due_ms, policy, content = _read_payload(
             record, keys["control"].get(b"policies", b"")
         )
+        policy = replace(policy, repeats_topic=options.pop("repeats_topic", False))
         options["first_due_ms"] = first_due_ms
         if state_record is None:
             score = keys["tasks"].get(task_id)
@@ -238,6 +240,7 @@ def _read_successor(task_id: bytes, keys: dict[str, Any]) -> Successor:
     revision, since_ms, due_ms, policy, content = _read_payload(
         record, keys["control"].get(b"policies", b"")
     )
+    policy = replace(policy, repeats_topic=options.get("repeats_topic", False))
     op = Enqueue(
         task_id.decode(), content, policy=policy,
         expire_after_ms=options.get("expire_after_ms", 0), key=options.get("key", ""),
@@ -256,7 +259,9 @@ def _without_options(record: bytes) -> tuple[bytes, dict[str, Any]]:
     while at < end:
         tag, length = struct.unpack_from(">BH", record, at)
         value, at = record[at + 3 : at + 3 + length], at + 3 + length
-        if tag == 1:
+        if tag == 0:
+            options["repeats_topic"] = True
+        elif tag == 1:
             options["expire_after_ms"] = int.from_bytes(value, "big")
         elif tag == 3:
             options["key_limit"] = int.from_bytes(value, "big")

@@ -39,7 +39,7 @@ ALL_IDS = ("a", "b", "c", UUID)
 IDS = st.sampled_from(ALL_IDS)
 CONTENTS = st.sampled_from([b"one", b"two", b"three-and-longer"])
 REQUEST_IDS = st.sampled_from(["", "r1", "r2", "keep:r3"])
-POLICIES = st.builds(
+POLICIES = st.just(ops.Policy(repeats_topic=True)) | st.builds(
     ops.Policy,
     max_attempts=st.sampled_from([1, 2, 3, UNLIMITED_ATTEMPTS]),
     initial_backoff_ms=st.sampled_from([0, 10, 700]),
@@ -177,8 +177,18 @@ class QueueMachine(RuleBasedStateMachine):
             raise DisagreementError(
                 f"{promise_of_answer(operations[0], expected)}: {request}: {error!r}"
             ) from error
+        self._check_told()
         event(f"{type(operations[0]).__name__}: {label_of(response)}")
         return response
+
+    def _check_told(self) -> None:
+        """Compare what the latest leases told their worker with the specification."""
+        told, self.real.told = self.real.told, {}
+        limit = _POLICY.max_attempts
+        for task in self.spec.tasks.values():
+            expected = (limit, task.policy.has_topic_attempts(limit), task.snooze_reason)
+            if (said := told.get(task.token, expected)) != expected:
+                raise DisagreementError(f"G10 retry bound: {task.id} has {said}, not {expected}")
 
     @invariant()
     def same_state(self) -> None:
@@ -399,9 +409,10 @@ class QueueMachine(RuleBasedStateMachine):
         random=RANDOMS,
     )  # fmt: skip
     def nack(self, data: st.DataObject, delay_ms: int | None, dead: bool, random: float) -> None:
+        limits = st.sampled_from([None, None, 1, 3, UNLIMITED_ATTEMPTS])
         self.ask(
             *(
-                ops.Nack(*lease, delay_ms, dead, "went wrong", random)
+                ops.Nack(*lease, delay_ms, dead, "went wrong", random, data.draw(limits))
                 for lease in self._leases(data, most=2)
             )
         )
@@ -489,6 +500,48 @@ class QueueMachine(RuleBasedStateMachine):
             self.now_ms += 1
             self.ask(how(*lease))
             self.same_state()
+
+    @rule(
+        task_id=IDS, stored=st.sampled_from([1, 3]), limit=st.sampled_from([2, 4]),
+        is_last_lost=st.booleans(),
+    )  # fmt: skip
+    def fail_by_another_limit(
+        self, task_id: str, stored: int, limit: int, is_last_lost: bool
+    ) -> None:
+        """Each nack names a limit, and is repeated without it. The third lease may expire."""
+        self._renew(task_id, policy=ops.Policy(stored, 0))
+        for attempt in range(1, limit + 1):
+            self.retrieve_some(4, 40)
+            lease = self._lease_of(task_id)
+            if is_last_lost and attempt == 3:
+                self.lapse(40)
+            self.ask(ops.Nack(*lease, max_attempts=limit))
+            self.ask(ops.Nack(*lease))
+            self.same_state()
+            self._promote()
+
+    @rule(
+        task_id=IDS, policy=POLICIES,
+        how=st.sampled_from([ops.Ack, ops.RunAgain, ops.Nack, ops.Release, ops.Snooze, None]),
+    )  # fmt: skip
+    def lease_after_a_snooze(self, task_id: str, policy: ops.Policy, how: Any) -> None:
+        """A snoozed task is leased and extended, and the Retrieve repeated. Then the lease ends."""
+        self._renew(task_id, policy=policy)
+        self.retrieve_some(4, 40)
+        self.ask(ops.Snooze(*self._lease_of(task_id), 1, reason="busy"))
+        self.now_ms += 1
+        self._promote()
+        request_id = self._request_id("new")
+        self.retrieve_some(4, 40, request_id)
+        lease = self._lease_of(task_id)
+        self.ask(ops.Extend(*lease, 40))
+        self.retrieve_some(4, 40, request_id)
+        if how:
+            self.ask(how(*lease))
+        else:
+            self.lapse(40)
+        self.same_state()
+        self.deliver_again(40)
 
     @rule(task_id=IDS)
     def die(self, task_id: str) -> None:

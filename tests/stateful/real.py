@@ -144,6 +144,8 @@ class RealShard:
             entropy=self.entropy,
         )
         self.last_survey: Any = None
+        self.told: dict[bytes, tuple[int, bool, str]] = {}
+        """By token: a lease's topic_max_attempts, has_topic_attempts and snooze reason."""
         self.id = ShardId(TOPIC, 0)
         self.topic: Topic = self.wait(self._create())
 
@@ -240,6 +242,11 @@ def _schedule(when: ops.When) -> Schedule:
     return Schedule(when.value_ms, when.absolute)
 
 
+def stated_attempts(policy: ops.Policy) -> int | None:
+    """Return the max_attempts that a producer sends to a topic with the default settings."""
+    return None if policy.has_topic_attempts(ops.Policy().max_attempts) else policy.max_attempts
+
+
 def new_task(op: ops.Enqueue) -> NewTask:
     """A task for JobStore: its content gives the headers, the payload and the digest."""
     policy = op.policy
@@ -250,7 +257,7 @@ def new_task(op: ops.Enqueue) -> NewTask:
         headers=HEADERS if op.content.startswith(HEADERS_MARK) else {},
         schedule=_schedule(op.when),
         retry_policy=RetryOverrides(
-            policy.max_attempts,
+            stated_attempts(policy),
             policy.initial_backoff_ms,
             policy.max_backoff_ms,
             policy.multiplier_milli / 1000,
@@ -294,6 +301,10 @@ async def _retrieve(real: RealShard, items: Sequence[ops.Retrieve], call: Call) 
         extra_tasks=op.extra_tasks,
     )
     leases, repeated, ready, _ = reply
+    real.told = {
+        each.token: (each.topic_max_attempts, each.has_topic_attempts, each.task.snooze_reason)
+        for each in leases
+    }
     status = "LAST_ATTEMPT" if isinstance(reply, job_values.PrefetchRefused) else "LEASED"
     granted = tuple((lease.task.id, lease.token, lease.expiry_ms) for lease in leases)
     at_ms = leases[0].receipt.store_ms if leases else 0
@@ -372,7 +383,9 @@ async def _extend(real: RealShard, items: Sequence[ops.Extend], call: Call) -> H
 async def _nack(real: RealShard, items: Sequence[ops.Nack], call: Call) -> Handled:
     real.entropy.numbers = deque(item.random for item in items)
     rejections = [
-        job_values.NackItem(item.id, item.token, item.delay_ms, item.dead, item.error)
+        job_values.NackItem(
+            item.id, item.token, item.delay_ms, item.dead, item.error, item.max_attempts
+        )
         for item in items
     ]
     outcomes = await real.store.jobs.nack(TOPIC, rejections, call)

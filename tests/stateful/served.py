@@ -23,7 +23,15 @@ from ddq.store.schema.records import content_digest
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.v1 import delay_queue_service_pb2_grpc, task_pb2
 from models import operations as ops
-from tests.stateful.real import TOPIC, Handled, RealShard, acked, refusal, result_view
+from tests.stateful.real import (
+    TOPIC,
+    Handled,
+    RealShard,
+    acked,
+    refusal,
+    result_view,
+    stated_attempts,
+)
 
 _CONFLICTS = {
     "fail": pb.ON_CONFLICT_FAIL,
@@ -149,7 +157,7 @@ def task_spec(op: ops.Enqueue) -> task_pb2.TaskSpec:
         id=op.id,
         payload=op.content,
         retry_policy=task_pb2.RetryPolicy(
-            max_attempts=policy.max_attempts,
+            max_attempts=stated_attempts(policy),
             multiplier=policy.multiplier_milli / 1000,
             jitter=policy.jitter_milli / 1000,
         ),
@@ -225,6 +233,14 @@ async def _retrieve(
     real.entropy.tokens.clear()
     if isinstance(reply, status_pb2.Status):
         raise _RefusedError(_reason(reply))
+    real.told = {
+        each.lease_token: (
+            each.topic_max_attempts,
+            each.has_topic_attempts,
+            each.task.snooze_reason,
+        )
+        for each in reply.tasks
+    }
     granted = tuple(
         (lease.task.id, lease.lease_token, lease.lease_expire_time.ToMilliseconds())
         for lease in reply.tasks
@@ -259,7 +275,7 @@ def _ack_fields(real: ServedShard, op: ops.Ack) -> dict[str, Any]:
 
 
 def _verdict(op: ops.Nack) -> pb.NackVerdict:
-    verdict = pb.NackVerdict(error=op.error, dead_letter=op.dead)
+    verdict = pb.NackVerdict(error=op.error, dead_letter=op.dead, max_attempts=op.max_attempts)
     if op.delay_ms is not None and not op.dead:
         verdict.delay.FromMilliseconds(op.delay_ms)
     return verdict

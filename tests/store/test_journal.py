@@ -131,7 +131,7 @@ async def test_every_script_moves_the_sequence(queue: Queue) -> None:
         "migrate": [b"", 10],
         "ack": ["unknown", b"x"],
         "run_again": ["unknown", b"x", "delay", 0, ""],
-        "nack": ["unknown", b"x", -1, 0, "", "0.5"],
+        "nack": ["unknown", b"x", -1, 0, "", "0.5", ""],
         "release": ["unknown", b"x"],
         "snooze": [1, "unknown", b"x", 1, ""],
         "cancel_by_key": ["r", "key", 0, 10],

@@ -140,7 +140,7 @@ def test_arguments_of_a_script_are_made_alike(given_tasks: list[NewTask]) -> Non
         "task_arguments",
         given_tasks + [t._replace(digest=t.digest + b"2" * 16) for t in given_tasks if t.options],
         lambda task: codec._full_task_arguments(task, policy),
-        lambda overrides: codec._packed_policy(overrides, policy),
+        lambda overrides: b"".join(codec._policy_and_option(overrides, policy)),
     )
 
 

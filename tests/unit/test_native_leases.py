@@ -21,7 +21,7 @@ from ddq.native import TWINS
 from ddq.server.services import decode, encode
 from ddq.store.schema import codec
 from ddq.store.schema.keys import pack_id, unpack_id
-from ddq.store.schema.options import pack_options
+from ddq.store.schema.options import REPEATS_TOPIC, pack_options
 from ddq.store.schema.records import lease_token, pack_headers, pack_policy, unpack_task
 from ddq.store.schema.types import Changed, Leased, Settlement
 from ddq.task import Outcome, RetryPolicy, Task, TaskState
@@ -118,7 +118,7 @@ class Draw(random.Random):
             retry_policy=self.choice([*POLICIES, None]),
             payload=self.randbytes(self.choice([0, 1, 200])),
             payload_size_bytes=self.number(),
-            options=self.options(),
+            options=self.choice([b"", REPEATS_TOPIC]) + self.options(),
             deadline_ms=self.moment(),
             snooze_reason=self.choice(["", "", "", "why"]),
             has_successor=self.random() < 0.1,
@@ -136,6 +136,7 @@ class Draw(random.Random):
                 self.choice([receipt, *GIVEN]),
                 self.choice([0, 300_000]),
                 self.choice([False, True]),
+                self.choice([0, UINT32, *(policy.max_attempts for policy in POLICIES)]),
             )
             for _ in range(self.randint(0, 4))
         ]
@@ -167,15 +168,16 @@ def any_lease(row: Any) -> Leased | None:
     more = {"lease_expiry_ms": expiry_ms, "policies": PACKED_POLICIES}
     try:
         task = unpack_task("mail", unpack_id(raw_id), payload, state, **more)
-        return Leased(task, lease_token(state), expiry_ms, GIVEN[0], 7, True)
+        return Leased(task, lease_token(state), expiry_ms, GIVEN[0], 7, True, 5)
     except StoreMalformed:
         return None
 
 
-SHARD = ("mail", PACKED_POLICIES, GIVEN[0], (7, True))
+SHARD = ("mail", PACKED_POLICIES, GIVEN[0], (7, True, 5))
 OPTIONS = pack_options({EXPIRE_AFTER: 1_500, KEY: "ключ", KEY_LIMIT: 300})
 RECORDS = [
     with_options(POLICIES[1], OPTIONS, pack_headers({"a": "1", "b": ""}), 9) + b"payload",
+    with_options(POLICIES[1], REPEATS_TOPIC + OPTIONS, b"", 9) + b"payload",
     bytes([128 + 63, *range(32)]) + pack_policy(POLICIES[1]) + b"payload",
 ]
 STATE = struct.pack(">BBQQIIIQQBB16s5xIQ", 2, 3, 1, 2, 3, 4, 5, 6, 7, 0, 16, b"t" * 16, 0, 1_506)

@@ -184,15 +184,19 @@ def nack_item(problems: Problems, item: Any) -> NackItem:
     """Decode a nack."""
     settled = settlement(problems, item)
     verdict: pb.NackVerdict = item.verdict
-    delay_ms = None
+    delay_ms = attempts = None
     with problems.within("verdict"):
+        if verdict.HasField("max_attempts"):
+            attempts = check.max_attempts(problems, verdict.max_attempts)
         if verdict.HasField("delay"):
             delay_ms = check.duration_ms(
                 problems, verdict.delay, "delay", least_ms=0, most_ms=LIMITS.delay_max_ms
             )
             if verdict.dead_letter:
                 problems.add("delay", "cannot be used with dead_letter; leave one of them out")
-    return NackItem(settled.id, settled.token, delay_ms, verdict.dead_letter, verdict.error)
+    return NackItem(
+        settled.id, settled.token, delay_ms, verdict.dead_letter, verdict.error, attempts
+    )
 
 
 def snooze_item(problems: Problems, item: pb.SnoozeRequest | pb.BatchSnoozeItem) -> SnoozeItem:

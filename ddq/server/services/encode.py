@@ -188,6 +188,9 @@ def put_leased_tasks(
         if lease.max_run_ms:
             put_duration(leased.max_run, lease.max_run_ms)
         leased.has_delivery_limits = lease.is_limited
+        if lease.topic_max_attempts:
+            leased.topic_max_attempts = lease.topic_max_attempts
+            leased.has_topic_attempts = lease.has_topic_attempts
 
 
 def topic_settings(value: TopicSettings) -> topic_pb2.TopicSettings:

@@ -1,13 +1,14 @@
 -- nack: records failed attempts, and schedules each task for a retry or dead-letters it (LEASED -> SCHEDULED or
 -- DEAD). A marked task is cancelled instead.
 -- flags: allow-oom
--- argv: 6 per task:
+-- argv: 7 per task:
 -- argv:   id              the task's id
 -- argv:   token           the lease token
 -- argv:   delay_ms        delay before the retry; -1 for the retry policy's backoff
 -- argv:   dead            '1' to dead-letter the task even if it has attempts left
 -- argv:   error           text to store as the task's last error
 -- argv:   random          a random number in [0, 1) for the backoff's jitter
+-- argv:   max_attempts    replaces the retry policy's for this nack; '' for the policy's
 -- returns: {status, state, revision, due_ms} per task; if there are fewer results than tasks, send the rest
 -- returns:   again
 -- returns:   OK           the failure is recorded, by this call or an earlier nack with this token
@@ -19,13 +20,14 @@ if refusal then return refusal end
 
 local head_ms = first_score(K.tasks)
 local earliest_ms
-local results = each_item(ARGS + 1, 6, function(id, at)
+local results = each_item(ARGS + 1, 7, function(id, at)
   local t = load(id)
   local token, delay_ms = ARGV[at + 1], tonumber(ARGV[at + 2])
   if not t then
     return settled_or('nack', id, token, unreadable(t), 0, 0, 0)
   elseif t.state == LEASED and t.token == token then
-    local dead = ARGV[at + 3] == '1' or t.attempt >= policy_of(t).max_attempts
+    local max_attempts = tonumber(ARGV[at + 6]) or policy_of(t).max_attempts
+    local dead = ARGV[at + 3] == '1' or t.attempt >= max_attempts
     local is_followed = t.verdict == FOLLOWED
     t.settled_token, t.verdict, t.token = token, dead and DEAD_LETTERED or RETRIED, ''
     t.last_error = ARGV[at + 4]

@@ -38,7 +38,7 @@ for i, id in ipairs(expired) do
   elseif t then
     local token = t.token
     t.last_error = 'the lease of attempt ' .. t.attempt .. ' expired'
-    end_attempt('expire', t, -1, false, tonumber(ARGV[randoms + i]))
+    end_attempt('expire', t, -1, t.attempt >= policy_of(t).max_attempts, tonumber(ARGV[randoms + i]))
     -- Keep a record of the expired lease. After an outage a server may still report that it never sent the
     -- lease to a worker, and withdraw.lua then needs the record to refund the attempt.
     if #token == 16 then

@@ -17,6 +17,7 @@ local head_ms = first_score(K.tasks)
 local result, problem = each_dead('redrive', 'redriven', function(t)
   t.run, t.attempt, t.snoozes, t.due_ms = t.run + 1, 0, 0, now
   t.token, t.settled_token, t.verdict = '', '', NONE
+  t.snooze_reason = ''
   t.deadline_ms = deadline_of(t.options, now, now)
   transition('redrive', t, SCHEDULED, now)
 end)

@@ -8,6 +8,7 @@ from typing import Any
 
 from ddq.native import compiled
 from ddq.store.schema.keys import pack_id, pack_ids
+from ddq.store.schema.options import REPEATS_TOPIC
 from ddq.store.schema.records import (
     DIGEST_BYTES,
     pack_functions,
@@ -64,7 +65,7 @@ def arguments(tasks: Sequence[NewTask], of_topic: RetryPolicy) -> Args:
         *task_arguments(
             tasks,
             lambda task: _full_task_arguments(task, of_topic),
-            lambda overrides: _packed_policy(overrides, of_topic),
+            lambda overrides: b"".join(_policy_and_option(overrides, of_topic)),
         ),
     ]
 
@@ -85,8 +86,9 @@ def task_arguments(
     Args:
         any_task: the arguments for a task that is not plain: it has more than a payload and a
             schedule.
-        pack_overrides: packs a task's retry policy. Given this, the compiled function calls
-            ``any_task`` only for the conflict modes other than FAIL.
+        pack_overrides: packs a task's retry policy, followed by its internal option if it has one.
+            Given this, the compiled function calls ``any_task`` only for the conflict modes other
+            than FAIL.
     """
     del pack_overrides
     args: Args = []
@@ -109,17 +111,20 @@ def _when(schedule: Schedule) -> str | int:
 
 
 @lru_cache(maxsize=256)
-def _packed_policy(overrides: RetryOverrides, of_topic: RetryPolicy) -> bytes:
-    return pack_policy(overrides.over(of_topic))
+def _policy_and_option(overrides: RetryOverrides, of_topic: RetryPolicy) -> tuple[bytes, bytes]:
+    """Return a task's packed retry policy, and REPEATS_TOPIC or nothing."""
+    repeats_topic = overrides.max_attempts == of_topic.max_attempts
+    return pack_policy(overrides.over(of_topic)), REPEATS_TOPIC if repeats_topic else b""
 
 
 def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
-    head, content = pack_new_task(task, _packed_policy(task.retry_policy, of_topic))
+    policy, internal = _policy_and_option(task.retry_policy, of_topic)
+    head, content = pack_new_task(task, policy)
     mode = _CONFLICT_MODES[task.on_conflict]
     expected = "" if task.expected_revision is None else task.expected_revision
     # A task may have a second digest, which is compared and never stored.
     digest, old_digest = task.digest[:DIGEST_BYTES], task.digest[DIGEST_BYTES:]
-    options = len(task.options).to_bytes(2, "big") + task.options
+    options = len(internal + task.options).to_bytes(2, "big") + internal + task.options
     compares = task.on_conflict in {OnConflict.FAIL, OnConflict.RETURN_EXISTING}
     last = old_digest if compares else pack_functions(task.expected_functions)
     extra = head + options + f"{mode} {expected} {task.debounce_limit_ms} ".encode() + last
@@ -154,7 +159,7 @@ def leases_of_rows(
     topic: str,
     policies: bytes,
     receipt: Receipt,
-    of_topic: tuple[int, bool],
+    of_topic: tuple[int, bool, int],
     any_lease: Callable[[Sequence[Any]], Leased | None],
 ) -> list[Leased | None]:
     """Return the leases that the script ``retrieve`` has returned; None where a record cannot be
@@ -163,7 +168,7 @@ def leases_of_rows(
     Args:
         rows: for each task: packed id, payload record, state record, ms at which the lease expires.
         policies: those of the shard; see records.py.
-        of_topic: the last two fields of Leased.
+        of_topic: the last three fields of Leased.
         any_lease: reads any of them. The compiled function asks it for those alone that have failed
             before, were snoozed or have a wide record, and needs the other arguments for the rest.
     """

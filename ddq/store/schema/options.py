@@ -15,6 +15,11 @@ Values = Mapping[Option, int | str]
 
 NUMBER_BYTES = {Kind.DURATION: 8, Kind.COUNT: 2}
 
+REPEATS_TOPIC = b"\0\0\0"
+"""An internal option, with the tag 0 and no value, that begins the block of a task which stated the
+same max_attempts as its topic had. The retry policy alone cannot tell that task from one that
+stated none. The store adds this option after the digest is computed, and no reply shows it."""
+
 _HEAD = struct.Struct(">BH")
 _BY_TAG = {option.tag: option for option in OPTIONS}
 

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from ddq.config import KIB
+from ddq.store.schema.options import REPEATS_TOPIC
 from ddq.store.schema.records import pack_headers
 from ddq.task import DropCause, Receipt, ResultStatus, Schedule, Task, TaskState, Topic
 
@@ -41,6 +42,7 @@ class Leased(NamedTuple):
     Attributes:
         max_run_ms: 0 means no limit.
         is_limited: whether the topic has a rate or concurrency limit.
+        topic_max_attempts: 0 if it is not known.
     """
 
     task: Task
@@ -49,6 +51,14 @@ class Leased(NamedTuple):
     receipt: Receipt
     max_run_ms: int = 0
     is_limited: bool = False
+    topic_max_attempts: int = 0
+
+    @property
+    def has_topic_attempts(self) -> bool:
+        """Return whether the task stated no max_attempts, and so took the topic's."""
+        policy = self.task.retry_policy
+        is_equal = policy is not None and 0 < self.topic_max_attempts == policy.max_attempts
+        return is_equal and not self.task.options.startswith(REPEATS_TOPIC)
 
 
 @dataclass(eq=False, slots=True)
@@ -91,13 +101,14 @@ class Extension:
 
 @dataclass(frozen=True, slots=True)
 class NackItem:
-    """A nack; ``delay_ms`` None means by the retry policy."""
+    """A nack; None for ``delay_ms`` or ``max_attempts`` means by the retry policy."""
 
     id: str
     token: bytes
     delay_ms: int | None = None
     dead: bool = False
     error: str = ""
+    max_attempts: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,9 +226,8 @@ def content_bytes(lease: Leased) -> int:
 def envelope_bytes(lease: Leased) -> int:
     """Return the maximum size of a lease in a reply, without payload and headers."""
     task = lease.task
-    return (
-        ENVELOPE_BYTES + len(task.id.encode()) + len(task.last_error.encode()) + len(task.options)
-    )
+    texts = task.id + task.last_error + task.snooze_reason
+    return ENVELOPE_BYTES + len(texts.encode()) + len(task.options)
 
 
 class Retrieved(NamedTuple):

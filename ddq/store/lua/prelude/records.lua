@@ -156,9 +156,8 @@ local function pack_state(t)
     #t.token, t.token, #t.settled_token, t.settled_token, #digest, digest,
     #t.request_id, t.request_id, #t.last_error, t.last_error)
   -- The snooze count, deadline and snooze reason are optional fields at the end of the record.
-  local reason = t.verdict == SNOOZED and t.snooze_reason or ''
-  if HELD[t.state] and (t.deadline_ms > 0 or reason ~= '') then
-    return record .. pack_bytes('>I4I8', t.snoozes, t.deadline_ms) .. reason
+  if HELD[t.state] and (t.deadline_ms > 0 or t.snooze_reason ~= '') then
+    return record .. pack_bytes('>I4I8', t.snoozes, t.deadline_ms) .. t.snooze_reason
   end
   if t.snoozes == 0 then return record end
   return record .. pack_bytes('>I4', t.snoozes)

@@ -241,7 +241,7 @@ local function examine(id, expected)
         id = id, state = expected, incarnation = incarnation, promotion = 0,
         attempt = 0, run = 1, due_ms = due_ms, verdict = NONE, token = '',
         settled_token = '', record = record, request_id = '', snoozes = 0,
-        last_error = 'the state record could not be read', options = '', deadline_ms = 0,
+        last_error = 'the state record could not be read', options = '', deadline_ms = 0, snooze_reason = '',
       }
       if has_options then t.deadline_ms, t.options = unpack_bytes('>I8I2c0', record, 78) end
       transition('set_aside', t, DEAD, now)
@@ -275,20 +275,19 @@ local function backoff_ms(policy, attempt, random)
   return math.ceil(base + base * policy.jitter_milli / 1000 * random)
 end
 
--- Records a failed attempt. Dead-letters the task if `dead` is set or no attempts are left. Otherwise schedules
--- a retry after `delay_ms`, or after the retry policy's backoff if `delay_ms` is negative. A marked task is
--- cancelled instead.
+-- Records a failed attempt. Dead-letters the task if `dead` is set. Otherwise schedules a retry after
+-- `delay_ms`, or after the retry policy's backoff if `delay_ms` is negative. A marked task is cancelled instead.
 local function end_attempt(op, t, delay_ms, dead, random)
-  local policy = policy_of(t)
+  t.snooze_reason = ''
   count_event('failed_attempts')
   if t.request_id == MARK then return end_as_cancelled(op, t) end
-  if dead or t.attempt >= policy.max_attempts then
+  if dead then
     t.token = ''
     transition(op, t, DEAD, now)
     count_event('dead_lettered')
     return
   end
-  if delay_ms < 0 then delay_ms = backoff_ms(policy, t.attempt, random) end
+  if delay_ms < 0 then delay_ms = backoff_ms(policy_of(t), t.attempt, random) end
   t.due_ms = now + delay_ms
   transition(op, t, SCHEDULED, t.due_ms)
 end
