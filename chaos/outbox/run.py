@@ -37,6 +37,7 @@ from chaos.outbox.evidence import (
 )
 from chaos.outbox.faults import Nemesis
 from chaos.outbox.observer import observing
+from chaos.outbox.worker_process import launch_worker
 from chaos.plan.plan import RunPlan
 from chaos.runner.topics import create_topic
 from chaos.systems.ddq.options import SystemOptions
@@ -94,6 +95,8 @@ async def run_outbox(
     nemesis = Nemesis(plan.seed, has_outbox, record, is_brief)
     names = [f"worker{n + 1}" for n in range(nemesis.worker_count)]
     workers = _processes(names, work, "working on", folder, env)
+    for worker in workers:
+        worker.launcher = launch_worker
     produce = [sys.executable, "-m", _SHOP]
     producers = _processes(["producer1", "producer2"], produce, "producing", folder, env)
     (folder / EVENTS_FILE).touch()

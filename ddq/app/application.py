@@ -27,7 +27,6 @@ from ddq.app.series import SUFFIX
 from ddq.app.transactions import Transactions, key_cancel
 from ddq.client import Access, Client, Enqueued, ItemResult, KeyCancelled, RetryPolicy
 from ddq.client.codec.arguments import check_spans, wrong_type
-from ddq.config import DEFAULT_ADDRESS
 from ddq.deferred.requests import Request
 from ddq.outbox import Outbox
 from ddq.outbox.background import relaying
@@ -353,7 +352,7 @@ class App:
         """Decorate a function that workers call as ``hook(job, exception)`` when an attempt fails.
 
         The failure is final if ``job.is_last_attempt`` is true or the exception is a DeadLetter.
-        A sync hook runs in a thread.
+        A sync hook runs in a thread, and an async hook in the event loop.
 
         Raises:
             ValueError: the app already has an error hook.
@@ -508,10 +507,7 @@ class App:
             return Connection.override
         with self._lock:
             if self._connection is None or self._connection.pid != os.getpid():
-                self._connection = Connection(
-                    self.address or os.environ.get("DDQ_ADDRESS") or DEFAULT_ADDRESS,
-                    self.access or Access.from_environment(),
-                )
+                self._connection = Connection(self.address, self.access)
             return self._connection
 
     def _key_request(self, key: str, revoke_lease: bool) -> Request:

@@ -12,6 +12,7 @@ from typing import Any, ClassVar, TypeVar
 
 from ddq.client import Access, Client, SyncClient
 from ddq.client.rpc.coalesce import note_call
+from ddq.config import DEFAULT_ADDRESS
 from ddq.spawning import start_soon
 from ddq.worker.bridge import call_in
 
@@ -33,13 +34,22 @@ class _Unsent(threading.local):
 unsent = _Unsent()
 
 
+def from_environment(address: str | None, access: Access | None) -> tuple[str, Access]:
+    """Return the address and access of an App that was created with these arguments."""
+    address = address or os.environ.get("DDQ_ADDRESS") or DEFAULT_ADDRESS
+    return address, access or Access.from_environment()
+
+
 class Connection:
     """A SyncClient that coroutines of any event loop can use too."""
 
     override: ClassVar["Connection | None"] = None
     """Set by ddq.testing, so that not even an App with a fixed address reaches a real queue."""
+    resolve: ClassVar[Callable[[str | None, Access | None], tuple[str, Access]]] = from_environment
+    """Completes an App's arguments. ``ddq work`` replaces it, for every App of its process."""
 
-    def __init__(self, address: str, access: Access) -> None:
+    def __init__(self, address: str | None, access: Access | None) -> None:
+        address, access = Connection.resolve(address, access)
         self.address = address
         self.pid = os.getpid()
         self.client = SyncClient(address, access=access)

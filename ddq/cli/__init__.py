@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
     """Runs ``ddq`` and returns its exit status; see ``ddq --help`` for what that means.
 
     Args:
-        parent: given in a child of ``ddq work --processes``.
+        parent: given in a child of ``ddq work``.
     """
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
@@ -57,7 +57,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding=output_encoding(), errors="backslashreplace")
     given = list(sys.argv[1:] if arguments is None else arguments)
-    behind_dashes: list[str] = []
+    behind_dashes: list[str] | None = None
     # `ddq work TOPIC -- COMMAND`: the parser would take the command for more topics.
     if given[:1] == ["work"] and "--" in given:
         at = given.index("--")

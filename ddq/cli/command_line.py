@@ -14,11 +14,12 @@ class CommandLine(NamedTuple):
     """The arguments of ``ddq`` as they were typed, before and behind ``--``.
 
     Attributes:
-        parent: set in a child of ``--processes``, which runs the command line of its parent.
+        behind_dashes: None without ``--``.
+        parent: set in a child of ``ddq work``, which runs the command line of its parent.
     """
 
     arguments: list[str]
-    behind_dashes: list[str]
+    behind_dashes: list[str] | None
     parent: ParentLink | None = None
 
 

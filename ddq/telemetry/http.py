@@ -84,24 +84,28 @@ async def served_metrics(
 @asynccontextmanager
 async def served_registry(
     listen: str,
-    registry: CollectorRegistry,
+    registry: CollectorRegistry | None,
     health: Reporting,
     protection: Protection | None = None,
 ) -> AsyncIterator[str]:
     """Serve a registry and the health over HTTP until the block ends; give the address.
+
+    Args:
+        registry: None serves only the health.
 
     Raises:
         StartupError: one cannot listen there.
     """
     host, port = split_address(listen)
     protection = protection or PLAIN
-    metrics = _guarded(make_wsgi_app(registry), protection.refusal)
+    metrics = _guarded(make_wsgi_app(registry) if registry else _not_found, protection.refusal)
     application = _application(metrics, health, asyncio.get_running_loop())
     try:
         server = _Server(host.strip("[]"), port, application, protection.context)
     except OSError as error:
+        purpose = "metrics" if registry else "health probes"
         raise StartupError(
-            f"cannot listen on {listen} for metrics: {error.strerror or error}; choose another "
+            f"cannot listen on {listen} for {purpose}: {error.strerror or error}; choose another "
             "address"
         ) from None
     thread = threading.Thread(target=server.serve_forever, name="ddq metrics", daemon=True)
@@ -185,6 +189,11 @@ class _Server(ThreadingMixIn, WSGIServer):
         with contextlib.suppress(OSError):
             self._context = known = self._make_context()
         return known
+
+
+def _not_found(_environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    start_response("404 Not Found", [("Content-Type", "text/plain; charset=utf-8")])
+    return [b"this port has only /livez and /readyz\n"]
 
 
 def _guarded(

@@ -254,14 +254,23 @@ class Completer:
         finally:
             self.settled((job,), verdict)
 
-    def hand_over(self, job: Job, error: str | None) -> None:
-        """Settle a job whose result an observer will send; see ``Observer.adopt``."""
-        verdict = Verdict.RELEASED
-        if error is not None:
-            self._on_error(job, TimeoutError(error))
-            is_dead = job.is_last_attempt and job.failed_run is None
-            verdict = _dead(job) if is_dead else Verdict.NACKED
-        self.settled((job,), verdict)
+    def hand_over(self, job: Job, reason: StopReason) -> str | None:
+        """Settle a job whose result an observer will send, and return the error to send.
+
+        None releases the task; see ``Observer.adopt``.
+        """
+        failure: Exception
+        if reason is not StopReason.OVERTIME:
+            failure = TimeoutError(overrun_text(job, reason))
+        elif job.may_be_released:
+            self.settled((job,), Verdict.RELEASED)
+            return None
+        else:
+            failure = DeadLetter(_STOPPED_ONCE)
+        self._on_error(job, failure)
+        is_dead = job.is_last_attempt and job.failed_run is None
+        self.settled((job,), _dead(job) if is_dead else Verdict.NACKED)
+        return str(failure)
 
     async def _send_result(
         self, job: Job, outcome: Outcome | None, reason: StopReason | None

@@ -15,7 +15,7 @@ from typing import Any
 
 from ddq.client import Client, Lease
 from ddq.worker.bridge import Mailbox, Outbox, Reports
-from ddq.worker.completer import STOP_TIMEOUT_S, Completer, StopReason, overrun_text
+from ddq.worker.completer import STOP_TIMEOUT_S, Completer, StopReason
 from ddq.worker.execution import NOT_STARTED, RETURNED, Execution
 from ddq.worker.handlers import Ended, Handlers
 from ddq.worker.heartbeater import Heartbeater
@@ -29,8 +29,8 @@ log = logging.getLogger("ddq.worker")
 
 CLEAN_UP_S = 5.0
 """Time for a handler to finish after a stop request; at most a third of the lease."""
-ABANDON_S = 5.0
-"""A handler that still runs after its attempt was reported keeps its slot for this long."""
+HUNG_S = 10.0
+"""A handler that still runs this long after a stop request is hung, and loses its slot."""
 ABANDONED_MAX_COUNT = 100
 """Limits the threads and memory that hung handlers leak: any more keep their slots."""
 CANCEL_S = 0.25
@@ -49,6 +49,7 @@ class Executor:
         last_ended_s: when a handler was last reported to have finished.
         unstarted_count: the jobs that were released because their handlers never began.
         observers: are told when handlers start, end or hang.
+        hung: the handlers that ignore a stop request. They keep their leases.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class Executor:
         self._outbox = outbox
         self._running: dict[Execution, None] = {}
         self._waiting: OrderedDict[Execution, None] = OrderedDict()
+        self.hung: dict[Execution, StopReason] = {}
         self._abandoned: set[Execution] = set()
         self._overtime = asyncio.Event()
         self._max_run_timer = Timer(self._stop_overruns)
@@ -86,14 +88,14 @@ class Executor:
 
         self.completer = Completer(client, options, self._tasks, settled, failed)
         self._heartbeater = Heartbeater(
-            client, options, self.held, self._on_lost, self._on_overdue, on_failure
+            client, options, self._leased, self._on_lost, self._on_overdue, on_failure
         )
         handlers.report_to(Mailbox(self._loop), self._on_ended)
 
     @property
     def held_count(self) -> int:
         """The number of jobs that have a slot or wait for one."""
-        return len(self._running) + len(self._waiting)
+        return len(self._running) - len(self._abandoned) + len(self._waiting)
 
     @property
     def waiting_count(self) -> int:
@@ -102,19 +104,23 @@ class Executor:
 
     @property
     def is_busy(self) -> bool:
-        """Whether any job has a slot, waits for one, or is being reported."""
-        return self.held_count + self.completer.pending_count > 0
+        """Whether any job has a slot, waits for one, or is being reported, and is not hung."""
+        count = len(self._running) + len(self._waiting) + self.completer.pending_count
+        return count > len(self.hung)
 
     def holds(self, lease: Lease) -> bool:
         """Return whether the job of this lease has a slot or waits for one."""
         return any(execution.job.lease is lease for execution in self.held())
 
     def running(self) -> list[Execution]:
-        """Return the executions that have a slot, oldest first."""
+        """Return the executions that have a slot or are hung, oldest first."""
         return [*self._running]
 
     def held(self) -> list[Execution]:
         """Return the executions that have a slot or wait for one. Safe in any thread."""
+        return [each for each in self._leased() if each not in self._abandoned]
+
+    def _leased(self) -> list[Execution]:
         return [*self._running, *self._waiting]
 
     def _notify(self) -> None:
@@ -139,7 +145,7 @@ class Executor:
         leased_s = first.deadline_s + self._options.margin_s(granted) - granted.total_seconds()
         _set_task_deadlines(executions, leased_s)
         self.prefetch.delivered(executions)
-        free = self._options.concurrency - len(self._running)
+        free = self._options.concurrency - len(self._running) + len(self._abandoned)
         self._start(executions[:free])
         check_s = beat_s
         if waiting := executions[free:]:
@@ -161,7 +167,7 @@ class Executor:
 
     def _fill_slots(self) -> None:
         """Give the slots that have become free to prefetched jobs."""
-        free = self._options.concurrency - len(self._running)
+        free = self._options.concurrency - len(self._running) + len(self._abandoned)
         if free:
             self.prefetch.slot_freed()
         if self._waiting:
@@ -184,9 +190,10 @@ class Executor:
         with_result: set[Execution] = set()
         for execution, outcome in ends:
             if execution.ended is not None:
-                execution.outcome = outcome
+                # A handler that was handed over has no outcome.
+                execution.outcome = None if execution.ended.is_set() else outcome
                 execution.ended.set()
-                self._abandoned.discard(execution)
+                self.hung.pop(execution, None)
             elif execution in self._running:
                 del self._running[execution]
                 execution.keeps_lease = False
@@ -253,6 +260,7 @@ class Executor:
         def free_slot(_: object) -> None:
             execution.keeps_lease = False
             del self._running[execution]
+            self._abandoned.discard(execution)
             self._fill_slots()
 
         execution.ended = asyncio.Event()
@@ -262,7 +270,7 @@ class Executor:
     # Stopping handlers
 
     def end_grace(self) -> None:
-        """Stop all handlers now, and release their tasks."""
+        """Stop all handlers now, and release their tasks as they end."""
         self.completer.is_overtime = True
         self._overtime.set()
         self.release_prefetched()
@@ -281,6 +289,12 @@ class Executor:
             await self.changed.until(lambda: not self.is_busy)
         self._max_run_timer.cancel()
         self.prefetch.close()
+        for execution in [*self.hung]:
+            self._hand_over(execution)
+
+    async def close(self) -> None:
+        """After ``finish``, keep the leases of hung handlers until their results are reported."""
+        await self.changed.until(lambda: not self._running)
         await self._heartbeater.close()
 
     def _stop_overruns(self) -> None:
@@ -296,49 +310,73 @@ class Executor:
                 self._max_run_timer.fire_by(ends_s)
 
     async def _stop(self, execution: Execution, reason: StopReason) -> None:
-        """Stop a handler and report the result. Return when its slot may be reused."""
+        """Stop a handler, and report the result once it has ended, so that no retry overlaps it."""
         job, ended = execution.job, execution.ended
         assert ended is not None
         try:
             cause = None if ended.is_set() else await self._request_stop(execution, reason, ended)
+            if cause is not None and not ended.is_set():
+                await self._outlast(execution, cause, ended)
         except BaseException:
+            job.is_given_up = True
             self.completer.settled((job,), Verdict.UNKNOWN)
             raise
         execution.keeps_lease = False
-        job.is_given_up = job.was_reported_early = True
-        if cause is not None and not ended.is_set() and self._hand_over(execution, cause):
-            return
-        await self.completer.complete(job, execution.outcome, cause)
-        while not await wait_for_any(ended, self._overtime, timeout_s=ABANDON_S):
-            # Otherwise the retries of one task that hangs would take slot after slot.
-            if len(self._abandoned) < ABANDONED_MAX_COUNT:
-                self._abandoned.add(execution)
-                self._handlers.replace_thread()
-                log.warning(
-                    "the handler of %(topic)s/%(task)s hangs and cannot be killed; it keeps "
-                    "running, but no longer counts against the worker's concurrency",
-                    {"topic": job.topic, "task": job.id},
-                )
-                for observer in self.observers:
-                    observer.hung(execution)
-                return
+        job.is_given_up = True
+        is_handed_over = ended.is_set() and execution.outcome is None
+        if not is_handed_over:
+            await self.completer.complete(job, execution.outcome, cause)
 
-    def _hand_over(self, execution: Execution, reason: StopReason) -> bool:
-        """Offer a lease to the observers, so that the next attempt waits for the handler's end."""
-        # A task that must not run again has no next attempt, and the observer would release it.
-        if reason is StopReason.LOST or (
-            reason is StopReason.OVERTIME and execution.job.forbids_retry
-        ):
-            return False
-        error = None if reason is StopReason.OVERTIME else overrun_text(execution.job, reason)
-        if not any(observer.adopt(execution, error) for observer in self.observers):
-            return False
-        self.completer.hand_over(execution.job, error)
-        if error is not None:
+    async def _outlast(self, execution: Execution, cause: StopReason, ended: asyncio.Event) -> None:
+        """Wait until a hung handler has ended, or is handed over."""
+        self.hung[execution] = cause
+        try:
+            if not self._overtime.is_set():
+                self._abandon(execution)
+            self._notify()
+            while not await wait_for_any(ended, timeout_s=1.0):
+                # A closed event loop never reports the end of its tasks.
+                if (run := execution.run) is not None and run.get_loop().is_closed():
+                    return
+        finally:
+            self.hung.pop(execution, None)
+
+    def _abandon(self, execution: Execution) -> None:
+        """Free the slot of a hung handler, unless an observer replaces the whole process."""
+        for observer in self.observers:
+            observer.hung(execution)
+        if self._adopter is None and len(self._abandoned) < ABANDONED_MAX_COUNT:
+            log.warning(
+                "the handler of %(topic)s/%(task)s hangs and cannot be killed; its task stays "
+                "leased, but no longer counts against the worker's concurrency",
+                {"topic": execution.job.topic, "task": execution.job.id},
+            )
+            self._abandoned.add(execution)
             self._handlers.replace_thread()
-            for observer in self.observers:
-                observer.hung(execution)
-        return True
+            self._fill_slots()
+
+    @property
+    def _adopter(self) -> Observer | None:
+        return next((each for each in self.observers if each.can_adopt), None)
+
+    def _hand_over(self, execution: Execution) -> None:
+        """Leave a hung handler's lease to an observer that ends the process, if there is one."""
+        job, ended = execution.job, execution.ended
+        assert ended is not None
+        if not execution.keeps_lease:
+            self.completer.settled((job,), Verdict.LOST)
+        elif (adopter := self._adopter) is not None:
+            adopter.adopt(execution, self.completer.hand_over(job, self.hung[execution]))
+        else:
+            log.warning(
+                "the worker stops while the handler of %(topic)s/%(task)s still runs; the task "
+                "stays leased until the handler ends, or the process exits and the lease expires",
+                {"topic": job.topic, "task": job.id},
+            )
+            return
+        job.is_given_up = True
+        del self.hung[execution]
+        ended.set()
 
     async def _request_stop(
         self, execution: Execution, reason: StopReason, ended: asyncio.Event
@@ -365,9 +403,7 @@ class Executor:
             log.warning(
                 "the handler of %(topic)s/%(task)s still runs after it was asked to stop", fields
             )
-            if reason is not StopReason.LOST and any(each.can_adopt for each in self.observers):
-                rest_s = CLEAN_UP_S + ABANDON_S - _clean_up_s(execution)
-                await wait_for_any(ended, self._overtime, timeout_s=rest_s)
+            await wait_for_any(ended, self._overtime, timeout_s=HUNG_S - _clean_up_s(execution))
         return reason
 
 

@@ -139,7 +139,7 @@ class Handlers:
     def _report(self, ended: Sequence[Ended]) -> None:
         assert self._worker is not None
         self._reported.extend(ended)
-        # An abandoned handler may finish after the worker's loop was closed.
+        # A hung handler may finish after the worker's loop was closed.
         with contextlib.suppress(RuntimeError):
             self._worker.post(self._take_reported)
 

@@ -31,7 +31,7 @@ class Heartbeater:
     """Extends each lease after a third of its duration, with one timer and one request per topic.
 
     Args:
-        held: returns the executions that have a slot or wait for one.
+        held: returns the executions that run or wait for a slot.
         on_lost: called for an execution whose lease is lost.
         on_overdue: called for an execution that was withdrawn because it did not begin in time.
         on_failure: called with an unexpected exception.

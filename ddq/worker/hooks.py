@@ -21,13 +21,15 @@ from ddq.worker.job import Job
 log = logging.getLogger("ddq.worker")
 
 _POLL_S = 0.1
+ERROR_THREADS_MIN_COUNT = 10
+"""Sync error hooks that may run at once, or the worker's concurrency if that is more."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 class HookThreads(Executor):
-    """Runs sync start and stop hooks in a thread that does not keep the process alive."""
+    """Runs sync hooks in a thread that does not keep the process alive."""
 
     def __init__(self) -> None:
         self._threads = DaemonThreads(1, "ddq-hook")
@@ -80,16 +82,19 @@ async def call_hook(hook: Callable[[], object], thread: Executor | None) -> None
 
 
 class ErrorHooks:
-    """Calls a worker's ``on_error`` hook in the event loop, and tracks the unfinished calls."""
+    """Calls a worker's ``on_error`` hook, and tracks the unfinished calls."""
 
-    def __init__(self, hook: Callable[[Job, BaseException], object] | None) -> None:
+    def __init__(self, hook: Callable[[Job, BaseException], object] | None, slots: int) -> None:
         self._hook = hook
+        # Each thread may open a database connection.
+        threads = asyncio.Semaphore(max(slots, ERROR_THREADS_MIN_COUNT))
+        self._turn = contextlib.nullcontext() if inspect.iscoroutinefunction(hook) else threads
         self._running: dict[asyncio.Task[None], Job] = {}
 
     def start(self, job: Job, error: BaseException) -> None:
         """Call the hook for a failed attempt."""
         if self._hook is not None:
-            call = _call_and_log(functools.partial(self._hook, job, error), job)
+            call = _call_and_log(functools.partial(self._hook, job, error), job, self._turn)
             task = start_soon(call, name="ddq on_error", context=job.hook_context)
             self._running[task] = job
             task.add_done_callback(self._running.pop)
@@ -113,16 +118,18 @@ class ErrorHooks:
             )
 
 
-async def _call_and_log(hook: Callable[[], object], job: Job) -> None:
+async def _call_and_log(
+    hook: Callable[[], object], job: Job, turn: contextlib.AbstractAsyncContextManager[None]
+) -> None:
     job.moves_to_loop = False
     try:
-        async with contextlib.AsyncExitStack() as stack:
+        async with turn, contextlib.AsyncExitStack() as stack:
             await integrations.enter_error_hook(stack, job)
-            await call_hook(hook, None)
-    except Exception as error:
-        message = "the on_error hook failed for %(topic)s/%(task)s"
-        message += integrations.why_hook_failed(error)
-        log.exception(message, {"topic": job.topic, "task": job.id})
+            await call_hook(hook, stack.enter_context(HookThreads()))
+    except Exception:
+        log.exception(
+            "the on_error hook failed for %(topic)s/%(task)s", {"topic": job.topic, "task": job.id}
+        )
 
 
 def _call_and_close(hook: Callable[[], object]) -> object:

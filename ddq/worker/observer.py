@@ -27,16 +27,15 @@ class Observer:
     def ended(self, ends: Sequence[Ended]) -> None:
         """Note executions that have ended, before their slots are used again."""
 
-    def adopt(self, execution: Execution, error: str | None) -> bool:  # noqa: ARG002 - for subclasses
-        """Take over the lease of a handler that does not stop, or return False.
+    def hung(self, execution: Execution) -> None:
+        """Note a handler that runs on long after its max_run."""
+
+    def adopt(self, execution: Execution, error: str | None) -> None:
+        """Take over the lease of a handler that still runs when the worker stops.
 
         Args:
             error: fails the attempt once the handler has ended. With None, the task is released.
         """
-        return False
-
-    def hung(self, execution: Execution) -> None:
-        """Note a handler that still runs, although its attempt was adopted or reported."""
 
     def closed(self) -> None:
         """Note that the worker has reported its last result. The stop hooks have yet to run."""

@@ -85,8 +85,9 @@ class _Rounds:
         """Count a pause, and the suspects of a round that has ended."""
         if not self.is_running:
             self.cleared_count += sum(each.begun_s is not None for each in self.suspects)
-            # A handler that had to be stopped may have blocked the event loop.
-            if any(each.job.is_given_up for each in self.suspects):
+            # A handler that had to be stopped may have blocked the event loop. One that has lost
+            # its slot and still keeps its lease is hung.
+            if any(each.job.is_given_up or each.keeps_lease for each in self.suspects):
                 self.cleared_count = 0
             self.suspects = set()
         if now_s - self._active_s > FORGET_S:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -30,7 +31,7 @@ from ddq.worker.signals import sigint_cannot_raise, stop_on_signals
 log = logging.getLogger("ddq.worker")
 
 JOIN_S = 10.0
-"""How long run() waits for cancelled handlers after their tasks were released."""
+"""How long run() waits for cancelled handlers after the worker has stopped."""
 CALLS_END_S = 1.0
 """How long the worker's loop waits for gRPC's calls to finish after the client was closed."""
 
@@ -68,9 +69,10 @@ class Worker:
 
     A handler is asked to stop when its lease is lost, it exceeds ``max_run``, or ``grace`` is over:
     an async handler is cancelled, and a sync handler should check ``Job.is_lost``. Once a handler
-    has seen a stop request, returning does not acknowledge its task. A sync handler that ignores
-    the request keeps its slot until about 10 s after ``max_run``, and then runs on outside
-    ``concurrency``. It does not keep the process alive.
+    has seen a stop request, returning does not acknowledge its task. A handler that ignores the
+    request keeps its lease until it ends, even after ``run`` has returned, so that no retry starts
+    beside it. From about 10 s after ``max_run`` it runs outside ``concurrency``. It does not keep
+    the process alive.
 
     Tasks whose workers keep crashing or freezing are retried one at a time, so that the culprit
     does not use up the attempts of the others. If the application has loaded Django or Sentry, each
@@ -97,7 +99,7 @@ class Worker:
         max_run: the time limit of a handler, after which its attempt fails. If the topic has a
             limit too, the smaller one applies.
         grace: how long handlers may continue after ``stop``. Then they are asked to stop, and their
-            tasks are released without using an attempt.
+            tasks are released as they end, without using an attempt.
         poll: the long-poll timeout, up to 60 s, behind a proxy that does not route StreamRetrieve.
         max_jobs: start this many handlers, let them finish, and stop. A task that is released
             before it starts does not count.
@@ -110,7 +112,7 @@ class Worker:
         on_settled: called with the job and verdict of each delivery, in the application's loop. If
             it raises, the worker stops and ``run`` raises the exception.
         on_error: called with the job and exception of each failed attempt (TimeoutError after
-            ``max_run``), in the application's loop. It may be async. Its exceptions are logged.
+            ``max_run``): in a thread, or if async in the application's loop. Exceptions are logged.
             At a stop, running calls get the rest of the grace period, and at least 10 s.
         lifespan: returns an async context manager that ``run`` enters before it takes a task, and
             exits after the handlers have stopped. After ``stop``, entering it is cancelled when the
@@ -176,7 +178,7 @@ class Worker:
         self._handle_signals = handle_signals
         self._on_settled = on_settled
         self._lifespan = lifespan
-        self._hooks = ErrorHooks(on_error)
+        self._hooks = ErrorHooks(on_error, concurrency)
         self._grace_end_s = math.inf
         self._starting: tuple[asyncio.Timeout, asyncio.AbstractEventLoop] | None = None
         # Plain flags: a signal that interrupts Event.set() would deadlock on the event's lock.
@@ -256,6 +258,10 @@ class Worker:
                         self._fetcher = None
                         for observer in self.observers:
                             observer.closed()
+                        if fetcher.executor.hung:
+                            # run() returns, while this thread keeps the leases of hung handlers.
+                            on_end(sys.exception())
+                        await fetcher.executor.close()
                 # gRPC finishes its calls a moment after the close, and logs errors if this loop
                 # is gone by then.
                 if others := asyncio.all_tasks() - {asyncio.current_task()}:

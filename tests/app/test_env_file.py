@@ -6,8 +6,11 @@ from unittest import mock
 
 import pytest
 
+from ddq.app import App
+from ddq.app.connection import Connection
 from ddq.cli import main
 from ddq.cli.common.exits import UsageError
+from ddq.cli.work.child import Assignment
 from ddq.client import Access
 
 LOADED = {"DDQ_ADDRESS": "unix:loaded", "DDQ_TOKEN": "loaded", "DDQ_TLS": "1"}
@@ -22,10 +25,13 @@ def work(tmp_path, monkeypatch):
             mock.patch.dict(os.environ, DDQ_ADDRESS=address),
             mock.patch("ddq.cli.work.flags.connected", side_effect=UsageError("end")) as connected,
         ):
-            assert main(["work", "with_env:app", *flags.split()]) == 2
+            assert main(["work", "with_env:app", *flags.split()], parent=parent) == 2
         del sys.modules["with_env"]
         return connected.call_args
 
+    parent = mock.Mock(assignment=Assignment([], 0))
+    # Restored after the test, since the command replaces it.
+    monkeypatch.setattr(Connection, "resolve", Connection.resolve)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     return run
@@ -35,7 +41,8 @@ def work(tmp_path, monkeypatch):
     ("flags", "address", "access"),
     [
         ("", "unix:loaded", Access(tls=True, token="loaded")),
-        ("-a unix:flag --token-file flag", "unix:flag", Access(tls=True, token_file="flag")),
+        ("--token-file flag", "unix:loaded", Access(tls=True, token_file="flag")),
+        ("-a unix:flag --token-file flag", "unix:flag", Access(token_file="flag")),
     ],
 )
 def test_loaded_variables_count_unless_a_flag_is_given(work, flags, address, access):
@@ -45,3 +52,24 @@ def test_loaded_variables_count_unless_a_flag_is_given(work, flags, address, acc
 def test_an_invalid_variable_is_named(work, capfd):
     assert work({"DDQ_TLS": "perhaps"}) is None
     assert "DDQ_TLS" in capfd.readouterr().err
+
+
+OWN, GIVEN = Access(token="own"), Access(token_file="flag")
+
+
+@pytest.mark.parametrize(
+    ("flags", "arguments", "used"),
+    [
+        ("-a unix:flag --token-file flag", {}, ("unix:flag", GIVEN)),
+        ("-a unix:flag --token-file flag", {"access": OWN}, ("unix:flag", GIVEN)),
+        ("-a unix:flag", {"access": OWN}, ("unix:flag", OWN)),
+        ("-a unix:flag --token-file flag", {"address": "unix:flag"}, ("unix:flag", GIVEN)),
+        ("-a unix:flag --token-file flag", {"address": "unix:own"}, ("unix:own", Access())),
+        ("--token-file flag", {"address": "unix:own", "access": OWN}, ("unix:own", OWN)),
+    ],
+)
+def test_the_command_connects_every_app_without_an_address(work, flags, arguments, used):
+    work({}, flags)
+    with mock.patch("ddq.app.connection.SyncClient") as client:
+        App("imported-later", **arguments)._connect()
+    assert client.call_args == mock.call(used[0], access=used[1])

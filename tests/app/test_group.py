@@ -129,7 +129,10 @@ async def test_a_functions_limit_replaces_the_workers_but_not_the_topics(ddq_que
 
 async def test_a_function_outlasts_the_workers_limit(app, ddq_queue):
     stopped = asyncio.Event()
-    app.on_error(lambda *_: stopped.set())
+
+    @app.on_error
+    async def report(*_):
+        stopped.set()
 
     @app.task(retry_policy=RetryPolicy(max_attempts=1))
     async def hang():

@@ -1,4 +1,4 @@
-"""A child of --processes hands the leases of hung handlers over to its parent."""
+"""A child of ddq work hands the leases of hung handlers over to its parent."""
 
 import asyncio
 import json
@@ -20,10 +20,23 @@ def test_paths_reach_the_parent_as_absolute_text(kind, tmp_path, monkeypatch):
         link = ParentLink(connection, 1, Assignment([], 30))
     link.connects_to("unix:socket", Access(**{name: kind(name) for name in names}))
     job = mock.Mock(topic="mail", id="a", lease=mock.Mock(token=b"t"), deadline_s=0)
-    assert link.adopt(mock.Mock(job=job, lease_s=30), "too long")
+    link.adopt(mock.Mock(job=job, lease_s=30), "too long")
     request = json.loads(connection.sendall.call_args.args[0])["request"]
     assert request["address"] == f"unix:{tmp_path}/socket"
     assert Access(**request["access"]) == Access(**{name: f"{tmp_path}/{name}" for name in names})
+
+
+@pytest.mark.parametrize(
+    ("is_last", "failed_run", "is_final"),
+    [(False, None, False), (True, None, True), (True, mock.Mock(), False)],
+)
+def test_a_last_attempt_is_final_unless_it_is_a_series(is_last, failed_run, is_final):
+    with mock.patch("ddq.cli.work.child.threading"):
+        link = ParentLink(connection := mock.Mock(), 1, Assignment([], 30))
+    job = mock.Mock(topic="mail", id="a", lease=mock.Mock(token=b"t"), deadline_s=0)
+    job.is_last_attempt, job.failed_run = is_last, failed_run
+    link.adopt(mock.Mock(job=job, lease_s=30), "too long")
+    assert json.loads(connection.sendall.call_args.args[0])["request"]["dead_letter"] is is_final
 
 
 async def test_a_silent_server_does_not_delay_a_stop(monkeypatch, caplog):

@@ -41,7 +41,8 @@ class Printed(sentry_sdk.transport.Transport):
     def capture_envelope(self, envelope):
         if event := envelope.get_event():
             crumbs = [each["message"] for each in event["breadcrumbs"]["values"]]
-            print(json.dumps([event.get("user"), crumbs, event.get("tags") or {}]))
+            line = json.dumps([event.get("user"), crumbs, event.get("tags") or {}])
+            print(line + "\\n", end="")
 
 sentry_sdk.init(dsn="http://key@127.0.0.1/1", transport=Printed)
 app = App("shop")
@@ -106,11 +107,11 @@ def test_a_sentry_report_has_the_user_and_breadcrumbs_of_its_own_task_only(work)
     users = ["ann", "bob", None, None]
     calls = zip(["fail", "fail_async"] * 2, [{"user": user} for user in users], strict=True)
     worker = work(SENTRY, list(calls))
-    assert [json.loads(line) for line in worker.stdout.splitlines()] == [
+    assert [json.loads(line) for line in sorted(worker.stdout.splitlines())] == [
+        [None, [], {}],
+        [None, [], {}],
         [{"id": "ann"}, ["ann"], {}],
         [{"id": "bob"}, ["bob"], {}],
-        [None, [], {}],
-        [None, [], {}],
     ], worker.stderr
 
 
@@ -133,7 +134,7 @@ async def query_async(*_):
 
 for hook in (query, query_async):
     app.on_start(hook)
-app.on_error(query_async)
+app.on_error({error_hook})
 
 @app.on_stop
 def report():
@@ -155,34 +156,15 @@ async def fail_async():
 """
 
 
-def test_hooks_may_query_and_leave_nothing_behind(work):
+@pytest.mark.parametrize("error_hook", ["query", "query_async"])
+def test_hooks_may_query_and_leave_nothing_behind(work, error_hook):
     calls = [("fail", {}), ("fail_async", {})] * 2
-    worker = work(HOOKS, calls, DJANGO_SETTINGS_MODULE="settings")
+    worker = work(HOOKS.format(error_hook=error_hook), calls, DJANGO_SETTINGS_MODULE="settings")
     *prefixes, databases, backends = worker.stdout.splitlines()
     assert prefixes == ["/shop/"] * 4, worker.stderr
     assert databases == "8 0", "eight hooks query, and no connection stays open"
     assert backends == "5 5", "the import and each task have a cache client of their own"
     assert worker.stderr.count("failed in attempt 1: 'ValueError: card declined'") == 4
-
-
-SYNC_HOOK = """
-import asyncio
-from django.db import connection
-from ddq.app import App
-app = App("shop")
-app.task(lambda: 1 / 0, name="fail")
-
-@app.on_error
-def record(job, error):
-    print(asyncio.get_running_loop().is_running())
-    connection.cursor()
-"""
-
-
-def test_a_sync_error_hook_runs_in_the_loop_and_is_told_how_to_query(work):
-    worker = work(SYNC_HOOK, [("fail", {})], DJANGO_SETTINGS_MODULE="settings")
-    assert worker.stdout == "True\n"
-    assert "make the hook async" in worker.stderr
 
 
 LATE_SETUP = """

@@ -79,10 +79,12 @@ async def test_a_function_that_obeys_a_stop_by_returning(app, attempt, inner, is
     assert await attempt.run(obey_async if is_async else obey) == ["rollback", Verdict.RELEASED]
 
 
-async def test_a_function_that_returns_after_its_attempt_has_failed(attempt, monkeypatch):
-    monkeypatch.setattr(executor, "CLEAN_UP_S", 0.01)
-    found = await attempt.run(attempt.is_settled.wait, max_run=200 * MS)
-    assert found == ["rollback", Verdict.NACKED]
+async def test_a_function_that_ignores_max_run_and_finishes_long_after_it(attempt, monkeypatch):
+    monkeypatch.setattr(executor, "CLEAN_UP_S", 0)
+    monkeypatch.setattr(executor, "HUNG_S", 0)
+    is_hung = threading.Event()
+    monkeypatch.setattr(executor.Executor, "_abandon", lambda *_: is_hung.set())
+    assert await attempt.run(is_hung.wait, max_run=200 * MS) == ["commit", Verdict.ACKED]
 
 
 async def test_a_function_that_finishes_just_after_max_run(attempt):

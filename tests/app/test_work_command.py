@@ -1,6 +1,5 @@
 """ddq work MODULE:APP."""
 
-import re
 import select
 import signal
 import subprocess
@@ -9,7 +8,6 @@ import sys
 import pytest
 
 from ddq.cli import main
-from ddq.cli.work.find_app import find_app
 from ddq.client import SyncClient, TaskState
 from tests.cli.conftest import spawn
 
@@ -58,7 +56,7 @@ def test_tasks_enqueue_on_the_server_of_their_worker(
         ("my_tasks:app", "", "no ddq.app.App called 'app'"),
         ("my_tasks.py:app", "", "ddq work my_tasks:app"),
         ("my_tasks:app mail", "", "MODULE:APP"),
-        ("my_tasks --reload", "app = App('a')", "ddq work my_tasks:app --reload"),
+        ("my_tasks --reload", "app = App('a')", "ddq work MODULE:APP --reload"),
         ("my_tasks:app", "import ddq.app\nddq.app.App('a').recurring(cron='x')", "line 2"),
     ],
 )
@@ -131,49 +129,19 @@ def test_what_a_task_prints_reaches_a_pipe_at_once(module, ddq_address, monkeypa
 CALL = b'{"function": "count", "arguments": {"n": 7}}'
 
 
-def test_printing_leaves_a_call_and_names_the_command_that_runs_it(module, ddq_queue, capfd):
-    module.write_text(MODULE.format(topic="shop", address=None))
+def test_only_print_discards_a_task(ddq_queue):
     ddq_queue.client.enqueue("shop", CALL, task_id="a")
-    flags = ["--count", "1", "--address", ddq_queue.address]
-    assert main(["work", "shop", *flags]) == 2
+    assert main(["work", "shop", "--count", "1"]) == 2
     task = ddq_queue.client.get_task("shop", "a")
     assert (task.state, task.attempt) == (TaskState.READY, 0)
-    (advice,) = re.findall("`ddq (.*)`", capfd.readouterr().err)
-    assert main([*advice.split(), *flags]) == 0
-    assert capfd.readouterr().out == "ran 7\n"
-
-
-@pytest.mark.parametrize(
-    ("payload", "flags"), [(CALL, ["--raw"]), (CALL, ["--json"]), (b'{"function": "f"}', [])]
-)
-def test_printing_acknowledges_other_json_and_calls_on_request(ddq_queue, payload, flags):
-    ddq_queue.client.enqueue("shop", payload, task_id="a")
-    assert main(["work", "shop", "--count", "1", *flags]) == 0
+    assert main(["work", "shop", "--count", "1", "--print"]) == 0
     assert ddq_queue.client.get_task("shop", "a").state is TaskState.SUCCEEDED
-
-
-@pytest.mark.parametrize(
-    ("path", "source", "typed", "meant"),
-    [
-        ("shop.py", 'app = App("orders")', "shop", "shop:app"),
-        ("shop.py", 'app = App("orders")', "shop.py", "shop:app"),
-        ("shop.py", 'app = App("orders")', "mail", None),
-        ("a/tasks.py", "\ufeffq: App = ddq.app.App(\r\n topic='orders')", "orders", "a.tasks:q"),
-        ("shop/__init__.py", "app = App(settings.TOPIC)", "shop", "shop:app"),
-    ],
-)
-def test_the_app_that_was_meant_is_found(module, path, source, typed, meant):
-    (module.parent / path).parent.mkdir(exist_ok=True)
-    (module.parent / path).write_bytes(source.encode())
-    assert find_app(typed) == meant
 
 
 def test_a_worker_says_what_it_runs_and_that_its_topic_is_missing(module, ddq_queue, capfd):
     schedule = "app.recurring(cron='@yearly', name='sweep', args=[0])(count)"
     module.write_text(MODULE.format(topic="shop", address=None) + schedule)
     flags = ["--until-idle", "100ms", "--address", ddq_queue.address]
-    assert main(["work", "my_tasks", *flags]) == 0
-    assert "Did you mean `ddq work my_tasks:app`?" in capfd.readouterr().err
     assert main(["work", "my_tasks:app", *flags]) == 0
     assert capfd.readouterr().err.splitlines()[:4] == [
         f"ddq: working on shop at {ddq_queue.address}",
@@ -219,9 +187,7 @@ def test_reload_survives_a_syntax_error_and_runs_the_new_code(module, ddq_queue)
 
 BLOCKING = """
 import asyncio, time
-import ddq.cli.work.watchdog
 from ddq.app import App
-ddq.cli.work.watchdog.EXIT_MAX_S = {limit_s}
 app = App("blocking")
 
 def block():
@@ -244,8 +210,9 @@ app.on_start({hook})
     ("hook", "limit_s"), [("block", 100), ("block_the_loop", 1.1), ("block_a_thread", 1.1)]
 )
 def test_the_second_signal_stops_a_worker_whose_hook_blocks(module, ddq_address, hook, limit_s):
-    module.write_text(BLOCKING.format(hook=hook, limit_s=limit_s))
-    command = [sys.executable, "-c", "import sys; from ddq.cli import main; sys.exit(main())"]
+    module.write_text(BLOCKING.format(hook=hook))
+    limit = f"import ddq.cli.work.parent; ddq.cli.work.parent.EXIT_MAX_S = {limit_s}"
+    command = [sys.executable, "-c", f"{limit}; import sys; sys.exit(ddq.cli.main())"]
     command += ["work", "my_tasks:app", "--address", ddq_address]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as worker:
         try:

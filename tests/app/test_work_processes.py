@@ -1,16 +1,20 @@
-"""ddq work --processes."""
+"""The parent of ddq work, and its child processes."""
 
 import asyncio
 import contextlib
 import json
 import os
+import re
 import signal
+import urllib.error
+import urllib.request
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from ddq.cli import main
-from ddq.cli.work.child import Assignment
+from ddq.cli.work.child import Assignment, dump_signal
 from ddq.cli.work.parent import WorkerPolicy
 from ddq.client import TaskState
 from ddq.processes.policy import Exit
@@ -22,10 +26,10 @@ __all__ = ["command"]
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("mail --processes 2", "needs MODULE:APP or a command"),
+        ("mail --print --processes 2", "need MODULE:APP or a command"),
         ("tasks:app --processes 0", "--processes"),
-        ("tasks:app --max-tasks-per-process 5", "add --processes 1"),
-        ("tasks:app --max-memory-per-process 1GB", "add --processes 1"),
+        ("mail --print --health-listen 127.0.0.1:0", "need MODULE:APP or a command"),
+        ("tasks:app --health-listen 8080", "give HOST:PORT"),
         ("tasks:app --processes 1 --max-memory-per-process 200000", "such as 500MB"),
         ("tasks:app --processes 1 --max-memory-per-process much", "such as 500MB"),
     ],
@@ -88,8 +92,9 @@ def test_a_leak_lets_running_tasks_finish_and_starts_no_other_task(command):
 
 @pytest.mark.slow
 def test_a_hung_handler_gets_its_process_replaced_and_other_tasks_are_released(command):
-    command.enqueue("wait", "hang")
-    command.start("tasks:app --processes 1 -c 2 --grace 0s")
+    command.enqueue("wait", attempts=2)
+    command.enqueue("hang")
+    command.start("tasks:app -c 2 --grace 0s")
     until(lambda: len(command.pids("wait")) == 2)
     assert not is_running(command.pid("hang"))
     assert command.pids("stop") == command.pids("hang")
@@ -132,7 +137,7 @@ def test_sigterm_to_all_processes_counts_as_one_signal(command):
 
 @pytest.mark.slow
 def test_the_second_signal_releases_running_tasks(command):
-    command.enqueue("wait")
+    command.enqueue("wait", attempts=2)
     command.start("tasks:app --processes 1 --grace 5m --name mail")
     command.pid("wait")
     until(lambda: "name='mail/1'" in repr(command.client.list_workers("unruly")))
@@ -170,6 +175,7 @@ def test_a_hook_that_exits_is_an_ordinary_failure(command):
     assert "sys.exit('no database')" in command.errors
 
 
+@pytest.mark.slow
 def test_a_removed_working_folder_is_named_as_the_cause(tmp_path, capfd):
     (folder := tmp_path / "release").mkdir()
     with contextlib.chdir(folder):
@@ -209,7 +215,86 @@ def test_the_application_logs_a_crash_and_a_last_failure(command):
 
 async def test_a_child_that_hangs_in_its_import_is_reported(monkeypatch, caplog):
     monkeypatch.setattr("ddq.cli.work.parent.SLOW_START_S", 0)
-    child = SimpleNamespace(number=1, pid=7, report={}, settled=asyncio.Event())
+    sent = []
+    child = SimpleNamespace(number=1, pid=7, report={}, settled=asyncio.Event(), signal=sent.append)
     WorkerPolicy(Assignment([], 0), 1, None).started(child)
     await asyncio.sleep(0.001)
     assert "process 1 (pid 7) is still importing the application" in caplog.text
+    assert sent == [dump_signal()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("attempts", "state"), [(2, TaskState.READY), (1, TaskState.DEAD)])
+def test_a_handler_that_ignores_a_stop_keeps_its_lease_until_its_process_has_ended(
+    command, attempts, state
+):
+    with (command.folder / "tasks.py").open("a") as file:
+        file.write("app.on_stop(ignore_the_stop.function)")
+    command.enqueue("ignore_the_stop", attempts=attempts)
+    command.start("tasks:app --grace 0s")
+    command.pid("ignore")
+    command.process.terminate()
+    until(lambda: len(command.pids("ignore")) == 2)
+    assert command.client.stats("unruly").counts.leased == 1
+    (command.folder / "go").touch()
+    assert command.status() == 0
+    assert [task.state for task in command.client.list_tasks("unruly", state=state)] == [state]
+
+
+@pytest.mark.slow
+def test_a_breakpoint_reads_the_terminal(command):
+    command.enqueue("debug")
+    window, terminal = os.openpty()
+    with os.fdopen(window, "wb", buffering=0) as keys, os.fdopen(terminal, "rb") as stdin:
+        command.start("tasks:app --count 1", stdin)
+        keys.write(b"p secret\ncontinue\n")
+        assert command.status() == 0
+    assert "(Pdb) 42" in command.lines
+    assert "1 acked" in command.errors
+
+
+@pytest.mark.slow
+def test_a_single_child_has_no_number_and_follows_its_parents_signals(command):
+    with (command.folder / "tasks.py").open("a") as file:
+        file.write("import signal; signal.signal(signal.SIGUSR1, lambda *_: say('usr1'))")
+    command.start("tasks:app --name mail")
+    child = command.pid("start")
+    until(lambda: "name='mail'" in repr(command.client.list_workers("unruly")))
+    command.process.send_signal(signal.SIGUSR1)
+    assert command.pid("usr1") == child
+
+    def is_stopped(pid):
+        return ") T " in Path(f"/proc/{pid}/stat").read_text()
+
+    command.process.send_signal(signal.SIGTSTP)
+    until(lambda: is_stopped(child) and is_stopped(command.process.pid))
+    command.process.send_signal(signal.SIGCONT)
+    until(lambda: not is_stopped(child))
+
+
+@pytest.mark.slow
+def test_the_probes_follow_the_start_and_the_stop(command):
+    def status_of(path):
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url + path):
+                return 200
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+
+    with (command.folder / "tasks.py").open("a") as file:
+        file.write("app.on_start(ignore_the_stop.function)")
+    command.start("tasks:app --health-listen 127.0.0.1:0 --grace 5m")
+    command.pid("ignore")
+    url = re.search(r"http://[\d.:]+", command.errors)[0]
+    assert [*map(status_of, ("/livez", "/readyz", "/other"))] == [200, 503, 404]
+    (go := command.folder / "go").touch()
+    until(lambda: status_of("/readyz") == 200)
+    go.unlink()
+    command.enqueue("wait")
+    command.pid("wait")
+    command.process.terminate()
+    until(lambda: status_of("/readyz") == 503)
+    assert status_of("/livez") == 200
+    go.touch()
+    assert command.status() == 0

@@ -12,11 +12,9 @@ from datetime import timedelta
 from pathlib import Path
 
 from ddq.app import App, current_job
-from ddq.cli.work import freeze_guard, watchdog
 from ddq.worker import executor
 
-executor.CLEAN_UP_S = executor.ABANDON_S = watchdog.BLOCKING_MAX_S = watchdog.BEAT_S = 0.1
-freeze_guard.FROZEN_S = float(os.environ.get("FROZEN_S", "60"))
+executor.CLEAN_UP_S, executor.HUNG_S = 0.1, 0.2
 app = App("unruly")
 leaked = []
 
@@ -96,6 +94,25 @@ def backtrack():
     line = b"backtrack %d\n" % os.getpid()
     ctypes.PyDLL(None).write(1, line, len(line))
     re.match(r"(\w+ ?)+$", "a" * 60 + "!")
+
+
+@app.task
+def ignore_the_stop():
+    say("ignore")
+    while not Path("go").exists():
+        time.sleep(0.02)
+
+
+@app.task
+def debug():
+    secret = 6 * 7  # noqa: F841 - the debugger prints it
+    breakpoint()  # noqa: T100
+
+
+@app.task
+def leave_an_orphan():
+    subprocess.run(["/bin/sh", "-c", "true &"], check=True)
+    say("orphan")
 
 
 @app.task

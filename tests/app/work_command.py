@@ -32,14 +32,14 @@ class Command:
         self.folder, self.client, self._stack = folder, client, stack
         shutil.copy(Path(__file__).with_name("unruly_tasks.py"), folder / "tasks.py")
 
-    def start(self, arguments, **variables):
+    def start(self, arguments, stdin=subprocess.DEVNULL, **variables):
         with (self.folder / "out").open("a") as out, (self.folder / "err").open("a") as err:
             self.process = spawn(
                 "work",
                 *arguments.split(),
                 cwd=self.folder,
                 env=os.environ | variables,
-                stdin=subprocess.DEVNULL,
+                stdin=stdin,
                 stdout=out,
                 stderr=err,
             )

@@ -58,7 +58,7 @@ def test_flags_and_environment_lead_to_a_server_with_tls(
         "--tls-key", str(folder / "client.key"), "--address", encrypted,
     )  # fmt: skip
     cli.ok("enqueue", "mail", "hello", *flags)
-    assert cli.ok("work", "mail", "--raw", "--count", "1", *flags).out == "hello"
+    assert cli.ok("work", "mail", "--print", "--raw", "--count", "1", *flags).out == "hello"
     refused = cli("topics", "list", "--address", encrypted)
     assert (refused.status, "does it require TLS" in refused.err) == (5, True), refused
 
@@ -75,7 +75,7 @@ def test_flags_and_environment_lead_to_a_server_with_tls(
         (["stats", "--tls-ca", "/nonexistent"], 2, "--tls-ca '/nonexistent' cannot be read"),
         (["stats", "--tls-key", "k"], 2, "--tls-key is given without --tls-cert"),
         (["stats", "--token-file", "/nonexistent"], 2, "cannot be read"),
-        (["work", "mail", "--tls-ca", "/nonexistent"], 2, "--tls-ca"),
+        (["work", "mail", "--print", "--tls-ca", "/nonexistent"], 2, "--tls-ca"),
         (["enqueue", "mail", "x", "--tls-ca", "/nonexistent"], 2, "--tls-ca"),
         (["serve", "--store", "unix:///x", "--tls-server-cert", "/nonexistent"], 5, "No such file"),
         (["serve", "--store", "unix:///x", "--tls-server-key", "k"], 5, "without tls_server_cert"),
@@ -123,10 +123,10 @@ def test_a_token_is_made_used_listed_and_revoked(
         refused = cli("enqueue", "mail", "hello")
         assert (refused.status, "--token-file" in refused.err) == (8, True), refused
         cli.ok("enqueue", "mail", "hello", "--token-file", str(secret))
-        denied = cli("work", "mail", "--count", "1", "--token-file", str(secret))
+        denied = cli("work", "mail", "--print", "--count", "1", "--token-file", str(secret))
         assert (denied.status, "needs the scope mail:consume" in denied.err) == (8, True), denied
         monkeypatch.setenv("DDQ_TOKEN", worker["token"])
-        assert cli.ok("work", "mail", "--raw", "--count", "1").out == "hello"
+        assert cli.ok("work", "mail", "--print", "--raw", "--count", "1").out == "hello"
 
         listed = cli.ok("token", "list").out
         assert all(each in listed for each in ("billing", "worker", "mail:produce", worker["id"]))

@@ -99,7 +99,7 @@ def test_a_server_takes_its_options_from_the_file(
 def test_a_client_takes_the_address_from_the_file(cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "ddq.toml"
     file.write_text('address = "127.0.0.1:1"\n')
-    for command in (["stats"], ["enqueue", "t", "x"], ["work", "t", "--count", "1"]):
+    for command in (["stats"], ["enqueue", "t", "x"], ["work", "t", "--print", "--count", "1"]):
         ran = cli(*command, "--config", str(file), "--timeout", "1s")
         assert (ran.status, "127.0.0.1:1" in ran.err) == (ExitCode.UNAVAILABLE, True), ran
 

@@ -8,7 +8,7 @@ from tests.cli.conftest import TIMEOUT_S, spawn
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", ["--version", "get {} a", "work {} --count 1"])
+@pytest.mark.parametrize("command", ["--version", "get {} a", "work {} --print --count 1"])
 def test_buffered_output_fails_with_status_1(command, live, topic, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     live.ok("enqueue", topic, "x", "--id", "a")

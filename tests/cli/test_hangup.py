@@ -12,7 +12,7 @@ from tests.cli.conftest import TIMEOUT_S, serving, spawn
 def test_server_and_worker_keep_running(tmp_path):
     with serving(tmp_path) as (address, server), SyncClient(address) as client:
         client.enqueue("t", b"before")
-        with spawn("work", "t", "-a", address) as worker:
+        with spawn("work", "t", "--print", "-a", address) as worker:
             try:
                 assert b"before" in worker.stdout.readline()
                 server.send_signal(signal.SIGHUP)

@@ -93,4 +93,4 @@ def test_a_worker_is_not_idle_while_tasks_wait_for_their_key(live, topic, three)
     live.ok("enqueue", topic, "--key", "k", *three, "--max-attempts", "1")
     with SyncClient(live.address) as client:
         assert client.retrieve(topic, wait=WAIT, lease=timedelta(seconds=2))
-    assert "2 acked" in live.ok("work", topic, "--until-idle", "100ms").err
+    assert "2 acked" in live.ok("work", topic, "--print", "--until-idle", "100ms").err

@@ -83,7 +83,7 @@ def test_a_task_goes_in_and_comes_out(live: Cli, topic: str) -> None:
     )
     # Listed and read first, however long these commands take to start; due only then.
     live.ok("reschedule", topic, "a", "--delay", "400ms")
-    ran = live.ok("work", topic, "--count", "1", "--json")
+    ran = live.ok("work", topic, "--print", "--count", "1", "--json")
     task, _ = ran.documents
     assert (task["id"], task["payload_base64"], task["early"]) == ("a", "aGVsbG8=", False)
     assert task["due_time"] <= task["delivery_time"]
@@ -121,7 +121,7 @@ def test_files_arrive_byte_for_byte(live: Cli, topic: str, tmp_path: Path) -> No
 def test_prefetch_reaches_the_worker(live: Cli, topic: str) -> None:
     live.ok("enqueue", topic, "x")
     with mock.patch("ddq.worker.worker.WorkerOptions", wraps=WorkerOptions) as options:
-        assert "1 acked" in live.ok("work", topic, "--count", "1", "--prefetch", "7").err
+        assert "1 acked" in live.ok("work", topic, "--print", "--count", "1", "--prefetch", "7").err
     assert options.call_args.kwargs["prefetch"] == 7
 
 
@@ -129,7 +129,7 @@ def test_lines_of_stdin_are_tasks(live: Cli, topic: str) -> None:
     process = spawn("enqueue", topic, "--lines", "-", stdin=subprocess.PIPE)
     out, _ = process.communicate(b"one\ntwo\r\n\nlast", timeout=TIMEOUT_S)
     assert out.decode() == f"enqueued 4 tasks in {topic}\n"
-    documents = live.ok("work", topic, *IDLE, "--json", "--utf8").documents
+    documents = live.ok("work", topic, "--print", *IDLE, "--json", "--utf8").documents
     payloads = sorted(document["payload"] for document in documents[:-1])
     assert payloads == ["", "last", "one", "two"]
 
@@ -137,7 +137,7 @@ def test_lines_of_stdin_are_tasks(live: Cli, topic: str) -> None:
 def test_stdin_is_one_payload_and_raw_gives_it_back(live: Cli, topic: str) -> None:
     process = spawn("enqueue", topic, "--file", "-", stdin=subprocess.PIPE)
     process.communicate(PAYLOADS["every byte"], timeout=TIMEOUT_S)
-    worker = spawn("work", topic, "--count", "1", "--raw")
+    worker = spawn("work", topic, "--print", "--count", "1", "--raw")
     out, _ = worker.communicate(timeout=TIMEOUT_S)
     assert out == PAYLOADS["every byte"]
 
@@ -185,7 +185,7 @@ def test_a_command_that_fails_is_run_again_until_the_task_is_dead(
     assert dead["last_error"].endswith(f"exit status {status}: no such address")
     assert dead["payload_base64"] == "eA=="
     live.ok("dead", "redrive", topic, "a")
-    assert summary(live.ok("work", topic, *IDLE, "--json").documents) == {
+    assert summary(live.ok("work", topic, "--print", *IDLE, "--json").documents) == {
         "delivered": 1,
         "acked": 1,
     }
@@ -236,7 +236,7 @@ def test_cancel(live: Cli, topic: str) -> None:
     assert (ran.status, ran.err.count("\n")) == (3, 1)
     assert "already" in ran.out
     live.ok("enqueue", topic, "x", "--id", "c")
-    live.ok("work", topic, "--count", "1")
+    live.ok("work", topic, "--print", "--count", "1")
     late = live("cancel", topic, "c")
     assert (late.status, late.err.count("\n")) == (4, 1)
 
@@ -244,7 +244,7 @@ def test_cancel(live: Cli, topic: str) -> None:
 def test_reschedule(live: Cli, topic: str) -> None:
     live.ok("enqueue", topic, "x", "--id", "a", "--delay", "1h")
     live.ok("reschedule", topic, "a")
-    assert "1 acked" in live.ok("work", topic, "--count", "1").err
+    assert "1 acked" in live.ok("work", topic, "--print", "--count", "1").err
     assert live("reschedule", topic, "a").status == 4
     assert live("reschedule", topic, "b").status == 3
 
@@ -253,7 +253,7 @@ def test_get_of_what_is_not_there(live: Cli, topic: str) -> None:
     ran = live("get", topic, "a")
     assert (ran.status, ran.out, ran.err.count("\n")) == (3, "", 1)
     live.ok("enqueue", topic, "x", "--id", "a")
-    live.ok("work", topic, "--count", "1")
+    live.ok("work", topic, "--print", "--count", "1")
     assert live("get", topic, "a", "--raw").status == 3
 
 
@@ -325,7 +325,7 @@ def test_topics(live: Cli, topic: str) -> None:
     assert (policy["max_attempts"], policy["jitter"], policy["max_backoff_s"]) == (3, 0.0, 600.0)
     live.ok("topics", "pause", topic)
     live.ok("enqueue", topic, "x")
-    assert "delivered 0" in live.ok("work", topic, "--until-idle", "300ms").err
+    assert "delivered 0" in live.ok("work", topic, "--print", "--until-idle", "300ms").err
     assert live.ok("topics", "get", topic, "--json").documents[0]["paused"] is True
     live.ok("topics", "resume", topic)
     assert live.ok("topics", "purge", topic, "--yes", "--json").documents[0]["purged"] == 1
@@ -352,7 +352,7 @@ def test_stats_add_up(live: Cli, topic: str) -> None:
     live.ok("enqueue", topic, "x", "--id", "b", "--delay", "1h")
     live.ok("enqueue", topic, "x", "--id", "c", "--delay", "1h")
     live.ok("cancel", topic, "c")
-    live.ok("work", topic, "--count", "1")
+    live.ok("work", topic, "--print", "--count", "1")
     (figures,) = live.ok("stats", topic, "--json").documents
     counts = figures["counts"]
     assert counts.pop("enqueued") == sum(counts.values()) == 3
@@ -401,7 +401,7 @@ def test_tasks_with_options_are_shown_listed_and_cancelled(live: Cli, topic: str
 def test_a_reader_that_goes_away_ends_it_quietly(live: Cli, topic: str) -> None:
     for number in range(3):
         live.ok("enqueue", topic, str(number) * 100_000, "--id", str(number))
-    worker = spawn("work", topic)
+    worker = spawn("work", topic, "--print")
     assert worker.stdout is not None
     assert worker.stderr is not None
     worker.stdout.read(10)
@@ -410,7 +410,7 @@ def test_a_reader_that_goes_away_ends_it_quietly(live: Cli, topic: str) -> None:
     assert worker.stderr.read() == b""
     worker.stderr.close()
     # A task that was not printed is still there for the next worker.
-    assert "0 acked" not in live.ok("work", topic, *IDLE).err
+    assert "0 acked" not in live.ok("work", topic, "--print", *IDLE).err
 
 
 def test_ctrl_c_lets_the_command_finish(live: Cli, topic: str, tmp_path: Path) -> None:
@@ -449,7 +449,7 @@ def test_a_command_that_outlasts_the_grace_time_is_ended_and_its_task_released(
     assert worker.returncode == 0
     assert b"1 released" in err
     assert not alive(child)
-    assert "1 acked" in live.ok("work", topic, "--count", "1").err
+    assert "1 acked" in live.ok("work", topic, "--print", "--count", "1").err
 
 
 def test_a_command_that_runs_for_too_long_is_ended_and_has_failed(
@@ -521,7 +521,7 @@ def test_a_worker_on_a_machine_with_a_wrong_clock_works_and_warns(
     how = b"behind" if offset_ms < 0 else b"ahead of"
     assert how in err
     assert b"the store's" in err
-    work = spawn("work", topic, *IDLE, env=environment)
+    work = spawn("work", topic, "--print", *IDLE, env=environment)
     _, err = work.communicate(timeout=TIMEOUT_S)
     assert work.returncode == 0
     assert b"delivered 1: 1 acked; none early" in err
@@ -540,7 +540,7 @@ def test_a_topic_bounds_how_long_handlers_run(live: Cli, topic: str) -> None:
 def test_a_full_disk_fails_no_task(live: Cli, topic: str) -> None:
     live.ok("enqueue", topic, "x", "--id", "a", "--max-attempts", "1")
     with Path("/dev/full").open("wb") as full:
-        work = spawn("work", topic, "-n", "1", stdout=full)
+        work = spawn("work", topic, "--print", "-n", "1", stdout=full)
         _, err = work.communicate(timeout=TIMEOUT_S)
     assert work.returncode == 1
     assert b"No space left" in err

@@ -63,7 +63,7 @@ def test_output_that_the_locale_cannot_show_is_escaped(
     status, out, err = run(narrow, "list", topic, "-s", "ready", "--payloads")
     assert (status, err) == (0, "")
     assert ESCAPED_ID in out
-    status, out, err = run(narrow, "work", topic, "-n", "1")
+    status, out, err = run(narrow, "work", topic, "--print", "-n", "1")
     assert (status, "1 acked" in err) == (0, True), err
     assert out.startswith(topic.encode() + b"/" + ESCAPED_ID + b": \\u041f\\u0440")
 
@@ -75,7 +75,7 @@ def test_umlauts_are_shown_as_the_locale_writes_them(
     live.ok("enqueue", topic, "Grüße", "--id", "Übung")
     status, out, _ = run(germany, "get", topic, os.fsdecode("Übung".encode("latin-1")))
     assert (status, "Übung".encode("latin-1") in out) == (0, True), out
-    status, out, _ = run(germany, "work", topic, "-n", "1")
+    status, out, _ = run(germany, "work", topic, "--print", "-n", "1")
     assert (status, out) == (0, f"{topic}/Übung: Grüße\n".encode("latin-1"))
 
 
@@ -129,7 +129,7 @@ def test_lines_and_files_are_bytes_whatever_the_locale(
     (tmp_path / "files" / ID).write_bytes(lines)
     status, out, err = run(germany, "enqueue", topic, "--dir", str(tmp_path / "files"))
     assert (status, out, err) == (0, f"enqueued 1 task in {topic}\n".encode(), "")
-    status, out, _ = run(germany, "work", topic, "-n", "4", "--json")
+    status, out, _ = run(germany, "work", topic, "--print", "-n", "4", "--json")
     documents = Ran(status, out.decode("ascii"), "").documents
     payloads = [base64.b64decode(found["payload_base64"]) for found in documents[:-1]]
     assert sorted(payloads) == sorted([*lines.splitlines(), lines])

@@ -62,7 +62,7 @@ def test_the_other_commands_work(server_address, topic):
         *(f"{name} --help" for name in COMMANDS),
         f"enqueue {topic} hello",
         f"list {topic}",
-        f"work {topic} --count 1",
+        f"work {topic} --print --count 1",
         f"stats {topic}",
         f"dead list {topic}",
         f"topics delete {topic} --yes",

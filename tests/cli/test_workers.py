@@ -14,7 +14,7 @@ from tests.cli.conftest import TIMEOUT_S, spawn
 def test_a_worker_is_listed_by_its_name(live, topic):
     live.ok("topics", "create", topic)
     assert "has no workers" in live.ok("workers", topic).out
-    with spawn("work", topic, "--name", "mailer", "-c", "3") as worker:
+    with spawn("work", topic, "--print", "--name", "mailer", "-c", "3") as worker:
         try:
             end_s = time.monotonic() + TIMEOUT_S
             while not (found := live.ok("workers", topic, "--json").documents[0]["workers"]):

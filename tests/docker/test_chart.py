@@ -87,5 +87,5 @@ async def test_tasks_survive_an_update_and_the_loss_of_all_pods(tmp_path: Path) 
         await cluster.wait_until_ready(*cluster.pods)
         logs = "".join(map(cluster.log, DATA))
         assert "started term" in logs
-        worked = ddq("work", "orders", "--count", "4")
+        worked = ddq("work", "orders", "--print", "--count", "4")
         assert sorted(line.split(": ")[1] for line in worked.splitlines()) == ["1", *DATA]

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.timeout(1_200)
 def deliver(deployment: Composed, token: Path, topic: str, server: int = 1) -> None:
     """One task through a server, from its enqueue to its acknowledgement."""
     deployment.ddq("enqueue", topic, "hello", "--delay", "100ms", token=token, server=server)
-    worked = deployment.ddq("work", topic, "--count", "1", token=token, server=server)
+    worked = deployment.ddq("work", topic, "--print", "--count", "1", token=token, server=server)
     assert "hello" in worked
 
 
@@ -83,7 +83,7 @@ def assert_a_new_password_keeps_the_tasks(deployment: Composed, token: Path) -> 
     settings = deployment.folder / ".env"
     settings.write_text(settings.read_text().replace("PASSWORD=", "PASSWORD=0123"))
     deployment.start()
-    assert "kept" in deployment.ddq("work", "orders.3", "--count", "1", token=token)
+    assert "kept" in deployment.ddq("work", "orders.3", "--print", "--count", "1", token=token)
 
 
 def wait_until(condition: Callable[[], bool]) -> None:

@@ -87,7 +87,7 @@ def test_a_running_ddq_fills_the_dashboard_and_fires_no_alert(dev: Dev, tmp_path
         while left and time.monotonic() < deadline_s:
             # With a delay: only then does it become ready later, by a scheduler.
             ddq(dev, "enqueue", "mail", "x", "--delay", "10ms")
-            ddq(dev, "work", "mail", "--count", "1", "--raw")
+            ddq(dev, "work", "mail", "--print", "--count", "1", "--raw")
             left = {query for query in left if not results(url, query)}
         assert not left, {wanted[query]: query for query in left}
         for query in queries():

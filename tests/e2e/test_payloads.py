@@ -125,4 +125,4 @@ def test_a_payload_from_stdin_comes_back_raw(dev: Dev) -> None:
     payload = bytes(range(256)) * 17
     ddq(dev, "enqueue", "pipe", "--file", "-", "--id", "a", stdin=payload)
     assert ddq(dev, "get", "pipe", "a", "--raw").stdout == payload
-    assert ddq(dev, "work", "pipe", "--count", "1", "--raw").stdout == payload
+    assert ddq(dev, "work", "pipe", "--print", "--count", "1", "--raw").stdout == payload

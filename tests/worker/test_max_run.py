@@ -10,26 +10,16 @@ from typing import cast
 
 import pytest
 
+from chaos.eventually import eventually
 from ddq.client import Client
-from ddq.worker import DeadLetter, Job, Retry, Verdict, Worker
+from ddq.worker import Job, Verdict, Worker
+from ddq.worker.execution import Execution
+from ddq.worker.observer import Observer
 from tests.client.queue import FakeQueue, Signal, lease
 from tests.worker.test_worker import counted, forever, nothing, run, worker
 
 SHORT = timedelta(milliseconds=20)
 TEXT = "the handler ran longer than max_run (20ms)"
-
-
-class NackedQueue(FakeQueue):
-    """Says when a nack has come."""
-
-    def __init__(self, *ready: object) -> None:
-        super().__init__(*ready)  # type: ignore[arg-type]
-        self.nacked = threading.Event()
-
-    async def nack(self, ref, **verdict):  # type: ignore[no-untyped-def]
-        result = await super().nack(ref, **verdict)
-        self.nacked.set()
-        return result
 
 
 async def test_an_async_handler_is_cancelled() -> None:
@@ -52,81 +42,64 @@ async def test_an_async_handler_is_cancelled() -> None:
     assert counted(made) == {Verdict.NACKED: 1, Verdict.ACKED: 1}
 
 
-async def test_a_plain_function_that_never_returns_ends_its_attempt_and_keeps_its_place() -> None:
-    queue = NackedQueue(lease("a", span=timedelta(seconds=60)))
-    retrieves_counts: list[int] = []
+class Hung(Observer):
+    """Says when a handler counts as hung."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr("ddq.worker.executor.CLEAN_UP_S", 0.0)
+        monkeypatch.setattr("ddq.worker.executor.HUNG_S", 0.0)
+        self.found = threading.Event()
+
+    def hung(self, execution: Execution) -> None:
+        self.found.set()
+
+
+@pytest.mark.parametrize(("looks", "result"), [(False, "ack"), (True, "nack")])
+async def test_a_function_that_ignores_max_run_keeps_its_lease_but_not_its_slot_until_it_ends(
+    monkeypatch: pytest.MonkeyPatch, looks: bool, result: str
+) -> None:
+    queue, hung = FakeQueue(lease("a", span=timedelta(seconds=60)), lease("b")), Hung(monkeypatch)
+    has_acked = threading.Event()
 
     def handler(job: Job) -> None:
         if job.id == "a":
-            # It looks at nothing, and only the test ends it.
-            assert queue.nacked.wait(20)
-            retrieves_counts.append(len(queue.retrieves))
-            queue.ready = [lease("b")]
+            assert has_acked.wait(20)
+            assert not looks or job.is_lost
 
-    made = await run(queue, handler, max_run=SHORT, concurrency=1)
-    assert [verdict["error"] for verdict in queue.nacks] == [TEXT]
-    # What it returned counts for nothing more, and no task was leased before it had.
-    assert queue.said == [("nack", "a"), ("ack", "b")]
-    assert retrieves_counts == [1]
-    assert counted(made) == {Verdict.NACKED: 1, Verdict.ACKED: 1}
+    made = worker(
+        queue, handler, max_run=SHORT, concurrency=1, on_settled=lambda *_: has_acked.set()
+    )
+    made.observers.append(hung)
+    await made.run()
+    await eventually(lambda: not made.stats.running, 20)
+    assert hung.found.is_set()
+    assert queue.said == [("ack", "b"), (result, "a")]
 
 
-async def test_a_plain_function_that_returns_when_asked_has_failed() -> None:
-    queue = FakeQueue(lease("a", span=timedelta(seconds=60)))
+@pytest.mark.parametrize(("max_run", "result"), [(SHORT, "nack"), (None, "release")])
+async def test_a_stopped_worker_keeps_the_lease_of_a_handler_that_runs_on(
+    monkeypatch: pytest.MonkeyPatch, max_run: timedelta | None, result: str
+) -> None:
+    queue, hung = FakeQueue(lease("a", span=timedelta(seconds=60))), Hung(monkeypatch)
+    free, started = threading.Event(), Signal()
 
     def handler(job: Job) -> None:
-        assert job.wait_until_lost(20)
-
-    made = await run(queue, handler, max_run=SHORT)
-    assert queue.said == [("nack", "a")]
-    assert counted(made) == {Verdict.NACKED: 1}
-
-
-@pytest.mark.parametrize(
-    ("raised", "error", "dead"),
-    [
-        (ValueError("closed"), TEXT, False),
-        (Retry("later"), "later", False),
-        (DeadLetter("never"), "never", True),
-    ],
-)
-async def test_an_exception_of_a_handler_that_is_asked_to_stop_is_its_verdict(
-    raised: Exception, error: str, dead: bool
-) -> None:
-    queue = FakeQueue(lease("a", span=timedelta(seconds=60)))
-
-    async def handler(job: Job) -> None:
-        try:
-            await forever(job)
-        except asyncio.CancelledError:
-            raise raised from None
-
-    await run(queue, handler, max_run=SHORT)
-    (verdict,) = queue.nacks
-    assert (verdict["error"], verdict["dead_letter"]) == (error, dead)
-
-
-async def test_a_worker_whose_places_are_all_taken_still_stops() -> None:
-    queue = NackedQueue(lease("a", span=timedelta(seconds=60)))
-    free = threading.Event()
-    started = Signal()
-
-    def handler(_: Job) -> None:
         started.set()
         free.wait(20)
+        assert job.is_lost
 
-    made = worker(queue, handler, max_run=SHORT, concurrency=1, stop_when_idle=None)
+    made = worker(queue, handler, max_run=max_run, concurrency=1, stop_when_idle=None)
+    made.observers.append(hung)
     try:
         async with asyncio.timeout(15), asyncio.TaskGroup() as group:
             group.create_task(made.run())
-            await started.wait()
-            await asyncio.to_thread(queue.nacked.wait)
-            made.stop()
-            await asyncio.sleep(0)
+            await (asyncio.to_thread(hung.found.wait) if max_run else started.wait())
             made.stop(now=True)
+        assert (queue.said, made.stats.running) == ([], 1)
     finally:
         free.set()
-    assert counted(made) == {Verdict.NACKED: 1}
+    await eventually(lambda: not made.stats.running, 20)
+    assert queue.said == [(result, "a")]
 
 
 def test_nonsense_is_refused() -> None:

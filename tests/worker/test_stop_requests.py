@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import threading
 import time
 from datetime import timedelta
@@ -166,3 +167,16 @@ async def test_a_long_traceback_keeps_the_message_and_the_innermost_frame():
     assert text.startswith(f"ValueError: {'ü' * 600}\n...\n")
     assert "raise ValueError" in text
     assert len(text.encode()) <= LIMITS.error_max_bytes
+
+
+async def test_sync_error_hooks_run_in_threads_beside_each_other_with_their_context():
+    variable, both, seen = contextvars.ContextVar("request"), threading.Barrier(2), []
+    variable.set("set")
+
+    def hook(job, _):
+        both.wait(20)
+        seen.append((job.id, variable.get(), threading.current_thread() is threading.main_thread()))
+
+    queue = FakeQueue(lease("a", span=LONG), lease("b", span=LONG))
+    await run(queue, lambda _: 1 / 0, concurrency=1, max_jobs=2, on_error=hook)
+    assert sorted(seen) == [("a", "set", False), ("b", "set", False)]

@@ -1,7 +1,6 @@
 """A worker follows its topic's settings, and keeps bad tasks from harming good ones."""
 
 import asyncio
-import threading
 import time
 from datetime import timedelta
 
@@ -101,41 +100,26 @@ async def test_a_slow_suspect_holds_up_only_other_suspects(client, monkeypatch):
     assert started == [2, 1, 2]
 
 
-async def test_a_hung_thread_gives_up_its_slot(client, monkeypatch):
-    monkeypatch.setattr("ddq.worker.executor.CLEAN_UP_S", 0.05)
-    monkeypatch.setattr("ddq.worker.executor.ABANDON_S", 0.05)
-    await add(client, ["bad", "good"], 1)
-    free = threading.Event()
-
-    def handler(job):
-        if job.id == "bad":
-            free.wait()
-
-    worker = Worker(client, "mail", handler, concurrency=1, max_run=500 * MS, max_jobs=2)
-    try:
-        await asyncio.wait_for(worker.run(), 20)
-    finally:
-        free.set()
-    assert worker.stats.verdicts[Verdict.ACKED] == worker.stats.verdicts[Verdict.DEAD] == 1
-
-
 @pytest.mark.slow
 async def test_a_task_that_blocks_the_loop_dies_alone(client, server, monkeypatch):
     monkeypatch.setattr("ddq.worker.executor.CLEAN_UP_S", 0.1)
+    monkeypatch.setattr("ddq.worker.executor.HUNG_S", 0.1)
     await add(client, ["bad", "x", "y"], 2)
-    running, all_began = [], asyncio.Barrier(3)
+    running, all_began, worker = [], asyncio.Barrier(3), None
 
     async def handler(job):
         running.append(job)
         await (all_began.wait() if job.attempt == 1 else asyncio.sleep(0.1))
-        while job.id == "bad" and not all(each.is_given_up for each in running):
+        while job.id == "bad" and len(worker._fetcher[0].executor.hung) < len(running):
             time.sleep(0.01)  # noqa: ASYNC251
         await asyncio.sleep(600 if job.attempt == 1 else 0.1)
         running.remove(job)
 
     async def work():
+        nonlocal worker
         async with Client(server.address) as own:
-            await Worker(own, "mail", handler, max_run=2_000 * MS, max_jobs=6).run()
+            worker = Worker(own, "mail", handler, max_run=2_000 * MS, max_jobs=6)
+            await worker.run()
 
     await asyncio.to_thread(asyncio.run, work())
     assert [task.id async for task in client.list_dead("mail")] == ["bad"]

@@ -44,8 +44,8 @@ class Child:
 
     async def signal_grandchildren(self, number: Signals) -> bool:
         """Send a signal to the children of the program's children; return whether there are any."""
-        parents = _parents() if self.alive else {}
-        pids = [pid for pid, parent in parents.items() if parents.get(parent) == self.pid]
+        found = parents() if self.alive else {}
+        pids = [pid for pid, parent in found.items() if found.get(parent) == self.pid]
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
@@ -95,14 +95,14 @@ async def launch(
     return Child(process, log)
 
 
-def _parents() -> dict[int, int]:
+def parents() -> dict[int, int]:
     """Return the parent of each process."""
-    parents = {}
+    found = {}
     for path in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             fields = (path / "stat").read_bytes().rpartition(b")")[2].split()
-            parents[int(path.name)] = int(fields[1])
-    return parents
+            found[int(path.name)] = int(fields[1])
+    return found
 
 
 def process_state(pid: int) -> str | None:

@@ -45,6 +45,7 @@ class Adoption:
         token: the lease token, in hexadecimal.
         deadline_s: when the lease counts as lost, by the machine's monotonic clock.
         error: fails the attempt. With None, the task is released.
+        dead_letter: the failure is final, whatever the stored retry policy says.
     """
 
     address: str
@@ -55,6 +56,7 @@ class Adoption:
     lease_s: float
     deadline_s: float
     error: str | None
+    dead_letter: bool = False
 
     async def keep(self, child: Child, gone: asyncio.Event) -> None:
         """Extend the lease until the child and its session are gone, and then send the result."""
@@ -65,7 +67,7 @@ class Adoption:
                 if self.error is None:
                     await client.release(lease)
                 else:
-                    await client.nack(lease, error=self.error)
+                    await client.nack(lease, error=self.error, dead_letter=self.dead_letter)
         except (DdqError, AccessError) as error:
             log.warning(
                 "could not report the result of %(topic)s/%(task)s; it may run again: %(error)s",

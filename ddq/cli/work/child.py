@@ -1,4 +1,4 @@
-"""The child's side of ``ddq work --processes``: decides when to retire, and informs the parent."""
+"""The child's side of ``ddq work``: decides when to retire, and informs the parent."""
 
 from __future__ import annotations
 
@@ -30,8 +30,6 @@ log = logging.getLogger("ddq.worker")
 STATS_PERIOD_S = 1.0
 EXIT_MARGIN_S = 20.0
 """A child that is being replaced has the grace period plus this time for its hooks and its exit."""
-SLOW_START_S = 30.0
-"""A child that is not ready after this time is reported, and prints its stacks."""
 THREADS_MAX_S = 3.0
 """How long threads and atexit functions may delay the exit while the parent keeps a lease."""
 
@@ -47,6 +45,7 @@ class Assignment:
         announces: whether the child prints the lines with which the command starts.
         has_predecessor: an earlier child has worked, so a proxy's 404 is an outage.
         board_fd: the file of the TaskBoard.
+        stdin_fd: the parent's standard input, for ``breakpoint()``.
         crashes: the crashes of earlier children, for the application's log.
     """
 
@@ -58,7 +57,13 @@ class Assignment:
     announces: bool = False
     has_predecessor: bool = False
     board_fd: int | None = None
+    stdin_fd: int | None = None
     crashes: Sequence[str] = ()
+
+
+def dump_signal() -> signal.Signals:
+    """Return the signal at which a child prints the stacks of its threads, without the GIL."""
+    return getattr(signal, "SIGRTMAX", signal.SIGXCPU)
 
 
 class ParentLink(Observer):
@@ -78,13 +83,11 @@ class ParentLink(Observer):
         self._worker: Worker | None = None
         self._retire: Callable[[], None] = lambda: None
         self._started_count = self._running_count = 0
-        self._is_retiring = self._is_stop_wanted = self._has_handed_over = self._has_dumped = False
+        self._is_retiring = self._is_stop_wanted = self._has_dumped = False
+        self._handed_over: list[Execution] = []
         self._address, self._access = "", Access()
         board_fd = assignment.board_fd
         self._board = Observer() if board_fd is None else TaskBoard(board_fd, number)
-        self._slow_start = threading.Timer(SLOW_START_S, faulthandler.dump_traceback, [2])
-        self._slow_start.daemon = True
-        self._slow_start.start()
         threading.Thread(target=self._wait_for_stop, name="ddq parent", daemon=True).start()
 
     def loaded(self) -> None:
@@ -113,7 +116,7 @@ class ParentLink(Observer):
     def exiting(self, status: int) -> None:
         """Report the command's exit status, which tells an orderly exit from a crash."""
         self._report(status=status, retired=self._is_retiring, **self._stats())
-        if self._has_handed_over:
+        if self._handed_over:
             self._send({"exits_within_s": THREADS_MAX_S})
         elif status:
             self._limit_exit()
@@ -132,12 +135,11 @@ class ParentLink(Observer):
     def opened(self, retire: Callable[[], None]) -> None:
         """Report that the child is ready."""
         self._retire = retire
-        self._slow_start.cancel()
         # Only now, since a start hook may set up the logging.
         for crash in self.assignment.crashes:
             log.error("this process replaces a crashed worker: %(crash)s", {"crash": crash})
         self._send({"ready": {}})
-        self._report_periodically()
+        self._report_periodically(0)
         if used_bytes := self._excessive_bytes():
             log.warning(
                 "process %(number)d uses %(used_mib)d MiB before its first task, so it will be "
@@ -163,19 +165,15 @@ class ParentLink(Observer):
             self._is_retiring = True
             self._retire()
 
-    def adopt(self, execution: Execution, error: str | None) -> bool:
+    def adopt(self, execution: Execution, error: str | None) -> None:
         """Pass a lease to the parent, which reports the attempt after this process has ended."""
-        # A stopping command may be killed before its stop hooks end, so releases must not wait.
-        if error is None and self._is_stop_wanted:
-            return False
         job = execution.job
         lease = job.topic, job.id, job.lease.token.hex(), execution.lease_s, job.deadline_s
-        adoption = Adoption(self._address, asdict(self._access), *lease, error)
-        self._has_handed_over = True
-        # The other tasks and the stop hooks each get the grace period.
-        limit_s = 2 * (self.assignment.grace_s + EXIT_MARGIN_S)
-        self._send({"request": asdict(adoption), "exits_within_s": limit_s})
-        return True
+        # A series has unlimited attempts, and its next attempt plans the next run.
+        is_final = job.failed_run is None and job.is_last_attempt
+        adoption = Adoption(self._address, asdict(self._access), *lease, error, is_final)
+        self._handed_over.append(execution)
+        self._send({"request": asdict(adoption)})
 
     def hung(self, execution: Execution) -> None:
         """Stop, since only the exit of the process ends this handler."""
@@ -194,8 +192,11 @@ class ParentLink(Observer):
         """Make sure that a stop hook or a leftover thread cannot prevent the replacement."""
         limit = self.assignment.max_jobs
         self._is_retiring |= limit is not None and self._started_count >= limit
-        self._report(drained=not (self._running_count or self._has_handed_over), **self._stats())
-        if self._is_retiring:
+        self._report(drained=not (self._running_count or self._handed_over), **self._stats())
+        if any(execution.is_in_loop for execution in self._handed_over):
+            # The handler blocks the event loop, so no stop hook can run.
+            self._send({"exits_within_s": THREADS_MAX_S})
+        elif self._is_retiring or self._handed_over:
             self._limit_exit()
 
     def _excessive_bytes(self) -> int | None:
@@ -208,14 +209,14 @@ class ParentLink(Observer):
         if started and self.assignment.reports_starts:
             self._report(started=self._started_count)
 
-    def _report_periodically(self) -> None:
-        self._report(**self._stats())
-        asyncio.get_running_loop().call_later(STATS_PERIOD_S, self._report_periodically)
+    def _report_periodically(self, beats: int) -> None:
+        self._report(beats=beats, **self._stats())
+        asyncio.get_running_loop().call_later(STATS_PERIOD_S, self._report_periodically, beats + 1)
 
     # In any thread
 
     def _limit_exit(self) -> None:
-        if self._has_handed_over or not self._is_stop_wanted:
+        if self._handed_over or not self._is_stop_wanted:
             self._send({"exits_within_s": self.assignment.grace_s + EXIT_MARGIN_S})
 
     def _stats(self) -> dict[str, Any]:

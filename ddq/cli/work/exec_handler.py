@@ -179,7 +179,7 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
             async with asyncio.timeout(STOP_TIMEOUT_S):
                 await process.wait()
                 # There is no event for the exit of processes that are not children of this one.
-                while _has_members(process.pid):  # noqa: ASYNC110
+                while _signal_group(process.pid, 0):  # noqa: ASYNC110
                     await asyncio.sleep(_POLL_S)
                 is_gone = True
     finally:
@@ -187,15 +187,6 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
         if not is_gone:
             _signal_group(process.pid, signal.SIGKILL)
     await process.wait()
-
-
-def _has_members(group: int) -> bool:
-    """Return whether a process group, whose leader has been reaped, still has a process."""
-    # As process 1 of a container, this process inherits the orphans, and their zombies would count.
-    with contextlib.suppress(ChildProcessError):
-        while os.waitpid(-group, os.WNOHANG)[0]:
-            pass
-    return _signal_group(group, 0)
 
 
 def _signal_group(group: int, number: int) -> bool:

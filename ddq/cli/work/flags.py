@@ -24,8 +24,6 @@ from ddq.cli.common.options import (
     span_option,
 )
 from ddq.cli.work.child import Assignment, ParentLink
-from ddq.cli.work.container_init import leave_process_1
-from ddq.cli.work.find_app import suggested_app
 from ddq.cli.work.load_app import load_apps
 from ddq.cli.work.loaded_settings import is_explicit
 from ddq.cli.work.memory import parse_memory_limit
@@ -33,14 +31,21 @@ from ddq.cli.work.parent import supervise
 from ddq.cli.work.printing import print_summary
 from ddq.cli.work.reload import run_reloading
 from ddq.cli.work.running import WorkerRun
-from ddq.cli.work.watchdog import Watchdog
 from ddq.client import Access
-from ddq.config import DEFAULT_ADDRESS
+from ddq.config import DEFAULT_ADDRESS, StartupError, split_address
 from ddq.telemetry.logs import add_fallback
 from ddq.worker.integrations.sessions import FLASK_CONTEXT_VARIABLE, shares_flask_context
 
 DEFAULT_GRACE = timedelta(seconds=30)
 _PROCESSES = "Processes"
+
+
+def _parse_listen(text: str) -> str:
+    try:
+        split_address(text)
+    except StartupError as error:
+        raise typer.BadParameter(str(error)) from None
+    return text
 
 
 @with_access
@@ -65,6 +70,12 @@ def work(
             "put the command after --.",
         ),
     ] = None,
+    prints: Annotated[
+        bool,
+        typer.Option(
+            "--print", help="Print each task and ack it, which removes it from the queue."
+        ),
+    ] = False,
     concurrency: Annotated[
         int,
         typer.Option("--concurrency", "-c", min=1, help="Number of tasks to run at once."),
@@ -112,7 +123,8 @@ def work(
         ),
     ] = DEFAULT_GRACE,
     raw: Annotated[
-        bool, typer.Option("--raw", help="Print only the payload bytes, without separators.")
+        bool,
+        typer.Option("--raw", help="With --print: only the payload bytes, without separators."),
     ] = False,
     as_json: Json = False,
     utf8: Utf8 = False,
@@ -139,6 +151,7 @@ def work(
             min=1,
             help="Run tasks in this many child processes, each with --concurrency slots. A child "
             "is replaced if it crashes, or if a task ignores its time limit.",
+            show_default="1",
             rich_help_panel=_PROCESSES,
         ),
     ] = None,
@@ -162,6 +175,16 @@ def work(
             rich_help_panel=_PROCESSES,
         ),
     ] = None,
+    health_listen: Annotated[
+        str | None,
+        typer.Option(
+            "--health-listen",
+            metavar="HOST:PORT",
+            parser=_parse_listen,
+            help="Serve /livez and /readyz over HTTP at this address, for probes.",
+            rich_help_panel=_PROCESSES,
+        ),
+    ] = None,
     flask_context: Annotated[
         str,
         typer.Option(
@@ -174,7 +197,7 @@ def work(
         ),
     ] = "per-attempt",
 ) -> None:
-    """Run a worker that prints due tasks, or runs a command or Python function for each.
+    """Run a worker that runs a command or Python function for each due task, or prints it.
 
     A command gets the payload on stdin, and DDQ_TOPIC, DDQ_ID, DDQ_ATTEMPT, DDQ_RUN, DDQ_DUE_TIME,
     DDQ_HEADERS (JSON) and DDQ_LAST_ERROR in its environment, in UTF-8. Exit status 0 acks the task.
@@ -193,33 +216,43 @@ def work(
 
         ddq work django.tasks:default
 
-    Otherwise each task is printed and acked. If a task is a call of an App's function, the worker
-    exits and leaves the task in the queue, unless --raw or --json is given.
+    With --print, each task is printed and acked.
+
+        ddq work mail --print
 
     On Ctrl-C, running tasks may finish and unstarted tasks return to the queue. The worker then
     prints a summary, and exits with status 1 if any task arrived before its due time.
     """
-    command = _command(execute, ctx.obj.behind_dashes if ctx.obj else None)
+    parent: ParentLink | None = ctx.obj.parent
+    command = _command(execute, ctx.obj.behind_dashes)
     if max_run is not None and max_run <= timedelta(0):
         raise UsageError("--max-run has to be more than 0s")
-    if raw and (as_json or command):
-        raise UsageError("--raw is for printing payloads; leave out --json and the command")
+    if raw and (as_json or not prints):
+        raise UsageError("--raw is for printing payloads; give it with --print and without --json")
     app = None
-    names_app = _names_app(topics, prints_or_executes=raw or bool(command), reload=reload)
+    names_app = _names_app(topics, prints=prints, executes=bool(command), reload=reload)
     limits = max_tasks_per_process, max_memory_per_process
-    _check_processes(processes, has_limits=any(limits), prints=not (names_app or command))
+    is_supervised = os.name == "posix" and not prints
+    if not is_supervised and any((processes, *limits, health_listen)):
+        raise UsageError(
+            "--processes, the limits per process and --health-listen need "
+            + ("MODULE:APP or a command, not --print" if prints else "a POSIX system, such as WSL")
+        )
     if reload:
         arguments = [each for each in ctx.obj.arguments if each != "--reload"]
         raise typer.Exit(guarded(run_reloading(arguments)))
-    parent: ParentLink | None = ctx.obj.parent if ctx.obj else None
-    if processes and parent is None:
+    if is_supervised and parent is None:
         add_fallback("ddq: %(message)s")
-        arguments = [*ctx.obj.arguments, "--", *ctx.obj.behind_dashes]
-        assignment = Assignment(arguments, grace.total_seconds(), *limits)
+        behind = ["--", *command] if ctx.obj.behind_dashes else []
+        assignment = Assignment([*ctx.obj.arguments, *behind], grace.total_seconds(), *limits)
         summarize = functools.partial(print_summary, as_json=as_json)
-        raise typer.Exit(guarded(supervise(assignment, processes, count, summarize)))
+        raise typer.Exit(
+            guarded(supervise(assignment, processes or 1, count, summarize, health_listen))
+        )
+    if parent and processes:
+        os.environ["DDQ_WORKER_PROCESS"] = str(parent.number)
+        name = name and f"{name}/{parent.number}"
     if names_app:
-        leave_process_1()
         if not faulthandler.is_enabled():
             faulthandler.enable(2)
         # Before add_fallback, so that the application's own logging setup wins.
@@ -229,7 +262,7 @@ def work(
     if parent:
         parent.loaded()
         parent.connects_to(address, access)
-        count, name = parent.assignment.max_jobs, name and f"{name}/{parent.number}"
+        count = parent.assignment.max_jobs
     options = {
         "concurrency": concurrency,
         "prefetch": prefetch,
@@ -243,31 +276,34 @@ def work(
     }
     run = WorkerRun(address, topics, app, command, parent, raw=raw, as_json=as_json, utf8=utf8)
 
-    async def until_done(watchdog: Watchdog) -> None:
+    async def until_done() -> None:
         async with connected(address, timeout, access) as client:
-            await run.work(client, options, watchdog)
+            await run.work(client, options)
 
-    with Watchdog(is_supervised=parent is not None) as watchdog:
-        try:
-            guarded(until_done(watchdog))
-        except SystemExit as error:
-            raise CommandError(f"the application called sys.exit({error.code!r})") from None
+    try:
+        guarded(until_done())
+    except SystemExit as error:
+        raise CommandError(f"the application called sys.exit({error.code!r})") from None
 
 
-def _names_app(topics: list[str], *, prints_or_executes: bool, reload: bool) -> bool:
-    if not any(":" in topic for topic in topics):
-        if reload:
+def _names_app(topics: list[str], *, prints: bool, executes: bool, reload: bool) -> bool:
+    if any(":" in topic for topic in topics):
+        if not all(":" in topic for topic in topics) or prints or executes:
             raise UsageError(
-                f"--reload needs an App instead of a topic: "
-                f"ddq work {suggested_app(topics[0])} --reload"
+                "MODULE:APP runs the App's own functions; give it without other topics, a command "
+                "or --print"
             )
-        return False
-    if not all(":" in topic for topic in topics) or prints_or_executes:
+        return True
+    if reload:
+        raise UsageError("--reload needs an App instead of a topic: ddq work MODULE:APP --reload")
+    if prints and executes:
+        raise UsageError("give a command or --print, not both")
+    if not (prints or executes):
         raise UsageError(
-            "MODULE:APP runs the App's own functions; give it without other topics, a command "
-            "or --raw"
+            "nothing would run the tasks; name an App as MODULE:APP, put a command after --, or "
+            "give --print to print and ack them"
         )
-    return True
+    return False
 
 
 def _flask_context(context: typer.Context, given: str) -> str:
@@ -279,18 +315,8 @@ def _flask_context(context: typer.Context, given: str) -> str:
         raise UsageError(str(error)) from None
 
 
-def _check_processes(processes: int | None, *, has_limits: bool, prints: bool) -> None:
-    if processes is None:
-        if has_limits:
-            raise UsageError("only a child process can be replaced; add --processes 1, or more")
-    elif prints:
-        raise UsageError("--processes needs MODULE:APP or a command; leave it out to print tasks")
-    elif os.name != "posix":
-        raise UsageError("--processes needs a POSIX system; use WSL, or start several workers")
-
-
 def _command(execute: str | None, behind_dashes: list[str] | None) -> list[str]:
-    if execute is None and not behind_dashes:
+    if execute is None and behind_dashes is None:
         return []
     if execute is not None and behind_dashes:
         raise UsageError("give the command with --exec or after --, not both")
@@ -299,7 +325,7 @@ def _command(execute: str | None, behind_dashes: list[str] | None) -> list[str]:
     except ValueError as error:
         raise UsageError(f"cannot parse --exec {execute!r}: {error}") from None
     if not command:
-        raise UsageError("--exec is empty")
+        raise UsageError("the command after -- is empty" if execute is None else "--exec is empty")
     if not hasattr(os, "killpg"):
         raise UsageError(
             "running a command needs POSIX process groups; use WSL or a Python handler"

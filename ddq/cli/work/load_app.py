@@ -9,7 +9,7 @@ import io
 import os
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -26,61 +26,36 @@ if TYPE_CHECKING:
     from ddq.app import App, AppGroup
 
 
-def load_app(
-    target: str, context: typer.Context, address: str, access: Access
-) -> tuple[App, str, Access]:
-    """Import an App, and return it with the address and access that it and its worker use."""
-    before = dict(os.environ)
-    apps = [import_app(target)]
-    group, address, access = _connect_loaded(before, apps, context, address, access)
-    return group.apps[0], address, access
-
-
 def load_apps(
     targets: Sequence[str], context: typer.Context, address: str, access: Access
 ) -> tuple[AppGroup, str, Access]:
-    """Import Apps and AppGroups, and pass them to ``connect_apps``."""
-    before = dict(os.environ)
-    apps = [app for target in targets for app in _import_apps(target)]
-    return _connect_loaded(before, apps, context, address, access)
+    """Import Apps and AppGroups, and return them with the address and access of their worker.
 
-
-def _connect_loaded(
-    before: Mapping[str, str],
-    apps: Sequence[App],
-    context: typer.Context,
-    address: str,
-    access: Access,
-) -> tuple[AppGroup, str, Access]:
-    loaded = LoadedSettings(before, apps, context)
-    group, address, access = connect_apps(apps, context, *loaded.apply(address, access))
-    parent = getattr(context.obj, "parent", None)
-    if parent is None or parent.assignment.announces:
-        # Before the worker connects, so that these lines also explain a failure to connect.
-        for line in loaded.describe(access):
-            complain(line)
-    return group, address, access
-
-
-def connect_apps(
-    apps: Sequence[App], context: typer.Context, address: str, access: Access
-) -> tuple[AppGroup, str, Access]:
-    """Return the Apps as a group, with the address and access that they and their worker use.
-
-    Flags override an App's arguments, which override the environment as they do in a producer.
+    Flags override these Apps' arguments, which override the environment as they do in a producer.
     """
     from ddq.app import AppGroup  # noqa: PLC0415 - other commands need not load pydantic
+    from ddq.app.connection import Connection  # noqa: PLC0415
 
+    settings = LoadedSettings(context, address, access)
+    # Before the import, which may already enqueue.
+    Connection.resolve = settings.of_app
+    apps = [app for target in targets for app in _import_apps(target)]
     try:
         group = AppGroup(*apps)
     except ValueError as error:
         raise UsageError(str(error)) from None
-
+    settings.freeze()
+    address, access = settings.of_command()
+    if ignored := ", ".join(sorted(VARIABLES[name] for name in settings.ignored())):
+        complain(
+            f"ignoring {ignored}, which the application loaded, since the command has its own "
+            "server or credentials; to use such a variable, set it for the command"
+        )
     first = group.apps[0]
     for app in group.apps:
         if app.address is None or has_flag(context, "address"):
             app.address = address
-        if app.access is None or has_flag(context, *VARIABLES):
+        if app.access is None or settings.has_access_flag:
             app.access = access
         app.close()
         _check_same_connection(first, app)

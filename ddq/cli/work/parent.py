@@ -1,31 +1,41 @@
-"""The parent's side of ``ddq work --processes``. The parent never imports the application."""
+"""The parent's side of ``ddq work``. The parent never imports the application."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import logging
+import os
 import signal
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from typing import Any
 
-from ddq.cli.common.exits import CommandError, ExitCode
+from ddq.child import reap_orphans
+from ddq.cli.common.exits import CommandError, ExitCode, complain
 from ddq.cli.common.signals import stopping
 from ddq.cli.work.adoption import Adoption
-from ddq.cli.work.child import SLOW_START_S, Assignment
-from ddq.cli.work.freeze_guard import anonymous_file
-from ddq.cli.work.task_board import BOARD_BYTES, take_tasks
-from ddq.cli.work.watchdog import EXIT_MAX_S
+from ddq.cli.work.child import STATS_PERIOD_S, Assignment, dump_signal
+from ddq.cli.work.freezes import FreezeWatch
+from ddq.cli.work.task_board import board_file, clear_board, read_board
+from ddq.config import StartupError
 from ddq.processes import ChildFailedError, ChildKilledError, ProcessSupervisor, Supervised
 from ddq.processes.child_handle import Child
 from ddq.processes.policy import Exit, Policy
 from ddq.processes.supervisor import describe_exit
+from ddq.telemetry.health import STOPPING, Readiness
 from ddq.worker import Verdict, WorkerStats
 from ddq.worker.completer import STOP_TIMEOUT_S
 
 log = logging.getLogger("ddq.worker")
+
+SLOW_START_S = 30.0
+"""A child that is not ready after this time is reported, and prints its stacks."""
+EXIT_MAX_S = 20.0
+"""The time from the second signal to the kill: enough for a worker to release its tasks."""
 
 # The argument `work` keeps gRPC's fork support on; see ddq/cli/__init__.py.
 _COMMAND = (sys.executable, "-P", "-m", "ddq.cli.work_process", "work")
@@ -52,6 +62,7 @@ class WorkerPolicy(Policy):
         self._is_stopping = False
         self._crashes: dict[int, list[str]] = {}
         self._gone: dict[int, asyncio.Event] = {}
+        self._watches: dict[Child, FreezeWatch] = {}
         self._adoptions: set[asyncio.Task[None]] = set()
         self.stats: WorkerStats | None = None
         self.status = 0
@@ -77,7 +88,36 @@ class WorkerPolicy(Policy):
             task.add_done_callback(self._adoptions.discard)
 
         child.on_request = adopt
+        if self._assignment.board_fd is not None:
+            self._watches[child] = FreezeWatch(child, self._assignment.board_fd)
         asyncio.get_running_loop().call_later(SLOW_START_S, _report_slow_start, child)
+
+    async def watch(self) -> None:
+        """Kill frozen children, and reap the orphans of tasks, until this is cancelled."""
+        while True:
+            await asyncio.sleep(STATS_PERIOD_S)
+            reap_orphans({child.pid for child in self._watches})
+            for watch in self._watches.values():
+                watch.check()
+
+    def readiness(self) -> Readiness:
+        """Report ready while any child has a worker. Safe in any thread."""
+        if self._is_stopping:
+            return Readiness(ready=False, reasons={"stop": STOPPING})
+        if any(watch.is_working for watch in [*self._watches.values()]):
+            return Readiness(ready=True)
+        return Readiness(ready=False, reasons={"processes": "all are starting, ending or frozen"})
+
+    def pass_on(self, number: signal.Signals) -> None:
+        """Send a signal to all children."""
+        for child in self._watches:
+            child.signal(number)
+
+    def suspend(self) -> None:
+        """Obey Ctrl-Z, which does not reach the sessions of the children."""
+        self.pass_on(signal.SIGSTOP)
+        signal.raise_signal(signal.SIGSTOP)
+        self.pass_on(signal.SIGCONT)
 
     async def join(self) -> None:
         """Wait until the results of the adopted leases are reported; in a stop, only briefly."""
@@ -93,12 +133,18 @@ class WorkerPolicy(Policy):
     def stop(self, child: Child) -> None:
         """Request a graceful stop; see ParentLink."""
         self._is_stopping = True
+        self._end_grace(child, self._assignment.grace_s)
         child.hang_up()
 
     def hurry(self, child: Child) -> None:
         """Give a child its first and its second signal."""
         child.signal(signal.SIGTERM)
         child.signal(signal.SIGINT)
+        self._end_grace(child, 0)
+
+    def _end_grace(self, child: Child, after_s: float) -> None:
+        if watch := self._watches.get(child):
+            watch.stop_by_s = min(watch.stop_by_s, time.monotonic() + after_s)
 
     def exited(self, child: Child) -> Exit:
         """Record a child's results, and classify its exit."""
@@ -106,6 +152,7 @@ class WorkerPolicy(Policy):
         if child.info is not None and not child.report.get("drained"):
             # The subprocess of an unfinished task would run beside the task's next attempt.
             child.kill_session()
+        self._watches.pop(child, None)
         if gone := self._gone.pop(child.number, None):
             gone.set()
         self._report_crash(child)
@@ -128,10 +175,10 @@ class WorkerPolicy(Policy):
         """Log a crash, and keep it for the replacement, which has the application's logging."""
         if (board_fd := self._assignment.board_fd) is None:
             return
-        tasks, crashes = (
-            take_tasks(board_fd, child.number),
-            self._crashes.setdefault(child.number, []),
-        )
+        tasks = [row.label for row in read_board(board_fd, child.number)]
+        if tasks:
+            clear_board(board_fd, child.number)
+        crashes = self._crashes.setdefault(child.number, [])
         if child.info is not None:
             crashes.clear()
         if "status" in child.report:
@@ -182,6 +229,7 @@ def _report_slow_start(child: Child) -> None:
         "tasks; look for the cause in its stacks on stderr",
         {"number": child.number, "pid": child.pid, "step": step, "after_s": SLOW_START_S},
     )
+    child.signal(dump_signal())
 
 
 async def supervise(
@@ -189,32 +237,41 @@ async def supervise(
     processes: int,
     count: int | None,
     summarize: Callable[[WorkerStats], None],
+    health_listen: str | None = None,
 ) -> int:
     """Run workers in child processes until they finish or are stopped; return the exit status."""
     processes = min(processes, count or processes)
-    board = anonymous_file()
-    board.truncate(processes * BOARD_BYTES)
-    assignment = replace(assignment, board_fd=board.fileno())
-    policy, stop = WorkerPolicy(assignment, processes, count), asyncio.Event()
-    # As in a single process, only the second signal limits the time of the stop hooks.
+    stack, loop, stop = contextlib.AsyncExitStack(), asyncio.get_running_loop(), asyncio.Event()
+    descriptors = [stack.enter_context(board_file(processes)).fileno()]
+    assignment = replace(assignment, board_fd=descriptors[0])
+    if sys.__stdin__ is not None:
+        descriptors.append(stdin_fd := os.dup(0))
+        stack.callback(os.close, stdin_fd)
+        assignment = replace(assignment, stdin_fd=stdin_fd)
+    policy = WorkerPolicy(assignment, processes, count)
+    # Only the second signal limits the time of the stop hooks.
     supervised = Supervised(
-        _COMMAND,
-        b"",
-        processes,
-        None,
-        EXIT_MAX_S,
-        dies_with_parent=True,
-        descriptors=[board.fileno()],
+        _COMMAND, b"", processes, None, EXIT_MAX_S, dies_with_parent=True, descriptors=descriptors
     )
+    loop.add_signal_handler(signal.SIGTSTP, policy.suspend)
+    for number in (signal.SIGUSR1, signal.SIGUSR2):
+        loop.add_signal_handler(number, policy.pass_on, number)
     try:
-        with board, stopping(stop.set, ignores_echo=True):
-            try:
+        with stopping(stop.set, ignores_echo=True):
+            async with stack:
+                if health_listen is not None:
+                    from ddq.telemetry.http import served_registry  # noqa: PLC0415 - rarely used
+
+                    at = await stack.enter_async_context(
+                        served_registry(health_listen, None, policy)
+                    )
+                    complain(f"health at http://{at}/livez and /readyz")
+                stack.push_async_callback(policy.join)
+                stack.callback(asyncio.create_task(policy.watch(), name="ddq watch").cancel)
                 await ProcessSupervisor(supervised, policy).run(stop, lambda _: None)
-            finally:
-                await policy.join()
     except ChildFailedError as error:
         return error.status
-    except ChildKilledError as error:
+    except (ChildKilledError, StartupError) as error:
         raise CommandError(str(error)) from None
     finally:
         if policy.stats is not None and policy.status != ExitCode.BROKEN_PIPE:

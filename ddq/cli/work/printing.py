@@ -6,9 +6,8 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Any
 
-from ddq.cli.common.exits import UsageError, complain
+from ddq.cli.common.exits import complain
 from ddq.cli.common.output import emit, payload_fields, payload_text, plain
-from ddq.cli.work.find_app import find_app, is_function_call, suggested_app
 from ddq.client import Client
 from ddq.errors import DdqError, TopicNotFound
 from ddq.worker import Job, WorkerStats
@@ -34,7 +33,7 @@ def announce(address: str, topics: list[str], group: AppGroup | None) -> None:
             complain(f"schedule of {name}: {schedule}")
 
 
-async def report_missing(client: Client, address: str, topics: list[str], *, suggest: bool) -> None:
+async def report_missing(client: Client, address: str, topics: list[str]) -> None:
     """Print a line for each topic that does not exist yet."""
     # The worker itself reports a rejected token or an unreachable store.
     with contextlib.suppress(DdqError):
@@ -42,10 +41,8 @@ async def report_missing(client: Client, address: str, topics: list[str], *, sug
             try:
                 await client.get_topic(topic, timeout_s=_TOPIC_CHECK_TIMEOUT_S)
             except TopicNotFound:
-                meant = find_app(topic) if suggest else None
                 complain(
                     f"topic {topic} does not exist yet at {address}; waiting for its first task"
-                    + (f". Did you mean `ddq work {meant}`?" if meant else "")
                 )
 
 
@@ -71,12 +68,6 @@ def print_job(job: Job, *, raw: bool, as_json: bool, utf8: bool) -> None:
         sys.stdout.buffer.flush()
     elif as_json:
         emit({"event": "task", **job_document(job), **payload_fields(job.payload, utf8=utf8)})
-    elif is_function_call(job.payload):
-        raise UsageError(
-            f"{job.topic}/{job.id} is a function call, and stays in the queue. Run it with "
-            f"`ddq work {suggested_app(job.topic)}`, or give --raw or --json to print and "
-            "discard it"
-        )
     else:
         text = payload_text(job.payload)
         retry = f" (attempt {job.attempt})" if job.attempt > 1 else ""

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from ddq.cli.common.exits import ExitCode, UsageError, complain
+from ddq.cli.common.exits import ExitCode, complain
 from ddq.cli.common.output import emit
 from ddq.cli.common.signals import stopping
 from ddq.cli.work.child import ParentLink, locked_stdout
 from ddq.cli.work.exec_handler import run_command
 from ddq.cli.work.printing import announce, job_document, print_job, print_summary, report_missing
-from ddq.cli.work.watchdog import Watchdog
 from ddq.client import Client
 from ddq.worker import Job, Verdict, Worker
+from ddq.worker.signals import also_on_signals
 
 if TYPE_CHECKING:
     from ddq.app import AppGroup
@@ -38,7 +38,7 @@ class WorkerRun:
     as_json: bool
     utf8: bool
 
-    async def work(self, client: Client, options: dict[str, Any], watchdog: Watchdog) -> None:
+    async def work(self, client: Client, options: dict[str, Any]) -> None:
         """Run a Worker with these options until it stops."""
         app, parent, as_json = self.app, self.parent, self.as_json
 
@@ -50,9 +50,9 @@ class WorkerRun:
                 return
             try:
                 print_job(job, raw=self.raw, as_json=as_json, utf8=self.utf8)
-            except (OSError, UsageError) as error:
-                # A closed pipe, a full disk or a forgotten :app is no fault of the task. Its
-                # attempt is handed back when this is cancelled, and does not count.
+            except OSError as error:
+                # A closed pipe or a full disk is no fault of the task. Its attempt is handed back
+                # when this is cancelled, and does not count.
                 broken.append(error)
                 worker.stop(now=True)
                 await asyncio.Event().wait()
@@ -69,10 +69,11 @@ class WorkerRun:
         if announces and (app or (self.command and not as_json)):
             announce(self.address, self.topics, app)
         try:
-            watching = watchdog.watching(worker, stop) if app else contextlib.nullcontext()
-            with stopping(stop, ignores_echo=True), watching:
+            # The event loop's own signal handlers do not run while a task or a hook blocks it.
+            unblocked = also_on_signals(stop, functools.partial(worker.stop, now=True))
+            with stopping(stop, ignores_echo=True), unblocked if app else contextlib.nullcontext():
                 if announces:
-                    await report_missing(client, self.address, self.topics, suggest=not app)
+                    await report_missing(client, self.address, self.topics)
                 await worker.run()
         finally:
             if not parent and not (broken and isinstance(broken[0], BrokenPipeError)):

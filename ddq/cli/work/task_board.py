@@ -1,23 +1,39 @@
-"""Shared memory in which each child lists its running tasks, for the parent to read after a crash.
+"""Shared memory in which each child lists its running tasks, for after a crash or a freeze.
 
 A message for each task would wake the parent thousands of times a second.
 """
 
 from __future__ import annotations
 
+import math
 import mmap
 import os
 import struct
+import tempfile
+import time
 from collections.abc import Sequence
+from typing import IO, NamedTuple
 
 from ddq.worker.execution import Execution, task_label
 from ddq.worker.handlers import Ended
 from ddq.worker.observer import Observer
 
-_ROW = struct.Struct("256s256s256s")
-"""The topic, the id and the start of the payload. A free row begins with a zero."""
+_ROW = struct.Struct("256s256s240sdd")
+"""The topic, the id, the payload's start, and the times of a Row. A free row begins with a zero."""
 BOARD_BYTES = 1024 * _ROW.size
 """Each child's share of the file. Tasks that find no free row are not listed."""
+
+
+class Row(NamedTuple):
+    """A running task.
+
+    Attributes:
+        end_s: when it exceeds its max_run, by the machine's monotonic clock.
+    """
+
+    label: str
+    end_s: float
+    lease_s: float
 
 
 class TaskBoard(Observer):
@@ -32,9 +48,11 @@ class TaskBoard(Observer):
     def starting(self, executions: Sequence[Execution]) -> None:
         """List these tasks."""
         for execution in executions[: len(self._free)]:
-            lease = execution.job.lease
+            lease, limit = execution.job.lease, execution.job.max_run
+            end_s = time.monotonic() + limit.total_seconds() if limit else math.inf
             at = self._rows[execution] = self._free.pop()
-            _ROW.pack_into(self._shared, at, lease.topic.encode(), lease.id.encode(), lease.payload)
+            names = lease.topic.encode(), lease.id.encode()
+            _ROW.pack_into(self._shared, at, *names, lease.payload, end_s, execution.lease_s)
 
     def ended(self, ends: Sequence[Ended]) -> None:
         """Remove these tasks."""
@@ -44,13 +62,29 @@ class TaskBoard(Observer):
                 self._free.append(at)
 
 
-def take_tasks(descriptor: int, number: int) -> list[str]:
-    """Return the tasks of a child that has exited, and clear its board."""
-    start, labels = (number - 1) * BOARD_BYTES, []
-    rows = _ROW.iter_unpack(os.pread(descriptor, BOARD_BYTES, start))
-    for index, (*names, payload) in enumerate(rows):
-        if names[0][0]:
-            topic, task_id = (name.rstrip(b"\0").decode(errors="replace") for name in names)
-            labels.append(task_label(topic, task_id, payload))
-            os.pwrite(descriptor, b"\0", start + index * _ROW.size)
-    return labels
+def board_file(children_count: int) -> IO[bytes]:
+    """Return a file without a name that has a board for each child."""
+    # A container may have no writable folder.
+    has_memfd = hasattr(os, "memfd_create")
+    file = os.fdopen(os.memfd_create("ddq"), "r+b") if has_memfd else tempfile.TemporaryFile()  # noqa: SIM115 - the caller closes it
+    file.truncate(children_count * BOARD_BYTES)
+    return file
+
+
+def read_board(descriptor: int, number: int) -> list[Row]:
+    """Return the tasks of a child that is frozen or has exited."""
+    rows = _ROW.iter_unpack(os.pread(descriptor, BOARD_BYTES, (number - 1) * BOARD_BYTES))
+    return [
+        Row(task_label(_text(topic), _text(task_id), payload), *times_s)
+        for topic, task_id, payload, *times_s in rows
+        if topic[0]
+    ]
+
+
+def clear_board(descriptor: int, number: int) -> None:
+    """Empty the board of a child that has exited."""
+    os.pwrite(descriptor, bytes(BOARD_BYTES), (number - 1) * BOARD_BYTES)
+
+
+def _text(field: bytes) -> str:
+    return field.rstrip(b"\0").decode(errors="replace")
