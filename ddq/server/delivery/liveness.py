@@ -88,7 +88,7 @@ class Liveness:
     def watch(self, leases: Sequence[Leased]) -> None:
         """Watch the leases of a reply."""
         now_s = self._loop.time()
-        for task, _, expiry_ms, receipt, _, _ in leases[-RECENT_MAX_COUNT:]:
+        for task, _, expiry_ms, receipt, _, _, _ in leases[-RECENT_MAX_COUNT:]:
             left_s = (expiry_ms - receipt.store_ms) / MS_PER_SECOND
             margin_s = min(MARGIN_MAX_S, MARGIN_SHARE * left_s)
             attempt = (task.topic, task.id, task.incarnation, task.run, task.attempt)
