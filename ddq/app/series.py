@@ -30,6 +30,8 @@ OPTION_NAMES = ("cron", "timezone", "every")
 
 _MILLISECOND = timedelta(milliseconds=1)
 _HORIZON = LIMITS.delay_max_ms * _MILLISECOND - timedelta(days=1)
+_JUST_NOW = timedelta(minutes=1)
+"""A start such as ``datetime.now()`` has passed by the enqueue, and is still the first run."""
 _ID_MAX_BYTES = LIMITS.task_id_max_bytes - len("@2030-01-01T09:00:00.000000Z")
 
 
@@ -83,7 +85,7 @@ def as_series(
         rule["max_attempts"] = policy.max_attempts
     if task.expire_after is not None:
         rule["expire_after_ms"] = -(-task.expire_after // _MILLISECOND)
-    begin = now if start is None else max(now, start) - timedelta.resolution
+    begin = start - timedelta.resolution if start and start > now - _JUST_NOW else now
     head = b'%b"series":%b,' % (call_prefix(name + SUFFIX), _RULE.dump_json(rule))
     payload, *others = (
         head + each.removeprefix(call_prefix(name)) for each in (task.payload, *equivalents)

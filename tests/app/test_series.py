@@ -77,6 +77,8 @@ def test_an_interval_counts_from_its_start(digest):
     due = stored(digest, every=HOUR, due=past).due
     assert due.minute == 17
     assert timedelta(0) < due - datetime.now(UTC) <= HOUR
+    now = datetime.now(UTC)
+    assert stored(digest, every=HOUR, due=now).due == now
     assert stored(digest, every=HOUR, delay=timedelta(0)).due <= datetime.now(UTC)
 
 
