@@ -150,7 +150,7 @@ func (s *shared) duplicate(forWorker bool) (*Client, error) {
 func (c *Client) Conn() *grpc.ClientConn { return c.conn }
 
 // Close stops every [Client.Work] without a grace period, and waits up to 15 s while finished tasks
-// are acked and the others are released. It then closes the connection, and calls in flight fail.
+// are acked and the others are stopped. It then closes the connection, and calls in flight fail.
 //
 // The library handles no signals. End the context of Work at the first, and call Close at the second.
 func (c *Client) Close() error {

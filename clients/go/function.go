@@ -21,12 +21,10 @@ import (
 // a datetime, and []byte as bytes. Python keeps microseconds. Bytes travel as base64, so a pydantic
 // model with a bytes field needs val_json_bytes="base64" in its config.
 //
-// The options of the function's @app.task, such as retry_policy, expire_after and key_limit, do not
-// apply to this call. Set them on the task:
+// The attempts and the expire_after of the function's @app.task hold unless the task states its
+// own. Its other options, such as the backoff and key_limit, do not apply. Set them on the task:
 //
 //	task, err := ddq.FunctionCall("charge", map[string]any{"order_id": "7"})
-//	task.Retry = &ddqv1.RetryPolicy{MaxAttempts: new(uint32(1))}
-//	task.ExpireAfter = time.Hour
 //	task.Key, task.KeyLimit = "order:7", 1
 func FunctionCall(function string, arguments any) (Task, error) {
 	encoded, err := json.Marshal(arguments)

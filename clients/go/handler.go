@@ -64,7 +64,8 @@ type Handler func(ctx context.Context, job *Job) error
 var (
 	// ErrMaxRun means that the handler ran for too long. The attempt fails.
 	ErrMaxRun = errors.New("the handler ran longer than max_run")
-	// ErrStopped means that the worker's grace period is over. The attempt does not count.
+	// ErrStopped means that the worker's grace period is over. The attempt does not count, unless
+	// it is the only one that the task allows.
 	ErrStopped = errors.New("the worker is stopping")
 )
 

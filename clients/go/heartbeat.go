@@ -65,7 +65,7 @@ func (w *worker) sendHeartbeat(h *heartbeat) {
 		h.err = ErrStopped
 		return
 	}
-	ctx, cancel := context.WithTimeout(w.settling, h.timeout)
+	ctx, cancel := context.WithTimeout(w.extending, h.timeout)
 	defer cancel()
 	request := &ddqv1.BatchExtendRequest{Topic: w.topic, Items: h.items}
 	h.results, h.err = call(ctx, client, rpc{"Extend", false}, timed(client.extendAll, &h.asked), request)

@@ -56,7 +56,7 @@ func (e *extender) Extend(ctx context.Context, request *ddqv1.ExtendRequest, _ .
 func TestLeasesAreExtendedInBatchesAndLostOneByOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server := &extender{t: t}
-		w := &worker{running: t.Context(), settling: t.Context()}
+		w := &worker{running: t.Context(), extending: t.Context()}
 		w.heartbeats.Store(&Client{stub: server, shared: &shared{log: slog.New(slog.DiscardHandler)}})
 		w.handler = func(ctx context.Context, _ *Job) error { sleep(ctx, 35*time.Second); return nil }
 		ids := []string{"twice", "twice", "revoked", "unreachable"}
@@ -70,7 +70,9 @@ func TestLeasesAreExtendedInBatchesAndLostOneByOne(t *testing.T) {
 			handlers.Go(func() {
 				l := lease{&ddqv1.LeasedTask{Task: &ddqv1.Task{Id: id}}, time.Now(), 30 * time.Second, nil}
 				var after time.Duration
-				if errors.Is(w.supervise(l, make(chan result, 1)).stopped, ErrLeaseLost) {
+				e := w.start(l)
+				defer e.end()
+				if errors.Is((<-e.done).stopped, ErrLeaseLost) {
 					after = time.Since(l.since).Round(time.Second)
 				}
 				equal(t, id+" is lost after", after, lostAfter[id])

@@ -3,6 +3,7 @@ package ddq
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,41 +21,76 @@ const (
 
 // A pace estimates how many tasks to lease beyond the free slots. The store decides which may wait.
 type pace struct {
-	polled  time.Time   // when the latest poll returned
-	started int         // its tasks, if they filled the free slots and all started; otherwise 0
-	isQuick atomic.Bool // the latest task freed its slot within extraWaitMax
+	polled     time.Time      // when the latest poll returned
+	hasBacklog atomic.Bool    // its tasks filled the free slots, and none was released
+	short      atomic.Int64   // the short handlers that have ended since
+	waiting    atomic.Int64   // the tasks that wait for a slot
+	starter    sync.WaitGroup // starts them; the next poll may overlap it
+}
+
+// ran counts a handler if it was short. Slow handlers that end together would look like a high rate.
+func (w *worker) ran(took time.Duration) {
+	if took < extraHorizon || w.Prefetch && took < extraWaitMax {
+		w.pace.short.Add(1)
+	}
 }
 
 // extraWanted returns the extra_tasks of the next poll.
 func (w *worker) extraWanted() int {
 	p := &w.pace
-	// Slow handlers that end at nearly the same time would look like a high rate.
-	if !w.Prefetch || !p.isQuick.Load() {
+	if w.NoPrefetch || !p.hasBacklog.Load() {
 		return 0
 	}
 	elapsed := max(time.Since(p.polled), extraHorizon/extraGrowth)
-	return min(extraMax, int(time.Duration(p.started)*extraHorizon/elapsed))
+	return int(min(extraMax-p.waiting.Load(), p.short.Load()*int64(extraHorizon)/int64(elapsed)))
 }
 
-// runExtra starts the tasks in order as slots become free, and returns those that got no slot.
-func (w *worker) runExtra(ctx context.Context, extra []lease) (rest []lease) {
-	end := w.pace.polled.Add(extraWaitMax)
-	ctx, cancel := context.WithDeadline(ctx, end)
-	defer cancel()
-	for i, l := range extra {
-		select {
-		case w.slots <- struct{}{}:
-		case <-ctx.Done():
-			return extra[i:]
-		}
-		// After a pause of the process, a slot can be free before the timer has fired.
-		if ctx.Err() != nil || time.Now().After(end) || !w.isolation.admits(l.isFragile()) {
-			<-w.slots
-			return extra[i:]
-		}
-		go w.run(l)
+// runExtra starts the tasks in order as slots become free, and releases those that get no slot.
+// It returns when the next poll is due. That may be halfway, so that the slots do not wait for the reply.
+func (w *worker) runExtra(ctx context.Context, extra []lease) {
+	p := &w.pace
+	p.starter.Wait()
+	if len(extra) == 0 {
+		return
 	}
-	return nil
+	polled, due := p.polled, make(chan struct{})
+	pollNow := sync.OnceFunc(func() { close(due) })
+	p.waiting.Store(int64(len(extra)))
+	p.starter.Go(func() {
+		defer pollNow()
+		defer p.waiting.Store(0)
+		ctx, cancel := context.WithDeadline(ctx, polled.Add(extraWaitMax))
+		defer cancel()
+		for i, l := range extra {
+			if !w.takeSlot(ctx, l) {
+				p.hasBacklog.Store(false)
+				w.giveBackExtra(extra[i:])
+				return
+			}
+			p.waiting.Add(-1)
+			go w.run(l)
+			// A poll needs a slot of its own, since its first task may be one that must not wait.
+			if w.Concurrency > 1 && 2*i >= len(extra) && time.Since(polled) >= extraHorizon/2 {
+				pollNow()
+			}
+		}
+	})
+	<-due
+}
+
+// takeSlot waits for a slot for an extra task, until ctx ends.
+func (w *worker) takeSlot(ctx context.Context, l lease) bool {
+	select {
+	case w.slots <- struct{}{}:
+	case <-ctx.Done():
+		return false
+	}
+	// After a pause of the process, a slot can be free before the timer has fired.
+	if end, _ := ctx.Deadline(); ctx.Err() != nil || time.Now().After(end) || !w.isolation.admits(l.isFragile()) {
+		<-w.slots
+		return false
+	}
+	return true
 }
 
 // giveBackExtra releases tasks that have no slot, in the background. It sends one batch, because

@@ -1,11 +1,13 @@
 package ddq
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,7 +37,8 @@ type backlog struct {
 	started, freed []string // freed has an entry for each request, with its time
 }
 
-func (b *backlog) start(t *testing.T, prefetch bool) (stop func()) {
+func (b *backlog) start(t *testing.T, options WorkerOptions) (stop func()) {
+	options.Concurrency = cmp.Or(options.Concurrency, 1)
 	began := time.Now()
 	b.client = dial(t, Options{Address: memory}, inMemory(t, func(ctx context.Context, request any, _ int) (any, error) {
 		if b.fail != nil {
@@ -66,7 +69,7 @@ func (b *backlog) start(t *testing.T, prefetch bool) (stop func()) {
 		}
 		return queue(time.Hour, nil)(ctx, request, 0)
 	}))
-	end := work(t, b.client, WorkerOptions{Concurrency: 1, Prefetch: prefetch}, func(ctx context.Context, job *Job) error {
+	end := work(t, b.client, options, func(ctx context.Context, job *Job) error {
 		b.mutex.Lock()
 		b.started = append(b.started, job.ID)
 		b.mutex.Unlock()
@@ -100,9 +103,9 @@ func (b *backlog) lease(request *ddqv1.RetrieveRequest) (tasks []*ddqv1.LeasedTa
 	return tasks
 }
 
-func (b *backlog) runFor(t *testing.T, duration time.Duration, prefetch bool) {
+func (b *backlog) runFor(t *testing.T, duration time.Duration, options WorkerOptions) {
 	synctest.Test(t, func(t *testing.T) {
-		defer b.start(t, prefetch)()
+		defer b.start(t, options)()
 		time.Sleep(duration)
 	})
 }
@@ -117,21 +120,55 @@ func slowTask(id string, duration time.Duration) func(context.Context, *Job) {
 
 func TestPrefetchFollowsThePaceOfTheHandlers(t *testing.T) {
 	for _, c := range []struct {
-		prefetch, noExtra bool
-		each              time.Duration
-		most              uint32
+		options WorkerOptions
+		noExtra bool
+		each    time.Duration
+		most    uint32
 	}{
-		{false, false, 0, 0}, {true, false, 0, extraMax}, {true, true, 0, extraGrowth},
-		{true, false, 2 * time.Millisecond, 10}, {true, false, time.Second, 0},
+		{WorkerOptions{NoPrefetch: true}, false, 0, 0},
+		{WorkerOptions{}, false, 0, extraMax},
+		{WorkerOptions{}, true, 0, extraGrowth},
+		{WorkerOptions{}, false, 2 * time.Millisecond, 10},
+		{WorkerOptions{Prefetch: true}, false, time.Second, 0},
 	} {
 		b := &backlog{size: 150, noExtra: c.noExtra, handle: func(context.Context, *Job) { time.Sleep(c.each) }}
-		b.runFor(t, time.Second+150*c.each, c.prefetch)
+		b.runFor(t, time.Second+150*c.each, c.options)
 		equal(t, fmt.Sprint(c), slices.Max(b.asked), c.most)
 		equal(t, "acks and releases", fmt.Sprint(b.acks, b.freed), "150 []")
 		for i, id := range b.started {
 			equal(t, "order", id, strconv.Itoa(i))
 		}
 	}
+}
+
+func TestOnlyTheOptionPrefetchesForHandlersAbove20ms(t *testing.T) {
+	for _, prefetch := range []bool{false, true} {
+		b := &backlog{size: 100, handle: func(context.Context, *Job) { time.Sleep(30 * time.Millisecond) }}
+		b.runFor(t, time.Second, WorkerOptions{Concurrency: 10, Prefetch: prefetch})
+		equal(t, "asked for extra tasks", slices.Max(b.asked) > 0, prefetch)
+	}
+}
+
+func TestContradictoryPrefetchOptionsAreRejected(t *testing.T) {
+	client, _ := serve(t, Options{}, queue(time.Hour, nil))
+	err := client.Work(t.Context(), "jobs", succeed, WorkerOptions{Prefetch: true, NoPrefetch: true})
+	equal(t, "rejected", is(err, ErrInvalidArgument), true)
+}
+
+func TestSlotsDoNotWaitForPolls(t *testing.T) {
+	var running, peaks atomic.Int32
+	b := &backlog{size: 10_000}
+	b.handle = func(context.Context, *Job) {
+		if running.Add(1) > 10 {
+			peaks.Add(1)
+		}
+		time.Sleep(5 * time.Millisecond)
+		running.Add(-1)
+	}
+	b.fail = func(any) error { time.Sleep(4 * time.Millisecond); return nil }
+	b.runFor(t, time.Second, WorkerOptions{Concurrency: 10})
+	equal(t, "starts beyond the slots", peaks.Load(), 0)
+	equal(t, fmt.Sprint(b.acks, " of 2,000 possible tasks are enough"), b.acks > 1_900, true)
 }
 
 func TestWaitingTasksAreReleasedInOneBatch(t *testing.T) {
@@ -159,7 +196,7 @@ func TestWaitingTasksAreReleasedInOneBatch(t *testing.T) {
 		"suspect":        {&backlog{adjust: suspect}, time.Second, "[0 1] [2345 at 0s]"},
 	} {
 		c.size = 6
-		c.runFor(t, c.stop, true)
+		c.runFor(t, c.stop, WorkerOptions{})
 		equal(t, name, fmt.Sprint(c.started, c.freed), c.want)
 		equal(t, "acks", c.acks, len(c.started))
 	}
@@ -172,7 +209,7 @@ func TestWaitingTasksDoNotStartInTheRoundOfAnotherWorker(t *testing.T) {
 			b.client.isolation.begin(1)
 		}
 	}
-	b.runFor(t, time.Second, true)
+	b.runFor(t, time.Second, WorkerOptions{})
 	equal(t, "tasks", fmt.Sprint(b.started, b.freed), "[0 1 2] [345 at 0s]")
 }
 
@@ -184,7 +221,7 @@ func TestTheReleaseOfWaitingTasksOutlastsAnOutage(t *testing.T) {
 		}
 		return nil
 	}}
-	b.runFor(t, settleTimeout+10*time.Second, true)
+	b.runFor(t, settleTimeout+10*time.Second, WorkerOptions{})
 	equal(t, "releases", len(b.freed), 1)
 }
 
@@ -199,7 +236,7 @@ func TestAWaitingTaskStartsOnlyWithinItsLeaseAndDeadline(t *testing.T) {
 		}
 	}
 	b.fail = loseLeases
-	b.runFor(t, time.Second, true)
+	b.runFor(t, time.Second, WorkerOptions{})
 	equal(t, "started", fmt.Sprint(b.started), "[0 1 3 5]")
 }
 
@@ -212,7 +249,7 @@ func TestATaskThatWasRevokedWhileWaitingStopsAtItsFirstHeartbeat(t *testing.T) {
 			cause = context.Cause(ctx)
 		}
 	}
-	b.runFor(t, 5*time.Second, true)
+	b.runFor(t, 5*time.Second, WorkerOptions{})
 	equal(t, "code", status.Code(cause), codes.Aborted)
 	equal(t, "acks", b.acks, 2)
 }

@@ -17,7 +17,7 @@ func TestAnAckCarriesTheResultOfItsOwnAttempt(t *testing.T) {
 	for _, prefetch := range []bool{false, true} {
 		client, server := serve(t, Options{}, queue(time.Hour, nil, "snoozed", "empty", "large", "reused", "snoozed"))
 		var first sync.Once
-		stop := work(t, client, WorkerOptions{Prefetch: prefetch}, func(_ context.Context, job *Job) (err error) {
+		stop := work(t, client, WorkerOptions{NoPrefetch: !prefetch}, func(_ context.Context, job *Job) (err error) {
 			switch data := []byte("data"); job.ID {
 			case "snoozed":
 				first.Do(func() { job.SetResult(data); err = Snooze(time.Second) })

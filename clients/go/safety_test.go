@@ -43,12 +43,11 @@ func TestHungHandlersLoseTheirSlotsUpToALimit(t *testing.T) {
 	t.Parallel()
 	const slots = hungMax + 1
 	client, server := serve(t, Options{}, queue(time.Hour, nil, slices.Repeat([]string{"hangs"}, slots)...))
-	defer work(t, client, WorkerOptions{Concurrency: slots, MaxRun: time.Millisecond}, func(context.Context, *Job) error {
-		<-t.Context().Done()
-		return nil
+	finish := make(chan bool)
+	defer work(t, client, WorkerOptions{Concurrency: slots, MaxRun: time.Millisecond}, func(ctx context.Context, _ *Job) error {
+		<-finish
+		return ctx.Err()
 	})()
-	eventually(t, "all nacks", func() bool { return len(sent[*ddqv1.NackRequest](server, "Nack")) == slots })
-	equal(t, "error", sent[*ddqv1.NackRequest](server, "Nack")[0].Verdict.Error, "the handler ran longer than max_run (1ms)")
 	eventually(t, "polls for all slots but one", func() bool {
 		var most uint32
 		polls := sent[*ddqv1.RetrieveRequest](server, "Retrieve")
@@ -57,6 +56,10 @@ func TestHungHandlersLoseTheirSlotsUpToALimit(t *testing.T) {
 		}
 		return len(polls) > 2*slots && most == hungMax
 	})
+	equal(t, "nacks while the handlers run", len(sent[*ddqv1.NackRequest](server, "Nack")), 0)
+	close(finish)
+	eventually(t, "all nacks", func() bool { return len(sent[*ddqv1.NackRequest](server, "Nack")) == slots })
+	equal(t, "error", sent[*ddqv1.NackRequest](server, "Nack")[0].Verdict.Error, "the handler ran longer than max_run (1ms)")
 }
 
 func TestCloseAcksFinishedTasksAndReleasesTheOthers(t *testing.T) {

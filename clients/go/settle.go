@@ -18,10 +18,13 @@ const (
 	settleTimeout = time.Minute
 	acksInFlight  = 4 // so that a batch that is being retried does not delay the next ones
 
-	// After a batch of busyAcks, more are coming. Waiting for them saves the server many requests.
+	// After a batch of busyAcks, or while tasks wait for a slot, more acks are coming. Waiting for them
+	// saves the server many requests.
 	busyAcks   = 20
 	busyLinger = 10 * time.Millisecond
 )
+
+var errOnlyAttempt = errors.New("the worker stopped during the task's only attempt (max_attempts=1), so the task does not run again")
 
 // A pendingAck is a finished task, without its payload.
 type pendingAck struct {
@@ -39,7 +42,7 @@ func (w *worker) settle(l lease, r result) {
 		return
 	case errors.Is(r.stopped, ErrLeaseLost):
 		w.log.Warn("stopped the handler", "topic", w.topic, "id", l.Task.Id, "error", r.stopped)
-	case errors.Is(r.stopped, ErrStopped):
+	case errors.Is(r.stopped, ErrStopped) && l.Task.RetryPolicy.GetMaxAttempts() != 1:
 		err = w.release(l)
 	default:
 		expiry := l.latestExpiry()
@@ -52,6 +55,8 @@ func (w *worker) settle(l lease, r result) {
 
 func (w *worker) reportFailure(l lease, r result) error {
 	switch {
+	case errors.Is(r.stopped, ErrStopped):
+		return w.nack(l, &failure{err: errOnlyAttempt})
 	case r.stopped != nil:
 		return w.nack(l, &failure{err: fmt.Errorf("%w (%v)", r.stopped, w.runLimit(l))})
 	case r.failed.snooze:
@@ -166,7 +171,7 @@ func (w *worker) sendAcks() {
 				next = <-w.acks
 			}
 		}
-		if pause = linger; len(items) >= busyAcks {
+		if pause = linger; len(items) >= busyAcks || w.pace.waiting.Load() > 0 {
 			pause = busyLinger
 		}
 		requests.Go(func() {

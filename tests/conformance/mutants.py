@@ -53,9 +53,9 @@ MUTANTS = (
     ),
     Mutant(
         "go-without-extension",
-        "worker.go",
+        "run.go",
         "time.AfterFunc(l.untilJoin(),",
-        "time.AfterFunc(remaining+time.Hour,",
+        "time.AfterFunc(time.Hour,",
         "long-handler",
         "the lease expired",
     ),

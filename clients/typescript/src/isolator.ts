@@ -46,6 +46,7 @@ export class Isolator implements Member {
       this.#expectsFragile = leases.some(isFragile);
       this.#expectsLast = leases.some((lease) => lease.isLastAttempt);
       if (!this.#allowsExtras) {
+        this.executor.releaseWaiting();
         this.executor.release(leases.filter((lease) => lease.isExtra));
         leases = leases.filter((lease) => !lease.isExtra);
       }
@@ -61,7 +62,8 @@ export class Isolator implements Member {
 
   isExposed(): boolean {
     const isProtected = (lease: Lease) => this.#isAtRisk(lease);
-    return (this.#isTaking && this.#isPaused) || this.executor.leases.some(isProtected);
+    const mayStartMore = this.#isTaking || this.executor.hasWaiting;
+    return (mayStartMore && this.#isPaused) || this.executor.leases.some(isProtected);
   }
 
   #isAtRisk(lease: Lease): boolean {

@@ -17,8 +17,9 @@ export interface Job {
    * Aborts when the lease is lost, `max_run` is over, or the grace period of a stop is over. From
    * then on returning does not ack the task, unless the handler has never read this field.
    *
-   * A handler that ignores the signal loses its slot about 10 s after `max_run`, and runs on outside
-   * `concurrency`. Beyond 100 such handlers, further ones keep their slots.
+   * A handler that ignores the signal keeps its lease until it or the process ends, so no retry starts
+   * beside it. It loses its slot about 10 s after `max_run`, and runs on outside `concurrency`. Beyond
+   * 100 such handlers, further ones keep their slots.
    */
   readonly signal: AbortSignal;
 }

@@ -49,7 +49,8 @@ export class Keeper {
     if (at >= this.#wakeAt || !this.#kept.has(lease)) return;
     this.#timer?.cancel();
     this.#wakeAt = at;
-    this.#timer = after(Math.max(at - performance.now(), 1), () => this.#wake());
+    // A handler that outlives its worker is no reason to keep the process alive.
+    this.#timer = after(Math.max(at - performance.now(), 1), () => this.#wake(), { ref: false });
   }
 
   #wake(): void {

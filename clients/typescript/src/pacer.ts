@@ -13,7 +13,8 @@ const BLOCKED_SINGLE_COUNT = 100;
  *
  * A handler that blocks the event loop holds back every unsent result, but a request per result
  * makes a worker several times slower. Handlers that have proved quick therefore start in bursts.
- * No I/O completes during a burst, so only the results of handlers that awaited no I/O wait for it.
+ * No I/O completes during a burst, so only the results of handlers that awaited no I/O wait for it,
+ * and those of prefetched tasks.
  */
 export class Pacer {
   #singleCount = FIRST_SINGLE_COUNT;

@@ -7,39 +7,45 @@ import { performance } from "./clock.js";
 export const PREFETCH = { horizonMs: 20, waitMs: 100, maxCount: 200 };
 /** Limits the growth from poll to poll, because a few quick tasks prove little. */
 const GROWTH = 4;
-/** The weight of the latest handler in the mean run time. */
-const WEIGHT = 0.1;
 
 /** Estimates how many tasks to request beyond the free slots. The store decides which may wait. */
 export class Forecast {
-  #backlogCount = 0;
+  /** A handler that takes less than this is short. */
+  readonly #shortMs: number;
+  /** The short handlers that have ended since the last reply. */
+  #shortCount = 0;
+  #hasBacklog = false;
   #polledAt = 0;
-  #meanRunMs?: number;
 
-  constructor(private readonly concurrency: number) {}
+  constructor(prefetch: boolean | undefined) {
+    const { horizonMs, waitMs } = PREFETCH;
+    this.#shortMs = prefetch === undefined ? horizonMs : prefetch ? waitMs : 0;
+  }
 
   get extraCount(): number {
-    if (this.#meanRunMs === undefined) return 0;
+    if (!this.#hasBacklog) return 0;
     const { horizonMs, maxCount } = PREFETCH;
     const growth = Math.min(horizonMs / (performance.now() - this.#polledAt), GROWTH);
-    // Slow handlers that happen to end together would otherwise look quick.
-    const capacity = (this.concurrency * horizonMs) / this.#meanRunMs;
-    return Math.floor(Math.min(this.#backlogCount * growth, capacity, maxCount));
+    return Math.floor(Math.min(this.#shortCount * growth, maxCount));
   }
 
   /** Note a reply. Only a reply that fills all free slots shows a backlog. */
   polled(count: number, freeCount: number): void {
-    this.#backlogCount = count < freeCount ? 0 : count;
+    this.#hasBacklog = count >= freeCount;
+    this.#shortCount = 0;
     this.#polledAt = performance.now();
   }
 
-  /** Note the run time of a handler. */
-  ran(ms: number): void {
-    this.#meanRunMs = WEIGHT * ms + (1 - WEIGHT) * (this.#meanRunMs ?? ms);
+  /** Note the run time of a handler, and return whether it was short. */
+  ran(ms: number): boolean {
+    // Slow handlers that happen to end together would look like a high rate.
+    const isShort = ms < this.#shortMs;
+    if (isShort) this.#shortCount++;
+    return isShort;
   }
 
   /** Start again from the free slots, because extra tasks had to be released. */
   reset(): void {
-    this.#backlogCount = 0;
+    this.#hasBacklog = false;
   }
 }

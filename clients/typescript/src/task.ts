@@ -51,11 +51,11 @@ export interface NewTask extends Schedule {
  * Return a task that calls a Python task function. Enqueue it on the topic of the function's App.
  * The arguments go by name, and are encoded by {@link jsonPayload}. For a timedelta, give seconds.
  *
- * The `retry_policy`, `expire_after` and `key_limit` of the function's `@app.task` do not apply to
- * this call, because only a Python caller reads them. Pass them in `options`:
+ * The attempts and the `expire_after` of the function's `@app.task` hold unless the call states its
+ * own. Its other options, such as the backoff and `key_limit`, do not apply. Pass them in `options`:
  *
  * @example
- * functionCall("charge", { order_id: "7" }, { retry: { maxAttempts: 1 }, expireAfterMs: 60_000 })
+ * functionCall("charge", { order_id: "7" }, { key: "order:7", keyLimit: 1 })
  */
 export function functionCall(
   name: string,

@@ -9,7 +9,7 @@ import { expired, type Queued, returnOnAbort, start } from "./queue.js";
 const ids = (length: number) => Array.from({ length }, (_, at) => `${at}`);
 /** With one slot, the first poll brings task 0, and the second brings task 1 with these. */
 const EXTRAS = ["2", "3", "4", "5"];
-const ONE_SLOT = { prefetch: true, concurrency: 1, graceMs: 0 };
+const ONE_SLOT = { concurrency: 1, graceMs: 0 };
 const secondIsSlow: Handler = (job) => job.id === "1" && returnOnAbort(job);
 
 /** Stop the worker's clock, so that handlers are quick on any machine. */
@@ -21,7 +21,7 @@ function stopClock(t: TestContext) {
 }
 
 for (const noExtra of [false, true]) {
-  test(`prefetch keeps the order and the concurrency ${noExtra ? "without" : "with"} extra tasks`, async (t) => {
+  test(`prefetch keeps the concurrency ${noExtra ? "without" : "with"} extra tasks`, async (t) => {
     stopClock(t);
     const started: string[] = [];
     let [running, most] = [0, 0];
@@ -32,18 +32,18 @@ for (const noExtra of [false, true]) {
       await sleep(1);
       running--;
     };
-    const worker = await start(t, ids(60), handler, { prefetch: true, concurrency: 3, noExtra });
+    const worker = await start(t, ids(60), handler, { concurrency: 3, noExtra });
     await until(() => started.length === 60);
     await worker.stop();
-    assert.deepEqual([started, most], [ids(60), 3]);
+    assert.deepEqual([started.toSorted(), most], [ids(60).sort(), 3]);
     assert.deepEqual(Object.values(worker.ends), Array(60).fill("ack"));
     assert.ok(worker.extras.some(Boolean));
   });
 }
 
 for (const [prefetch, limit] of [
-  [undefined, 2],
-  [true, 402],
+  [false, 2],
+  [undefined, 402],
 ] as const) {
   test(`with prefetch ${prefetch}, two slots run ${limit} tasks while acks hang`, async (t) => {
     stopClock(t);
@@ -60,7 +60,7 @@ for (const [prefetch, limit] of [
     isOpen = true;
     await until(() => count === limit + 20);
     await stop();
-    assert.deepEqual([before, Math.max(...extras)], [limit, prefetch ? 200 : 0]);
+    assert.deepEqual([before, Math.max(...extras)], [limit, prefetch === false ? 0 : 200]);
   });
 }
 
@@ -136,18 +136,48 @@ test("extra tasks are released before a suspect runs, and the next poll asks for
 
 test("the forecast is 20 ms of work in a backlog", (t) => {
   const clock = stopClock(t);
-  const extraCount = (runMs: number, count: number, elapsedMs: number) => {
-    const forecast = new Forecast(10);
+  const extraCount = (runMs: number, count: number, elapsedMs: number, prefetch?: boolean) => {
+    const forecast = new Forecast(prefetch);
     forecast.polled(count, 10);
-    forecast.ran(runMs);
+    for (const _ of ids(count)) forecast.ran(runMs);
     clock.ms += elapsedMs;
     return forecast.extraCount;
   };
   assert.equal(extraCount(0, 9, 1), 0);
   assert.equal(extraCount(0, 10, 1), 40);
+  assert.equal(extraCount(0, 10, 1, false), 0);
   assert.equal(extraCount(0, 100, 40), 50);
-  assert.equal(extraCount(5, 100, 1), 40);
-  assert.equal(extraCount(1_000, 10, 1), 0);
+  assert.equal(extraCount(30, 10, 40), 0);
+  assert.equal(extraCount(30, 10, 40, true), 5);
+  assert.equal(extraCount(1_000, 10, 1, true), 0);
+});
+
+test("the next poll overlaps the waiting tasks, and has a slot of its own", async (t) => {
+  stopClock(t);
+  const started = new Set<string>();
+  let [leasedCount, running] = [0, 0];
+  /** For each poll beside waiting tasks, the slots that it asks for plus those in use. */
+  const slotCounts: number[] = [];
+  const retrieve: Methods["retrieve"] = ({ maxTasks, extraTasks }) => {
+    if (started.size < leasedCount) slotCounts.push(maxTasks + running);
+    const tasks = ids(maxTasks + extraTasks).map(() => ({
+      task: { id: `${leasedCount++}` },
+      leaseRemaining: { seconds: 600n },
+    }));
+    return { tasks };
+  };
+  const handler: Handler = async ({ id }) => {
+    started.add(id);
+    running++;
+    await sleep(5);
+    running--;
+  };
+  const { ends, stop } = await start(t, [], handler, { concurrency: 3, methods: { retrieve } });
+  await until(() => slotCounts.length >= 3);
+  await stop();
+  assert.ok(Math.max(...slotCounts) <= 3, `${slotCounts}`);
+  assert.equal(Object.keys(ends).length, leasedCount);
+  assert.equal(Object.values(ends).filter((end) => end === "ack").length, started.size);
 });
 
 test("a prefetch option that is no flag is rejected", async (t) => {

@@ -12,7 +12,6 @@ import { folder, type Methods, rejection, until } from "./fake.js";
 import { expired, queue, returnOnAbort, start } from "./queue.js";
 
 const BLOCKED = "\nthe event loop was blocked, by this task or another";
-const never = () => new Promise<never>(() => {});
 const block = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
 /** Run a worker with this handler in a process of its own. */
@@ -28,13 +27,61 @@ function child(t: TestContext, address: string, handler: string, concurrency = 1
 test("up to 100 handlers that ignore max_run lose their slots", async (t) => {
   const ids = Array.from({ length: 101 }, (_, at) => `${at}`);
   const setup = { concurrency: 101, maxRunMs: 1, graceMs: 0 };
-  const { ends, polls, warnings, stop } = await start(t, ids, never, setup);
+  const { promise, resolve } = Promise.withResolvers<void>();
+  const handler: Handler = ({ signal }) => promise.then(() => signal.throwIfAborted());
+  const { ends, polls, warnings, stop } = await start(t, ids, handler, setup);
   await until(() => polls.at(-1) === 100);
   await sleep(200);
+  assert.deepEqual(ends, {});
+  resolve();
+  await until(() => Object.keys(ends).length === ids.length);
   await stop();
   assert.equal(warnings.filter((text) => text.includes("hangs")).length, 100);
   assert.equal(ends[100], "nack - the handler ran longer than max_run (1ms)");
 });
+
+test("a handler that outlives its worker keeps its lease until it ends", async (t) => {
+  const { promise, resolve } = Promise.withResolvers<void>();
+  let [hasStarted, extendCount] = [false, 0];
+  const extend: Methods["extend"] = () => {
+    extendCount++;
+    return { result: { leaseRemaining: durationFromMs(3_000) } };
+  };
+  const handler: Handler = ({ signal }) => {
+    hasStarted = true;
+    return promise.then(() => signal.throwIfAborted());
+  };
+  const setup = { graceMs: 0, grantMs: 3_000, methods: { extend } };
+  const { ends, stop } = await start(t, ["a"], handler, setup);
+  await until(() => hasStarted);
+  await stop();
+  const before = extendCount;
+  await until(() => extendCount > before + 1);
+  assert.deepEqual(ends, {});
+  resolve();
+  await until(() => Object.keys(ends).length);
+  assert.deepEqual(ends, { a: "release" });
+});
+
+for (const how of ["stop", "close"]) {
+  test(`a ${how} releases no started task with one attempt`, async (t) => {
+    const last = (id: string, n: number) => ({ id, attempt: n, retryPolicy: { maxAttempts: n } });
+    let started = 0;
+    const handler: Handler = async (job) => {
+      started++;
+      if (how === "stop") return returnOnAbort(job);
+      await until(() => started === 2);
+      worker.client.close();
+      await worker.client.enqueue("jobs", {});
+    };
+    const graceMs = how === "stop" ? 0 : 600_000;
+    const worker = await start(t, [last("once", 1), last("twice", 2)], handler, { graceMs });
+    await until(() => started === 2);
+    await (how === "stop" ? worker.stop() : worker.working);
+    assert.match(worker.ends.once, /^nack - the worker stopped during the task's only attempt/);
+    assert.equal(worker.ends.twice, "release");
+  });
+}
 
 test("a suspect runs alone, and the other leases of its poll go back", async (t) => {
   const tasks = ["new", expired("third", 3), expired("other", 3)];
@@ -205,7 +252,7 @@ test("a second signal ends the process although a handler runs on", async (t) =>
   worker.kill("SIGINT");
   worker.kill("SIGTERM");
   await until(() => worker.signalCode);
-  assert.deepEqual(ends, { a: "release" });
+  assert.deepEqual(ends, {});
 });
 
 test("a handler may replace the signal of its job", async (t) => {

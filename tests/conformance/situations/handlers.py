@@ -12,6 +12,7 @@ from tests.conformance.trial import (
     FOREVER_S,
     LATER_MS,
     ONCE,
+    SHORT_LEASE,
     SLOTS,
     Trial,
     payload,
@@ -19,8 +20,8 @@ from tests.conformance.trial import (
 )
 
 ABANDONED_MAX_COUNT = 100
-ABANDON_S = 12.0
-"""A hung handler has lost its slot this long after its attempt failed."""
+ABANDON_S = 15.0
+"""A hung handler has lost its slot this long after its start."""
 
 
 async def basics(t: Trial) -> None:
@@ -53,8 +54,26 @@ async def max_run(t: Trial) -> None:
     require("max_run" in task.last_error, f"the error does not name max_run: {task.last_error}")
 
 
+async def overdue_handler(t: Trial) -> None:
+    """A handler that ignores max_run keeps its lease until it ends, so no retry starts beside it."""
+    t.needs("hang")
+    await t.set_up(SHORT_LEASE, max_run=timedelta(seconds=1))
+    await t.start("worker")
+    await t.add("overdue", sleep_s=ABANDON_S + SHORT_LEASE.seconds, mode="hang")
+    ended_ms = (await t.line(End, "overdue")).at_ms
+    count = sum(start.at_ms < ended_ms for start in t.lines(Start))
+    require(count == 1, f"{count} attempts of overdue ran at once")
+
+    async def is_settled() -> bool:
+        task = await t.admin.get_task(t.topic, "overdue")
+        require("expired" not in task.last_error, "the lease of overdue expired")
+        return task.state is TaskState.SUCCEEDED or "max_run" in task.last_error
+
+    await t.until(is_settled, "overdue was not settled after its handler had ended")
+
+
 async def hung_handlers(t: Trial) -> None:
-    """A handler that ignores max_run fails its attempt, and loses its slot."""
+    """A handler that ignores max_run loses its slot, but not its lease."""
     t.needs("hang")
     await t.set_up(max_run=timedelta(seconds=2))
     for number in range(SLOTS):
@@ -63,8 +82,8 @@ async def hung_handlers(t: Trial) -> None:
     await t.until(lambda: len(t.lines(Start)) >= SLOTS, f"{SLOTS} handlers did not start")
     await t.add("healthy")
     await t.reaches("healthy", TaskState.SUCCEEDED)
-    for number in range(SLOTS):
-        await t.reaches(f"hung-{number}", TaskState.DEAD)
+    dead = (await t.admin.stats(t.topic)).counts.dead
+    require(not dead, f"{dead} attempts were ended while their handlers ran")
 
 
 async def hung_handlers_limit(t: Trial) -> None:
@@ -77,11 +96,8 @@ async def hung_handlers_limit(t: Trial) -> None:
     await t.admin.enqueue_batch(t.topic, [hung] * (allowed + 5))
     t.env["SLOTS"] = str(slots)
     await t.start("worker")
-
-    async def have_failed() -> bool:
-        return (await t.admin.stats(t.topic)).counts.dead >= allowed
-
-    await t.until(have_failed, f"{allowed} attempts did not fail", 2 * t.patience_s)
+    missing = f"{allowed} handlers did not start"
+    await t.until(lambda: len(t.lines(Start)) >= allowed, missing, 2 * t.patience_s)
     await asyncio.sleep(ABANDON_S)
     started = len(t.lines(Start))
     require(started == allowed, f"{started} handlers run in a worker with {slots} slots")

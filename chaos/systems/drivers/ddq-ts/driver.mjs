@@ -117,7 +117,7 @@ if (process.argv.at(-1) === "worker") {
   const concurrency = Number(process.env.SLOTS || 10);
   const graceMs = Number(process.env.GRACE_MS || 5_000);
   const leaseMs = Number(process.env.LEASE_MS) || undefined;
-  const prefetch = process.env.PREFETCH === "1" || process.argv[2] === "prefetch";
+  const prefetch = process.env.PREFETCH === "1" || process.argv[2] === "prefetch" || undefined;
   const working = client.work(topic, handle, { concurrency, graceMs, leaseMs, prefetch });
   requests.on("line", () => client.close());
   emit("ready");
