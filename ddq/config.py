@@ -547,11 +547,6 @@ class ProcessSettings:
         None, "user with administrative rights on all data nodes"
     )
     node_guard_password: str | None = described(None, "password of that user", secret=True)
-    flask_context: str = described(
-        "per-attempt",
-        "whether each attempt of `ddq work` gets its own Flask application context",
-        choices=("per-attempt", "shared"),
-    )
 
 
 ENV_PREFIX = "DDQ_"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import time
 from collections.abc import Callable, Coroutine
@@ -41,8 +42,7 @@ def stand_ins(network: Network) -> dict[str, object]:
             now=lambda zone: datetime.fromtimestamp(time.time(), zone)
         ),
         # A test may have loaded Django or Sentry.
-        "ddq.worker.worker.detected_middleware": list,
-        "ddq.worker.integrations.uses_django": bool,
+        "ddq.worker.integrations.around_worker": contextlib.nullcontext,
     }
 
 

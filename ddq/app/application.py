@@ -32,7 +32,7 @@ from ddq.outbox import Outbox
 from ddq.outbox.background import relaying
 from ddq.task_options import TaskOptions, check_option_names
 from ddq.worker import Handler, Job, Worker
-from ddq.worker.handlers import MixedHandler, has_async
+from ddq.worker.handlers import MixedHandler
 from ddq.worker.job import current_job as _job
 from ddq.worker.middleware import Middleware, check_middleware, check_wraps_sync
 from ddq.worker.rollback import with_rollback
@@ -492,7 +492,6 @@ class App:
             run_async,
             lambda job: job.payload.startswith(prefixes),
             self._max_run_of,
-            any(has_async(each.function) for each in self._functions.values()),
         )
 
     def close(self) -> None:

@@ -104,5 +104,4 @@ def _by_topic(handlers: Mapping[str, MixedHandler]) -> MixedHandler:
         in_loop,
         lambda job: handlers[job.topic].is_async(job),
         max_run_of,
-        any(each.has_async for each in handlers.values()),
     )

@@ -23,7 +23,7 @@ from ddq.testing.patches import Patcher, Patches
 from ddq.testing.queue import Queue
 from ddq.testing.timetable import Timetable
 from ddq.worker.hooks import HookThreads
-from ddq.worker.integrations import sessions
+from ddq.worker.integrations import flask
 from ddq.worker.integrations.django import DjangoConnections
 
 _DDQ = [sys.executable, "-P", "-c", "import sys; from ddq.cli import main; sys.exit(main())"]
@@ -124,7 +124,7 @@ def emptied_queue(address: str, patches: Patcher) -> Iterator[Queue]:
     for variable in VARIABLES.values():
         patches.delenv(variable, raising=False)
     patches.setattr(DjangoConnections, "enabled", False)
-    patches.setattr(sessions, "enabled", False)
+    patches.setattr(flask, "enabled", False)
     use_real_time(patches, address)
     connection, timetable = Connection(address, Access()), Timetable()
     follow_test_clock(timetable, address, patches)

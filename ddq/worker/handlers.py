@@ -44,14 +44,12 @@ class MixedHandler:
 
     Attributes:
         max_run_of: returns the time limit that replaces the worker's for a job, if there is one.
-        has_async: whether any job may run in the event loop.
     """
 
     in_thread: Callable[[Job], Any]
     in_loop: Callable[[Job], Awaitable[Any]]
     is_async: Callable[[Job], bool]
     max_run_of: Callable[[Job], timedelta | None] | None = None
-    has_async: bool = True
 
     def __call__(self, job: Job) -> Any:
         return self.in_thread(job)
@@ -305,13 +303,6 @@ def check_handler(handler: object) -> None:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             # Calling it would run none of its code, and the task would be acknowledged.
             raise wrong_type("handler", handler, "a function without yield")
-
-
-def has_async(handler: Handler) -> bool:
-    """Return whether a handler runs any job in the event loop, also behind a sync decorator."""
-    if isinstance(handler, MixedHandler):
-        return handler.has_async
-    return is_async(handler) or is_async(inspect.unwrap(handler))
 
 
 def is_async(handler: Handler) -> bool:

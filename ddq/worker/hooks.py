@@ -87,14 +87,15 @@ class ErrorHooks:
     def __init__(self, hook: Callable[[Job, BaseException], object] | None, slots: int) -> None:
         self._hook = hook
         # Each thread may open a database connection.
-        threads = asyncio.Semaphore(max(slots, ERROR_THREADS_MIN_COUNT))
-        self._turn = contextlib.nullcontext() if inspect.iscoroutinefunction(hook) else threads
+        self._threads = asyncio.Semaphore(max(slots, ERROR_THREADS_MIN_COUNT))
         self._running: dict[asyncio.Task[None], Job] = {}
 
     def start(self, job: Job, error: BaseException) -> None:
         """Call the hook for a failed attempt."""
         if self._hook is not None:
-            call = _call_and_log(functools.partial(self._hook, job, error), job, self._turn)
+            hook = integrations.around_error_hook(functools.partial(self._hook, job, error))
+            turn = contextlib.nullcontext() if inspect.iscoroutinefunction(hook) else self._threads
+            call = _call_and_log(hook, job, turn)
             task = start_soon(call, name="ddq on_error", context=job.hook_context)
             self._running[task] = job
             task.add_done_callback(self._running.pop)
@@ -121,11 +122,10 @@ class ErrorHooks:
 async def _call_and_log(
     hook: Callable[[], object], job: Job, turn: contextlib.AbstractAsyncContextManager[None]
 ) -> None:
-    job.moves_to_loop = False
     try:
-        async with turn, contextlib.AsyncExitStack() as stack:
-            await integrations.enter_error_hook(stack, job)
-            await call_hook(hook, stack.enter_context(HookThreads()))
+        async with turn:
+            with HookThreads() as thread:
+                await call_hook(hook, thread)
     except Exception:
         log.exception(
             "the on_error hook failed for %(topic)s/%(task)s", {"topic": job.topic, "task": job.id}

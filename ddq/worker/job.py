@@ -8,12 +8,11 @@ import enum
 import math
 import threading
 import time
-import weakref
 from collections.abc import Callable, Mapping
 from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Literal
+from typing import Literal
 
 from ddq.client import Lease, NewTask
 from ddq.client.codec.tasks import sendable_result
@@ -193,20 +192,10 @@ class Job:
     saw_stop = False
     # Set by the worker when the lease is lost, or the attempt was reported without its handler.
     is_given_up = False
-    # The attempt was reported without its handler, so not even a late ack will be sent.
-    was_reported_early = False
     # The error of a request at a commit, which fails the attempt even if the handler returns.
     failure: Exception | None = None
     # Middleware sets it so that the error hook sees the attempt's context variables.
     hook_context: Context | None = None
-    # A sync wrapper has returned a coroutine, around which the middleware has yet to run.
-    moves_to_loop: bool = False
-    # Only integrations/sessions.py uses these four, to pass an attempt's state to that coroutine
-    # and to the error hook.
-    flask_finalizer: weakref.finalize[..., Job] | None = None
-    flask_writes: Any = None
-    flask_values: dict[str, object] | None = None
-    flask_rows: tuple[object, ...] = ()
     # Created on first use, because they would double the cost of a job.
     _lost: _StopEvent | None = None
     _lost_flag: threading.Event | None = None

@@ -51,12 +51,10 @@ def with_middleware(handler: Handler, middleware: Sequence[Middleware]) -> Handl
             with_middleware(handler.in_loop, middleware),
             handler.is_async,
             handler.max_run_of,
-            handler.has_async,
         )
     factories = [(each, _factory(each)) for each in middleware]
 
     async def in_loop(call: Handler, job: Job) -> None:
-        job.moves_to_loop = False
         async with contextlib.AsyncExitStack() as stack:
             for each, factory in factories:
                 if isinstance(manager := factory(job), AbstractAsyncContextManager):
@@ -71,7 +69,6 @@ def with_middleware(handler: Handler, middleware: Sequence[Middleware]) -> Handl
             for each, factory in factories:
                 stack.enter_context(_sync_manager(each, factory(job)))
             result = handler(job)
-            job.moves_to_loop = inspect.isawaitable(result)
         # A sync wrapper of an async function returns its coroutine, which runs in the event loop.
         return in_loop(lambda _: result, job) if inspect.isawaitable(result) else result
 

@@ -3,9 +3,8 @@
 The middleware would otherwise commit work that the next attempt repeats.
 """
 
-import functools
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from ddq.worker.job import AttemptStopped, Job
 from ddq.worker.middleware import Middleware
@@ -13,17 +12,9 @@ from ddq.worker.middleware import Middleware
 log = logging.getLogger("ddq.worker")
 
 
-def with_rollback(
-    middleware: Sequence[Middleware], has_uncommitted: Callable[[], bool] | None = None
-) -> tuple[Middleware, ...]:
-    """Put a check inside each middleware, since an inner middleware may swallow the exception.
-
-    Args:
-        has_uncommitted: returns whether the middleware has work to roll back. If it has none, an
-            attempt that has outlasted its lease continues, because the server may accept its ack.
-    """
-    check = functools.partial(_RaiseUnlessAcked, has_uncommitted=has_uncommitted)
-    checked = [layer for each in middleware for layer in (each, check)]
+def with_rollback(middleware: Sequence[Middleware]) -> tuple[Middleware, ...]:
+    """Put a check inside each middleware, since an inner middleware may swallow the exception."""
+    checked = [layer for each in middleware for layer in (each, _RaiseUnlessAcked)]
     return (_CatchStop, *checked) if checked else ()
 
 
@@ -36,21 +27,13 @@ class _Layer:
 
 
 class _RaiseUnlessAcked(_Layer):
-    def __init__(self, job: Job, has_uncommitted: Callable[[], bool] | None) -> None:
-        self._job, self._has_uncommitted = job, has_uncommitted
-
-    def _acks_late(self) -> bool:
-        if self._has_uncommitted is None or self._job.saw_stop or self._job.was_reported_early:
-            return False
-        return not self._has_uncommitted()
-
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         job = self._job
         if error is not None:
             return
         if job.failure is not None:
             raise job.failure
-        if not (job.can_succeed() or self._acks_late()):
+        if not job.can_succeed():
             job.saw_stop = True
             raise AttemptStopped(f"this attempt of {job.topic}/{job.id} will not be acknowledged")
 

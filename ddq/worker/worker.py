@@ -19,11 +19,9 @@ from ddq.config import Settings
 from ddq.worker import integrations
 from ddq.worker.bridge import BLOCKED_MAX_S, LoopMonitor, Mailbox, Reports, call_in, run_in_thread
 from ddq.worker.fetcher import Fetcher
-from ddq.worker.handlers import Handler, Handlers, check_handler, has_async
+from ddq.worker.handlers import Handler, Handlers, check_handler
 from ddq.worker.hooks import ErrorHooks
-from ddq.worker.integrations import FlaskContext, detected_middleware
 from ddq.worker.job import Job, Verdict, current_job
-from ddq.worker.middleware import with_middleware
 from ddq.worker.observer import Observer
 from ddq.worker.options import WorkerOptions
 from ddq.worker.signals import sigint_cannot_raise, stop_on_signals
@@ -77,7 +75,8 @@ class Worker:
     Tasks whose workers keep crashing or freezing are retried one at a time, so that the culprit
     does not use up the attempts of the others. If the application has loaded Django or Sentry, each
     attempt gets its database connections and its Sentry scope as a web request does. If it has
-    pushed a Flask application context, each attempt gets a new context.
+    pushed a Flask application context, each attempt runs as a view does: in a thread, with a new
+    context, and an async handler in an event loop of its own.
 
     Args:
         client: supplies the address and credentials; the worker opens its own connection.
@@ -118,9 +117,6 @@ class Worker:
             exits after the handlers have stopped. After ``stop``, entering it is cancelled when the
             grace period is over.
         name: shown by ``ddq workers``, up to 128 bytes. Defaults to the host name and process id.
-        flask_context: "per-attempt", or "shared" to run all attempts in the pushed Flask
-            application context, with one ``g`` and one ``db.session`` and without teardown
-            functions. Defaults to ``DDQ_FLASK_CONTEXT``, or else "per-attempt".
 
     Raises:
         TypeError, ValueError: an argument has the wrong type or is out of range.
@@ -146,7 +142,6 @@ class Worker:
         on_error: Callable[[Job, BaseException], object] | None = None,
         lifespan: Callable[[], AbstractAsyncContextManager[object]] = contextlib.nullcontext,
         name: str | None = None,
-        flask_context: FlaskContext | None = None,
     ) -> None:
         check_spans({"grace": grace, "poll": poll, "clock_skew": clock_skew})
         check_spans(
@@ -174,7 +169,6 @@ class Worker:
             prefetch=prefetch,
             name=name,
         )
-        self._shares_context = integrations.shares_flask_context(flask_context)
         self._handle_signals = handle_signals
         self._on_settled = on_settled
         self._lifespan = lifespan
@@ -200,10 +194,9 @@ class Worker:
         async with contextlib.AsyncExitStack() as stack:
             if not await self._start(stack):
                 return
-            async_slots = self._options.concurrency if has_async(self._handler) else 0
             # Only now, since a start hook may have set up a framework.
-            with integrations.around_worker(self._shares_context, async_slots):
-                await self._run(with_middleware(self._handler, detected_middleware()))
+            with integrations.around_worker(self._handler) as handler:
+                await self._run(handler)
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> bool:
         """Enter the lifespan; return False if the worker was stopped and its grace is over."""

@@ -1,25 +1,24 @@
-"""Attempts share no session through a context that the import has pushed."""
+"""An attempt runs as a view of the Flask application whose context is pushed."""
 
 import asyncio
 import contextvars
 import re
 import sqlite3
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
-from flask import Flask, current_app, g
+from flask import Flask, appcontext_pushed, current_app, g, request
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import orm
 
-from ddq.app import App, current_job
-from ddq.client import Client, RetryPolicy
-from ddq.outbox.sqlalchemy import SQLAlchemyOutbox
-from ddq.testing import make_job
-from ddq.worker import AttemptStopped
-from ddq.worker.integrations.sessions import flask_context
+from ddq.app import App, AppGroup, current_job
+from ddq.client import Client, RetryPolicy, SyncClient, TaskState
+from ddq.outbox.sqlalchemy import SQLAlchemyOutbox, outbox_table
+from ddq.worker import AttemptStopped, DeadLetter, Retry, Snooze
 from tools.repo import ROOT
 
 
@@ -30,15 +29,18 @@ def work(ddq_address, request):
 
     async def serve(app, **options):
         async with Client(ddq_address) as client:
-            await app.worker(client, handle_signals=False, **options).run()
+            run.worker = app.worker(client, handle_signals=False, **options)
+            await run.worker.run()
 
-    def run(*functions, app=app, concurrency=1, **options):
+    def run(*functions, app=app, concurrency=1, attempts=1, **options):
+        policy = RetryPolicy(max_attempts=attempts)
         for at, function in enumerate(functions):
-            task = app.task(function, name=str(at), retry_policy=RetryPolicy(max_attempts=1))
+            task = app.task(function, name=str(at), retry_policy=policy)
             task.options(task_id=str(at)).enqueue()
         errors = []
         options.setdefault("on_error", lambda _, error: errors.append(error))
-        asyncio.run(serve(app, max_jobs=len(functions) or 1, concurrency=concurrency, **options))
+        options.setdefault("max_jobs", len(functions) or 1)
+        asyncio.run(serve(app, concurrency=concurrency, **options))
         return errors
 
     run.app = app
@@ -46,10 +48,10 @@ def work(ddq_address, request):
     app.close()
 
 
-@pytest.fixture
-def shop(tmp_path):
+@contextmanager
+def make_shop(url):
     web = Flask("shop")
-    web.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/shop.db"
+    web.config["SQLALCHEMY_DATABASE_URI"] = url
     db = SQLAlchemy(web)
 
     class Entry(db.Model):
@@ -66,6 +68,18 @@ def shop(tmp_path):
         )
         db.session.remove()
         db.engine.dispose()
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with make_shop(f"sqlite:///{tmp_path}/shop.db") as made:
+        yield made
+
+
+def verdicts_of(work, *functions, **options):
+    found = []
+    work(*functions, on_settled=lambda _, verdict: found.append(verdict.value), **options)
+    return found
 
 
 def test_a_rollback_leaves_the_row_of_another_task(shop, work):
@@ -99,92 +113,196 @@ def test_nobody_commits_the_rows_of_a_failed_task_or_of_its_hook(shop, work):
     assert shop.names() == ["invoice"]
 
 
-def test_attempts_read_g_of_a_start_hook_and_tear_down_only_their_own(work):
+@pytest.mark.parametrize("kind", ["app_context", "test_request_context"])
+def test_each_attempt_has_an_empty_g_in_the_application_of_a_start_hook(work, kind):
     web, closed = Flask("shop"), []
     web.teardown_appcontext(lambda _: closed.append(list(g)))
 
     @work.app.on_start
     def push():
-        web.app_context().push()
+        Flask("other").app_context().push()
+        getattr(web, kind)().push()
         g.tenant = "north"
 
     def task():
-        assert (current_app.name, g.tenant, g.get("user")) == ("shop", "north", None)
+        assert (current_app.name, list(g)) == ("shop", [])
+        assert bool(request) == (kind == "test_request_context")
         g.user = "ann"
 
     assert work(task, task) == []
     assert closed == [["user"]] * 2
 
 
-def test_a_connection_in_g_is_shared_only_with_tasks_that_open_none(shop, work, caplog):
-    closed, used = [], []
-    shop.web.teardown_appcontext(lambda _: closed.append(getattr(g, "db", None)))
+def test_a_receiver_of_flasks_signal_fills_g_for_tasks_and_hooks(shop, work):
+    seen = []
 
-    def careful():
-        if "db" not in g:
-            g.db = orm.Session()
-        used.append(g.db)
-        assert "g.db" not in caplog.text
+    def task():
+        seen.append(g.tenant)
+        raise ValueError
 
-    g.db = orm.Session()
-    assert work(careful, lambda: used.append(g.db)) == []
-    assert [each is g.db for each in used] == [False, True]
-    assert closed == [used[0], None]
-    assert "g.db" in caplog.text
+    with appcontext_pushed.connected_to(lambda _: setattr(g, "tenant", "north"), shop.web):
+        work(task, on_error=lambda *_: seen.append(g.tenant))
+    assert seen == ["north"] * 2
 
 
-def test_teardown_is_told_of_an_attempt_that_is_not_acked(shop, work):
+def test_without_a_pushed_context_async_tasks_share_the_workers_loop(work):
+    threads = []
+
+    async def task():
+        threads.append(threading.current_thread())
+
+    assert contextvars.Context().run(work, task) == []
+    assert threads == [threading.current_thread()]
+
+
+@pytest.mark.usefixtures("shop")
+def test_an_async_task_may_block_while_another_runs(work):
+    both = threading.Barrier(2, timeout=30)
+
+    async def task():
+        both.wait()
+
+    assert work(task, task, concurrency=2) == []
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_middleware_runs_inside_the_context(shop, work, is_async):
+    seen = []
+    shop.web.teardown_appcontext(lambda _: seen.append(g.get("user")))
+
+    def transaction(_job):
+        g.user = "ann"
+        yield
+        shop.session.commit()
+
+    async def transaction_async(job):
+        for _ in transaction(job):
+            yield
+
+    async def task():
+        shop.add(g.user)
+
+    work.app.middleware(transaction_async if is_async else transaction)
+    assert work(task) == []
+    assert (seen, shop.names()) == (["ann"], ["ann"])
+
+
+@pytest.mark.usefixtures("shop")
+def test_an_async_task_of_a_group_enqueues_and_returns_a_result(work):
+    other = App(f"{work.app.topic}-other", address=work.app.address)
+
+    @work.app.task(keep_result=True)
+    async def double(number: int) -> int:
+        await double.options(task_id="next").enqueue_async(number + 1)
+        return number * 2
+
+    task_id = double.enqueue(4).id
+    assert work(app=AppGroup(other, work.app)) == []
+    assert double.result(task_id, timeout_s=30) == 8
+
+
+@pytest.mark.parametrize("swallows", [False, True])
+@pytest.mark.parametrize("cause", ["max_run", "stop"])
+def test_an_async_task_is_cancelled_and_its_teardown_is_told(shop, work, cause, swallows):
     seen = []
     shop.web.teardown_appcontext(lambda error: seen.append(type(error)))
-    work(lambda: 1 / 0, lambda: setattr(current_job(), "saw_stop", True), on_error=None)
-    assert seen == [ZeroDivisionError, AttemptStopped]
+
+    async def task():
+        if cause == "stop":
+            work.worker.stop(now=True)
+        try:
+            with suppress(*[asyncio.CancelledError] * swallows):
+                await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            seen.append("cleaned up")
+
+    limit = timedelta(milliseconds=50) if cause == "max_run" else None
+    verdicts = verdicts_of(work, task, attempts=2, max_run=limit, on_error=None)
+    assert verdicts == ["nacked" if limit else "released"]
+    assert seen == ["cleaned up", AttemptStopped]
 
 
-@pytest.mark.parametrize(
-    ("error", "failed_count"),
-    [(AttributeError, 0), (TypeError, 0), (ConnectionError, 0), (sqlite3.OperationalError, 1)],
-)
-def test_a_failing_teardown_leaves_no_session_behind(shop, work, error, failed_count):
-    sessions = []
+@pytest.mark.usefixtures("shop")
+def test_an_async_task_that_finishes_without_seeing_the_stop_request_is_acked(work):
+    async def task():
+        await asyncio.sleep(0)
+        work.worker.stop(now=True)
+        while not current_job()._is_lost:
+            threading.Event().wait(0.01)
+
+    assert verdicts_of(work, task) == ["acked"]
+
+
+def test_a_series_goes_on_after_a_failing_teardown(shop, work, ddq_address):
+    shop.web.teardown_appcontext(lambda _: "is_task" in g and g.request_started)
+    task = work.app.task(lambda: setattr(g, "is_task", True), name="remind")
+    task.options(task_id="series", every=timedelta(hours=1), delay=timedelta(0)).enqueue()
+    assert [type(each) for each in work()] == [DeadLetter]
+    with SyncClient(ddq_address) as client:
+        assert client.get_task(work.app.topic, "series").state is not TaskState.DEAD
+
+
+def raising(error):
+    def task():
+        raise error
+
+    return task
+
+
+ENDS = {
+    "error": (raising(ValueError()), ValueError, "nacked"),
+    "retry": (raising(Retry()), Retry, "nacked"),
+    "snooze": (raising(Snooze(timedelta(hours=1))), Snooze, "snoozed"),
+    "dead letter": (raising(DeadLetter()), DeadLetter, "dead"),
+    "stopped": (lambda: setattr(current_job(), "saw_stop", True), AttemptStopped, "released"),
+    "lost": (lambda: setattr(current_job(), "is_given_up", True), AttemptStopped, "released"),
+}
+
+
+@pytest.mark.parametrize("teardown_fails", [False, True])
+@pytest.mark.parametrize("end", ENDS)
+def test_teardown_is_told_of_an_attempt_that_is_not_acked(shop, work, caplog, end, teardown_fails):
+    seen, (task, told, verdict) = [], ENDS[end]
 
     @shop.web.teardown_appcontext
+    def teardown(error):
+        seen.append(type(error))
+        if teardown_fails and error:
+            raise KeyError
+
+    assert verdicts_of(work, task, attempts=2, on_error=None) == [verdict]
+    assert (seen, "teardown function of Flask failed" in caplog.text) == ([told], teardown_fails)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("error", [AttributeError, ConnectionError, Retry, SystemExit])
+def test_a_failing_teardown_makes_the_task_dead_and_skips_no_other(shop, work, error, is_async):
+    sessions, errors = [], []
+    shop.web.teardown_appcontext(lambda told: told or shop.session.commit())
+
     def fail(_):
         if "is_task" in g:
             raise error
+
+    async def fail_async(told):
+        fail(told)
 
     def task():
         g.is_task = True
         shop.add("uncommitted")
         sessions.append(shop.session())
 
-    assert len(work(task)) == failed_count
-    assert not sessions[0].new
-
-
-def test_a_failing_teardown_does_not_skip_the_teardown_that_commits(shop, work):
-    shop.web.teardown_appcontext(lambda _: shop.session.commit())
-    shop.web.teardown_appcontext(lambda _: "is_task" in g and g.request_started)
-
-    def task():
-        g.is_task = True
-        shop.add("invoice")
-
-    assert work(task) == []
-    assert shop.names() == ["invoice"]
-    with pytest.raises(AttributeError), shop.web.app_context():
+    shop.web.teardown_appcontext(fail_async if is_async and error is not SystemExit else fail)
+    verdicts = verdicts_of(work, task, attempts=2, on_error=lambda _, each: errors.append(each))
+    assert (verdicts, [type(each.__cause__) for each in errors]) == (["dead"], [error])
+    assert (list(sessions[0]), shop.names()) == ([], [])
+    with pytest.raises(error), shop.web.app_context():
         g.is_task = True
 
 
-def test_any_error_of_a_commit_in_a_teardown_fails_the_attempt(shop, work):
-    shop.web.teardown_appcontext(lambda _: shop.session.commit())
-
-    def task():
-        sa.event.listen(shop.session(), "before_commit", lambda _: g.user)
-
-    assert [type(each) for each in work(task)] == [AttributeError]
-
-
-def test_a_task_may_push_a_context_and_never_pop_it(shop, work):
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_task_may_push_a_context_and_never_pop_it(shop, work, is_async):
     sessions = []
 
     def task():
@@ -193,8 +311,11 @@ def test_a_task_may_push_a_context_and_never_pop_it(shop, work):
             sessions.append(shop.session())
             shop.web.app_context().push()
 
-    assert work(task) == []
-    assert not any(each.new for each in sessions)
+    async def task_async():
+        task()
+
+    assert work(task_async if is_async else task) == []
+    assert [list(each) for each in sessions] == [[], []]
 
 
 def test_an_async_function_continues_the_context_of_its_sync_decorator(shop, work):
@@ -202,46 +323,27 @@ def test_an_async_function_continues_the_context_of_its_sync_decorator(shop, wor
     shop.web.teardown_appcontext(lambda _: closed.append(list(g)))
 
     async def bill():
-        shop.add(g.tenant + g.user)
+        shop.add(g.user)
         shop.session.commit()
 
     def decorated():
-        g.user = "/ann"
+        g.user = "ann"
         shop.add("audit")
         return bill()
 
-    g.tenant = "north"
     assert work(decorated) == []
-    assert sorted(shop.names()) == ["audit", "north/ann"]
+    assert sorted(shop.names()) == ["ann", "audit"]
     assert closed == [["user"]]
 
 
-def test_a_context_is_torn_down_if_its_async_function_never_starts(shop):
-    job = make_job(b"")
-    with flask_context(job):
-        shop.add("uncommitted")
-        session, job.moves_to_loop = shop.session(), True
-    assert session.new
-    del job
-    assert not session.new
-
-
-def test_teardown_leaves_the_threads_session_to_other_async_tasks(shop, work):
+def test_teardown_commits_the_session_of_an_async_tasks_thread(shop, work):
     session = orm.scoped_session(orm.sessionmaker(shop.session.get_bind()))
-    shop.web.teardown_appcontext(lambda _: session.remove())
-    added, finished = asyncio.Event(), asyncio.Event()
+    shop.web.teardown_appcontext(lambda _: (session.commit(), session.remove()))
 
     async def bill():
-        session.execute(sa.text("INSERT INTO entry VALUES ('invoice')"))
-        added.set()
-        await finished.wait()
-        session.commit()
+        session.add(shop.entry(name="invoice"))
 
-    async def ping():
-        await added.wait()
-        finished.set()
-
-    assert work(bill, ping, concurrency=2) == []
+    assert work(bill) == []
     assert shop.names() == ["invoice"]
 
 
@@ -254,48 +356,45 @@ def test_an_async_tasks_connection_in_g_is_closed_in_its_thread(shop, work):
     assert work(task) == []
 
 
-@pytest.mark.usefixtures("shop")
-def test_the_error_hook_reads_g_of_its_attempt(work):
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_error_hook_has_a_context_of_its_own(shop, work, is_async):
+    closed = []
+
+    @shop.web.teardown_appcontext
+    async def close(_):
+        closed.append(list(g))
+
     def task():
-        g.user, g.db = "ann", orm.Session()
-        raise ValueError
-
-    seen = []
-    work(task, on_error=lambda *_: seen.append((g.get("user"), g.get("db"))))
-    assert seen == [("ann", None)]
-
-
-def test_the_error_hook_saves_only_its_own_changes_to_the_rows_of_its_attempt(shop, work):
-    def task():
-        shop.add("invoice")
-        shop.add("order")
-        g.invoice, g.order = shop.session.new
-        shop.session.commit()
-        g.order.name = "uncommitted"
+        g.user = "ann"
+        shop.add("uncommitted")
         raise ValueError
 
     def hook(*_):
-        g.invoice.name = "failed"
+        g.is_hook = True
+        shop.add("failed")
         shop.session.commit()
 
-    work(task, on_error=hook)
-    assert sorted(shop.names()) == ["failed", "order"]
+    async def hook_async(*_):
+        hook()
+
+    work(task, on_error=hook_async if is_async else hook)
+    assert (closed, shop.names()) == ([["user"], ["is_hook"]], ["failed"])
 
 
-@pytest.mark.usefixtures("shop")
-def test_get_finds_a_shared_connection_in_g(work):
-    g.legacy, seen = orm.Session(), []
-    assert work(lambda: seen.extend([g.get("legacy"), g.get("other", 7)])) == []
-    assert seen == [g.legacy, 7]
+def test_an_async_task_adds_to_the_outbox(shop, work, ddq_address):
+    outbox = SQLAlchemyOutbox(shop.session.get_bind())
+    outbox_table(metadata := sa.MetaData())
+    metadata.create_all(shop.session.get_bind())
+    with closing(App(work.app.topic, address=ddq_address, outbox=outbox)) as app:
+        send = app.task(lambda: shop.add("sent") or shop.session.commit(), name="send")
 
+        async def bill():
+            shop.add("invoice")
+            send.options(using=shop.session).enqueue_on_commit()
+            shop.session.commit()
 
-@pytest.mark.parametrize("keeps_row", [True, False])
-def test_a_row_that_the_import_keeps_is_named(shop, work, caplog, keeps_row):
-    shop.add("counter")
-    _kept = list(shop.session) if keeps_row else []
-    shop.session.commit()
-    work(lambda: None)
-    assert ("rows of Entry" in caplog.text) == keeps_row
+        assert work(bill, app=app, max_jobs=2) == []
+    assert sorted(shop.names()) == ["invoice", "sent"]
 
 
 def test_tasks_of_the_test_queue_see_the_session_of_the_test(shop, app, ddq_queue):
@@ -304,29 +403,6 @@ def test_tasks_of_the_test_queue_see_the_session_of_the_test(shop, app, ddq_queu
     app.task(lambda: seen.extend(shop.names()), name="read").enqueue()
     ddq_queue.run(app)
     assert seen == ["uncommitted"]
-
-
-@pytest.mark.parametrize("where", ["hook", "dict", "registry", "middleware"])
-def test_a_session_in_another_context_variable_is_named(work, caplog, where):
-    variable = contextvars.ContextVar("unit_of_work")
-
-    def middleware(_job):
-        with orm.Session() as session:
-            variable.set(session)
-            yield
-
-    with closing(sqlite3.connect(":memory:")) as connection:
-        values = {
-            "hook": orm.Session(),
-            "dict": {"default": connection},
-            "registry": orm.scoped_session(orm.sessionmaker()),
-        }
-        if where in values:
-            work.app.on_start(lambda: variable.set(values[where]))
-        else:
-            work.app.middleware(middleware)
-        assert work(lambda: variable.get() and None) == []
-    assert ("unit_of_work" in caplog.text) == (where in {"hook", "dict"})
 
 
 def test_an_outbox_without_an_engine_says_what_to_call():

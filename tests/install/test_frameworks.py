@@ -21,43 +21,36 @@ Flask("shop").app_context().push()
 outer = g._get_current_object()
 check = lambda: g._get_current_object() is not outer
 """
+SEALED = """
+db.session.execute(sqlalchemy.text("SELECT 1"))
+kept.append(db.session if callable(getattr(db, "get_session", None)) else db.session())
+def check():
+    db.session.execute(sqlalchemy.text("SELECT 1"))
+    errors = []
+    for session in kept:
+        try:
+            session.execute(sqlalchemy.text("SELECT 1"))
+        except RuntimeError as error:
+            errors.append("load the row in the task" in str(error))
+    return errors == [True] * len(kept)
+"""
 LITE = """
-import flask, flask_sqlalchemy_lite
+import flask, flask_sqlalchemy_lite, sqlalchemy
 web = flask.Flask("shop")
 web.config["SQLALCHEMY_ENGINES"] = {"default": "sqlite://"}
+web.config["SQLALCHEMY_ASYNC_ENGINES"] = {"default": "sqlite+aiosqlite://"}
 db = flask_sqlalchemy_lite.SQLAlchemy(web)
+with web.app_context():
+    kept = [db.session]
 web.app_context().push()
-outer = db.session
-check = lambda: db.session is not outer
+kept += db.get_session("reports"), db.async_session.sync_session
 """
 SQLALCHEMY = """
-import flask, sqlalchemy as sa, sqlalchemy.orm
-flask.Flask("shop").app_context().push()
-def check():
-    session = sa.orm.Session(sa.create_engine("sqlite://"))
-    session.execute(sa.text("CREATE TABLE t (a)"))
-    session.execute(sa.text("INSERT INTO t VALUES (1)"))
-    is_seen = ddq.worker.integrations.lost_writes.has_uncommitted()
-    session.commit()
-    return is_seen
-"""
-SHARED_SESSION = """
-import flask, sqlalchemy as sa, sqlalchemy.orm
-flask.Flask("shop").app_context().push()
-class Node(sa.orm.declarative_base()):
-    __tablename__ = "node"
-    id = sa.Column(sa.Integer, primary_key=True)
-    parent = sa.Column(sa.ForeignKey("node.id"))
-    children = sa.orm.relationship("Node")
-kept = sa.orm.Session()
-kept.add(root := Node())
-def check():
-    was_clean = not ddq.worker.integrations.lost_writes.has_uncommitted()
-    root.parent = 7
-    is_seen = ddq.worker.integrations.lost_writes.has_uncommitted()
-    root.children.append(child := Node())
-    sa.orm.attributes.flag_modified(root, "parent")
-    return was_clean and is_seen and root.parent == 7 and child in root.children
+import flask, flask_sqlalchemy, sqlalchemy
+web = flask.Flask("shop")
+web.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://"
+db, kept = flask_sqlalchemy.SQLAlchemy(web), []
+web.app_context().push()
 """
 DJANGO = """
 import django, django.conf, django.urls
@@ -85,12 +78,9 @@ async def in_loop():
 """
 VERSIONS = {
     "flask==2.2.0 werkzeug==2.2.0": (FLASK, True),
-    "flask==2.1.3 werkzeug==2.1.2": (FLASK, False),
-    "flask-sqlalchemy-lite": (LITE, True),
-    "sqlalchemy==1.4.0": (SQLALCHEMY, True),
-    "sqlalchemy==1.4.1": (SHARED_SESSION, True),
-    "sqlalchemy==2.0.0": (SHARED_SESSION, True),
-    "sqlalchemy==1.3.24": (SQLALCHEMY, False),
+    "flask==2.1.3 werkzeug==2.1.2": (FLASK, True),
+    "flask-sqlalchemy-lite aiosqlite": (LITE + SEALED, True),
+    "flask-sqlalchemy==3.0.0 sqlalchemy==1.4.18": (SQLALCHEMY + SEALED, True),
     "django==3.2.4": (DJANGO, True),
     "django==3.2.3": (DJANGO, False),
     "django==2.2.28": (DJANGO, False),

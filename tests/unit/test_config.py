@@ -24,7 +24,7 @@ def test_each_has_a_sentence_and_its_unit_last(values: Any) -> None:
         "access_file", "insecure", "metrics_insecure", "admin_api", "reflection", "health_api",
         "log_format", "address", "listen", "store", "data", "scheduler", "processes",
         "metrics_listen", "log_level", "tls", "tls_ca", "tls_cert", "tls_key", "token_file",
-        "plain_token", "console_listen", "flask_context",
+        "plain_token", "console_listen",
     }  # fmt: skip
     for spec in fields(values):
         assert spec.metadata["doc"], spec.name

@@ -7,14 +7,12 @@ import pytest
 
 from ddq.app import waiting
 from ddq.celery import settings
-from ddq.worker.integrations import flask_g
 
 
 @pytest.mark.parametrize(
     ("logger", "warn"),
     [
         ("ddq.app.waiting", lambda name: waiting._warn_of_shared_slots("web", name)),
-        ("ddq.worker", flask_g._warn_once),
         ("ddq.celery", settings.warn_once),
     ],
 )

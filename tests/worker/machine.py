@@ -51,7 +51,6 @@ WORKER_OPTIONS = {
     "on_error": one_of(None, ignore, slow_hook),
     "lifespan": one_of(contextlib.nullcontext, slow_lifespan),
     "name": one_of(None, "mailer"),
-    "flask_context": one_of(None, "shared"),
 }
 """The arguments of Worker, except for its client and its handler."""
 

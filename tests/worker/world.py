@@ -168,8 +168,7 @@ class World(contextlib.ExitStack):
             "ddq.worker.worker.stop_on_signals": _stop_on_signals,
             "ddq.worker.handlers.DaemonThreads": _threads,
             # Other tests of this process may have loaded Django or Sentry.
-            "ddq.worker.worker.detected_middleware": list,
-            "ddq.worker.integrations.uses_django": bool,
+            "ddq.worker.integrations.around_worker": contextlib.nullcontext,
             "ddq.worker.integrations.manages_django": bool,
         } | {f"ddq.worker.{module}.time": clock for module in TIMED_MODULES}
         for target, replacement in replacements.items():

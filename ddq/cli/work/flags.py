@@ -25,7 +25,6 @@ from ddq.cli.common.options import (
 )
 from ddq.cli.work.child import Assignment, ParentLink
 from ddq.cli.work.load_app import load_apps
-from ddq.cli.work.loaded_settings import is_explicit
 from ddq.cli.work.memory import parse_memory_limit
 from ddq.cli.work.parent import supervise
 from ddq.cli.work.printing import print_summary
@@ -34,7 +33,6 @@ from ddq.cli.work.running import WorkerRun
 from ddq.client import Access
 from ddq.config import DEFAULT_ADDRESS, StartupError, split_address
 from ddq.telemetry.logs import add_fallback
-from ddq.worker.integrations.sessions import FLASK_CONTEXT_VARIABLE, shares_flask_context
 
 DEFAULT_GRACE = timedelta(seconds=30)
 _PROCESSES = "Processes"
@@ -185,17 +183,6 @@ def work(
             rich_help_panel=_PROCESSES,
         ),
     ] = None,
-    flask_context: Annotated[
-        str,
-        typer.Option(
-            "--flask-context",
-            envvar=FLASK_CONTEXT_VARIABLE,
-            metavar="MODE",
-            help="per-attempt or shared. With shared, all attempts run in the Flask application "
-            "context that the App's module has pushed, and so share g and db.session.",
-            rich_help_panel="Frameworks",
-        ),
-    ] = "per-attempt",
 ) -> None:
     """Run a worker that runs a command or Python function for each due task, or prints it.
 
@@ -207,7 +194,7 @@ def work(
         ddq work mail -- ./send-mail --from me@example.org
 
     With MODULE:APP, it runs the functions and schedules of a ddq.app.App in the current folder.
-    Several Apps share the slots. For Flask, see --flask-context.
+    Several Apps share the slots.
 
         ddq work shop:app --concurrency 10
 
@@ -272,7 +259,6 @@ def work(
         "max_jobs": count,
         "stop_when_idle": until_idle,
         "name": name,
-        "flask_context": _flask_context(ctx, flask_context),
     }
     run = WorkerRun(address, topics, app, command, parent, raw=raw, as_json=as_json, utf8=utf8)
 
@@ -304,15 +290,6 @@ def _names_app(topics: list[str], *, prints: bool, executes: bool, reload: bool)
             "give --print to print and ack them"
         )
     return False
-
-
-def _flask_context(context: typer.Context, given: str) -> str:
-    """Return the flag's value, or that of a variable which the import may have loaded."""
-    value = given if is_explicit(context, "flask_context") else None
-    try:
-        return "shared" if shares_flask_context(value, "--flask-context") else "per-attempt"
-    except ValueError as error:
-        raise UsageError(str(error)) from None
 
 
 def _command(execute: str | None, behind_dashes: list[str] | None) -> list[str]:

@@ -4,48 +4,38 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from ddq.telemetry.logs import enable_own_loggers
-from ddq.worker.integrations import django, sessions
+from ddq.worker.handlers import Handler
+from ddq.worker.integrations import django, flask, sessions
 from ddq.worker.integrations.django import DjangoConnections, manages_django, uses_django
-from ddq.worker.integrations.flask_teardown import AsyncTeardown
-from ddq.worker.integrations.sessions import FlaskContext as FlaskContext
-from ddq.worker.integrations.sessions import shares_flask_context as shares_flask_context
 from ddq.worker.job import Job, current_job
-from ddq.worker.middleware import Middleware
-from ddq.worker.rollback import with_rollback
+from ddq.worker.middleware import with_middleware
 
 
 @contextlib.contextmanager
-def around_worker(shares_context: bool, async_slots: int) -> Iterator[None]:
-    """Prepare the libraries in use for a worker that runs in the block."""
+def around_worker(handler: Handler) -> Iterator[Handler]:
+    """Prepare the libraries in use, without importing any, and yield the handler to run."""
     if uses_django():
         enable_own_loggers()
-    with sessions.flask_attempts(is_shared=shares_context, async_slots=async_slots):
-        yield
-
-
-def detected_middleware() -> list[Middleware]:
-    """Return the middleware for the libraries in use, without importing any."""
-    found: list[Middleware] = []
+    if manages_django():
+        handler = with_middleware(handler, [DjangoConnections])
+    if (app := flask.pushed_app()) is not None:
+        handler = flask.as_view(app, handler)
     # Version 1 of the SDK has no isolation scopes.
     if hasattr(sys.modules.get("sentry_sdk"), "isolation_scope"):
-        found.append(sentry_scope)
-    if manages_django():
-        found.append(DjangoConnections)
-    if sessions.manages_flask():
-        # A teardown function may commit unless it gets an exception.
-        found += AsyncTeardown, *with_rollback([sessions.flask_context], sessions.has_uncommitted)
-    return found
+        handler = with_middleware(handler, [sentry_scope])
+    has_sessions = sys.modules.keys() & {"flask_sqlalchemy", "flask_sqlalchemy_lite"}
+    with sessions.sealing() if flask.enabled and has_sessions else contextlib.nullcontext():
+        yield handler
 
 
 def inherited_context() -> contextvars.Context:
     """Return the context from which each attempt and each error hook gets a copy of its own."""
-    context = django.without_locals() if manages_django() else contextvars.copy_context()
-    sessions.warn_of_shared_sessions(context)
-    return context
+    return django.without_locals() if manages_django() else contextvars.copy_context()
 
 
 def around_async_hook() -> contextlib.AbstractAsyncContextManager[None]:
@@ -59,22 +49,10 @@ def after_sync_hook() -> None:
         DjangoConnections(None).close_all()
 
 
-async def enter_error_hook(stack: contextlib.AsyncExitStack, job: Job) -> None:
-    """Give an error hook the application context of its attempt, until the stack is closed."""
-    if sessions.manages_flask():
-        await stack.enter_async_context(AsyncTeardown(job))
-        stack.enter_context(sessions.flask_context(job))
-
-
-def why_hook_failed(error: Exception) -> str:
-    """Return the rest of a sentence about a failed error hook, or an empty string."""
-    exceptions = sys.modules.get("django.core.exceptions")
-    if exceptions and isinstance(error, exceptions.SynchronousOnlyOperation):
-        return (
-            ", because it runs in the event loop; make the hook async, and use Django's async "
-            "queries or sync_to_async"
-        )
-    return ""
+def around_error_hook(hook: Callable[[], object]) -> Callable[[], object]:
+    """Return the hook to call. Under Flask it is sync, and has to run in a thread."""
+    app = flask.pushed_app()
+    return hook if app is None else functools.partial(flask.call_hook, app, hook)
 
 
 @contextlib.contextmanager
