@@ -226,7 +226,7 @@ def test_middleware_runs_only_around_a_function_that_runs(app, ddq_queue):
     calls = {
         "unknown": (b'{"function":"newer","arguments":{}}', Verdict.SNOOZED),
         "no call": (b"?", Verdict.DEAD),
-        "bad argument": (b'{"function":"ship","arguments":{"order":"x"}}', Verdict.DEAD),
+        "bad argument": (b'{"function":"ship","arguments":{"order":"x"}}', Verdict.SNOOZED),
         "obsolete": (b'{"function":"report","occurrence":"2030-01-01T01:00:00Z"}', Verdict.SNOOZED),
         "call": (ship.payload(7), Verdict.ACKED),
         "occurrence": (b'{"function":"report","occurrence":"2030-01-01T00:00:00Z"}', Verdict.ACKED),
