@@ -360,7 +360,7 @@ class Isolator:
 def _is_last(lease: Lease) -> bool:
     """Return whether this is a last retry. Holding back first attempts could stall a topic."""
     policy = lease.task.retry_policy
-    return policy is not None and 1 < lease.attempt == policy.max_attempts
+    return policy is not None and lease.attempt >= max(2, policy.max_attempts or math.inf)
 
 
 def has_suspect(leases: Iterable[Lease]) -> bool:
