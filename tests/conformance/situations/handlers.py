@@ -55,7 +55,7 @@ async def max_run(t: Trial) -> None:
 
 
 async def overdue_handler(t: Trial) -> None:
-    """A handler that ignores max_run keeps its lease until it ends, so no retry starts beside it."""
+    """A handler that ignores max_run keeps its lease, so no retry starts beside it."""
     t.needs("hang")
     await t.set_up(SHORT_LEASE, max_run=timedelta(seconds=1))
     await t.start("worker")
