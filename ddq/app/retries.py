@@ -22,8 +22,8 @@ class RetryRule:
 
     at_most_once: bool
     retry_on: tuple[type[BaseException], ...] | None
-    max_attempts: int | None
-    expire_after: timedelta | None
+    max_attempts: int | None = None
+    expire_after: timedelta | None = None
 
     def stored(self, policy: RetryPolicy | None) -> RetryPolicy | None:
         """Return the policy to enqueue a call with. Only the store sees a worker's crash."""
