@@ -1,6 +1,6 @@
 """Encode a return value as JSON: ``{"function": "export", "value": "orders/7.pdf"}``.
 
-The value is converted as an argument is, and may have ``python_details``; see ddq.app.arguments.payload.
+The value is converted as an argument is, and may have ``python_details``; see ddq.app.arguments.
 """
 
 import contextlib
@@ -12,8 +12,18 @@ from typing import Any, get_args, get_origin
 
 from pydantic import ValidationError
 
-from ddq.app.arguments.payload import TYPED, ArgumentError, Codec, problems, read_envelope, remedy
+from ddq.app.arguments.payload import (
+    TYPED,
+    ArgumentError,
+    Codec,
+    Encoded,
+    problems,
+    read_envelope,
+    remedy,
+)
+from ddq.app.arguments.rejections import shortened
 from ddq.app.arguments.signature import Parameters
+from ddq.config import LIMITS
 from ddq.errors import NoResult
 from ddq.telemetry.logs import escaping_logger
 from ddq.worker import Job
@@ -43,7 +53,7 @@ def keep(job: Job, encode: Callable[[], bytes | tuple[bytes, bytes]]) -> None:
         job.set_result(data, short=short)
     except BaseException as error:  # noqa: BLE001 - the work is done, and must not be repeated
         cause = _about_value(str(error)) if type(error) is ArgumentError else error_text(error)
-        job.drop_result(cause)
+        job.drop_result(cause := shortened(cause))
         log.warning(
             "%(topic)s/%(task)s: the return value cannot be stored, and is dropped: %(error)s",
             {"topic": job.topic, "task": job.id, "error": cause},
@@ -53,6 +63,13 @@ def keep(job: Job, encode: Callable[[], bytes | tuple[bytes, bytes]]) -> None:
 def _about_value(problem: str) -> str:
     """Reword an error of Codec, to which the return value is an argument."""
     return problem.replace("arguments.value", "value")
+
+
+class _ValueCodec(Codec):
+    max_bytes = 2 * LIMITS.result_max_bytes  # a result is a little shorter than its call
+
+    def _too_large(self, payload: bytes) -> Encoded:
+        return Encoded(payload, ())  # the job drops it, and reports its size
 
 
 class ResultCodec:
@@ -77,7 +94,7 @@ class ResultCodec:
             if (get_origin(annotation) or annotation) in (Awaitable, Coroutine):
                 annotation = (Any, *get_args(annotation))[-1]
             holder.__annotations__ = {"value": annotation}
-            self._codec = Codec(name, holder)
+            self._codec = _ValueCodec(name, holder)
         except (AttributeError, NameError, SyntaxError, TypeError) as error:
             advice = remedy(error.__cause__ or error, "return its id")
             raise TypeError(f"{name}: the return value for keep_result: {advice}") from error
@@ -95,7 +112,10 @@ class ResultCodec:
         keep(job, lambda: self._encode(value))
 
     def _encode(self, value: object) -> bytes:
-        call = json.loads(self._codec.encode([value], {}).payload)
+        payload = self._codec.encode([value], {}).payload
+        if len(payload) > self._codec.max_bytes:
+            return payload
+        call = json.loads(payload)
         call.update(call.pop("arguments"))
         call.pop(TYPED, None)  # every release that reads results rejects the details
         return to_json(call)

@@ -10,7 +10,7 @@ from pydantic import BeforeValidator, Field, PositiveInt
 
 from ddq.app import ArgumentError
 from ddq.testing import make_job
-from ddq.worker import DeadLetter
+from ddq.worker import DeadLetter, Snooze
 
 
 class Incomparable:
@@ -95,10 +95,10 @@ def test_a_default_that_is_overridden_is_rejected(app, function):
 
 def test_an_iterator_never_arrives_used_up(app):
     @app.task
-    def ship(boxes: list[list[int]], address: int = None): ...  # noqa: RUF013
+    def ship(boxes: list[list[int]], address: int = None):  # noqa: RUF013
+        return boxes
 
-    with pytest.raises(ArgumentError, match="address"):
-        ship.payload([iter([1, 2])], None)
+    assert app.handler(make_job(ship.payload([iter([1, 2])], None))) == [[1, 2]]
 
 
 def test_each_way_to_enqueue_accepts_the_default(app, ddq_queue):
@@ -117,6 +117,8 @@ def test_a_stored_null_runs_only_for_a_default_of_none(app):
 
     assert run(b'{"item":7,"address":null}') == (7, None, 1, ())
     assert run(b'{"item":7,"address":null,"count":2,"*args":["a"]}') == (7, None, 2, ("a",))
-    for arguments in (b'{"item":null,"address":null}', b'{"item":7,"count":null}', b"null"):
-        with pytest.raises(DeadLetter):
+    for arguments in (b'{"item":null,"address":null}', b'{"item":7,"count":null}'):
+        with pytest.raises(Snooze):
             run(arguments)
+    with pytest.raises(DeadLetter):
+        run(b"null")

@@ -5,11 +5,11 @@ from collections import UserDict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Annotated, Any
+from typing import Any
 
 import pytest
 from django.utils.datastructures import MultiValueDict
-from pydantic import AliasChoices, BaseModel, BeforeValidator, Field, RootModel
+from pydantic import AliasChoices, BaseModel, Field, RootModel
 from starlette.datastructures import FormData, Headers, QueryParams
 
 from ddq.app import App, ArgumentError
@@ -99,8 +99,9 @@ def test_the_advice_for_a_repeated_key_works_as_written(kind, annotation):
 
 
 def test_a_mapping_without_an_annotation_is_rejected_with_advice():
-    with pytest.raises(ArgumentError, match=r"value\.0: .*FormData; annotate it as dict"):
+    with pytest.raises(ArgumentError, match=r"value: .*FormData.* or a dict"):
         arrived(Any, [FormData(to="a")])
+    assert arrived(Any, [dict(FormData(to="a"))]) == [{"to": "a"}]
 
 
 def test_a_repeated_header_is_found_in_any_case():
@@ -112,19 +113,7 @@ def test_a_repeated_header_is_found_in_any_case():
 
 
 def test_an_untyped_dataclass_field_never_gets_the_internal_list():
-    with pytest.raises(ArgumentError, match=r"value\.to: .* pass value\.dict\(\)"):
-        arrived(Box, django_form("a"))
-    assert arrived(Box, django_form("a").dict()) == Box("a")
-
-
-@pytest.mark.parametrize("combine", [list, ",".join])
-@pytest.mark.parametrize("kind", ["Django", "FormData"])
-def test_a_validator_may_keep_all_values(kind, combine):
-    def keep(form):
-        return form if type(form) is dict else {"to": combine(form.getlist("to"))}
-
-    annotation = Annotated[dict, BeforeValidator(keep)]
-    assert arrived(annotation, FORMS[kind]("a", "b")) == {"to": combine("ab")}
+    assert arrived(Box, django_form("a")) == Box("a")
 
 
 @pytest.mark.parametrize(("stored", "key"), [({"to": "a"}, "to"), (["a"], 0), (("a",), 0)])

@@ -1,5 +1,6 @@
 """With seeded annotations, a call has stable bytes, and arrives unchanged or is rejected."""
 
+import builtins
 import dataclasses
 import enum
 import functools
@@ -8,8 +9,8 @@ import os
 import random
 import subprocess
 import sys
-from collections import OrderedDict, deque
-from collections.abc import Sequence
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -33,6 +34,15 @@ class Level(enum.IntEnum):
     LOW = 1
 
 
+class Text(str):
+    __slots__ = ()
+
+
+class Items(list):
+    pass
+
+
+FROZEN_DICT = getattr(builtins, "frozendict", dict)
 BERLIN = ZoneInfo("Europe/Berlin")
 LEAVES = {
     type(None): [None],
@@ -56,7 +66,7 @@ LEAVES = {
     Color: [Color.RED],
     Level: [Level.LOW],
 }
-SUBCLASSED = {int: [True, Level.LOW], str: [Color.RED], date: LEAVES[datetime]}
+SUBCLASSED = {int: [True, Level.LOW], str: [Color.RED, Text("a")], date: LEAVES[datetime]}
 
 
 class Generator:
@@ -74,6 +84,7 @@ class Generator:
             kinds += [self.sequence, self.mutable_set, self.mapping]
         if self.ambiguous:
             kinds += [self.union, self.union, self.anything]
+            kinds += [] if hashable else [self.frozen_dict, self.subclassed, self.rows]
         if depth == 0 or self.random.random() < 0.15:
             return self.leaf(list(LEAVES))
         return self.random.choice(kinds)(depth - 1, hashable)
@@ -107,6 +118,21 @@ class Generator:
         (key, keys), (item, make) = self.leaf([str, int, datetime, Color]), self.draw(depth)
         kind = self.random.choice([dict, OrderedDict])
         return kind[key, item], lambda: kind(self.some(lambda: (keys(), make())))
+
+    def frozen_dict(self, depth, _):
+        item, make = self.draw(depth)
+        return FROZEN_DICT[str, item], lambda: FROZEN_DICT(
+            zip("abc", self.some(make), strict=False)
+        )
+
+    def subclassed(self, depth, _):
+        item, make = self.draw(depth)
+        return dict[str, list[item]], lambda: defaultdict(list, a=Items(self.some(make)))
+
+    def rows(self, depth, _):
+        """More rows than columns, which are compared column by column."""
+        (a, first), (b, second) = self.draw(depth), self.draw(0)
+        return list[dict[str, a | b]], lambda: [{"a": first(), "b": second()} for _ in range(4)]
 
     def union(self, depth, hashable):
         (a, first), (b, second) = (self.draw(depth, hashable=hashable) for _ in range(2))
@@ -146,6 +172,7 @@ class Generator:
         return kind, lambda: kind(make())
 
 
+BASES = dict, list, tuple, str
 MODEL_CONFIG = {"frozen": True, "ser_json_bytes": "base64", "val_json_bytes": "base64"}
 
 
@@ -158,12 +185,12 @@ def described(value, *, plain=False):
     if plain:
         if isinstance(value, bool | enum.Enum):
             return describe(getattr(value, "value", None) or int(value))
-        name = next((each.__name__ for each in (dict, tuple) if isinstance(value, each)), name)
+        name = next((each.__name__ for each in BASES if isinstance(value, each)), name)
     if isinstance(value, BaseModel):
         inner = describe(dict(value)), sorted(value.model_fields_set)
     elif dataclasses.is_dataclass(value):
         inner = describe(value.a)
-    elif isinstance(value, dict):
+    elif isinstance(value, Mapping):
         inner = [describe(pair) for pair in value.items()]
     elif isinstance(value, set | frozenset):
         inner = sorted(map(describe, value))

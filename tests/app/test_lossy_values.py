@@ -1,13 +1,15 @@
 """Values of libraries that hold more than their base class shows arrive whole, or are rejected."""
 
+import builtins
 from collections import UserDict, UserList
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from types import MappingProxyType
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pendulum
@@ -16,6 +18,7 @@ from django.forms.utils import ErrorDict, ErrorList
 from django.utils.datastructures import MultiValueDict
 from django.utils.functional import lazystr
 from pydantic import BaseModel, Field
+from pydantic_core import core_schema
 
 from ddq.app import App, ArgumentError
 from tests.app.test_arguments import delivered
@@ -63,7 +66,7 @@ class Money(Decimal):
         (list[int], np.array([1, LARGE]), [1, 2**62 + 1]),
         (Any, Wrapped(a=1), {"a": 1}),
         *((each, ONCE, {"s": "1"}) for each in (dict, dict[str, str])),
-        (Search, MultiValueDict({"s": ["1"], "ignored": ["1", "2"]}), Search(s="1")),
+        (Search, MultiValueDict({"s": ["1"], "ignored": ["1"]}), Search(s="1")),
         (timedelta, pendulum.datetime(2030, 3, 1) - pendulum.datetime(2030, 1, 1), timedelta(59)),
     ],
 )
@@ -98,7 +101,7 @@ def test_a_list_that_contains_itself_is_rejected(app):
             ((each, TWICE), r"several values.*\.dict\(\)", (dict[str, str], TWICE.dict()))
             for each in (dict, dict[str, str], Search, Aliased)
         ),
-        ((dict, TWICE), r"dict\(value.lists\(\)\)", (dict, dict(TWICE.lists()))),
+        ((dict, TWICE), r"value.getlist\(key\)", (dict, {"s": TWICE.getlist("s")})),
         *(
             ((each, value), "months or years.* days", (timedelta, pendulum.duration(days=30)))
             for each in (timedelta, Any)
@@ -116,3 +119,42 @@ def test_a_loss_is_rejected_with_advice_that_helps(app, rejected, advice, follow
     with pytest.raises(ArgumentError, match=advice):
         delivered(App("shop"), *rejected)
     assert delivered(app, *followed) == followed[1]
+
+
+@dataclass
+class Slot:
+    at: datetime
+
+
+class Moment:
+    """A class with its own schema, which is neither a model nor a dataclass."""
+
+    def __init__(self, at):
+        self.at = at
+
+    def __eq__(self, other):
+        return self.at == other.at
+
+    __hash__ = None
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, _source, _handler):
+        return core_schema.json_or_python_schema(
+            core_schema.no_info_after_validator_function(cls, core_schema.datetime_schema()),
+            core_schema.is_instance_schema(cls),
+            serialization=core_schema.plain_serializer_function_ser_schema(lambda each: each.at),
+        )
+
+
+CLOSED = [(Iterable[datetime], lambda at: [at], next), (Moment, Moment, lambda got: got.at)]
+if frozen := getattr(builtins, "frozendict", None):
+    CLOSED.append((frozen[str, datetime], lambda at: frozen(a=at), lambda got: got["a"]))
+
+
+@pytest.mark.parametrize(("annotation", "wrap", "read"), CLOSED)
+def test_a_zone_that_no_reader_could_restore_is_rejected(app, annotation, wrap, read):
+    at = datetime(2030, 3, 30, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+    with pytest.raises(ArgumentError, match=r"value: inside this .* time zone.* a dataclass"):
+        delivered(App("shop"), annotation, wrap(at))
+    assert delivered(App("shop"), Slot, Slot(at)).at.tzinfo is at.tzinfo
+    assert read(delivered(app, annotation, wrap(at.astimezone(UTC)))) == at

@@ -66,24 +66,33 @@ def test_a_row_that_a_commit_has_expired_does_not_arrive_empty(app, session):
     assert tag in session.dirty
 
 
-def test_expired_fields_that_cannot_arrive_are_named(app, session, caplog):
+def test_an_expired_field_that_json_would_change_is_rejected(app, session):
     session.add(coupon := Coupon(code=uuid4()))
     session.commit()
-    assert arrived(app, Coupon, coupon).id == 1
-    assert "expired fields code;" in caplog.text
+    with pytest.raises(ArgumentError, match=r"value\.code: .* pass the row's id"):
+        arrived(app, Coupon, coupon)
+
+
+def test_an_expired_row_of_a_closed_session_is_rejected(app, session):
+    session.add_all([tag := Tag(name="new"), refreshed := Tag(name="new")])
+    session.commit()
+    session.refresh(refreshed)
     session.close()
-    assert arrived(app, Coupon, coupon).id is None
-    assert "expired fields id, code;" in caplog.text
+    with pytest.raises(ArgumentError, match=r"without id, name.* refresh the row"):
+        arrived(app, Tag, tag)
+    assert arrived(app, Tag, refreshed).name == "new"
 
 
-async def test_an_expired_row_of_an_async_session_is_accepted(app, caplog):
+async def test_an_expired_row_of_an_async_session_is_rejected(app):
     engine = create_async_engine("sqlite+aiosqlite://")
     try:
         async with AsyncSession(engine) as session:
             await (await session.connection()).run_sync(SQLModel.metadata.create_all)
             session.add(tag := Tag(name="new"))
             await session.commit()
-            arrived(app, Tag, tag)
+            with pytest.raises(ArgumentError, match="without id, name"):
+                arrived(app, Tag, tag)
+            await session.refresh(tag)
+            assert arrived(app, Tag, tag).name == "new"
     finally:
         await engine.dispose()
-    assert "expired fields id, name;" in caplog.text

@@ -14,7 +14,7 @@ from pydantic import BaseModel
 
 from ddq.app import App, ArgumentError
 from ddq.testing import make_job
-from ddq.worker import DeadLetter
+from ddq.worker import Snooze
 from tests.app.test_arguments import Day, delivered, echo
 from tests.app.test_results import returning
 
@@ -137,8 +137,8 @@ def test_a_pending_call_keeps_its_types_under_a_newer_annotation(app, annotation
 
 
 @pytest.mark.parametrize(("annotation", "value"), [(str, DAY), (dict[str, str], {"a": DAY})])
-def test_a_pending_call_is_dead_if_its_value_is_now_annotated_as_str(app, annotation, value):
+def test_a_pending_call_waits_if_its_value_is_now_annotated_as_str(app, annotation, value):
     payload = echo(App("shop"), Any).payload(value)
     echo(app, annotation)
-    with pytest.raises(DeadLetter, match="is of type date"):
+    with pytest.raises(Snooze, match="is of type date"):
         app.handler(make_job(payload))

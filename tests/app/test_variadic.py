@@ -12,7 +12,7 @@ from typing_extensions import TypedDict
 
 from ddq.app import App, ArgumentError
 from ddq.testing import make_job
-from ddq.worker import DeadLetter
+from ddq.worker import Snooze
 
 DAY = date(2030, 1, 2)
 NOON = datetime(2030, 1, 2, 12, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -132,7 +132,7 @@ def test_stored_positions_never_reach_another_parameter(app):
     app.task(lambda **kwargs: kwargs, name="keywords", variadic=True)
     call = b'{"function":"%b","arguments":{"user":7,"*args":[1]}}'
     assert app.handler(make_job(call % b"tag")) == tag(7, "a", 1)
-    with pytest.raises(DeadLetter, match=r"\*args"):
+    with pytest.raises(Snooze, match=r"\*args"):
         app.handler(make_job(call % b"keywords"))
 
 

@@ -1,14 +1,10 @@
 """Leave out an argument that is its parameter's default, if the call is rejected with it."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
+from collections.abc import Callable, Mapping, Sequence
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import Any, TypeVar
-
-from ddq.app.arguments.structure import parts
-
-R = TypeVar("R")
+from typing import Any
 
 
 def is_default(value: Any, default: Any) -> bool:
@@ -26,17 +22,7 @@ def is_default(value: Any, default: Any) -> bool:
     return kind in {int, str, bytes, date, timedelta} and bool(value == default)
 
 
-def can_be_read_again(value: Any) -> bool:
-    """Return False for a value that holds an iterator, which validation may have used up."""
-    if (inner := parts(value)) is None:
-        return issubclass(type(value), Sized) or not issubclass(type(value), Iterable)
-    try:
-        return all(map(can_be_read_again, inner.values()))
-    except RecursionError:
-        return False
-
-
-def without_rejected(
+def without_rejected[R](
     convert: Callable[[dict[str, Any]], R], arguments: Mapping[str, Any], defaults: Sequence[str]
 ) -> R:
     """Convert the arguments without those of the named defaults for which ``convert`` raises."""

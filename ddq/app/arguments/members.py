@@ -10,8 +10,8 @@ from typing import Any
 
 from pydantic_core import to_jsonable_python
 
+from ddq.app.arguments.details import type_name
 from ddq.app.arguments.structure import parts
-from ddq.app.arguments.untyped import type_name
 
 
 def originals(before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Encode a call as JSON: ``{"function": "cancel_unpaid", "arguments": {"order_id": 7}}``.
 
-Two more keys appear only where a call needs them: ``python_details`` (see ddq.app.arguments.exact), and
+Two more keys appear only where a call needs them: ``python_details`` (see ``details.Details``), and
 ``positional``, the number of arguments that a decorated function got by position. A call whose
 details restore a UUID, Decimal, date or time also has the argument ``"*typed"``.
 
@@ -14,10 +14,12 @@ An argument that is its parameter's default is left out only if it cannot be sto
 for ``address: int = None``.
 """
 
-import contextlib
 import itertools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from types import GenericAlias
 from typing import Any, Literal, NotRequired, TypedDict
 
 from pydantic import (
@@ -30,25 +32,35 @@ from pydantic import (
 )
 from pydantic_core import from_json, to_json
 
-from ddq.app.arguments.defaults import can_be_read_again, without_rejected
-from ddq.app.arguments.exact import Details, check_conversion, differences, has_types, restored
-from ddq.app.arguments.forms import check_forms, reject_mappings, with_flat_forms
-from ddq.app.arguments.rejections import conversion_advice
+from ddq.app.arguments.defaults import without_rejected
+from ddq.app.arguments.details import Details, has_types, restored
+from ddq.app.arguments.dropped import check_kept, unknown_keys
+from ddq.app.arguments.exact import differences, names_types
+from ddq.app.arguments.given import are_equal, check_conversion, may_be_misread, readable
+from ddq.app.arguments.rejections import problems as problems  # noqa: PLC0414 - exported
+from ddq.app.arguments.rejections import shortened
 from ddq.app.arguments.signature import Parameters
-from ddq.app.arguments.structure import are_scalars, same_scalars, with_replays, with_sorted_sets
-from ddq.app.arguments.subclasses import Copies, readable
+from ddq.app.arguments.structure import SCALARS, classes_in, is_lazy, with_replays, with_sorted_sets
 from ddq.app.arguments.variadic import ARGS, KWARGS, fields_of, with_other_keys
+from ddq.client.codec.tasks import refused
+from ddq.config import LIMITS
+from ddq.errors import PayloadTooLarge
 
 TYPED = "*typed"
 
 _CONFIG = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", allow_inf_nan=False)
 _JSON_TYPES = (bool, int, float, str)
+_WITHOUT_DETAILS = SCALARS | {list, dict}
 _PLAIN_MAX_BYTES = 4_000
 """A larger payload may hold an integer with too many digits for the JSON parser."""
 
 
 class ArgumentError(TypeError, ValueError):
     """The arguments do not match the function's signature or annotations. Nothing was enqueued."""
+
+
+class _TooLargeError(Exception):
+    """Ends the encoding as soon as the payload, its only argument, is known to be too large."""
 
 
 class Envelope(TypedDict):
@@ -82,6 +94,8 @@ class Encoded:
 class Codec:
     """Converts between the arguments of one function and payloads."""
 
+    max_bytes = LIMITS.payload_max_bytes
+
     def __init__(
         self, name: str, function: Callable[..., object], *, variadic: bool = False
     ) -> None:
@@ -91,10 +105,16 @@ class Codec:
         self._signature = self._parameters.signature
         self._by_position = self._parameters.by_position
         try:
-            self._adapter = _adapter(dict(self._fields(probe=False)))
+            self._adapter = _adapter(fields := dict(self._fields(probe=False)))
         except (NameError, PydanticUserError, TypeError):
             # A schema per parameter finds the one at fault, but would slow down every import.
-            self._adapter = _adapter(dict(self._fields(probe=True)))
+            self._adapter = _adapter(fields := dict(self._fields(probe=True)))
+        self._keywords: TypeAdapter[Any] | None = None
+        if KWARGS in fields:
+            self._keywords = TypeAdapter(GenericAlias(dict, (str, fields[KWARGS])), config=_CONFIG)
+        has_records = re.search("'type': '(model|dataclass)'", repr(self._adapter.core_schema))
+        may_drop = has_records or not self._adapter.pydantic_complete
+        self._read = self._read_whole if may_drop else self._adapter.validator.validate_json
         self._plain_types: list[type] | None = None
         if not (variadic or self._parameters.is_wrapped or self._parameters.bound):
             types = [*map(self._parameters.annotation, self._signature.parameters)]
@@ -113,111 +133,117 @@ class Codec:
             yield from fields.items()
 
     def encode(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Encoded:
-        """Encode a call, or raise ArgumentError."""
+        """Encode a call, or raise ArgumentError or PayloadTooLarge."""
         try:
             given = self._parameters.bind(args, kwargs)
+            kinds: Collection[type] = [*map(type, given.values())]
+            is_plain = kinds == self._plain_types
+            if not (is_plain or SCALARS.issuperset(kinds)):
+                given, kinds = self._readable(given)
             try:
-                return self._encode(given, len(args))
+                # JSON's own types arrive unchanged under their own annotations.
+                if is_plain and len(plain := self._dump(self._validate(given))) <= _PLAIN_MAX_BYTES:
+                    return Encoded(plain, ())
+                return self._encode(given, kinds, len(args))
+            except _TooLargeError:
+                raise
             except Exception:
-                defaults = self._parameters.defaults_among(given)
-                others = map(given.get, given.keys() - defaults)
-                if not (defaults and all(map(can_be_read_again, others))):
+                if not (defaults := self._parameters.defaults_among(given)):
                     raise
-            return self._encode_without(defaults, given, len(args))
+            return self._encode_without(defaults, given, kinds, len(args))
+        except _TooLargeError as error:
+            return self._too_large(*error.args)
         except ValidationError as error:
             raise ArgumentError(f"{self._name}: {problems(error)}") from None
-        except (TypeError, ValueError) as error:
-            raise ArgumentError(f"{self._name}: {error}") from None
+        except (OverflowError, RecursionError, TypeError, ValueError) as error:
+            raise ArgumentError(f"{self._name}: {shortened(str(error))}") from None
+
+    def _too_large(self, payload: bytes) -> Encoded:
+        error = refused("task.payload", f"has {len(payload)} bytes; give at most {self.max_bytes}")
+        raise PayloadTooLarge(error.message, violations=error.violations) from None
+
+    def _readable(self, given: dict[str, Any]) -> tuple[dict[str, Any], set[type]]:
+        """Return the arguments as pydantic has to get them, and the classes in them."""
+        try:
+            kinds = classes_in([*given.values()], most=self.max_bytes)
+        except OverflowError:
+            self._dump(
+                self._validate(given)
+            )  # finds the size, or the argument that contains itself
+            raise
+        if any(map(may_be_misread, kinds)):
+            given = readable(given)
+            kinds |= classes_in([*given.values()])
+        return given, kinds
 
     def _encode_without(
-        self, defaults: Sequence[str], given: dict[str, Any], positional: int
+        self,
+        defaults: Sequence[str],
+        given: dict[str, Any],
+        kinds: Collection[type],
+        positional: int,
     ) -> Encoded:
         def encode(kept: dict[str, Any]) -> Encoded:
             # The arguments after a gap arrive by keyword, or they would move into it.
-            return self._encode(kept, min(positional, len(self._leading(kept))))
+            return self._encode(kept, kinds, min(positional, len(self._leading(kept))))
 
         return without_rejected(encode, given, defaults)
 
     def _validate(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        validate: Callable[[object], dict[str, Any]] = self._adapter.validator.validate_python
+        validate: Callable[[object], dict[str, dict[str, Any]]]
+        validate = self._adapter.validator.validate_python
         try:
-            return validate({"function": self._name, "arguments": arguments})
+            return validate({"function": self._name, "arguments": arguments})["arguments"]
         except KeyError:
             # pydantic rebuilds a Sequence from its items, which fails for DRF's ReturnList.
             lists = {name: [*each] for name, each in arguments.items() if isinstance(each, list)}
-            return validate({"function": self._name, "arguments": arguments | lists})
+            return validate({"function": self._name, "arguments": arguments | lists})["arguments"]
 
-    def _encode(self, original: dict[str, Any], positional: int) -> Encoded:
-        if TYPED in original:
+    def _encode(self, given: dict[str, Any], kinds: Collection[type], positional: int) -> Encoded:
+        if TYPED in given:
             raise TypeError(f"{TYPED} is reserved; give the keyword another name")
-        given = original
-        copies: Copies = {}
-        # JSON's own types arrive unchanged under their own annotations, and need no comparison.
-        is_plain = [*map(type, given.values())] == self._plain_types
-        if not (is_plain or are_scalars(given)):
-            with contextlib.suppress(RecursionError):  # pydantic reports a circular reference
-                given = {name: readable(each, copies) for name, each in given.items()}
-        call = self._validate(given)
-        sent = call["arguments"]
+        sent = self._validate(given)
         if self._is_variadic and (dropped := given.keys() - sent.keys()):
             raise TypeError(f"{min(dropped)} would not arrive; remove the alias of its parameter")
-        if not (is_plain or are_scalars(sent)):
-            with contextlib.suppress(RecursionError):
-                call["arguments"] = with_replays(sent)
-        try:
-            payload = plain = self._dump(call)
-        except ValueError as error:
-            name = self._unserializable(sent)
-            with contextlib.suppress(RecursionError):
-                reject_mappings(sent.get(name), (name,))
-            raise ValueError(
-                f"{name}: {error}; convert it to a plain value, such as a "
-                "str, an int or a list. For a database row, pass an id and load it in the task"
-            ) from None
-        if is_plain and len(payload) <= _PLAIN_MAX_BYTES:
-            return Encoded(payload, ())
-        if not same_scalars(given, received := self._read_back(payload)):
-            check_forms(original, call["arguments"], copies)
+        if is_converted := not are_equal(given, sent):
+            kinds = classes_in([*sent.values()])
+            sent = with_replays(sent) if any(map(is_lazy, kinds)) else sent
+        payload = plain = self._dump(sent)
+        if is_converted:
             check_conversion(given, sent)
-            if (flat := with_flat_forms(call["arguments"], received)) is not call["arguments"]:
-                call["arguments"], sent = flat, with_flat_forms(sent, received)
-                received = self._read_back(payload := self._dump(call))
-            if (ordered := with_sorted_sets(call["arguments"])) is not call["arguments"]:
-                call["arguments"] = ordered
-                received = self._read_back(payload := self._dump(call))
-            # A SecretStr would arrive as asterisks.
-            if details := differences(sent, received):
-                call["python_details"] = details
-                if has_types(details):
-                    self._reject_typed_defaults(original, details)
-                    call["arguments"] = call["arguments"] | {TYPED: True}
-                payload = self._dump(call)
+        is_json = _WITHOUT_DETAILS.issuperset(kinds)
+        if not is_json and any(issubclass(each, AbstractSet) for each in kinds):
+            payload = self._dump(with_sorted_sets(sent))
+        received = self._adapter.validator.validate_json(payload)["arguments"]
+        if ARGS in received:
+            received[ARGS] = tuple(received[ARGS])  # as decode returns a named tuple
+        if not (is_json and sent == received):
+            payload = self._with_details(payload, given, sent, received)
         if payload is plain and not self._parameters.is_wrapped:
             return Encoded(payload, ())
-        return self._with_equivalents(call, payload, plain, positional)
+        return self._with_equivalents(sent, payload, plain, positional)
 
-    def _reject_typed_defaults(self, given: dict[str, Any], details: Details) -> None:
-        """Make ``encode`` leave out a default that needs a stored type, as the stored form does."""
-        for name in self._parameters.defaults_among(given):
-            if has_types(details.get("parts", {}).get(name, {})):
-                raise TypeError(f"{name}: pass no iterator in a call that passes this default")
-
-    def _read_back(self, payload: bytes) -> dict[str, Any]:
-        """Decode a new payload, without the defaults that fill the gaps before ``*args``."""
-        stored: dict[str, Any] = self._adapter.validator.validate_json(payload)["arguments"]
-        if ARGS in stored:
-            stored[ARGS] = tuple(stored[ARGS])  # as decode returns a named tuple
-        return stored
+    def _with_details(
+        self, payload: bytes, given: dict[str, Any], sent: dict[str, Any], received: dict[str, Any]
+    ) -> bytes:
+        if not (details := differences([sent], [received])[0]):
+            return payload
+        if names_types(details):
+            # This makes ``encode`` leave out a default that needs a type, as the stored form does.
+            for name in self._parameters.defaults_among(given):
+                if names_types(differences([sent.get(name)], [received.get(name)])[0]):
+                    raise TypeError(f"{name}: this default cannot be stored; leave it out")
+            payload = b'%b,"%b":true}}' % (payload[:-2], TYPED.encode())
+        return b'%b,"python_details":{%b}}' % (payload[:-1], details.encode())
 
     def _with_equivalents(
-        self, call: dict[str, Any], payload: bytes, plain: bytes, positional: int
+        self, sent: dict[str, Any], payload: bytes, plain: bytes, positional: int
     ) -> Encoded:
-        sent = call["arguments"]
         equivalents = [plain]  # a stored call may lack the details
         if self._parameters.is_wrapped and ARGS not in sent:
             # f(7) and f(n=7) are one call, although a decorator can tell them apart.
             counts = range(1, len(self._leading(sent)) + 1)
-            spellings = [payload, *(self._dump(call | {"positional": each}) for each in counts)]
+            spellings = [payload, *(b'%b,"positional":%d}' % (payload[:-1], n) for n in counts)]
             if self._parameters.accepts_positions(positional):
                 payload = spellings[positional]
             equivalents += spellings
@@ -225,19 +251,23 @@ class Codec:
             payload, tuple(each for each in dict.fromkeys(equivalents) if each != payload)
         )
 
-    def _dump(self, call: dict[str, Any]) -> bytes:
-        return self._adapter.serializer.to_json(
-            call, by_alias=True, round_trip=True, warnings="error"
-        )
-
-    def _unserializable(self, arguments: Mapping[str, object]) -> str:
-        """Return the name of the first argument that has no JSON form."""
-        for name, value in arguments.items():
-            try:
-                self._dump({"function": self._name, "arguments": {name: value}})
-            except ValueError:
-                return name
-        return "arguments"
+    def _dump(self, arguments: dict[str, Any]) -> bytes:
+        call = {"function": self._name, "arguments": arguments}
+        try:
+            payload = self._adapter.serializer.to_json(
+                call, by_alias=True, round_trip=True, warnings="error"
+            )
+        except ValueError as error:
+            if len(arguments) > 1:
+                for name, value in arguments.items():
+                    self._dump({name: value})  # raises for the argument at fault
+            raise ValueError(
+                f"{', '.join(arguments)}: {error}; convert it to a plain value, such as a str, an "
+                "int, a list or a dict. For a database row, pass an id and load it in the task"
+            ) from None
+        if len(payload) > self.max_bytes:
+            raise _TooLargeError(payload)
+        return payload
 
     def _leading(self, arguments: Mapping[str, object]) -> list[str]:
         return list(itertools.takewhile(arguments.__contains__, self._by_position))
@@ -255,7 +285,7 @@ class Codec:
     def decode_call(self, payload: bytes) -> tuple[Sequence[Any], dict[str, Any]]:
         """Return the positional and the keyword arguments, or raise ValidationError."""
         try:
-            call = self._adapter.validator.validate_json(payload)
+            call = self._read(payload)
         except Exception:
             if (call := self._read_with_nulls(payload)) is None:
                 raise
@@ -274,6 +304,18 @@ class Codec:
             names = self._leading(kwargs)[: call["positional"]]
             return [kwargs.pop(name) for name in names], kwargs
         return (), kwargs
+
+    def _read_whole(self, payload: bytes) -> Any:
+        """Validate a payload, and raise ValidationError if that drops a stored field."""
+        call, unknown = self._adapter.validator.validate_json(payload), []
+        for each in unknown_keys(self._adapter, payload):
+            if len(place := each["loc"]) > 2:
+                unknown.append(each)
+            elif len(place) == 2 and self._keywords is not None:
+                inner = unknown_keys(self._keywords, to_json({place[1]: each["input"]}))
+                unknown += [one | {"loc": ("arguments", *one["loc"])} for one in inner]
+        check_kept(call, unknown)
+        return call
 
     def _check_strings(self, decoded: dict[str, Any], typed: dict[str, Any]) -> None:
         """Raise ValidationError if a restored value is annotated as str since a deploy."""
@@ -304,7 +346,7 @@ class Codec:
             return None
 
         def read(kept: dict[str, Any]) -> Any:
-            return self._adapter.validator.validate_json(to_json(stored | {"arguments": kept}))
+            return self._read(to_json(stored | {"arguments": kept}))
 
         call = without_rejected(read, stored["arguments"], defaults)
         return call | {"arguments": dict.fromkeys(defaults) | call["arguments"]}
@@ -341,15 +383,6 @@ def _adapter(fields: dict[str, Any]) -> TypeAdapter[dict[str, Any]]:
     }
     # Bytes are serialized by the adapter's config, which a bare TypedDict may not be given.
     return TypeAdapter(_record(keys, extra="ignore") | None, config=_CONFIG)
-
-
-def problems(error: ValidationError) -> str:
-    """Describe each invalid field on one line, without its value, which may be secret."""
-    return "; ".join(
-        f"{'.'.join(map(str, each['loc'])) or 'payload'}: {each['msg']}"
-        + conversion_advice(each["type"], each["input"])
-        for each in error.errors()
-    )
 
 
 def _record(fields: dict[str, Any], *, extra: str) -> Any:

@@ -3,115 +3,63 @@
 import dataclasses
 import enum
 import math
-from collections import deque
+import sys
 from collections.abc import Iterator
 from pathlib import PurePath
+from typing import Self
 from uuid import UUID
 
-from pydantic import BaseModel, PydanticUserError, Secret, SecretBytes, SecretStr, TypeAdapter
+from pydantic import (
+    BaseModel,
+    PydanticUserError,
+    Secret,
+    SecretBytes,
+    SecretStr,
+    TypeAdapter,
+    ValidationError,
+)
 
-from ddq.app.arguments.subclasses import has_months, is_multi_dict, is_plain
-
-Path = tuple[str, ...]
-
-
-def class_error(sent: object, received: object, path: Path) -> ValueError:
-    """Return the error for a value that would arrive as another class."""
-    if isinstance(sent, float) and not math.isfinite(sent):
-        return _error(path, "JSON has no infinity or NaN; pass None instead")
-    if has_months(sent):
-        return _error(path, "a timedelta has no months or years; give the duration in days")
-    if isinstance(sent, Iterator):
-        return value_error(sent, path)
-    was, becomes, wanted = type(sent).__name__, type(received).__name__, _annotation(sent)
-    if wanted is type(received):
-        return _error(
-            path, f"this {was} would not equal the {becomes} that arrives; pass a plain {becomes}"
-        )
-    if not _has_schema(wanted):
-        return _error(path, f"this {was} would arrive as {becomes}; pass a plain {becomes}")
-    advice = f"annotate it as exactly {wanted.__name__}"
-    if _has_fields(sent) and _has_fields(received):
-        advice += ". In a union, give each class a Literal field that identifies it"
-    else:
-        advice += f", or pass a plain {becomes}"
-    return _error(path, f"this {was} would arrive as {becomes}; {advice}")
+_MAX_PROBLEMS = 20
 
 
-def value_error(sent: object, path: Path) -> ValueError:
-    """Return the error for a value that would arrive as another value."""
-    if isinstance(sent, Secret | SecretBytes | SecretStr):
-        return _error(
-            path,
-            "a secret is not stored, and would arrive as asterisks; pass its name as a str, and "
-            "look the secret up in the task",
-        )
-    if isinstance(sent, Iterator):
-        return _error(path, "an iterator cannot be stored; pass list(value), annotated as a list")
-    if isinstance(sent, deque) and sent.maxlen is not None:
-        return _error(path, "JSON would lose this deque's maxlen; pass a deque without one")
-    return _error(
-        path,
-        f"JSON would change this {type(sent).__name__} on its way to the worker; annotate it as "
-        f"exactly {_annotation(sent).__name__}, without a validator or serializer that changes it",
-    )
+class RejectedError(ValueError):
+    """A value cannot arrive as it was given.
+
+    Attributes:
+        at: its position among the values that are being compared together.
+        path: the names that lead to it.
+    """
+
+    at = 0
+    path: tuple[str, ...] = ()
+
+    def within(self, name: object) -> Self:
+        """Note that the value is this part of another."""
+        self.path = (str(name), *self.path)
+        return self
+
+    def __str__(self) -> str:
+        return f"{shortened('.'.join(self.path), 200)}: {super().__str__()}"
 
 
-def key_error(sent: object, received: object, path: Path) -> ValueError:
-    """Return the error for a dict with a key that would arrive as another class."""
-    was, becomes, wanted = type(sent).__name__, type(received).__name__, _annotation(sent)
-    advice = f"pass {becomes} keys"
-    if wanted is not type(received) and _has_schema(wanted):
-        advice = f"annotate the keys, as in dict[{wanted.__name__}, Any], or {advice}"
-    return _error(path, f"a key of type {was} would arrive as {becomes}; {advice}")
+def shortened(text: str, most: int = 4_000) -> str:
+    """Cut the middle out of a long text, whose end usually says what to do."""
+    return text if len(text) <= most else f"{text[: most // 2]} ... {text[-most // 2 :]}"
 
 
-def merged_error(sent: object, path: Path) -> ValueError:
-    """Return the error for a set that would arrive with fewer members."""
-    return _error(
-        path,
-        f"JSON would merge members of this {type(sent).__name__}, such as a date and its text, or "
-        "two datetimes of one instant; pass a list, and annotate it as a list",
-    )
+def problems(error: ValidationError) -> str:
+    """Describe the first invalid fields on one line, without their values, which may be secret."""
+    found = [
+        f"{shortened('.'.join(map(str, each['loc'])), 200) or 'payload'}: "
+        + shortened(each["msg"] + _conversion_advice(each["type"], each["input"]), 400)
+        for each in error.errors(include_url=False)[:_MAX_PROBLEMS]
+    ]
+    if others := error.error_count() - len(found):
+        found.append(f"and {others:,} more")
+    return shortened("; ".join(found))
 
 
-def repeated_key_error(sent: object, path: Path) -> ValueError:
-    """Return the error for a form that has several values for a key."""
-    advice = f"pass {_flattening(sent)} for one value per key"
-    getters = [name for name in ("getlist", "getall", "get_list") if hasattr(type(sent), name)]
-    if is_multi_dict(sent):
-        advice += ", or dict(value.lists()) for a list per key"
-    elif getters:
-        advice += f", or {{key: value.{getters[0]}(key) for key in value}} for a list per key"
-    return _error(
-        path,
-        f"this {type(sent).__name__} has several values for a key, but shows only one; {advice}",
-    )
-
-
-def form_field_error(sent: object, path: Path) -> ValueError:
-    """Return the error for a dataclass field that would get a form's list instead of its value."""
-    return _error(
-        path,
-        f"this field would get a list from the {type(sent).__name__}; pass {_flattening(sent)} "
-        "for one value per key, or annotate the field as a list",
-    )
-
-
-def _flattening(form: object) -> str:
-    methods = (name for name in ("dict", "to_dict") if hasattr(type(form), name))
-    return next((f"value.{name}()" for name in methods), "dict(value)")
-
-
-def mapping_error(sent: object, path: Path) -> ValueError:
-    """Return the error for a mapping that is no dict, and that no annotation converts to one."""
-    return _error(
-        path, f"JSON has no {type(sent).__name__}; annotate it as dict, or pass dict(value)"
-    )
-
-
-def conversion_advice(error_type: str, value: object) -> str:
-    """Return the text to append to one of pydantic's errors about a value, if there is any."""
+def _conversion_advice(error_type: str, value: object) -> str:
     if error_type == "set_item_not_hashable":
         return ", but JSON makes a tuple a list; annotate the members, such as set[tuple[int, int]]"
     if error_type != "string_type":
@@ -123,37 +71,62 @@ def conversion_advice(error_type: str, value: object) -> str:
     return f", but is of type {type(value).__name__}{advice}"
 
 
-def omitted_error(path: Path) -> ValueError:
-    """Return the error for a private attribute or an excluded field that is not at its default."""
-    return _error(
-        path,
-        "JSON leaves out private attributes and excluded fields; make this an ordinary field, or "
-        "pass its value as a separate argument",
+def class_error(sent: object, received: object) -> RejectedError:
+    """Return the error for a value that would arrive as another class."""
+    if isinstance(sent, float) and not math.isfinite(sent):
+        return RejectedError("JSON has no infinity or NaN; pass None instead")
+    if isinstance(sent, Iterator):
+        return RejectedError("an iterator cannot be stored; pass list(value), annotated as a list")
+    was, becomes, wanted = type(sent).__name__, type(received).__name__, _annotation(sent)
+    if wanted is type(received):
+        return RejectedError(
+            f"this {was} would not equal the {becomes} that arrives; pass a plain {becomes}"
+        )
+    advice = f"pass a plain {becomes}"
+    if has_fields(type(sent)) and has_fields(type(received)):
+        advice = "in a union, give each class a Literal field that identifies it"
+    if _has_schema(wanted):
+        advice = f"annotate it as exactly {wanted.__name__}, or {advice}"
+    return RejectedError(f"this {was} would arrive as {becomes}; {advice}")
+
+
+def value_error(sent: object) -> RejectedError:
+    """Return the error for a value that would arrive as another value."""
+    if isinstance(sent, Secret | SecretBytes | SecretStr):
+        return RejectedError(
+            "a secret is not stored, and would arrive as asterisks; pass its name as a str, and "
+            "look the secret up in the task"
+        )
+    return RejectedError(
+        f"JSON would change this {type(sent).__name__} on its way to the worker; annotate it as "
+        f"exactly {_annotation(sent).__name__}, without a validator or serializer that changes it"
     )
 
 
-def post_init_error(sent: object, path: Path) -> ValueError:
-    """Return the error for a dataclass that would be initialized before its types are restored."""
-    return _error(
-        path,
-        f"{type(sent).__name__}.__post_init__ would get a str instead of a UUID, Decimal, date "
-        "or time; annotate the field with that type, as in dict[str, Decimal]",
-    )
+def key_error(sent: object, received: object) -> RejectedError:
+    """Return the error for a dict with a key that would arrive as another class."""
+    was, becomes, wanted = type(sent).__name__, type(received).__name__, _annotation(sent)
+    advice = f"pass {becomes} keys"
+    if wanted is not type(received) and _has_schema(wanted):
+        advice = f"annotate the keys, as in dict[{wanted.__name__}, Any], or {advice}"
+    return RejectedError(f"a key of type {was} would arrive as {becomes}; {advice}")
 
 
-def table_error(model: object, path: Path) -> ValueError:
-    """Return the error for a field of a SQLModel table, which ignores its annotations."""
-    return _error(
-        path,
-        f"JSON would change this field, because SQLModel does not validate {type(model).__name__} "
-        "or any other table; pass the row's id and load it in the task, or annotate and pass a "
-        "model without table=True",
-    )
+def is_plain(kind: type) -> bool:
+    """Return whether a class is a scalar or container of the standard library."""
+    package = kind.__module__.partition(".")[0]
+    # make_dataclass puts its classes into the module `types`.
+    return package in sys.stdlib_module_names and not dataclasses.is_dataclass(kind)
+
+
+def has_fields(kind: type) -> bool:
+    """Return whether a class is a model or a dataclass."""
+    return BaseModel in kind.__mro__ or dataclasses.is_dataclass(kind)
 
 
 def _annotation(value: object) -> type:
     """Return the class to annotate. pydantic rejects most subclasses of plain classes."""
-    if not (_has_fields(value) or isinstance(value, enum.Enum)):
+    if not (has_fields(type(value)) or hasattr(value, "_make") or isinstance(value, enum.Enum)):
         for kind in type(value).__mro__:
             if is_plain(kind) and kind.__module__ not in {"abc", "typing"} and kind is not object:
                 return kind
@@ -166,12 +139,3 @@ def _has_schema(kind: type) -> bool:
     except PydanticUserError:
         return False
     return True
-
-
-def _has_fields(value: object) -> bool:
-    is_named_tuple = isinstance(value, tuple) and hasattr(value, "_fields")
-    return is_named_tuple or isinstance(value, BaseModel) or dataclasses.is_dataclass(value)
-
-
-def _error(path: Path, text: str) -> ValueError:
-    return ValueError(f"{'.'.join(path)}: {text}")
