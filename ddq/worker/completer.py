@@ -24,8 +24,6 @@ from ddq.errors import (
     NotFound,
     OutcomeUnknown,
     SnoozeLimit,
-    TransportError,
-    Unavailable,
 )
 from ddq.pacing import Pace
 from ddq.telemetry.logs import escaping_logger
@@ -396,28 +394,29 @@ class Completer:
         return _dead(job) if result.state is TaskState.DEAD else Verdict.NACKED
 
     async def _go_on_after(self, job: Job, failed_run: NewTask) -> Verdict:
-        """Keep the final failure of a series' run as a task of its own, and plan the next run."""
+        """Plan the next run of a series, and keep its final failure as a task of its own."""
         assert job.next_run is not None
+        verdict = Verdict.NACKED
         try:
-            # A full topic must leave time for the next run.
-            timeout_s = retry_timeout_s([job]) / 2
-            (kept,) = await self._client.enqueue_batch(job.topic, [failed_run], timeout_s=timeout_s)
+            planned = await self._client.run_again(
+                job.lease, due=job.next_run.due, timeout_s=retry_timeout_s([job])
+            )
+        except DdqError as error:
+            if (verdict := failed_verdict(job, error)) is Verdict.LOST:
+                return verdict
+        else:
+            if planned.cancelled:
+                return verdict
+        try:
+            (kept,) = await self._client.enqueue_batch(job.topic, [failed_run])
             kept.unwrap()
-        except (OutcomeUnknown, TransportError, Unavailable) as error:
-            return failed_verdict(job, error)
         except DdqError as error:
             log.error(  # noqa: TRY400 - the traceback says nothing
                 "%(topic)s/%(task)s goes on, but its failed run could not be kept as a dead task: "
                 "%(error)s",
                 {"topic": job.topic, "task": job.id, "error": error},
             )
-        try:
-            await self._client.run_again(
-                job.lease, due=job.next_run.due, timeout_s=retry_timeout_s([job])
-            )
-        except DdqError as error:
-            return failed_verdict(job, error)
-        return Verdict.NACKED
+        return verdict
 
 
 def overrun_text(job: Job, reason: StopReason) -> str:

@@ -12,7 +12,7 @@ import pytest
 
 from chaos.eventually import eventually
 from ddq.app import App, CancelResult, current_job
-from ddq.client import UNLIMITED_ATTEMPTS, Client, OnConflict, RetryPolicy, TaskState
+from ddq.client import UNLIMITED_ATTEMPTS, Client, OnConflict, RetryPolicy, TaskState, TopicSettings
 from ddq.diagnosis.summaries import summarize
 from ddq.errors import InvalidArgument
 from ddq.testing import make_job
@@ -205,4 +205,32 @@ async def test_a_series_survives_failures_and_ends_at_its_cancel(ddq_address):
         await client.redrive("digests", [first.id])
         await eventually(lambda: runs[5:], 20)
         assert runs[5:] == [(start, 1)]
+    app.close()
+
+
+@pytest.mark.parametrize("obstacle", ["cancel", "full topic"])
+async def test_a_final_failure_respects_a_cancel_and_waits_for_no_room(ddq_address, obstacle):
+    app, runs = App(obstacle.replace(" ", "-"), address=ddq_address), []
+
+    @app.task
+    async def digest():
+        runs.append(current_job().occurrence)
+        if obstacle == "cancel":
+            await digest.cancel_async("a")
+        raise DeadLetter("no address")
+
+    async with Client(ddq_address) as client:
+        settings = TopicSettings(max_tasks=1 if obstacle == "full topic" else None)
+        await client.create_topic(app.topic, settings=settings)
+        first = await digest.options(task_id="a", every=HOUR, delay=timedelta(0)).enqueue_async()
+
+        async def has_moved_on():
+            task = await client.get_task(app.topic, "a")
+            return task.state is TaskState.CANCELLED or task.incarnation > first.incarnation
+
+        async with working(app, ddq_address):
+            await eventually(has_moved_on, 8)
+            await client.update_topic(app.topic, TopicSettings(max_tasks=2))
+        enqueued = (await client.stats(app.topic)).counts.enqueued
+    assert (len(runs), enqueued) == (1, 1 if obstacle == "cancel" else 3)
     app.close()

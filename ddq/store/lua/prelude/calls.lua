@@ -1,5 +1,5 @@
 -- The only code that looks into payloads. A "call" is a payload that is a JSON object with the string
--- "function", as ddq/app/payload.py writes it.
+-- "function", as ddq/app/arguments/payload.py writes it.
 
 -- Returns the position of the payload in a valid payload record.
 local function payload_at(record)
