@@ -154,10 +154,14 @@ class RunAgain(Settle):
 
 
 class Nack(Settle):
-    """``delay_ms`` None: by the retry policy; ``dead``: whatever attempts are left."""
+    """``delay_ms`` None: by the retry policy; ``dead``: whatever attempts are left.
+
+    ``max_attempts`` replaces the retry policy's for this nack.
+    """
 
     delay_ms: int | None = None
     dead: bool = False
+    max_attempts: int | None = None
 
 
 class Snooze(Settle):

@@ -337,7 +337,9 @@ class Recorder:
     nack = _recorded(
         Client.nack,
         "nack",
-        lambda given: _lease(Nack, given.lease, ms(given.delay), given.dead_letter),
+        lambda given: _lease(
+            Nack, given.lease, ms(given.delay), given.dead_letter, given.max_attempts
+        ),
         convert.nacked,
     )
     nack_batch = _recorded_batch(

@@ -263,13 +263,14 @@ class SyntheticHistory(SyntheticStore):
         *,
         delay_ms: int | None = None,
         dead: bool = False,
+        max_attempts: int | None = None,
         process: str = "w",
         **how: Any,
     ) -> Nacked | None:
         """Gives it up for now."""
         reply: Nacked | None = self.op(
-            process, "nack", Nack(self.topic, lease.id, lease.token, delay_ms, dead),
-            spec.Nack(lease.id, bytes.fromhex(lease.token), delay_ms, dead, "", 0.5),
+            process, "nack", Nack(self.topic, lease.id, lease.token, delay_ms, dead, max_attempts),
+            spec.Nack(lease.id, bytes.fromhex(lease.token), delay_ms, dead, "", 0.5, max_attempts),
             lambda r: Nacked(**self._stamp(r[2]), state=r[1].name.lower(), due_ms=r[3]), **how,
         )  # fmt: skip
         return reply

@@ -3,7 +3,8 @@
 A lease does not count if it was, or may have been, released or snoozed; snoozes have a limit of
 their own. A refunded lease does not count either: the store gives the attempt back because no
 client received the lease. chaos/checker/rules/refunds.py finds wrong refunds, and
-chaos/checker/rules/unsent.py finds missing ones. A redrive begins a new run.
+chaos/checker/rules/unsent.py finds missing ones. A redrive begins a new run. A nack may name its
+own ``max_attempts``, which then decides whether that attempt is the last.
 
 The backoff counts from the nack, or from the lease's expiry. A task also breaks G10 if it waits
 longer than its backoff, or becomes dead with attempts left although no worker asked for that.
@@ -81,10 +82,16 @@ def _given_back(case: Case, delivery: Delivery) -> bool:
     return any(op.may_have_happened for op in ops)
 
 
+def _named_limits(case: Case) -> list[int]:
+    """Return the values of ``max_attempts`` that the task's nacks may have applied."""
+    asked = (op.request.max_attempts for op in case.nacks if op.may_have_happened)
+    return [limit for limit in asked if limit]
+
+
 def _count(
     view: RunView, found: Found, case: Case, leases: list[Delivery], policy: RetrySettings
 ) -> None:
-    most = policy.max_attempts or 1
+    most = max([policy.max_attempts or 1, *_named_limits(case)])
     spent = [delivery for delivery in leases if not _given_back(case, delivery)]
     beyond = next((d for d in leases if d.lease.attempt > most), None)
     if beyond is None and len(spent) > most:
@@ -160,7 +167,7 @@ def _entries(view: RunView, found: Found, case: Case) -> None:
         return
     known = bool(case.enqueues) or case.topic in view.run.topics
     policy = lenient_policy(view, case) if known else RetrySettings(sys.maxsize, 0)
-    most = policy.max_attempts or 1
+    most = max([policy.max_attempts or 1, *_named_limits(case)])
     # A nack with an explicit delay skips the backoff. Entries do not name their request, so if any
     # nack of this task had a delay, only expiries are checked against the backoff.
     waits = (
@@ -250,6 +257,8 @@ def _retries(view: RunView, found: Found, case: Case) -> None:
         policies = possible_policies(view, case, entry.incarnation)
         longest_ms = max(_longest_backoff_ms(policy, entry.attempt) for policy in policies)
         most = min(policy.max_attempts or 1 for policy in policies)
+        if entry.op == "nack":
+            most = min([most, *_named_limits(case)])
         if entry.after == "scheduled" and entry.due_ms > entry.at_ms + longest_ms:
             if entry.op == "nack" and named_delay:
                 continue

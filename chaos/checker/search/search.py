@@ -432,7 +432,13 @@ class Search:
                 task_id, request.token.encode(), spec.When(request.delay_ms or 0), content
             )
         elif op.op == "nack":
-            call = spec.Nack(task_id, request.token.encode(), request.delay_ms, request.dead)
+            call = spec.Nack(
+                task_id,
+                request.token.encode(),
+                request.delay_ms,
+                request.dead,
+                max_attempts=request.max_attempts,
+            )
         elif op.op == "extend":
             call = spec.Extend(task_id, request.token.encode(), request.lease_ms or self._lease_ms)
         elif op.op == "release":
