@@ -120,8 +120,7 @@ class Queue:
                             with_payload=True,
                             page_size=LIMITS.batch_max_items,
                         ):
-                            if times := self._timetable.find(topic, task.id):
-                                found[topic, task.id] = task, times
+                            found[topic, task.id] = task, self._timetable.of(task)
             return sorted(found.values(), key=lambda each: each[1].order())
 
         tasks = self.client.run(read(self.client.client))
