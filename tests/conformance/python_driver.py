@@ -70,13 +70,12 @@ async def handle(job: Job) -> None:
     if orders.get("mode") == "block":
         time.sleep(orders["sleep_ms"] / 1_000)  # noqa: ASYNC251 - blocks on purpose
     else:
-        sleeping = asyncio.create_task(asyncio.sleep(orders["sleep_ms"] / 1_000))
-        while not sleeping.done():
+        end_s = time.monotonic() + orders["sleep_ms"] / 1_000
+        while (left_s := end_s - time.monotonic()) > 0:
             try:
-                await asyncio.wait([sleeping])
+                await asyncio.sleep(left_s)
             except asyncio.CancelledError:
                 if orders.get("mode") != "hang":
-                    sleeping.cancel()
                     # The library must not take this return for a success.
                     emit("end", id=job.id, outcome="stopped")
                     return
