@@ -124,10 +124,10 @@ class Handlers:
         name = getattr(self._handler, "__qualname__", type(self._handler).__qualname__)
         return f"{name} of {execution.job.topic}/{execution.job.id}"
 
-    async def join(self, timeout_s: float) -> None:
-        """Let cancelled async handlers clean up before the application's exit cancels them too."""
+    async def join(self, reported: asyncio.Future[Any], timeout_s: float) -> None:
+        """Let cancelled async handlers clean up, and be reported, before the application exits."""
         if self._runs:
-            await asyncio.wait(set(self._runs), timeout=timeout_s)
+            await asyncio.wait({*self._runs, reported}, timeout=timeout_s)
 
     def close(self) -> None:
         """Stop the threads once they are idle."""

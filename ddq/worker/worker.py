@@ -225,6 +225,7 @@ class Worker:
     async def _run(self, handler: Handler) -> None:
         app_loop = asyncio.get_running_loop()
         ended: asyncio.Future[BaseException | None] = app_loop.create_future()
+        closed: asyncio.Future[BaseException | None] = app_loop.create_future()
         with self._signals() as owns_interrupts:
             context, slots = integrations.inherited_context(), self._options.concurrency
             mailbox = context.run(Mailbox, app_loop)
@@ -253,21 +254,17 @@ class Worker:
                             observer.closed()
                         if fetcher.executor.hung:
                             # run() returns, while this thread keeps the leases of hung handlers.
-                            on_end(sys.exception())
+                            _post_result(mailbox, sys.exception(), ended)
                         await fetcher.executor.close()
                 # gRPC finishes its calls a moment after the close, and logs errors if this loop
                 # is gone by then.
                 if others := asyncio.all_tasks() - {asyncio.current_task()}:
                     await asyncio.wait(others, timeout=CALLS_END_S)
 
-            def on_end(failure: BaseException | None) -> None:
-                with contextlib.suppress(RuntimeError):
-                    mailbox.post(_set_result, ended, failure)
-
-            run_in_thread(work, on_end)
+            run_in_thread(work, lambda failure: _post_result(mailbox, failure, ended, closed))
             try:
                 await asyncio.shield(ended)
-                await handlers.join(JOIN_S)
+                await handlers.join(closed, JOIN_S)
                 await self._hooks.join(JOIN_S, self._options.grace_s, lambda: self._grace_end_s)
             except asyncio.CancelledError:
                 self._stop_now()
@@ -276,7 +273,7 @@ class Worker:
                 while not ended.done():
                     with contextlib.suppress(asyncio.CancelledError):
                         await asyncio.shield(ended)
-                await handlers.join(JOIN_S)
+                await handlers.join(closed, JOIN_S)
                 raise
             finally:
                 handlers.close()
@@ -361,6 +358,13 @@ class Worker:
             call_in(loop, fetcher.fail, error)
         # For run() to raise if the fetcher has already finished.
         self._failure = self._failure or error
+
+
+def _post_result(
+    mailbox: Mailbox, failure: BaseException | None, *futures: asyncio.Future[BaseException | None]
+) -> None:
+    with contextlib.suppress(RuntimeError):
+        mailbox.post_all((_set_result, (future, failure)) for future in futures)
 
 
 def _set_result(ended: asyncio.Future[BaseException | None], failure: BaseException | None) -> None:

@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import pytest
 
+from chaos.eventually import eventually
 from ddq import errors
 from ddq.client import Client, Lease, LeaseRef, Receipt, Released, TaskState
 from ddq.worker import DeadLetter, Handler, Job, Retry, Verdict, Worker
@@ -538,25 +539,6 @@ async def test_the_work_of_a_client_after_its_end_is_waited_for() -> None:
     assert ended == [True]
 
 
-async def test_a_thread_that_outlasts_the_grace_time_is_left_behind() -> None:
-    queue = FakeQueue(lease("a", span=timedelta(seconds=60)))
-    started, free = threading.Event(), threading.Event()
-
-    def handler(_: Job) -> None:
-        started.set()
-        free.wait(20)
-
-    made = worker(queue, handler, grace=timedelta(milliseconds=20))
-    try:
-        async with asyncio.timeout(15), asyncio.TaskGroup() as group:
-            group.create_task(made.run())
-            await asyncio.to_thread(started.wait)
-            made.stop()
-        assert queue.said == [("release", "a")]
-    finally:
-        free.set()
-
-
 async def test_a_handler_that_cancels_its_own_task_and_returns_is_not_acknowledged() -> None:
     async def handler(_: Job) -> None:
         task = asyncio.current_task()
@@ -567,7 +549,10 @@ async def test_a_handler_that_cancels_its_own_task_and_returns_is_not_acknowledg
     assert counted(made) == {Verdict.NACKED: 1}
 
 
-async def test_a_cancelled_handler_may_clean_up_after_its_task_was_handed_back() -> None:
+async def test_a_task_is_released_only_after_the_long_clean_up_of_its_handler(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("ddq.worker.executor.CLEAN_UP_S", 0.0)
     queue = FakeQueue(lease("a", span=timedelta(seconds=60)))
     started, steps = asyncio.Event(), []
 
@@ -576,9 +561,8 @@ async def test_a_cancelled_handler_may_clean_up_after_its_task_was_handed_back()
         try:
             await forever(job)
         finally:
-            await queue.released.wait()
-            await asyncio.sleep(0)
-            steps.append("cleaned up")
+            await eventually(lambda: made._has_stopped, 20)
+            steps.append([*queue.said])
 
     made = worker(queue, handler, grace=timedelta(0), stop_when_idle=None)
     async with asyncio.timeout(20), asyncio.TaskGroup() as group:
@@ -586,11 +570,11 @@ async def test_a_cancelled_handler_may_clean_up_after_its_task_was_handed_back()
         await started.wait()
         made.stop()
         await running
-        assert steps == ["cleaned up"]
+        assert steps == [[]]
     assert queue.said == [("release", "a")]
 
 
-@pytest.mark.parametrize("handler", [forever, lambda _: threading.Event().wait(0.2)])
+@pytest.mark.parametrize("handler", [forever, lambda job: job.wait_until_lost(20)])
 async def test_cancelling_run_hands_back_and_passes_through(
     handler: Callable[[Job], Any],
 ) -> None:

@@ -9,6 +9,7 @@ import pytest
 from ddq.client import Client, NewTask, RetryPolicy, TopicSettings
 from ddq.errors import PermissionDenied
 from ddq.worker import Verdict, Worker
+from ddq.worker.observer import Observer
 
 MS = timedelta(milliseconds=1)
 
@@ -105,20 +106,22 @@ async def test_a_task_that_blocks_the_loop_dies_alone(client, server, monkeypatc
     monkeypatch.setattr("ddq.worker.executor.CLEAN_UP_S", 0.1)
     monkeypatch.setattr("ddq.worker.executor.HUNG_S", 0.1)
     await add(client, ["bad", "x", "y"], 2)
-    running, all_began, worker = [], asyncio.Barrier(3), None
+    running, all_began, hung = [], asyncio.Barrier(3), set()
+    observer = Observer()
+    observer.hung = lambda execution: hung.add(execution.job)
 
     async def handler(job):
         running.append(job)
         await (all_began.wait() if job.attempt == 1 else asyncio.sleep(0.1))
-        while job.id == "bad" and len(worker._fetcher[0].executor.hung) < len(running):
+        while job.id == "bad" and not hung.issuperset(running):
             time.sleep(0.01)  # noqa: ASYNC251
         await asyncio.sleep(600 if job.attempt == 1 else 0.1)
         running.remove(job)
 
     async def work():
-        nonlocal worker
         async with Client(server.address) as own:
             worker = Worker(own, "mail", handler, max_run=2_000 * MS, max_jobs=6)
+            worker.observers.append(observer)
             await worker.run()
 
     await asyncio.to_thread(asyncio.run, work())
