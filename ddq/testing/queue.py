@@ -120,7 +120,11 @@ class Queue:
                             with_payload=True,
                             page_size=LIMITS.batch_max_items,
                         ):
-                            found[topic, task.id] = task, self._timetable.of(task)
+                            times = self._timetable.find(topic, task.id)
+                            # A Queue that a program has constructed does not watch its calls.
+                            if times is None or times.incarnation < task.incarnation:
+                                times = self._timetable.of(task)
+                            found[topic, task.id] = task, times
             return sorted(found.values(), key=lambda each: each[1].order())
 
         tasks = self.client.run(read(self.client.client))
