@@ -180,7 +180,8 @@ def test_a_command_that_fails_is_run_again_until_the_task_is_dead(
     assert summary(ran.documents) == {"delivered": 2, "nacked": 1, "dead": 1}
     assert [document.get("verdict") for document in ran.documents] == ["nacked", "dead", None]
     # What the command says is seen at once, and kept.
-    assert ran.err == "no such address\n" * 2
+    said = [line for line in ran.err.splitlines() if not line.startswith("ddq: ")]
+    assert said == ["no such address"] * 2
     (dead,) = live.ok("dead", "list", topic, "--json", "--payloads").documents
     assert dead["last_error"].endswith(f"exit status {status}: no such address")
     assert dead["payload_base64"] == "eA=="

@@ -53,6 +53,7 @@ class WorkerRun:
             except OSError as error:
                 # A closed pipe or a full disk is no fault of the task. Its attempt is handed back
                 # when this is cancelled, and does not count.
+                job.has_started = False
                 broken.append(error)
                 worker.stop(now=True)
                 await asyncio.Event().wait()
