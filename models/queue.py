@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from models.calls import function_of, is_occurrence
+from models.calls import function_of, is_occurrence, series_rule
 from models.key_limits import WAITING_MS, fill_slots, inherits_turn, is_waiting
 from models.operations import (
     HELD,
@@ -107,7 +107,7 @@ class Task(NamedTuple):
 
     ``at_ms`` is the task's score in the sorted set of its state: the due time while it waits, the
     lease expiry while it is leased, and otherwise the time at which it finished or died. A task
-    that a debounce creates overdue has the time of that debounce until it is promoted.
+    that a replacement creates overdue has the time of that enqueue until it is promoted.
     key_limits.py defines the score of a READY task with a key limit. A finished occurrence has at
     least its first due time, so that its tombstone outlasts the enqueues that would bring it back.
     """
@@ -393,11 +393,14 @@ def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]
 
     By default, an enqueue with the same content is a retry, and returns the existing task. If that
     task has not succeeded and will not run, the enqueue is rejected as STOPPED.
+
+    Saving a series again neither drops nor repeats an occurrence. An equal series is kept, and a
+    replacement with the same function and rule takes over the occurrence that was next.
     """
     replacing = op.on_conflict not in {"fail", "existing"}
     task = effective(shard, shard.tasks.get(op.id))
     if replacing and (done := recall(shard, "replace", context, op.id)):
-        return shard, done
+        return shard, recall(shard, "kept", context, op.id) or done
     if task is not None and not replacing:
         return shard, (_status_of_taken_id(task, op), *_identity(task))
     if op.expected_functions and (said := recall(shard, "refused replace", context, op.id)):
@@ -407,8 +410,16 @@ def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]
     if task is not None:
         if status := _status_against_replacing(task, op):
             return shard, (status, *_identity(task))
+        if _rule_in_force(task) and op.content == task.content:
+            return _keep(shard, task, context)
         if task.state == State.LEASED:
             return _follow(shard, task, op, context)
+    return _admit(shard, task, op, context)
+
+
+def _admit(shard: Shard, task: Task | None, op: Enqueue, context: Context) -> tuple[Shard, Result]:
+    """Create the task of an enqueue, in place of ``task``, if the topic has room."""
+    replacing = op.on_conflict not in {"fail", "existing"}
     bound = shard.settings.max_tasks
     held = sum(shard.counts.get(state.name.lower(), 0) for state in HELD)
     takes_room = task is None or shard.tasks[op.id].state not in HELD
@@ -425,7 +436,12 @@ def enqueue(shard: Shard, op: Enqueue, context: Context) -> tuple[Shard, Result]
         shard = _make_room(shard, shard.tasks[op.id], context)
     shard, new = _create(shard, op, due, since_ms)
     due = _kept_due_ms(task, new, op.limit_ms, context.now_ms)
-    new = new._replace(due_ms=due, first_due_ms=due)
+    if task is not None and (rule := _rule_in_force(task)) and rule == series_rule(op.content):
+        # A worker derives the occurrence from these two times, which no retry or reschedule moves.
+        due, since_ms = task.first_due_ms, task.created_ms
+    new = new._replace(
+        due_ms=due, first_due_ms=due, at_ms=max(due, context.now_ms), created_ms=since_ms
+    )
     new = new._replace(keeps_turn=inherits_turn(task, new, context.now_ms))
     shard = shard._replace(tasks={**shard.tasks, new.id: new})
     result = ("CREATED", *_identity(new))
@@ -457,6 +473,27 @@ def _status_against_replacing(task: Task, op: Enqueue) -> str:
     if wanted[op.on_conflict]:
         return ""
     return "FINISHED" if finished else task.state.name
+
+
+def _rule_in_force(task: Task) -> bytes | None:
+    """Return the function and rule of a series that will go on, or None for any other task."""
+    goes_on = task.state <= State.LEASED and not task.cancel_requested
+    return series_rule(task.content) if goes_on else None
+
+
+def _keep(shard: Shard, task: Task, context: Context) -> tuple[Shard, Result]:
+    """Keep a series that is saved again. The newest call wins, so its successor is removed.
+
+    The record "replace" stops a retry, also in a release that knows no series. The record "kept"
+    corrects the reply.
+    """
+    if task.successor:
+        shard, task = _unfollow(shard, task)
+    is_new = task.revision == task.incarnation
+    status = ("CREATED", State.SCHEDULED) if is_new else ("FOLLOWS", State.LEASED)
+    shard = remember(shard, "replace", context, (*status, *_identity(task)[1:]), task.id)
+    result = ("EXISTS", *_identity(task))
+    return remember(shard, "kept", context, result, task.id), result
 
 
 def _follow(shard: Shard, task: Task, op: Enqueue, context: Context) -> tuple[Shard, Result]:

@@ -29,13 +29,14 @@ DRAIN_S = 45.0
 
 
 class Series:
-    """One series that lasts for the whole simulation, and short ones that follow each other."""
+    """One series that lasts and is often saved again, and short ones that follow each other."""
 
     def __init__(self, world: World) -> None:
         self._world, self._loop = world, world.loop
         self._rng = random.Random(f"{world.seed} series")
         self._events: list[lines.Event] = []
         self._stopped, self._has_run = asyncio.Event(), asyncio.Event()
+        self._findings: list[Finding] = []
         self._lanes: list[asyncio.Task[None]] = []
         self._app = App(TOPIC)
 
@@ -75,22 +76,39 @@ class Series:
 
     async def _lasting(self, client: ddq.Client) -> None:
         await self._begin(client, "lasting", None)
+        while not self._stopped.is_set():
+            await self._save_again(client, "lasting")
+            await self._pause()
+        self._has_run.clear()
         await self._has_run.wait()
         await self._call("cancel", "lasting", lambda: client.cancel(TOPIC, "lasting"))
 
     async def _short(self, client: ddq.Client) -> None:
         for name in (f"short{number}" for number in itertools.count()):
             await self._begin(client, name, self._rng.choice((None, timedelta(seconds=0.5))))
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._stopped.wait(), self._rng.uniform(1, 6))
+            await self._pause()
             await self._call("cancel", name, lambda name=name: client.cancel(TOPIC, name))
             if self._stopped.is_set():
                 return
 
-    async def _begin(self, client: ddq.Client, name: str, expire_after: timedelta | None) -> None:
-        function = self._function.options(task_id=name, expire_after=expire_after, **SERIES_RULE)
-        task = function.prepare().request.task
+    async def _pause(self) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._stopped.wait(), self._rng.uniform(1, 6))
+
+    def _task(self, name: str, **options: Any) -> ddq.NewTask:
+        task = self._function.options(task_id=name, **options, **SERIES_RULE).prepare().request.task
         assert task is not None
+        return task
+
+    async def _save_again(self, client: ddq.Client, name: str) -> None:
+        task = self._task(name, on_conflict=ddq.OnConflict.DEBOUNCE_OR_FOLLOW)
+        with suppress(DdqError):
+            if (await client.enqueue_batch(TOPIC, [task]))[0].unwrap().created:
+                what = f"{name} had ended, or an equal series has replaced it"
+                self._findings.append(Finding(self._loop.now_s, RULE, what))
+
+    async def _begin(self, client: ddq.Client, name: str, expire_after: timedelta | None) -> None:
+        task = self._task(name, expire_after=expire_after)
 
         async def send() -> None:
             (await client.enqueue_batch(TOPIC, [task]))[0].unwrap()
@@ -120,7 +138,7 @@ class Series:
 
     async def finish(self, client: ddq.Client, *, clocks_agree: bool) -> list[Finding]:
         """Wait for the end of all series after ``stop``, and return the findings."""
-        findings, end_s = [], self._loop.now_s + DRAIN_S
+        findings, end_s = self._findings, self._loop.now_s + DRAIN_S
         while not await self._is_drained(client):
             if self._loop.now_s > end_s:
                 what = (

@@ -68,6 +68,11 @@ class _OnConflictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OnConflict
     ON_CONFLICT_REPLACE_IF_SCHEDULED: _OnConflict.ValueType  # 3
     """Replace the existing task if it is SCHEDULED; it becomes CANCELLED. Fail if
     it is in any other state.
+
+    In this mode and the two that debounce, a series of an App that has not
+    been cancelled is an exception. An equal series is kept, with created =
+    false, and loses its successor. A replacement with the same function and
+    rule is due at the first due time of the series that it replaces.
     """
     ON_CONFLICT_REPLACE_IF_FINISHED: _OnConflict.ValueType  # 4
     """Replace the existing task if it is finished or DEAD; a dead task becomes
@@ -77,7 +82,8 @@ class _OnConflictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OnConflict
     """Replace the existing task, so that a burst of enqueues runs only once; a
     scheduled or ready task becomes CANCELLED. Fail with TASK_LEASED if a
     worker has the task. The new task is due as requested, but no later than
-    debounce_limit after the first enqueue of the burst.
+    debounce_limit after the first enqueue of the burst. For a series, see
+    REPLACE_IF_SCHEDULED.
     """
     ON_CONFLICT_DEBOUNCE_OR_FOLLOW: _OnConflict.ValueType  # 6
     """Same as DEBOUNCE, but if a worker has the task, keep the new task as its
@@ -107,6 +113,11 @@ ON_CONFLICT_RETURN_EXISTING: OnConflict.ValueType  # 2
 ON_CONFLICT_REPLACE_IF_SCHEDULED: OnConflict.ValueType  # 3
 """Replace the existing task if it is SCHEDULED; it becomes CANCELLED. Fail if
 it is in any other state.
+
+In this mode and the two that debounce, a series of an App that has not
+been cancelled is an exception. An equal series is kept, with created =
+false, and loses its successor. A replacement with the same function and
+rule is due at the first due time of the series that it replaces.
 """
 ON_CONFLICT_REPLACE_IF_FINISHED: OnConflict.ValueType  # 4
 """Replace the existing task if it is finished or DEAD; a dead task becomes
@@ -116,7 +127,8 @@ ON_CONFLICT_DEBOUNCE: OnConflict.ValueType  # 5
 """Replace the existing task, so that a burst of enqueues runs only once; a
 scheduled or ready task becomes CANCELLED. Fail with TASK_LEASED if a
 worker has the task. The new task is due as requested, but no later than
-debounce_limit after the first enqueue of the burst.
+debounce_limit after the first enqueue of the burst. For a series, see
+REPLACE_IF_SCHEDULED.
 """
 ON_CONFLICT_DEBOUNCE_OR_FOLLOW: OnConflict.ValueType  # 6
 """Same as DEBOUNCE, but if a worker has the task, keep the new task as its

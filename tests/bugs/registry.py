@@ -230,6 +230,14 @@ CALL_BUGS = tuple(
             "prelude/calls", "  local is_json,", "  if not name then return end\n  local is_json,",
         ),
         (
+            "an equal series is replaced", "G2 G13", "a login drops the retry of an occurrence",
+            "enqueue", "rule and ARGV[at + 2] == task_digest(t)", "false",
+        ),
+        (
+            "a changed series skips its occurrence", "G2 G5 G6", "a deploy drops an overdue run",
+            "enqueue", "if rule and rule ==", "if false and rule ==",
+        ),
+        (
             "a refused replacement comes back", "G2", "a late copy meets an expected function",
             "enqueue", "if said ~= nil then", "if false then",
         ),

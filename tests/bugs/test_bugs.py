@@ -13,7 +13,15 @@ from tests.profiles import LONG
 from tests.stateful import short_search
 from tests.stateful.dump import DisagreementError
 from tests.stateful.find import find_by_simulations, find_by_steps
-from tests.stateful.machine import CALL, FOLLOW, FUNCTIONS, OCCURRENCE, PAYLOADS, QueueMachine
+from tests.stateful.machine import (
+    CALL,
+    FOLLOW,
+    FUNCTIONS,
+    OCCURRENCE,
+    PAYLOADS,
+    SERIES,
+    QueueMachine,
+)
 from tests.stateful.simulate import Scenario
 
 pytestmark = LONG
@@ -121,6 +129,7 @@ def test_the_rules_judge_first_due_times(start_machine):
 
 
 def _run_rules_of_calls(machine):
+    machine.series_is_saved_again("b", SERIES[0], SERIES[1], "waiting", FOLLOW, 501)
     for payload in (OCCURRENCE, CALL):
         machine.task_ends_early("a", payload, "cancel")
     machine.ask(ops.Cancel("a", expected_revision=1))

@@ -442,6 +442,8 @@ def _result_of(kind: str, numbers: tuple[int, ...]) -> tuple[Any, ...]:
     """Return a record of numbers as the specification keeps it."""
     if kind == "last":
         return "CANCELLED", *numbers
+    if kind == "kept":
+        return "EXISTS", State(numbers[0]), *numbers[1:]
     if kind == "replace" and numbers[0] == numbers[1]:
         return "CREATED", State.SCHEDULED, *numbers
     if kind == "replace":

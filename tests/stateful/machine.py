@@ -30,7 +30,7 @@ from tests.stateful.disagreement import (
     promise_of_answer,
 )
 from tests.stateful.dump import DisagreementError, as_kept, read_shard
-from tests.stateful.real import RealShard, comparable
+from tests.stateful.real import RealShard, comparable, short_digest
 from tests.support.formats import make_format_1
 
 UUID = "00000000-0000-7000-8000-00000000000a"
@@ -87,6 +87,16 @@ PAYLOADS = (
     b'["function"]', b'{"function":"\\"\xc3\xa9",\n"a":1}', b"one",
 )  # fmt: skip
 """Calls as an App and as others write them, and what is no call. Their first 16 bytes differ."""
+SERIES = tuple(
+    b'{"function":"%b@series","series":{"every_ms":%d},"arguments":%b}' % each
+    for each in (
+        (b"f", 1, b"{}"), (b"f", 1, b'{"a":1,"failed":{}}'), (b"f", 2, b"{}"), (b'\\"', 1, b"{}"),
+        (b"f", 1, b'{},"failed":{"error": "}"}'),
+    )
+)  # fmt: skip
+"""A series; one with other arguments, another rule, another function; a failed run's letter."""
+SERIES_STAGES = ("waiting", "postponed", "ready", "leased", "retried", "followed", "marked")
+SAVES = ("replace_scheduled", "debounce", FOLLOW)
 FUNCTIONS = (("f", "f@series"), ("f", "g"), ('"é',), ())
 STAGES = ("scheduled", "ready", "leased", "followed", "dead", "cancelled")
 GUARDED = ("cancel", "revoke", "reschedule", "replace_scheduled", "replace_finished", FOLLOW)
@@ -128,7 +138,7 @@ class QueueMachine(RuleBasedStateMachine):
 
     def kept_content(self, content: bytes) -> bytes:
         """What a tombstone keeps of a content."""
-        return content[:16]
+        return short_digest(content)
 
     def alike(self, op: Any, answer: ops.Response, expected: ops.Response) -> bool:
         """Whether an answer is the expected one."""
@@ -863,6 +873,35 @@ class QueueMachine(RuleBasedStateMachine):
         self.now_ms += self.spec.settings.retention_ms
         self.ask(ops.Collect(500))
         self.ask(ops.Enqueue(task_id, payload, on_conflict="existing"))
+
+    @rule(
+        task_id=IDS, old=st.sampled_from(SERIES), new=st.sampled_from(SERIES[:2] * 2 + SERIES),
+        stage=st.sampled_from(SERIES_STAGES), mode=st.sampled_from(SAVES),
+        later_ms=st.sampled_from([0, 501]),
+    )  # fmt: skip
+    def series_is_saved_again(
+        self, task_id: str, old: bytes, new: bytes, stage: str, mode: str, later_ms: int
+    ) -> None:
+        """A series is saved as it is, then perhaps changed. Late copies follow a cancel."""
+        first = {"waiting": "scheduled", "postponed": "scheduled", "ready": "ready"}
+        self._lead_to(first.get(stage, "leased"), task_id, old)
+        between: Any = {
+            "postponed": ops.Reschedule(task_id, ops.When(2_000)),
+            "retried": ops.Nack(*self._lease_of(task_id), 700),
+            "followed": ops.Enqueue(task_id, CALL, on_conflict=FOLLOW),
+            "marked": ops.Cancel(task_id),
+        }.get(stage)
+        if between:
+            self.ask(between, request_id=self._request_id("new"))
+        self.now_ms += later_ms
+        limit_ms = 450 if mode == "debounce" else 0
+        save = ops.Enqueue(task_id, old, ops.When(300), on_conflict=mode, limit_ms=limit_ms)
+        saves = [(replace(save, content=each), self._request_id("new")) for each in (old, new)]
+        for _ in range(2):
+            for op, request_id in saves:
+                self.ask(op, request_id=f"keep:{request_id}")
+                self.same_state()
+            self.ask(ops.Cancel(task_id, revoke=True))
 
     # Batches that mix states ---------------------------------------------------------------
 

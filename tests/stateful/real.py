@@ -10,6 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -247,6 +248,11 @@ def stated_attempts(policy: ops.Policy) -> int | None:
     return None if policy.has_topic_attempts(ops.Policy().max_attempts) else policy.max_attempts
 
 
+def short_digest(content: bytes) -> bytes:
+    """Return the digest of a content: its beginning, except for series, which all begin alike."""
+    return (sha256(content).hexdigest().encode() if b"@series" in content else content)[:16]
+
+
 def new_task(op: ops.Enqueue) -> NewTask:
     """A task for JobStore: its content gives the headers, the payload and the digest."""
     policy = op.policy
@@ -263,7 +269,7 @@ def new_task(op: ops.Enqueue) -> NewTask:
             policy.multiplier_milli / 1000,
             policy.jitter_milli / 1000,
         ),
-        digest=op.content[:16].ljust(16, b"\0"),
+        digest=short_digest(op.content).ljust(16, b"\0"),
         on_conflict=_MODES[op.on_conflict],
         expected_revision=op.expected_revision,
         debounce_limit_ms=op.limit_ms,

@@ -13,6 +13,9 @@ from tests.stateful.machine import (
     MARKED_ENDS,
     OCCURRENCE,
     PAYLOADS,
+    SAVES,
+    SERIES,
+    SERIES_STAGES,
     STAGES,
     UUID,
     QueueMachine,
@@ -62,3 +65,19 @@ def test_only_an_occurrence_stays_ended_until_it_is_due(start_machine, end, payl
     machine.task_ends_early("a", payload, end)
     machine.same_state()
     assert (machine.spec.tasks["a"].state == ops.State.SCHEDULED) == comes_back
+
+
+@BOTH
+@pytest.mark.parametrize("stage", SERIES_STAGES)
+def test_a_series_is_saved_again_in_every_state(start_machine, kind, stage):
+    machine = start_machine(kind)
+    for mode, later_ms in itertools.product(SAVES, (0, 501)):
+        machine.series_is_saved_again("a", SERIES[0], SERIES[1], stage, mode, later_ms)
+    assert any(name == "kept" for name, *_ in machine.spec.records) == (stage != "marked")
+
+
+def test_only_a_series_is_kept_and_only_its_rule_takes_over(start_machine):
+    machine = start_machine(QueueMachine)
+    for old, new in itertools.product(SERIES, SERIES):
+        machine.series_is_saved_again("a", old, new, "waiting", "debounce", 501)
+    assert machine.spec.counts["enqueued"] == 25 + 20 + 5 + 1, "first, changed, and dead letters"

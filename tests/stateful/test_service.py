@@ -12,7 +12,7 @@ from hypothesis.stateful import rule, run_state_machine_as_test
 
 from models import operations as ops
 from tests.profiles import LONG
-from tests.stateful.machine import IDS, PAYLOADS, QueueMachine
+from tests.stateful.machine import IDS, PAYLOADS, SERIES, QueueMachine
 from tests.stateful.served import NEXT_DIGEST, ServedShard, digest_of
 
 pytestmark = LONG
@@ -26,7 +26,9 @@ MESSAGES = (
 """A content stands for all that is sent beside the id, so each has one schedule, policy and
 set of options."""
 _CALLS = {
-    each: ops.Enqueue("", each, ops.When(500), key="k") for each in PAYLOADS if each != b"one"
+    each: ops.Enqueue("", each, ops.When(500), key="k")
+    for each in PAYLOADS + SERIES
+    if each != b"one"
 }
 _DIGESTS = {each.content: digest_of(each).rstrip(b"\0") for each in (*MESSAGES, *_CALLS.values())}
 _DIGESTS[b"next"] = NEXT_DIGEST.rstrip(b"\0")

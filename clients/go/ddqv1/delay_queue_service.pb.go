@@ -66,6 +66,11 @@ const (
 	OnConflict_ON_CONFLICT_RETURN_EXISTING OnConflict = 2
 	// Replace the existing task if it is SCHEDULED; it becomes CANCELLED. Fail if
 	// it is in any other state.
+	//
+	// In this mode and the two that debounce, a series of an App that has not
+	// been cancelled is an exception. An equal series is kept, with created =
+	// false, and loses its successor. A replacement with the same function and
+	// rule is due at the first due time of the series that it replaces.
 	OnConflict_ON_CONFLICT_REPLACE_IF_SCHEDULED OnConflict = 3
 	// Replace the existing task if it is finished or DEAD; a dead task becomes
 	// PURGED. Fail if it is in any other state.
@@ -73,7 +78,8 @@ const (
 	// Replace the existing task, so that a burst of enqueues runs only once; a
 	// scheduled or ready task becomes CANCELLED. Fail with TASK_LEASED if a
 	// worker has the task. The new task is due as requested, but no later than
-	// debounce_limit after the first enqueue of the burst.
+	// debounce_limit after the first enqueue of the burst. For a series, see
+	// REPLACE_IF_SCHEDULED.
 	OnConflict_ON_CONFLICT_DEBOUNCE OnConflict = 5
 	// Same as DEBOUNCE, but if a worker has the task, keep the new task as its
 	// one successor, in place of any earlier successor. The running attempt is

@@ -21,7 +21,8 @@
 -- returns: {status, state, revision, incarnation, due_ms} per task; if there are fewer results than tasks, send
 -- returns:   the rest again
 -- returns:   CREATED      the task was created; with the state LEASED, it is the successor of the leased task
--- returns:   EXISTS       the id is in use by a task with the same content, or the mode is 'existing'
+-- returns:   EXISTS       the id is in use by a task with the same content, or the mode is 'existing'; with a
+-- returns:                mode that replaces, only if the task is a series that goes on
 -- returns:   CONFLICT     the id is in use by a task with different content
 -- returns:   STOPPED      the id is in use by a task with the same content that is dead, cancelled, purged or marked
 -- returns:   STOPPED_OTHER  the same, with different content
@@ -87,6 +88,15 @@ local function make_room(t)
   end
 end
 
+-- Keeps a series that is saved again. The newest call wins, so its successor is removed. The record 'replace' stops
+-- a retry, also in a release that knows no series. The record 'kept' corrects the reply.
+local function keep(t)
+  if t.verdict == FOLLOWED then unfollow(t) end
+  remember('replace', request_id, t.id, struct.pack('>I8I8I8', t.revision, t.incarnation, t.due_ms))
+  remember('kept', request_id, t.id, struct.pack('>I8I8I8I8', t.state, t.revision, t.incarnation, t.due_ms))
+  return describe('EXISTS', t)
+end
+
 local results = each_item(ARGS + 3, 5, function(id, at)
   local terms, content = ARGV[at + 3], ARGV[at + 4]
   local head, mode, expected, limit_ms, old_digest = ARGV[ARGS + 2], 'fail', nil, nil, ''
@@ -114,7 +124,11 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     if status then return remember_refusal('replace', request_id, id, status, 0, 0), 0, 0, 0, 0 end
   end
   local successor = replacing and t and t.verdict == FOLLOWED and load_successor(id)
+  local rule = replacing and t and t.state <= LEASED and t.request_id ~= MARK
+    and series_rule(t.record, payload_at(t.record))
   if done then
+    local kept = recall_numbers('kept', request_id, id, 4)
+    if kept and NAME[kept[1]] then return 'EXISTS', kept[1], kept[2], kept[3], kept[4] end
     -- Only the reply for a successor has a revision that differs from its incarnation.
     return 'CREATED', done[1] == done[2] and SCHEDULED or LEASED, done[1], done[2], done[3]
   elseif done == false or t == false then
@@ -128,6 +142,8 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     return describe((same or mode == 'existing') and 'EXISTS' or 'CONFLICT', t)
   elseif t and refuse_replacement(mode, t, expected) then
     return describe(refuse_replacement(mode, t, expected), t)
+  elseif rule and ARGV[at + 2] == task_digest(t) then
+    return keep(t)
   elseif control.max_tasks > 0 and held >= control.max_tasks
       and not (t and (HELD[t.state] or t.cut_from)) then
     return 'FULL', 0, dead_count(), 0, 0
@@ -157,6 +173,12 @@ local results = each_item(ARGS + 3, 5, function(id, at)
     -- Past its limit the task stays overdue. Each debounce would otherwise send the task to the back of the ready
     -- tasks. The deadline counts from now, so the new content can still run.
     due_ms = math.min(now, math.max(t.due_ms, since_ms + limit_ms))
+  end
+  if rule and rule == series_rule(content, unpack_bytes('>I4', head, #head - 3) + 1) then
+    -- The new task takes over the occurrence that was next, even if it is overdue. A worker derives the occurrence
+    -- from these two times, which no retry or reschedule moves.
+    local _, enqueued_ms = unpack_payload(t.record)
+    since_ms, due_ms = math.min(enqueued_ms, t.first_due_ms), t.first_due_ms
   end
   local keeps_turn = due_ms < now and extra and control.has_key_limits == 1 and key_slots().has_turn(t, extra.options)
   if t then make_room(t) end

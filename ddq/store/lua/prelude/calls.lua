@@ -43,3 +43,15 @@ local function is_occurrence(record)
     and record:find('^{"function":"', payload_at(record))
 end
 
+-- Returns the function and rule of a series, as ddq/app/series.py writes it, whose payload begins at `at`.
+-- Returns nil for any other payload, also for the dead letter of a failed run, which has the key "failed".
+local function series_rule(text, at)
+  local name_end = text:find('^{"function":"', at) and text:find('","', at, true)
+  local rule = name_end and text:find('^@series","series":{', name_end - 7) and text:match('^.-},"arguments":', at)
+  if rule and text:find('"failed":', at, true) then
+    local is_read, call = pcall(cjson.decode, text:sub(at))
+    if is_read and call.failed ~= nil then return nil end
+  end
+  return rule
+end
+

@@ -2828,6 +2828,11 @@ export enum OnConflict {
    * Replace the existing task if it is SCHEDULED; it becomes CANCELLED. Fail if
    * it is in any other state.
    *
+   * In this mode and the two that debounce, a series of an App that has not
+   * been cancelled is an exception. An equal series is kept, with created =
+   * false, and loses its successor. A replacement with the same function and
+   * rule is due at the first due time of the series that it replaces.
+   *
    * @generated from enum value: ON_CONFLICT_REPLACE_IF_SCHEDULED = 3;
    */
   REPLACE_IF_SCHEDULED = 3,
@@ -2844,7 +2849,8 @@ export enum OnConflict {
    * Replace the existing task, so that a burst of enqueues runs only once; a
    * scheduled or ready task becomes CANCELLED. Fail with TASK_LEASED if a
    * worker has the task. The new task is due as requested, but no later than
-   * debounce_limit after the first enqueue of the burst.
+   * debounce_limit after the first enqueue of the burst. For a series, see
+   * REPLACE_IF_SCHEDULED.
    *
    * @generated from enum value: ON_CONFLICT_DEBOUNCE = 5;
    */
