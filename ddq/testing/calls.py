@@ -170,6 +170,11 @@ class _Calls:
                 created = (before and before.created) or stored_created
             if task.debounce_limit:
                 due = max(at, min(due, created + task.debounce_limit))
+        is_series = b'@series","series":' in task.payload and not result.is_successor
+        if not is_real and is_series and before and before.stored_first_due == result.due_time:
+            # The store has let a series take over the occurrence of the one that it replaces.
+            due, created = before.first_due, before.created or before.stored_created or at
+            asked, stored_created = due, before.stored_created or stored
         times = Times(
             topic=topic,
             id=result.id,
@@ -183,6 +188,7 @@ class _Calls:
             expire_after=task.expire_after,
             turn=result.due_time,
             stored_created=stored_created,
+            stored_first_due=result.due_time,
             stored_due=result.due_time,
             stored_expire_after=sent.expire_after,
         )
@@ -221,6 +227,7 @@ class _Calls:
             first_due=shown,
             start=min(due or shown, shown),
             stored_created=result.receipt.store_time,
+            stored_first_due=result.due_time,
         )
         self._timetable.retime(times, now, shown, result.due_time, result.revision)
         return dataclasses.replace(result, due_time=shown)

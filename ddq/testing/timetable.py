@@ -59,6 +59,7 @@ class Times:
     expire_after: timedelta | None
     turn: datetime
     stored_created: datetime | None
+    stored_first_due: datetime
     stored_due: datetime
     stored_expire_after: timedelta | None
     is_in_run: bool = False
@@ -324,6 +325,7 @@ def _as_stored(task: Task) -> Times:
         expire_after=task.expire_after,
         turn=due,
         stored_created=task.create_time,
+        stored_first_due=task.first_due_time or due,
         stored_due=due,
         stored_expire_after=task.expire_after,
     )
