@@ -52,7 +52,7 @@ class Execution:
     keeps_lease = True
     _withdrawn = False
 
-    def __init__(self, job: Job, beat_s: float = math.inf, lease_s: float = math.inf) -> None:
+    def __init__(self, job: Job, beat_s: float, lease_s: float) -> None:
         self.job = job
         self.beat_s = self.start_by_s = beat_s
         self.lease_s = lease_s

@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from ddq.client import Client, Lease
+from ddq.client import Client
 from ddq.worker.bridge import Mailbox, Outbox, Reports
 from ddq.worker.completer import STOP_TIMEOUT_S, Completer, StopReason
 from ddq.worker.execution import NOT_STARTED, RETURNED, Execution
@@ -107,10 +107,6 @@ class Executor:
         """Whether any job has a slot, waits for one, or is being reported, and is not hung."""
         count = len(self._running) + len(self._waiting) + self.completer.pending_count
         return count > len(self.hung)
-
-    def holds(self, lease: Lease) -> bool:
-        """Return whether the job of this lease has a slot or waits for one."""
-        return any(execution.job.lease is lease for execution in self.held())
 
     def running(self) -> list[Execution]:
         """Return the executions that have a slot or are hung, oldest first."""

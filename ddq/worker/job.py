@@ -166,10 +166,7 @@ class Job:
     next_run: NextRun | None = None
     result: bytes | None = None
     result_dropped: bool = False
-    # For the warning about a result that is too large or is not bytes.
-    result_size_bytes = 0
-    result_error = ""
-    # A copy of these three, since a program may use their names for values of its own.
+    # The bytes, their size and why they are missing, whatever the program assigns to ``result``.
     _given_result: tuple[bytes | None, int, str] | None = None
     # A result, and its short form.
     _short_result: tuple[bytes | None, bytes | None] = None, None
@@ -380,7 +377,7 @@ class Job:
     def _give_result(self, kept: bytes | None, size_bytes: int, error: str) -> None:
         self._encoding_problem = ""
         self._given_result = kept, size_bytes, error
-        self.result, self.result_size_bytes, self.result_error = self._given_result
+        self.result = kept
         self.result_dropped = kept is None
 
     def result_to_send(self) -> tuple[bytes | None, int, str] | None:

@@ -124,8 +124,8 @@ class Isolator:
         deliver: Callable[[Sequence[Lease]], None],
         release: Callable[[Sequence[Lease]], None],
         is_stopping: Callable[[], bool],
-        app_loop: asyncio.AbstractEventLoop | None = None,
-        topics: tuple[str, ...] = (),
+        app_loop: asyncio.AbstractEventLoop,
+        topics: tuple[str, ...],
     ) -> None:
         self._executor = executor
         self._deliver = deliver
@@ -133,7 +133,7 @@ class Isolator:
         self._is_stopping = is_stopping
         self.loop = asyncio.get_running_loop()
         with _rounds_lock:
-            self._rounds = _rounds.setdefault(app_loop or self.loop, _Rounds())
+            self._rounds = _rounds.setdefault(app_loop, _Rounds())
         self._postponed_until_s = -math.inf
         self._topics = topics
         # The topics whose latest delivery had a task at risk.
@@ -172,18 +172,13 @@ class Isolator:
         return is_risky and self.loop.time() < self._held_until_s.get(topic, -math.inf)
 
     @property
-    def is_paused(self) -> bool:
-        """Whether a round pauses all topics of this worker, which then has to ``park``."""
-        return not self.open_topics
-
-    @property
     def is_exposed(self) -> bool:
         """Whether a task at risk may be on its way to or from the worker. Safe in any thread."""
         return self._is_giving_back or any(map(self._pauses, self.fetching))
 
     async def park(self) -> None:
-        """Wait for the end of the pause."""
-        await self._until(lambda: not self.is_paused, ALONE_MAX_S)
+        """Wait while a round pauses all topics of this worker."""
+        await self._until(lambda: bool(self.open_topics), ALONE_MAX_S)
 
     async def join(self) -> None:
         """Wait until the pause of this worker's round is over."""

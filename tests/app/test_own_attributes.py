@@ -14,10 +14,7 @@ class Table:
         raise ValueError("ambiguous")
 
 
-NAMES = ["result", "result_dropped", "result_error", "result_size_bytes"]
-
-
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", ["result", "result_dropped"])
 @pytest.mark.parametrize("keep_result", [True, False])
 def test_an_own_value_leaves_the_task_and_its_result_alone(ddq_queue, app, name, keep_result):
     @app.middleware
