@@ -33,22 +33,21 @@ _replaced: dict[signal.Signals, tuple[Any, asyncio.AbstractEventLoop]] = {}
 
 
 @contextlib.contextmanager
-def stop_on_signals(stop: Callable[[], None], stop_now: Callable[[], None]) -> Iterator[bool]:
+def stop_on_signals(stop: Callable[[], None], stop_now: Callable[[], None]) -> Iterator[None]:
     """Call ``stop`` at the first signal and ``stop_now`` at later ones.
 
     Both run in the main thread, even while a handler blocks its event loop. Signals that the
     application handles or ignores are left alone, and so are all signals outside the main thread.
-    Yields the value of ``sigint_cannot_raise`` within the block.
     """
     if threading.current_thread() is not threading.main_thread():
-        yield sigint_cannot_raise()
+        yield
         return
     registration = _Registration(stop, stop_now)
     _registrations.append(registration)
     for number in _SIGNALS:
         _replace(number)
     try:
-        yield sigint_cannot_raise()
+        yield
     finally:
         _registrations.remove(registration)
         if not _registrations:

@@ -8,7 +8,7 @@ import logging
 import math
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -226,11 +226,12 @@ class Worker:
         app_loop = asyncio.get_running_loop()
         ended: asyncio.Future[BaseException | None] = app_loop.create_future()
         closed: asyncio.Future[BaseException | None] = app_loop.create_future()
-        with self._signals() as owns_interrupts:
+        signals = stop_on_signals(self.stop, lambda: self.stop(now=True))
+        with signals if self._handle_signals else contextlib.nullcontext():
             context, slots = integrations.inherited_context(), self._options.concurrency
             mailbox = context.run(Mailbox, app_loop)
             handlers = context.run(
-                Handlers, handler, mailbox, slots, owns_interrupts=owns_interrupts
+                Handlers, handler, mailbox, slots, owns_interrupts=sigint_cannot_raise()
             )
             lease = self._options.lease
             limit_s = lease.total_seconds() / 3 if lease else BLOCKED_MAX_S
@@ -267,7 +268,7 @@ class Worker:
                 await handlers.join(closed, JOIN_S)
                 await self._hooks.join(JOIN_S, self._options.grace_s, lambda: self._grace_end_s)
             except asyncio.CancelledError:
-                self._stop_now()
+                self.stop(now=True)
                 # An application that exits may cancel this call twice. The releases have a time
                 # limit, and without them the tasks would wait for their leases to expire.
                 while not ended.done():
@@ -314,9 +315,6 @@ class Worker:
             job.saw_stop = True
         return wanted
 
-    def _stop_now(self) -> None:
-        self.stop(now=True)
-
     def _pass_on_stop(self) -> None:
         # stop() sets its flag and then reads the fetcher; work() does the reverse. So a stop()
         # during the start is not lost.
@@ -325,14 +323,6 @@ class Worker:
         if (working := self._fetcher) is not None and self._stop_wanted:
             fetcher, loop = working
             call_in(loop, fetcher.stop_now if self._stop_now_wanted else fetcher.stop)
-
-    @contextlib.contextmanager
-    def _signals(self) -> Iterator[bool]:
-        if not self._handle_signals:
-            yield sigint_cannot_raise()
-            return
-        with stop_on_signals(self.stop, self._stop_now) as owns_interrupts:
-            yield owns_interrupts
 
     # In the application's loop
 

@@ -143,7 +143,7 @@ def _threads(count, _name):
 @contextlib.contextmanager
 def _stop_on_signals(stop, stop_now):
     _process().on_signal = stop, stop_now
-    yield True
+    yield
 
 
 class World(contextlib.ExitStack):
@@ -166,6 +166,7 @@ class World(contextlib.ExitStack):
             "ddq.client.stream.lease_stream.SystemEntropy": lambda: Entropy("stream"),
             "ddq.worker.worker.run_in_thread": _run_in_thread,
             "ddq.worker.worker.stop_on_signals": _stop_on_signals,
+            "ddq.worker.worker.sigint_cannot_raise": lambda: True,
             "ddq.worker.handlers.DaemonThreads": _threads,
             # Other tests of this process may have loaded Django or Sentry.
             "ddq.worker.integrations.around_worker": contextlib.nullcontext,
