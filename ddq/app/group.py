@@ -3,7 +3,6 @@
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Mapping
-from datetime import timedelta
 from typing import Any, cast
 
 from ddq.app.application import App
@@ -95,13 +94,9 @@ def _by_topic(handlers: Mapping[str, MixedHandler]) -> MixedHandler:
     async def in_loop(job: Job) -> None:
         await handlers[job.topic].in_loop(job)
 
-    def max_run_of(job: Job) -> timedelta | None:
-        find = handlers[job.topic].max_run_of
-        return find(job) if find else None
-
     return MixedHandler(
         lambda job: handlers[job.topic].in_thread(job),
         in_loop,
         lambda job: handlers[job.topic].is_async(job),
-        max_run_of,
+        lambda job: handlers[job.topic].max_run_of(job),
     )

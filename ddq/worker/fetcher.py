@@ -330,12 +330,11 @@ class Fetcher:
 
     def _set_max_run(self, jobs: Sequence[Job]) -> None:
         """Set the time limits of jobs from one script run."""
-        of_topic = jobs[0].lease.max_run
-        default = self._options.run_limit(of_topic)
-        if default or self._max_run_of:
+        of_topic, of_worker = jobs[0].lease.max_run, self._options.max_run
+        if of_topic or of_worker or self._max_run_of:
             for job in jobs:
-                own = self._max_run_of(job) if self._max_run_of else None
-                job.max_run = min(own, of_topic or own) if own else default
+                own = (self._max_run_of(job) if self._max_run_of else None) or of_worker
+                job.max_run = min(own, of_topic) if own and of_topic else own or of_topic
 
     # Idleness
 

@@ -49,7 +49,7 @@ class MixedHandler:
     in_thread: Callable[[Job], Any]
     in_loop: Callable[[Job], Awaitable[Any]]
     is_async: Callable[[Job], bool]
-    max_run_of: Callable[[Job], timedelta | None] | None = None
+    max_run_of: Callable[[Job], timedelta | None]
 
     def __call__(self, job: Job) -> Any:
         return self.in_thread(job)

@@ -49,8 +49,3 @@ class WorkerOptions:
     def margin_s(self, granted: timedelta) -> float:
         """Return how long before its expiry a lease is treated as lost."""
         return min(self.clock_skew_s, self.lease_s(granted) / 4)
-
-    def run_limit(self, of_topic: timedelta | None) -> timedelta | None:
-        """Return the smaller of the worker's max_run and the topic's."""
-        own = self.max_run
-        return min(own, of_topic) if own and of_topic else own or of_topic

@@ -46,7 +46,7 @@ def as_view(app: Any, handler: Handler) -> Handler:
         # A teardown function may commit unless it gets an exception.
         with_middleware(call, with_rollback([lambda _: _new_context(app, scope)]))(job)
 
-    limits = handler.max_run_of if isinstance(handler, MixedHandler) else None
+    limits = handler.max_run_of if isinstance(handler, MixedHandler) else lambda _: None
     return MixedHandler(attempt, attempt, lambda _: False, limits)
 
 
