@@ -435,20 +435,11 @@ class App:
         """
         options.setdefault("on_error", self.error_hook)
         options.setdefault("lifespan", self.life_hooks.lifespan)
-        if self.outbox is not None:
-            options["lifespan"] = functools.partial(
-                relaying,
-                options["lifespan"],
-                self.outbox,
-                self.topic,
-                client,
-                is_foreign=self._is_foreign,
-            )
+        options["lifespan"] = self._with_relay(options["lifespan"], client)
         if not self._series:
             return Worker(client, self.topic, self.handler, **options)
-        return RecurringWorker(
-            client, self.topic, self.handler, list(self._series.values()), **options
-        )
+        series = {self.topic: list(self._series.values())}
+        return RecurringWorker(client, series, self.handler, **options)
 
     @property
     def outbox(self) -> Outbox | None:
@@ -508,6 +499,12 @@ class App:
             if self._connection is None or self._connection.pid != os.getpid():
                 self._connection = Connection(self.address, self.access)
             return self._connection
+
+    def _with_relay(self, lifespan: Callable[[], Any], client: Client) -> Callable[[], Any]:
+        """Return a worker's lifespan that also sends the rows of the outbox, if there is one."""
+        if (outbox := self.outbox) is None:
+            return lifespan
+        return functools.partial(relaying, lifespan, outbox, self.topic, client, self._is_foreign)
 
     def _key_request(self, key: str, revoke_lease: bool) -> Request:
         request = key_cancel(self.topic, key, revoke_lease)

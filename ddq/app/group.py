@@ -1,7 +1,6 @@
 """Run several Apps in one worker."""
 
 import contextlib
-import functools
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, cast
 
@@ -10,7 +9,6 @@ from ddq.app.recurring import RecurringWorker
 from ddq.client import Client
 from ddq.client.codec.arguments import wrong_type
 from ddq.config import LIMITS
-from ddq.outbox.background import relaying
 from ddq.worker import Job, Worker
 from ddq.worker.handlers import MixedHandler
 
@@ -62,19 +60,10 @@ class AppGroup:
         options.setdefault("on_error", self._on_error)
         options.setdefault("lifespan", self._lifespan)
         for app in self.apps:
-            if app.outbox is not None:
-                options["lifespan"] = functools.partial(
-                    relaying,
-                    options["lifespan"],
-                    app.outbox,
-                    app.topic,
-                    client,
-                    is_foreign=app._is_foreign,  # noqa: SLF001 - same package
-                )
+            options["lifespan"] = app._with_relay(options["lifespan"], client)  # noqa: SLF001 - same package
         handler = _by_topic({app.topic: cast("MixedHandler", app.handler) for app in self.apps})
         series = {app.topic: [*app._series.values()] for app in self.apps}  # noqa: SLF001 - same package
-        own = series.pop(first.topic)
-        return RecurringWorker(client, first.topic, handler, own, other_topics=series, **options)
+        return RecurringWorker(client, series, handler, **options)
 
     def _on_error(self, job: Job, error: BaseException) -> object:
         hook = self._by_topic[job.topic].error_hook

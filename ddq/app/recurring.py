@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from ddq.app.retries import leased_at
 from ddq.app.schedule import Cron, Interval, latest, stamp
 from ddq.client import Client, NewTask, OnConflict, RetryPolicy
 from ddq.config import LIMITS
@@ -85,7 +86,7 @@ class Backlog:
 
     def skip(self, series: Series, due: datetime, job: Job) -> Awaitable[None] | None:
         """Return the work that replaces a skipped occurrence, or None if the occurrence runs."""
-        now = job.lease.receipt.store_time or datetime.now(UTC)
+        now = leased_at(job)
         successor = series.schedule.after(due)
         if successor <= now and job.attempt == 1:
             self._warn(series, job.topic, now - due, now)
@@ -183,21 +184,14 @@ class RecurringWorker(Worker):
     """A Worker that also keeps upcoming occurrences enqueued while it runs.
 
     Args:
-        other_topics: further topics of the worker, each with its series.
+        series: the worker's topics, each with its series.
     """
 
     def __init__(
-        self,
-        client: Client,
-        topic: str,
-        handler: Handler,
-        series: Sequence[Series],
-        *,
-        other_topics: Mapping[str, Sequence[Series]] | None = None,
-        **options: Any,
+        self, client: Client, series: Mapping[str, list[Series]], handler: Handler, **options: Any
     ) -> None:
-        self._series = {topic: series, **(other_topics or {})}
-        super().__init__(client, [*self._series], handler, **options)
+        self._series = series
+        super().__init__(client, [*series], handler, **options)
 
     async def run(self) -> None:
         """Run as a Worker does; stop and raise if the server will never accept the occurrences."""
