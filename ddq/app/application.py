@@ -174,42 +174,34 @@ class App:
         check_spans({"max_run": max_run}, optional=True)
         if max_run is not None and max_run <= timedelta(0):
             raise ValueError(f"max_run is {max_run}; give a positive duration or None")
-        if function is None:
-            return lambda function: self.task(
+
+        def register(function: Callable[..., Any]) -> TaskFunction[..., Any]:
+            if isinstance(function, TaskFunction):  # stacked decorators
+                function = function.function
+            task_name = name or name_of(function)
+            if task_name in self._functions:
+                raise ValueError(
+                    f"the App {self.topic} already has a task {task_name!r}; give another name="
+                )
+            is_own = functools.partial(self._is_name_of, function)
+            self._functions[task_name] = TaskFunction(
                 function,
-                name=name,
-                retry_policy=retry_policy,
+                task_name,
+                self.topic,
+                self._connect,
+                retry_policy,
+                transactions=self._transactions,
                 max_run=max_run,
                 variadic=variadic,
-                keep_result=keep_result,
-                at_most_once=at_most_once,
-                retry_on=retry_on,
+                result_codec=ResultCodec(task_name, function, is_own) if keep_result else None,
+                retry_rule=rule,
+                is_foreign=self._is_foreign,
                 **options,
             )
-        if isinstance(function, TaskFunction):  # stacked decorators
-            function = function.function
-        name = name or name_of(function)
-        if name in self._functions:
-            raise ValueError(
-                f"the App {self.topic} already has a task {name!r}; give another name="
-            )
-        is_own = functools.partial(self._is_name_of, function)
-        self._functions[name] = TaskFunction(
-            function,
-            name,
-            self.topic,
-            self._connect,
-            retry_policy,
-            transactions=self._transactions,
-            max_run=max_run,
-            variadic=variadic,
-            result_codec=ResultCodec(name, function, is_own) if keep_result else None,
-            retry_rule=rule,
-            is_foreign=self._is_foreign,
-            **options,
-        )
-        self._has_time_limits |= max_run is not None
-        return self._functions[name]
+            self._has_time_limits |= max_run is not None
+            return self._functions[task_name]
+
+        return register if function is None else register(function)
 
     def recurring(
         self,
