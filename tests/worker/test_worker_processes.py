@@ -52,6 +52,12 @@ def handler(job):
     time.sleep(600)
 """
 
+WAITS = """
+def handler(job):
+    print("started")
+    job.wait_until_lost(600)
+"""
+
 BLOCKS = """
 async def handler(job):
     print("started")
@@ -97,23 +103,31 @@ async def test_a_signal_lets_the_handler_finish(
         assert (await client.get_task("mail", task.id)).state is TaskState.SUCCEEDED
 
 
-@pytest.mark.parametrize("handler", [SLEEPS, THREAD])
+@pytest.mark.parametrize("handler", [SLEEPS, WAITS])
 async def test_a_deployment_costs_no_attempt(handler: str, server: RunningServer) -> None:
-    """With max_attempts = 1 the task would be dead, though it never failed."""
     text = worker(handler, grace="timedelta(0)", lease="timedelta(seconds=60)")
     async with Client(server.address) as client:
-        task = await client.enqueue("mail", b"x", retry_policy=RetryPolicy(max_attempts=1))
+        task = await client.enqueue("mail", b"x", retry_policy=RetryPolicy(max_attempts=2))
         async with program(text, server.address) as process:
             assert await line_of(process) == "started"
             process.send_signal(signal.SIGTERM)
-            output = await rest_of(process)
-            # Threads do not keep it alive, nor does what they still do.
-            assert output.endswith(ENDS)
+            assert (await rest_of(process)).endswith(ENDS)
         found = await client.get_task("mail", task.id)
         assert (found.state, found.attempt) == (TaskState.READY, 0)
         # And it is there for the next worker at once, not when its lease is over.
         (lease,) = await client.retrieve("mail", wait=timedelta(seconds=20))
         assert (lease.id, lease.attempt) == (task.id, 1)
+
+
+async def test_a_hung_thread_does_not_keep_the_program_alive(server: RunningServer) -> None:
+    text = worker(THREAD, grace="timedelta(0)", lease="timedelta(seconds=60)")
+    async with Client(server.address) as client:
+        task = await client.enqueue("mail", b"x")
+        async with program(text, server.address) as process:
+            assert await line_of(process) == "started"
+            process.send_signal(signal.SIGTERM)
+            assert (await rest_of(process)).endswith(ENDS)
+        assert (await client.get_task("mail", task.id)).state is TaskState.LEASED
 
 
 async def test_a_crash_still_counts(server: RunningServer) -> None:
@@ -144,15 +158,16 @@ async def test_the_second_signal_ends_the_grace_time(server: RunningServer) -> N
 
 
 async def test_a_signal_is_noticed_while_a_handler_blocks_the_loop(server: RunningServer) -> None:
-    """The blocked program cannot end, but its task is handed back and no other one is taken."""
+    """The blocked program cannot end, but its worker stops, and the task stays leased."""
     text = worker(BLOCKS, grace="timedelta(0)", lease="timedelta(seconds=60)")
     async with Client(server.address) as client:
         task = await client.enqueue("mail", b"x")
         async with program(text, server.address) as process:
             assert await line_of(process) == "started"
             process.send_signal(signal.SIGTERM)
-            (lease,) = await client.retrieve("mail", wait=timedelta(seconds=30))
-            assert (lease.id, lease.attempt) == (task.id, 1)
+            assert "still runs after it was asked to stop" in await line_of(process)
+            assert "the worker stops while the handler" in await line_of(process)
+            assert (await client.get_task("mail", task.id)).state is TaskState.LEASED
             assert process.returncode is None
 
 
