@@ -68,7 +68,7 @@ def dispatch(
         payload = schedule.call
     elif "series" in envelope:
         try:
-            if not begin_run(job, task and task.retry_rule):
+            if not begin_run(job, task.retry_rule if task else None):
                 return None
         except (KeyError, ValueError) as error:
             # Without its rule, the series could not go on after a failure.

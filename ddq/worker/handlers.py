@@ -47,7 +47,7 @@ class MixedHandler:
     """
 
     in_thread: Callable[[Job], Any]
-    in_loop: Callable[[Job], Awaitable[Any]]
+    in_loop: Handler
     is_async: Callable[[Job], bool]
     max_run_of: Callable[[Job], timedelta | None]
 
