@@ -487,8 +487,10 @@ __all__ = [
     "BY_REASON",
     "COVERS_MS",
     "DOMAIN",
+    "FUNCTION",
     "MIGRATING",
     "OVERSIZED",
+    "SAME_CONTENT",
     "SUCCESSOR_REMOVED",
     "Aborted",
     "AlreadyExists",
@@ -536,5 +538,6 @@ __all__ = [
     "Unimplemented",
     "UpgradeRequired",
     "WriteOutcomeUnknown",
+    "WrongFunction",
     "all_errors",
 ]

@@ -34,7 +34,7 @@ def series_rule(content: bytes) -> bytes | None:
 
     The dead letter of a failed run, which has the key "failed", is no series.
     """
-    found = _SERIES.match(content)
+    found = _SERIES.search(content)  # the headers come first
     if found is None or (function_of(content) and "failed" in json.loads(content)):
         return None
     return found[0]

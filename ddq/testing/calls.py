@@ -38,7 +38,7 @@ _YEAR = timedelta(days=365)
 def follow_test_clock(timetable: Timetable, address: str, patches: Patcher) -> None:
     """Replace the methods of Client and SyncClient that send or return times."""
     calls = _Calls(timetable)
-    for name, wrapper in {
+    wrappers: dict[str, _Send] = {
         "enqueue": calls.enqueue,
         "enqueue_batch": calls.enqueue_batch,
         "reschedule": calls.reschedule,
@@ -56,14 +56,15 @@ def follow_test_clock(timetable: Timetable, address: str, patches: Patcher) -> N
         "get_task": calls.get_task,
         "tasks_page": calls.tasks_page,
         "retrieve": calls.retrieve,
-    }.items():
+    }
+    for name, wrapper in wrappers.items():
         _replace(name, wrapper, address, patches)
     offset = recurring._offset  # noqa: SLF001 - of this package
     # A worker would correct the test's clock by the store's, and plan occurrences in real time.
     patches.setattr(recurring, "_offset", lambda at: offset(at if Now.read().is_real else None))
     list_dead = Client.list_dead
 
-    async def dead(client: Client, topic: str, **options: Any) -> AsyncGenerator[Task]:
+    async def dead(client: Client, /, topic: str, **options: Any) -> AsyncGenerator[Task]:
         is_own = client.address == address
         if is_own:
             await calls.prepare(client, topic, ())
@@ -96,7 +97,7 @@ class _Calls:
         # The same call must send the same times again, or it would be a conflict.
         self._sent: dict[tuple[object, ...], tuple[datetime | None, timedelta | None]] = {}
 
-    async def prepare(self, client: Client, topic: str, ids: Iterable[Any] | None = None) -> Now:
+    async def prepare(self, client: Client, topic: object, ids: Iterable[Any] | None = None) -> Now:
         """Get a topic ready for a call on these tasks, or on all. The client checks the types."""
         if isinstance(topic, str):
             names = None if ids is None else (each for each in ids if isinstance(each, str))
@@ -131,13 +132,19 @@ class _Calls:
         return results
 
     def _to_send(self, topic: str, task: NewTask, now: Now) -> NewTask:
-        due, expire_after = task.due, task.expire_after
-        if not (isinstance(due, datetime | None) and isinstance(expire_after, timedelta | None)):
-            return task
-        due = _on_real_clock(due, now)
+        expire_after = task.expire_after
+        given: list[tuple[object, Any]] = [
+            (topic, str),
+            (task.id, str | None),
+            (task.due, datetime | None),
+            (expire_after, timedelta | None),
+        ]
+        if not all(isinstance(value, kind) for value, kind in given):
+            return task  # the client rejects it
+        due = _on_real_clock(task.due, now)
         if now.is_frozen and expire_after and timedelta(0) < expire_after < _YEAR:
             expire_after += LONG  # or the task would expire while the test's clock stands still
-        if isinstance(task.id, str) and isinstance(topic, str) and task.on_conflict in _BY_CONTENT:
+        if task.id is not None and task.on_conflict in _BY_CONTENT:
             call = topic, task.id, task.due, task.expire_after
             due, expire_after = self._sent.setdefault(call, (due, expire_after))
         return dataclasses.replace(task, due=due, expire_after=expire_after)

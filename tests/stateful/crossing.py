@@ -17,7 +17,7 @@ from models import operations as ops
 from models.operations import HELD, State
 from models.queue import OFFERS_KEPT_MS, Shard, Task, step
 from tests.stateful.dump import HEADERS_MARK, DisagreementError
-from tests.stateful.machine import FOLLOW, UUID, QueueMachine
+from tests.stateful.machine import FOLLOW, SERIES, UUID, QueueMachine
 from tests.stateful.pairs import DEBOUNCED, NEEDS, Coverage, Transition, options_of, transition_of
 
 
@@ -51,6 +51,7 @@ STAGES = (
     Stage(State.LEASED, (*_LEASED, FOLLOW), _LAST),
     Stage(State.LEASED, (*_LEASED, FOLLOW, "withdraw")),
     Stage(State.LEASED, (*_LEASED, FOLLOW), forbids=("same key",)),
+    Stage(State.LEASED, (*_LEASED, FOLLOW), ("series", "same key")),
     Stage(State.LEASED, (*_LEASED, "cancel")),
     Stage(State.LEASED, (*_LEASED, "cancel", "withdraw")),
     Stage(State.LEASED, (*_LEASED, "cancel", FOLLOW)),
@@ -140,6 +141,8 @@ class CrossingMachine(QueueMachine):
     def _enqueue(self, mode: str, payload: bytes = b"one") -> ops.Enqueue:
         traits, task = self.traits, self.spec.tasks.get(UUID)
         policy = ops.Policy(3, 700, 1_500, 2_500, 333) if "policy" in traits else ops.Policy()
+        if "series" in traits:  # It is saved again as it is.
+            payload = SERIES[0] + (DEBOUNCED if "debounced" in traits else b"")
         changes_key = task and task.state in HELD and "same key" not in traits
         return ops.Enqueue(
             UUID, HEADERS_MARK + payload if "headers" in traits else payload, ops.When(1_000),
@@ -178,7 +181,8 @@ class CrossingMachine(QueueMachine):
             self.ask(ops.Ack(*self._lease_of("c"), b"earlier", budget_bytes=100))
         is_late = stage.state == State.READY  # The holder must come before the last promotion.
         for action in stage.actions[: -1 if is_late else None]:
-            self._take(action)
+            is_change = action == FOLLOW and "series" in traits
+            self._take(action, **{"content": SERIES[1]} if is_change else {})
             if action == "enqueue":
                 self._give_history()
         if "holder" in traits:

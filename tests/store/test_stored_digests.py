@@ -24,5 +24,5 @@ async def test_a_retry_is_recognized_with_or_without_the_trace_in_the_digest(que
     assert (await enqueue(task(b"x")._replace(digest=stored))).value.created
     assert not (await enqueue(task(b"x"))).value.created
     await queue.cancel("a")
-    assert not (await enqueue(task(b"x"))).value.created
-    assert (await enqueue(task(b"y"))).error.reason == "TASK_ID_CONFLICT"
+    assert "same_content" in (await enqueue(task(b"x"))).error.metadata
+    assert "same_content" not in (await enqueue(task(b"y"))).error.metadata
