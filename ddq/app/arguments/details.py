@@ -69,7 +69,8 @@ def parsed(texts: list[str], name: str) -> list[Any]:
 
 @cache
 def _parser(name: TypeName) -> Callable[[list[str]], list[Any]]:
-    return TypeAdapter(GenericAlias(list, _TYPES[name])).validate_python
+    annotation: Any = GenericAlias(list, _TYPES[name])
+    return TypeAdapter(annotation).validate_python
 
 
 def has_types(details: Details) -> bool:

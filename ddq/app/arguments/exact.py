@@ -369,6 +369,8 @@ def _of_other(sent: Any, received: Any) -> str:
             raise value_error(sent)
         return ""
     has_equality = kind.__eq__ is not object.__eq__
+    before: object
+    after: object
     if isinstance(sent, Mapping):
         before, after = dict(sent), dict(received)
     elif kind is Replay or (isinstance(sent, Sequence) and not isinstance(sent, str)):

@@ -41,7 +41,7 @@ def readable(value: Any) -> Any:
     own = type(value)
     if issubclass(own, Iterator):
         return Replay(readable(list(value)))
-    if issubclass(own, Integral) and not issubclass(own, int):
+    if not issubclass(own, int) and issubclass(own, Integral):
         return value if float(value) == int(value) else int(value)
     if issubclass(own, timedelta) and _has_months(value):
         raise RejectedError("a timedelta has no months or years; give the duration in days")

@@ -15,11 +15,9 @@ for ``address: int = None``.
 """
 
 import itertools
-import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from types import GenericAlias
 from typing import Any, Literal, NotRequired, TypedDict
 
 from pydantic import (
@@ -34,7 +32,7 @@ from pydantic_core import from_json, to_json
 
 from ddq.app.arguments.defaults import without_rejected
 from ddq.app.arguments.details import Details, has_types, restored
-from ddq.app.arguments.dropped import check_kept, unknown_keys
+from ddq.app.arguments.dropped import reader
 from ddq.app.arguments.exact import differences, names_types
 from ddq.app.arguments.given import are_equal, check_conversion, may_be_misread, readable
 from ddq.app.arguments.rejections import problems as problems  # noqa: PLC0414 - exported
@@ -105,16 +103,11 @@ class Codec:
         self._signature = self._parameters.signature
         self._by_position = self._parameters.by_position
         try:
-            self._adapter = _adapter(fields := dict(self._fields(probe=False)))
+            self._adapter = _adapter(dict(self._fields(probe=False)))
         except (NameError, PydanticUserError, TypeError):
             # A schema per parameter finds the one at fault, but would slow down every import.
-            self._adapter = _adapter(fields := dict(self._fields(probe=True)))
-        self._keywords: TypeAdapter[Any] | None = None
-        if KWARGS in fields:
-            self._keywords = TypeAdapter(GenericAlias(dict, (str, fields[KWARGS])), config=_CONFIG)
-        has_records = re.search("'type': '(model|dataclass)'", repr(self._adapter.core_schema))
-        may_drop = has_records or not self._adapter.pydantic_complete
-        self._read = self._read_whole if may_drop else self._adapter.validator.validate_json
+            self._adapter = _adapter(dict(self._fields(probe=True)))
+        self._read = reader(self._adapter)
         self._plain_types: list[type] | None = None
         if not (variadic or self._parameters.is_wrapped or self._parameters.bound):
             types = [*map(self._parameters.annotation, self._signature.parameters)]
@@ -190,14 +183,15 @@ class Codec:
         return without_rejected(encode, given, defaults)
 
     def _validate(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        validate: Callable[[object], dict[str, dict[str, Any]]]
         validate = self._adapter.validator.validate_python
         try:
-            return validate({"function": self._name, "arguments": arguments})["arguments"]
+            call = validate({"function": self._name, "arguments": arguments})
         except KeyError:
             # pydantic rebuilds a Sequence from its items, which fails for DRF's ReturnList.
             lists = {name: [*each] for name, each in arguments.items() if isinstance(each, list)}
-            return validate({"function": self._name, "arguments": arguments | lists})["arguments"]
+            call = validate({"function": self._name, "arguments": arguments | lists})
+        validated: dict[str, Any] = call["arguments"]
+        return validated
 
     def _encode(self, given: dict[str, Any], kinds: Collection[type], positional: int) -> Encoded:
         if TYPED in given:
@@ -304,18 +298,6 @@ class Codec:
             names = self._leading(kwargs)[: call["positional"]]
             return [kwargs.pop(name) for name in names], kwargs
         return (), kwargs
-
-    def _read_whole(self, payload: bytes) -> Any:
-        """Validate a payload, and raise ValidationError if that drops a stored field."""
-        call, unknown = self._adapter.validator.validate_json(payload), []
-        for each in unknown_keys(self._adapter, payload):
-            if len(place := each["loc"]) > 2:
-                unknown.append(each)
-            elif len(place) == 2 and self._keywords is not None:
-                inner = unknown_keys(self._keywords, to_json({place[1]: each["input"]}))
-                unknown += [one | {"loc": ("arguments", *one["loc"])} for one in inner]
-        check_kept(call, unknown)
-        return call
 
     def _check_strings(self, decoded: dict[str, Any], typed: dict[str, Any]) -> None:
         """Raise ValidationError if a restored value is annotated as str since a deploy."""
