@@ -74,11 +74,11 @@ def dispatch(
             # Without its rule, the series could not go on after a failure.
             raise _waiting(job, f"cannot read the rule of this series: {error}") from None
     if task is None:
-        raise _misfit(job, f"unknown function {name!r}")
+        raise misfit(job, f"unknown function {name!r}")
     try:
         args, kwargs = task.codec.decode_call(payload)
     except ValidationError as error:
-        raise _misfit(job, f"the arguments do not fit {name}: {problems(error)}") from None
+        raise misfit(job, f"the arguments do not fit {name}: {problems(error)}") from None
     return _call(task, args, kwargs, middleware, job)
 
 
@@ -114,7 +114,7 @@ def _malformed(error: ValidationError) -> DeadLetter:
     return DeadLetter(f"cannot decode the payload as a function call: {problems(error)}")
 
 
-def _misfit(job: Job, reason: str) -> Exception:
+def misfit(job: Job, reason: str) -> Exception:
     """Return what ends the attempt of a call that this worker cannot run."""
     try:
         _WELL_FORMED.validate_json(job.payload)

@@ -17,6 +17,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from ddq.app import current_job
+from ddq.app.dispatch import misfit
 from ddq.app.results import keep
 from ddq.django_tasks import ids
 from ddq.django_tasks.results import KeptResult, class_path, encode, note_class
@@ -64,6 +65,11 @@ class Attempt:
         )
         self._args = [TaskContext(task_result=self._running), *args] if task.takes_context else args
         self._kwargs = kwargs
+        try:
+            # A decorator may supply arguments, so only the outermost signature counts.
+            inspect.signature(task.func, follow_wrapped=False).bind(*self._args, **kwargs)
+        except TypeError as error:
+            raise misfit(job, f"the arguments do not fit {task.module_path}: {error}") from None
 
     def run(self) -> None:
         """Call a sync task. A failing receiver of ``task_finished`` does not change the outcome."""

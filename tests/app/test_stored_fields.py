@@ -26,7 +26,7 @@ from sqlmodel import Field as SqlField
 from sqlmodel import SQLModel
 from typing_extensions import TypedDict
 
-from ddq.app import ResultMismatch
+from ddq.app import ArgumentError, ResultMismatch
 from ddq.app.arguments.payload import Codec, problems
 from ddq.app.results import ResultCodec
 
@@ -336,3 +336,17 @@ def test_the_rows_of_a_list_are_tried_once():
     annotation = Annotated[list[InitAliased], BeforeValidator(lambda rows: seen.append(1) or rows)]
     assert len(decoded(annotation, [STORED] * 50)) == 50
     assert len(seen) <= 3
+
+
+def test_a_dict_for_a_model_loses_no_key_at_the_enqueue(app):
+    class User(BaseModel):
+        id: int
+
+    class Lenient(User, extra="ignore"): ...
+
+    @app.task
+    def greet(user: User | dict | None = None, others: list[Lenient] = ()): ...
+
+    with pytest.raises(ArgumentError, match=r"email: this key would be lost"):
+        greet.payload({"id": 1, "email": "a"})
+    assert greet.payload({"id": 1}, [{"id": 2, "email": "a"}]).endswith(b'[{"id":2}]}}')

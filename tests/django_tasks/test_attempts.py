@@ -156,6 +156,13 @@ def test_a_payload_can_name_only_a_declared_task(ddq_queue, configure, tmp_path,
     assert set(verdicts(ddq_queue)) == {Verdict.ACKED, Verdict.SNOOZED}
 
 
+@pytest.mark.parametrize("arguments", [{"kwargs": {"theme": "dark"}}, {"args": [1, 2]}])
+def test_a_call_of_a_newer_signature_waits(actor, ddq_queue, sent, arguments):
+    enqueue_raw(ddq_queue, actor.module_path, **arguments)
+    worker_apps()
+    assert (verdicts(ddq_queue), sent["started"]) == ([Verdict.SNOOZED], [])
+
+
 def test_a_call_that_does_not_fit_waits_and_says_why(ddq_queue):
     enqueue_raw(ddq_queue, in_thread.module_path, args="fail")
     worker_apps()

@@ -29,7 +29,7 @@ from ddq.app.arguments.structure import Replay, parts, with_replays
 
 Path = tuple[str | int, ...]
 
-_UNKNOWN = {"extra_forbidden", "unexpected_keyword_argument"}
+UNKNOWN_KEY = {"extra_forbidden", "unexpected_keyword_argument"}
 _DROPPED = PydanticCustomError(
     "extra_forbidden",
     'no field takes this stored value; give its field a validation_alias, or set extra="ignore"',
@@ -271,7 +271,7 @@ def _unknown(validate: Callable[..., object]) -> list[Path]:
         try:
             validate(extra="forbid")
         except ValidationError as error:
-            return [each["loc"] for each in error.errors() if each["type"] in _UNKNOWN]
+            return [each["loc"] for each in error.errors() if each["type"] in UNKNOWN_KEY]
     return []
 
 

@@ -18,6 +18,8 @@ import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from typing import Any, Literal, NotRequired, TypedDict
 
 from pydantic import (
@@ -32,7 +34,7 @@ from pydantic_core import from_json, to_json
 
 from ddq.app.arguments.defaults import without_rejected
 from ddq.app.arguments.details import Details, has_types, restored
-from ddq.app.arguments.dropped import reader
+from ddq.app.arguments.dropped import UNKNOWN_KEY, reader
 from ddq.app.arguments.exact import differences, names_types
 from ddq.app.arguments.given import are_equal, check_conversion, may_be_misread, readable
 from ddq.app.arguments.rejections import problems as problems  # noqa: PLC0414 - exported
@@ -49,6 +51,7 @@ TYPED = "*typed"
 _CONFIG = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64", allow_inf_nan=False)
 _JSON_TYPES = (bool, int, float, str)
 _WITHOUT_DETAILS = SCALARS | {list, dict}
+_PLAIN_DATA = _WITHOUT_DETAILS | {tuple, set, frozenset, date, datetime, time, timedelta, Decimal}
 _PLAIN_MAX_BYTES = 4_000
 """A larger payload may hold an integer with too many digits for the JSON parser."""
 
@@ -200,6 +203,8 @@ class Codec:
         if self._is_variadic and (dropped := given.keys() - sent.keys()):
             raise TypeError(f"{min(dropped)} would not arrive; remove the alias of its parameter")
         if is_converted := not are_equal(given, sent):
+            if dict in kinds and _PLAIN_DATA.issuperset(kinds):
+                self._reject_lost_keys(given)
             kinds = classes_in([*sent.values()])
             sent = with_replays(sent) if any(map(is_lazy, kinds)) else sent
         payload = plain = self._dump(sent)
@@ -216,6 +221,20 @@ class Codec:
         if payload is plain and not self._parameters.is_wrapped:
             return Encoded(payload, ())
         return self._with_equivalents(sent, payload, plain, positional)
+
+    def _reject_lost_keys(self, given: dict[str, Any]) -> None:
+        """Raise ValueError if a dict becomes a model that has no field for one of its keys."""
+        try:
+            self._read(to_json({"function": self._name, "arguments": given}))
+        except ValidationError as error:
+            for each in error.errors():
+                if each["type"] in UNKNOWN_KEY:
+                    raise ValueError(
+                        f"{'.'.join(map(str, each['loc'][1:]))}: this key would be lost; leave it "
+                        'out, or set extra="ignore" on its model'
+                    ) from None
+        except ValueError:
+            pass  # the value has no JSON form of its own, such as bytes
 
     def _with_details(
         self, payload: bytes, given: dict[str, Any], sent: dict[str, Any], received: dict[str, Any]
