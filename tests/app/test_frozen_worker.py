@@ -59,6 +59,14 @@ def test_a_task_that_holds_the_gil_beyond_max_run_gets_its_process_replaced(comm
     assert " in backtrack\n" in command.errors
 
 
+@pytest.mark.long
+def test_a_task_that_ignores_its_cancellation_does_not_delay_the_replacement(command):
+    command.enqueue("ignore_the_cancellation")
+    command.start("tasks:app --count 1 --grace 1h")
+    assert command.status() == 0
+    assert "max_run" in next(iter(command.client.list_dead("unruly"))).last_error
+
+
 @pytest.mark.slow
 def test_one_signal_ends_a_frozen_worker_after_the_grace_period(command):
     command.enqueue("backtrack")

@@ -4,7 +4,10 @@ import dataclasses
 import json
 import uuid
 from collections.abc import Iterable
+from datetime import datetime
+from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -350,3 +353,24 @@ def test_a_dict_for_a_model_loses_no_key_at_the_enqueue(app):
     with pytest.raises(ArgumentError, match=r"email: this key would be lost"):
         greet.payload({"id": 1, "email": "a"})
     assert greet.payload({"id": 1}, [{"id": 2, "email": "a"}]).endswith(b'[{"id":2}]}}')
+
+
+def test_a_field_that_is_renamed_by_an_alias_keeps_its_details(app):
+    class Old(BaseModel):
+        at: datetime
+        meta: dict
+        comment: str = ""
+
+    class New(BaseModel):
+        start: datetime = Field(validation_alias=AliasChoices("start", "at"))
+        info: dict = Field(validation_alias=AliasChoices("info", "meta"))
+        note: str = Field("", validation_alias=AliasChoices("note", "comment"))
+
+    def old(value: Old): ...
+    def new(value: New): ...
+
+    zone, meta = ZoneInfo("Europe/Berlin"), {"price": Decimal("1.50")}
+    payload = app.task(old).payload(Old(at=datetime(2030, 3, 1, tzinfo=zone), meta=meta))
+    value = app.task(new).codec.decode(payload)["value"]
+    assert (value.start.tzinfo, value.info) == (zone, meta)
+    assert value.model_fields_set == {"start", "info"}

@@ -1,5 +1,7 @@
 """An App whose tasks leak, crash, hang and freeze. Each event is a line on stdout."""
 
+import asyncio
+import contextlib
 import ctypes
 import os
 import re
@@ -86,6 +88,13 @@ def hang_with_thread():
 @app.task(max_run=timedelta(milliseconds=100))
 async def block_the_loop():
     time.sleep(600)  # noqa: ASYNC251
+
+
+@app.task(max_run=timedelta(milliseconds=100))
+async def ignore_the_cancellation():
+    while True:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(100)
 
 
 @app.task

@@ -1,7 +1,7 @@
 """What JSON leaves out of a value, and how a reader restores it."""
 
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
@@ -10,7 +10,7 @@ from typing import Any, Literal, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from pydantic import BaseModel, TypeAdapter
+from pydantic import AliasChoices, BaseModel, TypeAdapter
 from pydantic_core import to_jsonable_python
 
 from ddq.app.arguments.structure import parts, rebuilt
@@ -99,6 +99,8 @@ def restored(value: Any, details: Details) -> Any:
         return value
     if inner := details.get("parts"):
         found = parts(value) or {}
+        if not inner.keys() <= found.keys():
+            inner = dict(zip(_renamed(value, inner), inner.values(), strict=True))
         changes = {
             name: changed
             for name, each in inner.items()
@@ -108,14 +110,25 @@ def restored(value: Any, details: Details) -> Any:
     if type(value) is str and "type" in details:
         value = parsed([value], details["type"])[0]
     if "unset" in details and isinstance(value, BaseModel):
-        value.model_fields_set.difference_update(details["unset"])
-        if names := details.get("defaults"):
+        value.model_fields_set.difference_update(_renamed(value, details["unset"]))
+        if names := _renamed(value, details.get("defaults", ())):
             return rebuilt(value, {k: v for k, v in defaults_of(type(value)).items() if k in names})
     elif details.get("type") == "tuple" and type(value) is list:
         return tuple(value)
     elif isinstance(value, datetime | time):
         return value.replace(tzinfo=details.get("zone", value.tzinfo), fold=details.get("fold", 0))
     return value
+
+
+def _renamed(value: object, stored: Iterable[str]) -> list[str]:
+    """Return today's names of stored fields. A renamed field has its old name as an alias."""
+    fields = getattr(type(value), "__pydantic_fields__", {})
+    if (names := [*stored]) and not fields.keys() >= {*names}:
+        for name, field in fields.items():
+            alias = field.validation_alias
+            old = alias.choices if isinstance(alias, AliasChoices) else [alias]
+            names = [name if each in old and each not in fields else each for each in names]
+    return names
 
 
 def _has_other_keys(value: dict[Any, Any], details: Details) -> bool:

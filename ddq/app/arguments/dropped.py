@@ -32,7 +32,8 @@ Path = tuple[str | int, ...]
 UNKNOWN_KEY = {"extra_forbidden", "unexpected_keyword_argument"}
 _DROPPED = PydanticCustomError(
     "extra_forbidden",
-    'no field takes this stored value; give its field a validation_alias, or set extra="ignore"',
+    "no field takes this stored value; give its field validation_alias=AliasChoices(new, old), "
+    'or set extra="ignore"',
 )
 _INVENTED = "*invented"
 """A key that no field takes and no validator knows."""

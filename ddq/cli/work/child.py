@@ -113,6 +113,12 @@ class ParentLink(Observer):
         self._is_retiring = True
         self._worker.stop()
 
+    def stopped(self) -> None:
+        """Note that the worker and its stop hooks have ended."""
+        if self._handed_over:
+            # An async handler that ignores its cancellation keeps the event loop from closing.
+            self.exiting(0)
+
     def exiting(self, status: int) -> None:
         """Report the command's exit status, which tells an orderly exit from a crash."""
         self._report(status=status, retired=self._is_retiring, **self._stats())

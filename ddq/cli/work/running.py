@@ -76,6 +76,8 @@ class WorkerRun:
                 if announces:
                     await report_missing(client, self.address, self.topics)
                 await worker.run()
+            if parent:
+                parent.stopped()
         finally:
             if not parent and not (broken and isinstance(broken[0], BrokenPipeError)):
                 print_summary(worker.stats, as_json=as_json)
