@@ -333,7 +333,7 @@ def test_topics(live: Cli, topic: str) -> None:
     live.ok("enqueue", topic, "x")
     assert topic in live.ok("topics", "list").out
     live.ok("topics", "delete", topic, "--yes")
-    assert topic not in live.ok("topics", "list").out
+    assert topic not in live.ok("topics", "list").out.split()
     assert live("topics", "get", topic).status == 3
     assert live("topics", "delete", topic, "--yes").status == 3
 

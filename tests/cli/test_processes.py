@@ -297,7 +297,7 @@ async def test_a_mistake_at_the_start_is_reported_once(
     nowhere = f"unix://{tmp_path}/none"
     several = ("--processes", "3", "--listen", FREE)
     for arguments, expected, words in (
-        (("serve", "--store", "foo://bar", *several), 5, "foo://bar"),
+        (("serve", "--store", "foo://bar", *several), 5, "has none of the forms"),
         (("serve", "--store", f"embedded:{tmp_path}", *several), 2, "remove the flag"),
         (("scheduler", "--store", f"embedded:{tmp_path}", "--processes", "2"), 5, "ddq serve"),
         (("serve", "--store", nowhere, "--store-wait-ms", "1", *several), 5, "cannot be used"),

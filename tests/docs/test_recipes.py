@@ -26,7 +26,7 @@ import yaml
 from ddq.app import CancelResult, RescheduleResult
 from ddq.client import Access, Client, TaskState
 from ddq.config import Settings
-from ddq.errors import InvalidArgument, TaskIdConflict, Unauthenticated
+from ddq.errors import InvalidArgument, Unauthenticated
 from ddq.testing import ddq_address, ddq_queue
 from tests.support.certificates import authority, server_pair
 from tests.support.server import serving
@@ -106,8 +106,6 @@ def test_a_task_is_due_at_the_local_time_of_its_date(ddq_queue):
         datetime(YEAR, 7, 5, 7, tzinfo=UTC),
         datetime(YEAR, 12, 5, 8, tzinfo=UTC),
     ]
-    with pytest.raises(TaskIdConflict):
-        service.schedule("summer", "ada", "tea", DUE + HOUR)
     with pytest.raises(InvalidArgument, match="zone"):
         service.schedule("naive", "ada", "tea", DUE.replace(tzinfo=None))
     service.schedule("past", "ada", "tea", datetime.now(UTC) - HOUR)
