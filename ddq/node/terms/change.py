@@ -90,6 +90,7 @@ class TermChange:
         shrinks: with ``forced``, drop the members that are not in ``peers``.
         leaving: a stopped member that the new term drops; see membership.py.
         sick: the nodes that promise in memory only; see ``Group.can_start``.
+        can_wait: the change only lets nodes join, so it is better repeated than made without one.
     """
 
     peers: Collection[str]
@@ -102,6 +103,8 @@ class TermChange:
     shrinks: bool = False
     leaving: str | None = None
     sick: Collection[str] = ()
+    can_wait: bool = False
+    _has_lost_link: bool = False
     _calls: dict[str, list[int]] = field(default_factory=dict)
     _failures: dict[str, str] = field(default_factory=dict)
 
@@ -114,6 +117,10 @@ class TermChange:
             ChangeError: too few nodes completed a step, or another guard has taken over.
         """
         locked = self._enough(await self._on_each(nodes, self._lock))
+        if self.can_wait and self._has_lost_link:
+            # A Sentinel closes the connections of a node that it reconfigures. Left out of the
+            # term, that node would stop replicating, and need a term and a full copy of its own.
+            raise ChangeError("a connection has ended meanwhile")
         if self.leaving and (self.leaving in locked.nodes or not locked.has_settled()):
             raise ChangeError(f"{self.leaving} has started, or another term change has begun")
         term = self._next_term(locked)
@@ -145,7 +152,11 @@ class TermChange:
         return term, best.address
 
     async def _lock(self, node: NodeState) -> NodeState:
-        return await self._run(node, _DISCONNECT_OTHERS)
+        try:
+            return await self._run(node, _DISCONNECT_OTHERS)
+        except LinkError as error:
+            self._has_lost_link |= not error.code
+            raise
 
     def _enough(self, nodes: Iterable[NodeState]) -> Group:
         group = group_of(nodes, self.peers, self.own, self.shrinks)

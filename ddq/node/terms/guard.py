@@ -222,6 +222,7 @@ class Guard:
             forced=change.forced,
             imposed=self._forced,
             sick=sick,
+            can_wait=bool(change.joining),
         )
         if master := _outgoing_master(change, group):
             await step_down(master)

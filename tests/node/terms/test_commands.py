@@ -9,7 +9,7 @@ import pytest
 from chaos.eventually import eventually
 from ddq.config import Settings
 from ddq.node.local.config import NAME, PREVIOUS_NAME
-from ddq.node.terms.change import CALLS, DETACH, TermChange, seal
+from ddq.node.terms.change import CALLS, DETACH, ChangeError, TermChange, seal
 from ddq.node.terms.link import LinkError, checked
 from ddq.node.terms.settings import stored_promise
 from ddq.node.terms.state import read_state, user_of
@@ -68,6 +68,16 @@ async def use_dual_channel(*nodes):
         pytest.skip("dual-channel replication came with Valkey 8")
     for node in nodes:
         await node("CONFIG", "SET", DUAL_CHANNEL, "yes")
+
+
+async def test_a_join_leaves_out_no_node_whose_connection_a_sentinel_has_closed(start):
+    nodes = await new_store(start)
+    states = [await state(node) for node in nodes]
+    states[2].link.close()
+    join = TermChange([each.address for each in nodes], None, "default", None, can_wait=True)
+    with pytest.raises(ChangeError, match="a connection has ended"):
+        await join.run(states)
+    assert [(await state(node)).promise for node in nodes] == [1, 1, 1]
 
 
 async def test_a_replica_without_its_user_keeps_its_data_and_is_not_counted(start):
