@@ -1,4 +1,4 @@
-"""A new Wagtail site works with the first TASKS setting of the manual."""
+"""A new Wagtail site works with the settings of the manual."""
 
 import re
 import subprocess
@@ -62,6 +62,8 @@ def test_pages_that_are_published_in_bulk_are_found(ddq_queue, pytestconfig, tmp
     python(Path(sys.executable).with_name("wagtail"), "start", "cms", ".")
     with Path("cms/settings/base.py").open("a") as settings:
         settings.write(next(each for each in examples if "TASKS = " in each))
+        (options,) = re.findall(r'`"OPTIONS": (.*?)`', manual.partition("### Wagtail")[2])
+        settings.write(f'TASKS["default"]["OPTIONS"] = {options}\n')
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "cms.settings.dev")
     python("manage.py", "migrate")
     command = [sys.executable, *WORK, "django.tasks:default", "--concurrency=16"]
