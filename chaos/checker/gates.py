@@ -199,6 +199,7 @@ _APPLICATION_COUNTS = (
     "calls judged for their order",
     "cancels by key",
     "occurrences handled",
+    "runs of series",
     STARTS_JUDGED,
     LONG_HANDLERS,
     *ENDINGS,

@@ -40,6 +40,7 @@ GATE_LABELS = {
     "requests merged": "enqueues of different clients merged into one store call",
     "calls judged for their order": "concurrent calls on one task id checked for order",
     "occurrences handled": "occurrences of recurring tasks that ran",
+    "runs of series": "runs of series that an application started",
     "starts judged in the calm": "handler starts checked for lateness in the calm phase",
     "handlers that outlasted two leases in the calm": (
         "handlers that ran for over two lease durations in the calm phase"
