@@ -24,6 +24,7 @@ from pydantic_core import (
     to_jsonable_python,
 )
 
+from ddq.app.arguments.details import Details
 from ddq.app.arguments.rejections import has_fields
 from ddq.app.arguments.structure import Replay, parts, with_replays
 
@@ -61,7 +62,8 @@ def _nodes(schema: Any) -> Iterator[dict[str, Any]]:
 
 def _may_drop(node: dict[str, Any]) -> bool:
     if node["type"] == "typed-dict":
-        return node.get("extra_behavior") != "forbid" and "python_details" not in node["fields"]
+        is_envelope = "python_details" in node["fields"] or node.get("cls") is Details
+        return node.get("extra_behavior") != "forbid" and not is_envelope
     return node["type"] in {"model", "dataclass"}
 
 
