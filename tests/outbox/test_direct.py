@@ -162,16 +162,19 @@ def test_a_rollback_of_the_caller_revives_nothing(shop):
     with shop.engine.connect() as using:
         shop.note.options(using=using, task_id="b").enqueue_on_commit("")
         if shop.engine.name == "sqlite":
+            hasty = Shop(sa.create_engine(shop.engine.url, poolclass=sa.NullPool))
             with pytest.raises(errors.OutcomeUnknown, match="one writer"):
-                shop.note.options(timeout_s=1).cancel("a")
+                hasty.note.options(timeout_s=1).cancel("a")
             using.rollback()
         shop.note.cancel("a")
     assert waiting(shop) == []
 
 
 def test_a_cancel_fails_without_its_database(shop):
+    # The query that times out ends after the test, and a pool would leave its connection open.
+    hasty = Shop(sa.create_engine(shop.engine.url, poolclass=sa.NullPool))
     with locked(shop.engine), pytest.raises(errors.OutcomeUnknown, match="did not reply"):
-        shop.note.options(timeout_s=0.05).cancel("a")
+        hasty.note.options(timeout_s=0.05).cancel("a")
     shop.sql("DROP TABLE ddq_outbox")
     with pytest.raises(sa.exc.DBAPIError, match="call outbox_table"):
         shop.app.cancel_by_key("k")
