@@ -53,21 +53,15 @@ FROM python AS build
 ARG PIP_INDEX_URL
 ARG PIP_EXTRA_INDEX_URL
 COPY --from=requirements /src/*.txt ./
-RUN pip install --constraint constraints.txt cython hatchling setuptools \
+RUN pip install --constraint constraints.txt hatchling \
  && pip --python /opt/ddq/bin/python install --constraint constraints.txt --requirement requirements.txt \
  && ln -s /opt/valkey/bin/valkey-server /opt/valkey/bin/valkey-sentinel /opt/ddq/bin/
 
-# The compiled modules first, so that a change of Python code does not compile them again.
 FROM build AS package
-COPY hatch_build.py ./
-COPY ddq/native/*.pyx ddq/native/*.pxd ddq/native/
-RUN touch ddq/__init__.py ddq/native/__init__.py \
- && python -c 'import hatch_build, pathlib; hatch_build.compile_modules(pathlib.Path.cwd())'
-COPY pyproject.toml README.md LICENSE ./
+COPY hatch_build.py pyproject.toml README.md LICENSE ./
 COPY ddq ddq
-RUN DDQ_NATIVE=0 hatchling build --target wheel \
- && pip --python /opt/ddq/bin/python install --no-deps --root /package dist/*.whl \
- && cp ddq/native/*.so /package/opt/ddq/lib/python3.15/site-packages/ddq/native/
+RUN hatchling build --target wheel \
+ && pip --python /opt/ddq/bin/python install --no-deps --root /package dist/*.whl
 
 # Everything but ddq itself, which each image adds last.
 FROM debian:trixie-slim AS runtime

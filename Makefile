@@ -64,8 +64,7 @@ KEEP_PYTHON := --keep-python
 else
 $(READY): always
 endif
-$(READY): pyproject.toml hatch_build.py requirements.lock tools/bootstrap.py \
-		$(wildcard ddq/__init__.py ddq/native/*.pyx ddq/native/*.pxd)
+$(READY): pyproject.toml hatch_build.py requirements.lock tools/bootstrap.py $(wildcard ddq/__init__.py)
 	@$(PYTHON) tools/bootstrap.py $(KEEP_PYTHON)
 
 .PHONY: always
@@ -118,22 +117,6 @@ SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
 .PHONY: test-root
 test-root: $(READY) ## run the tests that need mounts, namespaces or packet filters (as root, or with sudo)
 	@$(SUDO) $(BIN)/python -B -m pytest -n $(JOBS) -p no:cacheprovider -m root tests/chaos tests/node tests/app/test_frozen_worker.py $(ARGS)
-
-PURE = DDQ_NATIVE=0 $(BIN)/python -m pytest -n $(JOBS) tests/unit/test_entropy.py tests/store/test_{ids,records}.py
-
-.PHONY: test-pure
-test-pure: $(READY) ## run the codec, client, worker and service tests without the compiled modules
-	@$(PURE) tests/{client,service,worker} tests/docs/test_python_page.py \
-		--ignore tests/worker/test_model.py --ignore tests/service/test_bench.py $(ARGS)
-
-.PHONY: test-pure-codecs
-test-pure-codecs: $(READY) #+ run only the codec and RPC tests of make test-pure
-	@$(PURE) tests/client/test_{batch,convert,foreign_replies,lease}.py \
-		tests/service/test_{encode,new_tasks,rpcs,stream_client,task_options}.py $(ARGS)
-
-NODE_READY := clients/typescript/node_modules/.package-lock.json
-$(NODE_READY): clients/typescript/package.json clients/typescript/package-lock.json
-	@cd clients/typescript && npm ci --no-audit --no-fund --loglevel=error
 
 .PHONY: test-clients
 test-clients: $(NODE_READY) ## run the tests of the Go and TypeScript clients (needs Go and Node)
@@ -541,12 +524,8 @@ lock: $(READY) #+ resolve the dependencies and write requirements.lock
 	@$(BIN)/python -m tools.lock
 
 .PHONY: wheel
-wheel: $(READY) #+ build the wheel and the sdist into dist/, then install and test the wheel
+wheel: $(READY) #+ build the wheels and the sdist into dist/, then install and test the wheel
 	@$(BIN)/python -m tools.check_wheel
-
-.PHONY: platform-wheels
-platform-wheels: $(READY) #+ build and test this platform's compiled wheels in dist/ (Linux: needs Docker)
-	@$(BIN)/uv tool run --quiet cibuildwheel==4.3.5 --output-dir dist $(ARGS)
 
 .PHONY: changelog
 changelog: $(READY) #+ write VERSION's section of CHANGELOG.md from the commits (needs Go)

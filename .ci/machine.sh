@@ -77,7 +77,7 @@ python_packages() {
     need make git python3
     local missing=()
     [ -e /etc/ssl/certs/ca-certificates.crt ] || missing+=(ca-certificates)
-    # With these, ddq is tested with its compiled functions, as most users have it.
+    # The tests of power losses compile a library, and so does a dependency that has no wheel.
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
     [ "${#missing[@]}" -eq 0 ] || apt_install "${missing[@]}"
     find_python >/dev/null || conda_install "python=$(<.python-version)" "$WANTED_PYTHON"
@@ -115,8 +115,7 @@ copy_for_user() {
 # another Python than the ordinary user.
 copy_environment() {
     [ -e .venv/bootstrap.json ] || return 0
-    find .venv/ ddq/native -path .venv/ -prune -print0 -o -name '*.so' -print0 |
-        xargs -0 cp --archive --parents --target-directory "$scratch/ddq"
+    cp --archive .venv/ "$scratch/ddq"
     # These files name the checkout.
     python3 - "$(pwd -P)" "$scratch/ddq" <<'END'
 import sys

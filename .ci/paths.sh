@@ -5,7 +5,7 @@
 FULL_SUITES='long_library long_store long_node random_histories conformance_python conformance_go conformance_ts
     simulation deployment_tests newest_celery_tests install_tests root_tests django_tests upgrade_tests browser_tests'
 REST_SUITES='long_harness long_searches random_histories conformance_prefetch container_smoke storm failover_tests
-    kubernetes_tests container_tests end_to_end_tests chart celery_tests celery_apps_tests pure_tests wagtail_tests'
+    kubernetes_tests container_tests end_to_end_tests chart celery_tests celery_apps_tests wagtail_tests'
 
 # Print the suites that `.ci/run since` adds for a path: `none` if it needs none, and nothing if no rule
 # knows the path. Every rule that matches counts, and `*` also matches a slash.
@@ -18,19 +18,18 @@ suites_of() {
         ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/cli/* | ddq/config*.py | \
             ddq/client/* | ddq/worker/* | ddq/v1/* | proto/*)
             echo upgrade_tests ;;&
-        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/* | \
+        ddq/store/* | ddq/node/* | ddq/scheduler/* | ddq/server/* | ddq/access/* | ddq/v1/* | proto/* | \
             ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/* | ddq/telemetry/* | ddq/diagnosis/*)
             echo "$long" end_to_end_tests ;;&
-        ddq/server/* | ddq/access/* | ddq/native/* | ddq/v1/* | proto/*) echo "$conformance" ;;&
+        ddq/server/* | ddq/access/* | ddq/v1/* | proto/*) echo "$conformance" ;;&
         ddq/client/* | ddq/worker/*) echo conformance_python ;;&
-        ddq/native/*) echo pure_tests ;;&
         ddq/app/* | ddq/outbox/* | ddq/deferred/* | ddq/django_tasks/* | ddq/testing/*)
             echo long_library long_harness long_searches end_to_end_tests django_tests wagtail_tests ;;&
         ddq/client/* | ddq/worker/* | ddq/cli/* | ddq/processes/*) echo django_tests ;;&
         ddq/app/* | ddq/worker/* | ddq/processes/*) echo root_tests ;;&
         ddq/console/* | ddq/demo/*) echo long_library end_to_end_tests ;;&
         ddq/celery/*) echo long_library celery_tests celery_apps_tests ;;&
-        ddq/native/* | ddq/outbox/* | ddq/worker/integrations/lost_writes.py) echo install_tests ;;&
+        ddq/outbox/* | ddq/worker/integrations/lost_writes.py) echo install_tests ;;&
 
         # Other languages and examples
         clients/go/*) echo conformance_go end_to_end_tests ;;&

@@ -113,8 +113,6 @@ short_searches() { check_as_user make test-searches JOBS=0 ARGS="--durations=5 -
 
 client_tests() { check make test-clients; }
 
-pure_codec_tests() { check_as_user make test-pure-codecs JOBS=0; }
-
 # Porcupine judges the smoke run.
 second_opinion() { check make chaos-second-opinion; }
 
@@ -199,8 +197,6 @@ storm() { check_in_containers make chaos SEED=1; }
 failover_tests() { check make failover; }
 
 root_tests() { check make test-root JOBS=0; }
-
-pure_tests() { check_as_user make test-pure JOBS=0; }
 
 upgrade_tests() { check make compat LENGTH=long; }
 

@@ -11,8 +11,6 @@ import secrets
 import time
 from typing import Protocol
 
-from ddq.native import compiled
-
 _POOL_BYTES = 4_096
 
 _VERSION_AND_VARIANT = 7 << 76 | 0b10 << 62
@@ -86,7 +84,6 @@ def uuid7(now_ms: int, entropy: Entropy) -> str:
     return uuid7_of(now_ms, entropy.token(10))
 
 
-@compiled("client")
 def uuid7_of(now_ms: int, random: bytes) -> str:
     """The UUIDv7 of a moment and 10 random bytes."""
     # By arithmetic on one number: a uuid.UUID takes four times as long, for each task.

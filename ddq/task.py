@@ -233,7 +233,7 @@ class Task(NamedTuple):
 
 
 class DroppedTask(Task):
-    """A task whose result was dropped. The compiled modules rely on the fields of Task."""
+    """A task whose result was dropped."""
 
     drop_cause: DropCause | None = None
 

@@ -60,8 +60,7 @@ def tests_of(root, files, lines):
         for pattern, runner in OTHER_RUNNERS.items():
             if runner in line:
                 found |= {file for file in files if re.fullmatch(pattern, file)}
-        # A test must also run with the compiled modules.
-        if " -m pytest " not in line or "DDQ_NATIVE=0" in line:
+        if " -m pytest " not in line:
             continue
         arguments = re.sub(r" -n \w+| --durations=\d+", "", line.partition(" -m pytest")[2])
         if folder := next((each for each in OTHER_ENVIRONMENTS if each[:-1] in line), None):

@@ -81,13 +81,8 @@ def bootstrap(*, keep_python: bool) -> None:
 
 def newest_input_ns() -> int:
     """When the last of the files changed that make compares with the stamp."""
-    files = (LOCK, *BUILD, *native_sources(), ROOT / "ddq" / "__init__.py", Path(__file__))
+    files = (LOCK, *BUILD, ROOT / "ddq" / "__init__.py", Path(__file__))
     return max((file.stat().st_mtime_ns for file in files if file.exists()), default=0)
-
-
-def native_sources() -> list[Path]:
-    """What is compiled while the project is installed."""
-    return sorted((ROOT / "ddq" / "native").glob("*.p[xy][xd]"))
 
 
 def date_stamp(at_ns: int) -> None:
@@ -171,7 +166,6 @@ def inputs() -> dict[str, str]:
         "python": f"{os.path.realpath(PYTHON)} {sys.version}",
         "lock": digest(LOCK),
         "project": digest(*BUILD),
-        "native": digest(*native_sources()),
         "version": package_version(),
     }
 

@@ -1,10 +1,9 @@
-"""Build the sdist and the wheel, install the wheel into an empty environment, and try it.
+"""Build the sdist and the wheels, install one into an empty environment, and try it.
 
 The tests run on the source tree, where every file is there; only this finds a file that was not
 packed.
 """
 
-import os
 import subprocess
 import sys
 import tempfile
@@ -20,10 +19,10 @@ def main() -> int:
     version = Repo().package_version()
     for old in DIST.glob("ddq-*"):
         old.unlink()
-    # Without isolation the build uses the locked hatchling and fetches nothing. Without what it
-    # compiles, the wheel serves every platform.
-    os.environ["DDQ_NATIVE"] = "0"
-    run([sys.executable, "-m", "build", "--no-isolation", "--outdir", str(DIST), str(ROOT)])
+    # Without isolation the build uses the locked hatchling and fetches nothing.
+    build = [sys.executable, "-m", "build", "--no-isolation", "--outdir", str(DIST), str(ROOT)]
+    run(build)
+    run(["env", "DDQ_MUSL_WHEEL=1", *build, "--wheel"])
     wheel = DIST / f"ddq-{version}-py3-none-any.whl"
     if not wheel.exists():
         sys.exit(f"check-wheel: the build made no {wheel.name}; its output is above")
@@ -38,8 +37,7 @@ def main() -> int:
 def wanted() -> set[str]:
     """Everything that ddq/ holds: code, the store's scripts, types and the typing marker."""
     files = [path for path in (ROOT / "ddq").rglob("*") if path.is_file()]
-    made = {".c", ".so", ".pyc"}
-    return {str(p.relative_to(ROOT)) for p in files if p.suffix not in made}
+    return {str(p.relative_to(ROOT)) for p in files if p.suffix != ".pyc"}
 
 
 def try_out(wheel: Path, version: str, scratch: Path) -> None:
@@ -65,7 +63,7 @@ def try_out(wheel: Path, version: str, scratch: Path) -> None:
     )
     if said.stdout.strip() != version:
         sys.exit(f"check-wheel: the installed ddq does not import: {said.stderr.strip()}")
-    run([python, str(ROOT / "tools" / "try_installed.py"), "pure"], cwd=scratch)
+    run([python, str(ROOT / "tools" / "try_installed.py")], cwd=scratch)
 
 
 def run(command: list[str], *, cwd: Path = ROOT, quiet: bool = False) -> None:

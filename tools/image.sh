@@ -60,8 +60,6 @@ mkdir -p "$context/deploy" "$context/tools"
 cp "$root/tools/conda_install.py" "$context/tools"
 cp -r "$root/deploy/image" "$context/deploy"
 find "$context/ddq" -name __pycache__ -prune -exec rm -rf {} +
-# Compiled for the Python of this machine; the image compiles its own.
-find "$context/ddq" -name '*.so' -delete
 authorities=${DDQ_CA_FILE:-${SSL_CERT_FILE:-}}
 if [ -n "$authorities" ]; then
     # One file each: update-ca-certificates takes only the first one of a bundle.

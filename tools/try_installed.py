@@ -1,6 +1,6 @@
 """Deliver one task with the ddq that is installed in this Python, to try a built wheel.
 
-Usage: python try_installed.py compiled|pure [ADDRESS]. Without an address it starts `ddq dev`.
+Usage: python try_installed.py [ADDRESS]. Without an address it starts `ddq dev`.
 """
 
 import asyncio
@@ -9,7 +9,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-from ddq import native
 from ddq.client import Client
 from ddq.worker import Job, Worker
 
@@ -24,11 +23,10 @@ async def deliver(address: str) -> None:
         await client.enqueue("installed", b"hello")
         await Worker(client, "installed", handle, max_jobs=1).run()
     assert payloads == [b"hello"], payloads
-    print(f"delivered a task with {native.describe()}")
+    print("delivered a task")
 
 
-def main(expected: str, address: str = "") -> None:
-    assert native.describe().startswith(expected), native.describe()
+def main(address: str = "") -> None:
     if address:
         asyncio.run(deliver(address))
         return

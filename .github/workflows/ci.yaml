@@ -98,7 +98,6 @@ jobs:
       # The tests of the runbooks need redis-cli, and an older server to upgrade from.
       - run: sudo apt-get install --yes --no-install-recommends postgresql redis-server
       - run: make test-slow
-      - run: make test-pure
       - run: make test-root
 
   macos:

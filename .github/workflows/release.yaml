@@ -9,27 +9,6 @@ permissions:
   contents: read
 
 jobs:
-  wheels:
-    name: compiled wheels on ${{ matrix.os }}
-    runs-on: ${{ matrix.os }}
-    timeout-minutes: 60
-    strategy:
-      matrix:
-        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
-        with:
-          python-version-file: .python-version
-      - run: make platform-wheels
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
-        with:
-          name: wheels-${{ matrix.os }}
-          path: dist/*.whl
-          if-no-files-found: error
-
   checks:
     name: the level ${{ matrix.level }} of CI
     runs-on: ubuntu-24.04
@@ -58,7 +37,7 @@ jobs:
 
   build:
     name: check the tag and build
-    needs: [wheels, checks]
+    needs: checks
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
@@ -75,13 +54,7 @@ jobs:
         with:
           python-version-file: .python-version
       - run: make check-tag TAG="$GITHUB_REF_NAME"
-      # The sdist, and the pure wheel for every other platform.
       - run: make wheel
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
-        with:
-          pattern: wheels-*
-          merge-multiple: true
-          path: dist
       - run: make --silent release-notes-file VERSION="$GITHUB_REF_NAME"
         env:
           BASE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -42,8 +41,6 @@ def coverage(
         plans = named_plans(scenario.split(","), template, out)
     else:
         plans = default_plans(template, None, out)
-    # A compiled function that stands in for a Python function would show as a gap.
-    plans = [replace(plan, variant=tuple(sorted({*plan.variant, "pure-python"}))) for plan in plans]
     folder = folder or RUNS / f"coverage-{template.seed}"
     with measuring(folder):
         outcomes = run_all(plans, out)

@@ -23,7 +23,6 @@ from chaos.mutants.stalls import STALLS
 from chaos.mutants.storm import STORM_MISTAKES
 from chaos.mutants.successors import SUCCESSORS
 from chaos.mutants.tenants import TENANTS
-from ddq.client.codec import batch
 from ddq.client.codec import tasks as convert
 from ddq.errors import OutcomeUnknown
 from ddq.node.terms.change import TermChange
@@ -154,12 +153,7 @@ def _client_clock() -> Iterator[None]:
         else:
             put(message, None, datetime.now(UTC) - SLOW_CLOCK + delay)
 
-    # The compiled encoders do not call put_schedule.
-    with (
-        mock.patch.object(convert, "put_schedule", put_schedule),
-        mock.patch.object(batch, "single_item", return_value=None),
-        mock.patch.object(batch, "plain_items", lambda _topic, tasks, *_: [None] * len(tasks)),
-    ):
+    with mock.patch.object(convert, "put_schedule", put_schedule):
         yield
 
 

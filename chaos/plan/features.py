@@ -6,7 +6,7 @@ from chaos.faults import Mode
 from chaos.faults.model import Topology
 from chaos.plan.plan import RunPlan
 
-FEATURES = ("tls", "processes", "pure-python", "large-payloads", "short-retention", "limits")
+FEATURES = ("tls", "processes", "large-payloads", "short-retention", "limits")
 ONE_SCHEDULER = "one-scheduler"
 WEAKER_DEFAULT = "weaker-default"
 STRONGER_DEFAULT = "stronger-default"

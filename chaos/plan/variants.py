@@ -90,5 +90,4 @@ def varied(options: SystemOptions, plan: RunPlan, folder: Path) -> SystemOptions
         settings={**options.settings, **short},
         credentials=folder.absolute() if "tls" in plan.variant else None,
         processes=2 if "processes" in plan.variant else 1,
-        env={"DDQ_NATIVE": "0"} if "pure-python" in plan.variant else {},
     )

@@ -37,9 +37,8 @@ def started_simulation(request: Request) -> Iterator[Callable[[Console], RunOutc
     launcher = ["-m", LAUNCH_MODULE, request.mutation] if request.mutation else []
     program = ["-m", simulation.__name__, msgspec.json.encode(request).decode()]
     with tempfile.TemporaryDirectory(prefix="ddq-sim-", ignore_cleanup_errors=True) as folder:
-        # With a fixed hash seed, even code that depends on the order of a set replays. The
-        # compiled functions are left out, because a machine may lack them.
-        env = {"PYTHONHASHSEED": "0", "DDQ_NATIVE": "0", **os.environ, "TMPDIR": folder}
+        # With a fixed hash seed, even code that depends on the order of a set replays.
+        env = {"PYTHONHASHSEED": "0", **os.environ, "TMPDIR": folder}
         with subprocess.Popen(
             [sys.executable, *launcher, *program],
             env=env,

@@ -15,7 +15,7 @@ import typer
 from ddq.access import check_exposure, metrics_protection
 from ddq.cli.common.exits import CommandError, ExitCode, UsageError
 from ddq.cli.common.signals import on_hangup
-from ddq.cli.running import LogFormat, LogLevel, log_implementation, run_until_stopped
+from ddq.cli.running import LogFormat, LogLevel, log_version, run_until_stopped
 from ddq.config import MS_PER_SECOND, Settings
 from ddq.processes import ChildFailedError, ChildKilledError, Supervised, reserved_port
 from ddq.processes.monitoring import MonitoredSupervisor
@@ -84,7 +84,7 @@ def run_several(
                 )
 
             def started(info: dict[str, Any]) -> None:
-                log_implementation()
+                log_version()
                 ready(info, shown)
 
             try:

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from ddq import __version__, native
+from ddq import __version__
 from ddq.cli.common.exits import CommandError, ExitCode, guarded
 from ddq.cli.common.options import parse_address
 from ddq.cli.common.signals import stopping
@@ -93,12 +93,9 @@ Processes = Annotated[
 ]
 
 
-def log_implementation() -> None:
-    """Log whether the compiled modules are in use."""
-    log.info(
-        "starting ddq %(version)s; build: %(implementation)s",
-        {"version": __version__, "implementation": native.describe()},
-    )
+def log_version() -> None:
+    """Log the release that is starting."""
+    log.info("starting ddq %(version)s", {"version": __version__})
 
 
 def metrics_url(address: str, settings: Settings) -> str:

@@ -14,7 +14,7 @@ from ddq.cli.running import (
     MetricsListen,
     Processes,
     StoreLocation,
-    log_implementation,
+    log_version,
     metrics_note,
     run_until_stopped,
 )
@@ -51,7 +51,7 @@ def scheduler(
     from ddq.scheduler.process import SchedulerInfo, SchedulerOptions, run_scheduler  # noqa: PLC0415 - loaded when used
 
     def ready(info: SchedulerInfo) -> None:
-        log_implementation()
+        log_version()
         say(
             f"ddq {__version__} schedules, store {info.store}{metrics_note(info.metrics, settings)}"
         )

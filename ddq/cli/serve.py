@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from ddq import __version__, native
+from ddq import __version__
 from ddq.cli.common.exits import reject_on_windows
 from ddq.cli.common.options import parse_address
 from ddq.cli.common.output import say
@@ -24,7 +24,7 @@ from ddq.cli.running import (
     MetricsListen,
     Processes,
     StoreLocation,
-    log_implementation,
+    log_version,
     metrics_note,
     metrics_url,
     run_until_stopped,
@@ -81,13 +81,12 @@ def dev(
         sys.stdout.write(
             f"  address  {info.address}\n"
             f"  data     {data} (kept across restarts)\n"
-            f"  build    {native.describe()}\n"
             f"{metrics}"
             "\n"
             "Ready; Ctrl-C stops it. Try, in another terminal:\n"
             "\n"
             f"  {program} enqueue hello 'hello, world' --delay 5s{where}\n"
-            f"  {program} work hello --count 1{where}\n"
+            f"  {program} work hello --print --count 1{where}\n"
             "\n"
             f"For the web console, run this and open http://{DEFAULT_CONSOLE}/ in a browser:\n"
             "\n"
@@ -138,7 +137,7 @@ def serve(
     from ddq.server import ServerOptions  # noqa: PLC0415 - loaded when used
 
     def ready(info: ServerInfo) -> None:
-        log_implementation()
+        log_version()
         say(
             f"ddq {__version__} on {info.address}, store {info.store}"
             + metrics_note(info.metrics, settings)

@@ -84,11 +84,7 @@ def running_server() -> Iterator[str]:
             f"the test queue cannot start its server on Windows; set {VARIABLE} to the HOST:PORT "
             "of an empty `ddq dev` in WSL or in a container, or run the tests in WSL"
         )
-    environment = {
-        name: text
-        for name, text in os.environ.items()
-        if not name.startswith("DDQ_") or name == "DDQ_NATIVE"
-    }
+    environment = {name: text for name, text in os.environ.items() if not name.startswith("DDQ_")}
     with (
         tempfile.TemporaryDirectory(prefix="ddq-") as folder,
         # Linux kills the server with the thread that starts it, and a test's thread may end early.

@@ -10,7 +10,6 @@ from datetime import timedelta
 from itertools import chain, groupby
 from operator import attrgetter
 
-from ddq import native
 from ddq.client import Client, Lease, LeaseStream
 from ddq.client.rpc.route import is_route_lost
 from ddq.client.stream.lease_stream import NON_RETRYABLE
@@ -89,7 +88,7 @@ class Fetcher:
 
     async def run(self) -> None:
         """Work until stopped. Raises a non-retryable error, or the first one passed to ``fail``."""
-        log.info("starting the worker; build: %(build)s", {"build": native.describe()})
+        log.info("starting the worker")
         executor, background = self.executor, BackgroundTasks(self.fail)
         if self._monitor is not None:
             watch = self._monitor.watch(lambda: executor.held_count > 0, self._changed.set)

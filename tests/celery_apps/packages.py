@@ -1,6 +1,5 @@
 """Installs an application, with ddq beside it, into an environment of its own under .tools."""
 
-import os
 import subprocess
 import sys
 import tempfile
@@ -31,5 +30,5 @@ def install(application, *, conda, beside=(), without=()):
         command += ["--excludes", excluded.name] if without else []
         # One resolution for all, so that a conflict with the application's pins is an error.
         command += ["--reinstall-package", "ddq", ".[celery]", application, "aiosmtpd", *beside]
-        subprocess.run(command, cwd=ROOT, env=os.environ | {"DDQ_NATIVE": "0"}, check=True)
+        subprocess.run(command, cwd=ROOT, check=True)
     return folder

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import io
+import itertools
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -491,6 +493,20 @@ def test_dev_on_all_addresses_names_one_that_clients_reach(tmp_path: Path) -> No
     process.terminate()
     process.communicate(timeout=TIMEOUT_S)
     assert b"--address 127.0.0.1:" in line
+
+
+def test_the_commands_that_dev_suggests_deliver_a_task(tmp_path):
+    process = spawn("dev", "--data", str(tmp_path), "--listen", "127.0.0.1:0")
+    try:
+        suggested = (shlex.split(line.decode()) for line in process.stdout if b" hello " in line)
+        for _, *arguments in itertools.islice(suggested, 2):
+            command = spawn(*arguments)
+            printed, errors = command.communicate(timeout=TIMEOUT_S)
+            assert command.returncode == 0, errors
+    finally:
+        process.terminate()
+        process.communicate(timeout=TIMEOUT_S)
+    assert b"hello, world" in printed
 
 
 def test_dev_finds_its_data_again(tmp_path: Path, cli: Cli) -> None:

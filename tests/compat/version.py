@@ -42,7 +42,7 @@ class Version:
         kept = {
             name: value
             for name, value in os.environ.items()
-            if name == "DDQ_NATIVE" or not re.match(r"DDQ_|PYTHON|.*_proxy$", name, re.IGNORECASE)
+            if not re.match(r"DDQ_|PYTHON|.*_proxy$", name, re.IGNORECASE)
         }
         own = {"PYTHONPATH": os.pathsep.join([str(self.root), str(ROOT)])}
         return {"cwd": self.root, "env": kept | own | self.environment, "text": True}

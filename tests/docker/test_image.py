@@ -1,4 +1,4 @@
-"""The image has the compiled modules, and a Valkey with TLS that opens existing volumes."""
+"""The image has a Valkey with TLS that opens existing volumes."""
 
 import subprocess
 
@@ -14,11 +14,6 @@ def in_container(script):
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.splitlines()
-
-
-def test_it_runs_the_compiled_modules():
-    code = "import ddq.server, ddq.worker, ddq.native; print(ddq.native.describe())"
-    assert in_container(f"python -c '{code}'") == ["compiled modules"]
 
 
 def test_its_store_serves_the_files_of_the_wheels_store_over_tls():

@@ -1,6 +1,5 @@
 """The wheel, and the oldest Python that it allows. Old libraries do not run on a new Python."""
 
-import os
 import re
 import subprocess
 import sys
@@ -29,7 +28,7 @@ def install(python, *arguments):
 def wheel(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder]
-    run(*build, cwd=ROOT, env=os.environ | {"DDQ_NATIVE": "0"})
+    run(*build, cwd=ROOT)
     return next(folder.glob("*.whl"))
 
 

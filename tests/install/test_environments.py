@@ -82,7 +82,7 @@ def test_it_delivers_beside_the_newest_version_of(other, python, wheel):
     install(python, "--no-deps", other)
     pinned = run(UV, "pip", "freeze", "--quiet", "--python", python).strip()
     install(python, wheel, pinned)
-    assert "delivered" in run(python, TRY, "pure")
+    assert "delivered" in run(python, TRY)
 
 
 @pytest.mark.parametrize("resolution", ["lowest-direct", "highest"])
@@ -90,7 +90,7 @@ def test_it_works_at_both_ends_of_its_version_ranges(resolution, python, wheel):
     project = ["-r", ROOT / "pyproject.toml", "--extra=console", "--extra=otel"]
     install(python, "--only-binary=:all:", f"--resolution={resolution}", *project)
     install(python, "--no-deps", wheel)
-    assert "delivered" in run(python, TRY, "pure")
+    assert "delivered" in run(python, TRY)
     install(python, "--constraints", ROOT / "requirements.lock", *TEST_TOOLS)
     selection = ["-k", f"not ({' or '.join(NEED_THE_LOCK)})"]
     known = [
@@ -107,7 +107,7 @@ def test_it_works_on_the_newest_python_that_it_claims(python, wheel, tmp_path):
     newest = tmp_path / "newest/bin/python"
     install(newest, f"{wheel}[celery,console,otel]", "pytest", "django", "sqlalchemy")
     assert "ddq.server.main" in run(newest, "-I", "-c", IMPORT_ALL)
-    assert "delivered" in run(newest, TRY, "pure")
+    assert "delivered" in run(newest, TRY)
 
 
 def test_a_client_works_in_the_default_loop_of_an_older_python(locked_python, tmp_path):
@@ -126,9 +126,7 @@ def test_every_dependency_has_a_wheel_for_windows(wheel):
 
 def test_client_and_worker_need_no_posix(tmp_path):
     with serving(tmp_path) as (address, _):
-        said = run(
-            sys.executable, "-c", WITHOUT_POSIX, TRY, "pure", address, env={"DDQ_NATIVE": "0"}
-        )
+        said = run(sys.executable, "-c", WITHOUT_POSIX, TRY, address)
     assert "delivered" in said
 
 

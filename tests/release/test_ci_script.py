@@ -28,7 +28,7 @@ PROGRAMS = {
 FIRST_CHECKS = ("chaos-tools", "lint", "types", "test-docs")
 COMMON_STEPS = (
     *("other_short_tests", "untimed_checks", "short_searches"),
-    *("client_tests", "pure_codec_tests", "second_opinion"),
+    *("client_tests", "second_opinion"),
 )
 
 
@@ -114,7 +114,7 @@ def test_a_level_runs_the_targets_that_it_lists(level, ci, checkout):
 def test_the_two_levels_of_the_night_leave_nothing_out(ci, checkout):
     assert ci("list", "full").stdout.startswith(ci("list").stdout)
     stages = ci("list", "full").stdout + ci("list", "rest").stdout
-    for part in ("--count 2000", "test-pure ", "--prefetch", "CELERY=5.5", "CELERY=5.6"):
+    for part in ("--count 2000", "--prefetch", "CELERY=5.5", "CELERY=5.6"):
         assert part in stages
     assert "CHART_TESTS=no" not in stages
     steps = (checkout / ".ci/steps.sh").read_text()
@@ -182,7 +182,7 @@ def test_a_mistake_is_rejected_before_any_stage_runs(arguments, complaint, ci):
 
 
 def test_a_single_step_runs_alone(ci):
-    assert targets(ci("pure_tests")) == ["test-pure"]
+    assert targets(ci("root_tests")) == ["test-root"]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from types import FrameType
 from typing import Any, cast
@@ -23,7 +23,6 @@ from ddq.client import Client, NewTask
 from ddq.client.codec import tasks as convert
 from ddq.client.codec.batch import leases_of_reply
 from ddq.entropy import SystemClock, SystemEntropy
-from ddq.native import TWINS
 from ddq.server.services import encode
 from ddq.server.services.decode import TaskReader
 from ddq.server.services.encode import leased_tasks
@@ -117,13 +116,13 @@ async def calls_of(work: Callable[[], Awaitable[Any]]) -> float:
 
 async def test_a_server_enqueues_a_task_with_few_calls(service: QueueService) -> None:
     request = pb.BatchEnqueueRequest(topic="mail", items=enqueued_items())
-    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= (0.5 if TWINS else 8)
+    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= 8
 
 
 async def test_a_server_acks_a_task_with_few_calls(service: QueueService) -> None:
     items = [pb.BatchAckItem(id=f"t{n}", lease_token=b"t" * 16) for n in range(COUNT)]
     request = pb.BatchAckRequest(topic="mail", items=items)
-    assert await calls_of(lambda: service.batch_ack(request, CALL)) <= (0.5 if TWINS else 3)
+    assert await calls_of(lambda: service.batch_ack(request, CALL)) <= 3
 
 
 async def test_a_server_writes_a_lease_with_few_calls() -> None:
@@ -136,7 +135,7 @@ async def test_a_server_writes_a_lease_with_few_calls() -> None:
     async def write() -> None:
         leased_tasks(leases)
 
-    assert await calls_of(write) <= (0.5 if TWINS else 9)
+    assert await calls_of(write) <= 9
 
 
 async def test_a_client_describes_a_task_with_few_calls() -> None:
@@ -146,24 +145,8 @@ async def test_a_client_describes_a_task_with_few_calls() -> None:
     async def describe() -> None:
         client._enqueue_items("mail", [task] * COUNT)
 
-    assert await calls_of(describe) <= (0.5 if TWINS else 7)
+    assert await calls_of(describe) <= 7
     await client.close()
-
-
-@pytest.mark.skipif(not TWINS, reason="ddq was installed without a C compiler")
-async def test_options_and_a_policy_cost_an_enqueue_few_calls(service: QueueService) -> None:
-    client, sent = Client("127.0.0.1:1"), mock.AsyncMock()
-    policy, hour = ddq.client.RetryPolicy(3), timedelta(hours=1)
-    with (
-        mock.patch.object(client, "_call_item", sent),
-        mock.patch.object(client, "_enqueue_item", side_effect=AssertionError),
-    ):
-        for n in range(COUNT):
-            await client.enqueue("mail", key=f"k{n}", expire_after=hour, retry_policy=policy)
-    await client.close()
-    request = pb.BatchEnqueueRequest(topic="mail")
-    request.MergeFromString(b"".join(call.args[1].message for call in sent.call_args_list))
-    assert await calls_of(lambda: service.batch_enqueue(request, CALL)) <= 0.5
 
 
 async def test_a_client_reads_results_and_leases_with_few_calls() -> None:
@@ -186,7 +169,7 @@ async def test_a_client_reads_results_and_leases_with_few_calls() -> None:
         leases_of_reply(leased)
 
     assert await calls_of(read_results) <= 4
-    assert await calls_of(read_leases) <= (0.5 if TWINS else 3)
+    assert await calls_of(read_leases) <= 3
 
 
 class Context:

@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from ddq.config import LIMITS
 from ddq.entropy import SystemEntropy
-from ddq.native import TWINS
 from ddq.server.services import decode
 from ddq.server.services.decode import TaskReader
 from ddq.server.validation import Problems
@@ -46,9 +45,6 @@ def plain(topic: str, item: pb.BatchEnqueueItem) -> NewTask | None:
     part = decode._topic_part(topic)
     task = decode._plain_task(part, item, NOW_MS)
     assert decode.plain_tasks(pb.BatchEnqueueRequest(items=[item]), part, NOW_MS) == [task]
-    if TWINS:
-        python, native = TWINS["plain_spec"]
-        assert python(item.task, part, NOW_MS) == native(item.task, part, NOW_MS)
     return task
 
 

@@ -1,4 +1,4 @@
-"""Task options from the client to the record and back; `make test-pure` runs the pure codecs."""
+"""Task options from the client to the record and back."""
 
 import asyncio
 import hashlib

@@ -15,7 +15,6 @@ import pytest
 import ddq
 from ddq.client import Client, NewTask
 from ddq.client.rpc.invoker import Invoker
-from ddq.native import TWINS
 from ddq.worker import Job, Verdict, Worker
 from tests.support.server import RunningServer
 
@@ -24,8 +23,8 @@ CONCURRENCY = 100
 
 REQUESTS_PER_TASK = 0.1
 """A retrieve and an ack for each hundred, and as many again for those that were not full."""
-CALLS_PER_TASK = 12 if TWINS else 36
-"""Of functions of ddq.worker and ddq.client; 10.7 and 32.7 when this was written."""
+CALLS_PER_TASK = 36
+"""Of functions of ddq.worker and ddq.client."""
 
 _FOLDERS = tuple(f"{Path(ddq.__file__).parent / name}/" for name in ("worker", "client"))
 

@@ -1,4 +1,4 @@
-"""The codecs that run for each task of a batch; most have a compiled twin in ddq.native.
+"""The codecs that run for each task of a batch.
 
 An enqueue item is kept serialized: copying a message into a request costs more than encoding it.
 """
@@ -15,7 +15,6 @@ from ddq.client.codec.arguments import wrong_type
 from ddq.client.types import Enqueued, ItemResult, Lease, LeaseRef, NewTask, RetryPolicy
 from ddq.entropy import uuid7_of
 from ddq.errors import DdqError, InvalidArgument
-from ddq.native import compiled
 from ddq.task_options import OPTION_NAMES
 from ddq.v1 import delay_queue_service_pb2 as pb
 
@@ -88,14 +87,10 @@ def packed(message: pb.BatchEnqueueItem) -> bytes:
     return pb.BatchEnqueueRequest(items=[message]).SerializeToString()
 
 
-@compiled("client")
 def optional_fields(
     headers: Mapping[str, str], retry_policy: RetryPolicy | None, options: Mapping[str, Any]
 ) -> bytes | None:
-    """Serialize these fields of a TaskSpec; return None if full_item is needed.
-
-    The compiled function also leaves negative spans and values of unusual types to full_item.
-    """
+    """Serialize these fields of a TaskSpec; return None if full_item is needed."""
     if options.keys() - OPTION_NAMES:
         return None
     task = NewTask(headers=headers, retry_policy=retry_policy, **options)
@@ -113,7 +108,6 @@ def _optional_fields_of(task: NewTask) -> bytes | None:
     return optional_fields(task.headers, given.pop("retry_policy", None), given)
 
 
-@compiled("client")
 def plain_item(
     task_id: object,
     payload: bytes,
@@ -143,7 +137,6 @@ def plain_item(
     return None if is_past else pb.BatchEnqueueRequest(items=[message]).SerializeToString()
 
 
-@compiled("client")
 def single_item(
     topic: str,
     task_id: str | None,
@@ -165,7 +158,6 @@ def single_item(
     return None if message is None else Item(topic, task_id, message, len(message))
 
 
-@compiled("client")
 def plain_items(
     topic: str, tasks: Sequence[NewTask], now_ms: int, random: bytes
 ) -> list[Item[bytes] | None]:
@@ -184,7 +176,6 @@ def plain_items(
     return items
 
 
-@compiled("client")
 def enqueued_values(reply: pb.BatchEnqueueResponse) -> Sequence[Enqueued | None]:
     """Decode a batch reply, with None for each rejected task."""
     return [
@@ -193,7 +184,6 @@ def enqueued_values(reply: pb.BatchEnqueueResponse) -> Sequence[Enqueued | None]
     ]
 
 
-@compiled("client")
 def item_results(items: Sequence[Any], outcomes: Sequence[Any]) -> list[ItemResult[Any]]:
     """Pair the id of each item with its value or error."""
     return [
@@ -206,7 +196,6 @@ HEADER_BYTES = 4
 """What a header counts beside its key and its value."""
 
 
-@compiled("client_leases")
 def leases_of_reply(
     reply: pb.RetrieveResponse | pb.StreamRetrieveResponse,
 ) -> tuple[list[Lease], int]:
@@ -225,7 +214,6 @@ def leases_of_reply(
     return [convert.lease(message) for message in reply.tasks], size_bytes
 
 
-@compiled("client_leases")
 def ack_items(leases: Sequence[LeaseRef]) -> bytes:
     """Serialize the ``items`` field of a BatchAckRequest."""
     request = pb.BatchAckRequest()

@@ -17,7 +17,6 @@ from google.protobuf.message import Message
 from ddq.config import DEFAULTS, LIMITS
 from ddq.entropy import Clock, Entropy, uuid7
 from ddq.errors import InvalidArgument
-from ddq.native import compiled
 from ddq.server import validation as check
 from ddq.server.validation import Problems
 from ddq.store.schema.options import pack_options
@@ -77,7 +76,6 @@ def settlements(request: pb.BatchAckRequest | pb.BatchReleaseRequest) -> list[Se
     return plain
 
 
-@compiled("server_leases")
 def plain_settlements(
     request: pb.BatchAckRequest | pb.BatchReleaseRequest,
 ) -> list[Settlement] | None:
@@ -408,7 +406,6 @@ class TaskReader:
         return Continuation(settled.id, settled.token, schedule, content)
 
 
-@compiled("server")
 def plain_tasks(
     request: pb.BatchEnqueueRequest, topic_part: bytes, now_ms: int
 ) -> list[NewTask | None]:
@@ -433,7 +430,6 @@ def _plain_task(
     return plain_spec(item.task, topic_part, now_ms)
 
 
-@compiled("server")
 def plain_spec(spec: task_pb2.TaskSpec, topic_part: bytes, now_ms: int) -> NewTask | None:
     """Decode a valid task with an ASCII id; else return None."""
     task_id, payload = spec.id, spec.payload

@@ -21,7 +21,6 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from ddq.config import LIMITS
 from ddq.errors import FieldViolation, InvalidArgument
-from ddq.native import compiled
 from ddq.server.status import OK, to_status
 from ddq.store.queries import Transition
 from ddq.store.runtime.status import StoreStatus
@@ -454,19 +453,16 @@ KNOWN_OPTIONS = pb.BatchEnqueueResponse(known_options=OPTION_NAMES).SerializeToS
 """The rest of a serialized BatchEnqueueResponse, behind its results."""
 
 
-@compiled("server")
 def enqueue_results(outcomes: Sequence[Outcome[Enqueued]]) -> bytes:
     """Return a BatchEnqueueResponse with these results, serialized."""
     return answered(pb.BatchEnqueueResponse(), outcomes, put_enqueued).SerializeToString()
 
 
-@compiled("server_leases")
 def settled_results(outcomes: Sequence[Outcome[Changed]]) -> bytes:
     """Serialize a BatchAckResponse, or the identical BatchReleaseResponse."""
     return answered(pb.BatchAckResponse(), outcomes, put_revision).SerializeToString()
 
 
-@compiled("server_leases")
 def leased_tasks(leases: Sequence[Leased]) -> bytes:
     """Serialize a RetrieveResponse, or the identical StreamRetrieveResponse."""
     response = pb.RetrieveResponse()

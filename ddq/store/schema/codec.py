@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from ddq.native import compiled
 from ddq.store.schema.keys import pack_id, pack_ids
 from ddq.store.schema.options import REPEATS_TOPIC
 from ddq.store.schema.records import (
@@ -75,7 +74,6 @@ def _plain_head(of_topic: RetryPolicy) -> bytes:
     return pack_topic_policy(of_topic) + pack_headers_length(0)
 
 
-@compiled("store")
 def task_arguments(
     tasks: Sequence[NewTask],
     any_task: Callable[[NewTask], Args],
@@ -131,7 +129,6 @@ def _full_task_arguments(task: NewTask, of_topic: RetryPolicy) -> Args:
     return [pack_id(task.id), _when(task.schedule), digest, extra, content]
 
 
-@compiled("store")
 def enqueue_outcomes(
     tasks: Iterable[NewTask], results: Iterable[Any], receipt: Receipt, refuse: Refuse
 ) -> list[Outcome[Enqueued]]:
@@ -153,7 +150,6 @@ def enqueue_outcomes(
     return outcomes
 
 
-@compiled("store_leases")
 def leases_of_rows(
     rows: Iterable[Sequence[Any]],
     topic: str,
@@ -176,7 +172,6 @@ def leases_of_rows(
     return [any_lease(row) for row in rows]
 
 
-@compiled("store_leases")
 def reply_bytes(leases: Iterable[Leased]) -> tuple[int, int]:
     """Return the size of leases in a reply, as the scripts count it.
 
@@ -190,7 +185,6 @@ def reply_bytes(leases: Iterable[Leased]) -> tuple[int, int]:
     return contents_bytes, envelopes_bytes
 
 
-@compiled("store_leases")
 def settlement_arguments(items: Sequence[Settlement]) -> Args:
     """Return the id and the token of each task, as scripts take them."""
     args: Args = []
@@ -199,7 +193,6 @@ def settlement_arguments(items: Sequence[Settlement]) -> Args:
     return args
 
 
-@compiled("store_leases")
 def settled_outcomes(
     items: Iterable[Settlement],
     results: Iterable[Any],

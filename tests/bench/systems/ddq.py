@@ -70,8 +70,8 @@ class Ddq:
         if self.checkout is None:
             options = {"prefetch": self.prefetch, "topics": self.topics}
             return replace(python_driver(self.driver), options=options)
-        if _compiled(self.checkout) != _compiled(ROOT) or not (self.checkout / "ddq").is_dir():
-            raise MissingError(f"{self.checkout} is not a built checkout", "run `make` in it")
+        if not (self.checkout / "ddq").is_dir():
+            raise MissingError(f"{self.checkout} is not a checkout of ddq", "check the path")
         # The checkout's own driver would ignore the fields of a job that it does not know.
         program = _WITH_CHECKOUT.format(str(ROOT), f"tests.bench.peers.{self.driver}")
         # -P: without it, the working folder's ddq would come first.
@@ -194,10 +194,6 @@ class LibraryWorker(Ddq):
 
     def prepare(self) -> Driver:
         return replace(super().prepare(), worker=self.build(self.name, self.library))
-
-
-def _compiled(checkout: Path) -> bool:
-    return any((checkout / "ddq" / "native").glob("*.so"))
 
 
 async def _bound(client: Client, max_tasks: int) -> None:

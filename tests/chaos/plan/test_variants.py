@@ -86,7 +86,7 @@ def test_slow_copies_shift_no_other_draw_and_are_replayed(tmp_path):
     slow = complete(storm)
     with mock.patch("chaos.plan.variants.SLOW_COPIES_SHARE", 0):
         fast = complete(storm)
-    assert fast.variant == ("pure-python", "large-payloads", "limits")
+    assert fast.variant == ("large-payloads", "short-retention")
     assert slow == replace(fast, variant=(*fast.variant, SLOW_COPIES))
     save_plan(tmp_path / "plan", slow, {}, [])
     assert read_plan(tmp_path / "plan").variant == slow.variant
