@@ -31,9 +31,20 @@ class Proxy:
     exception: str
 
 
+def targets_of(address: str) -> list[str]:
+    """Return a gRPC target for each server of a list. Any other address is its own only target."""
+    scheme, _, rest = address.partition(":")
+    entries = rest.lstrip("/").split(",") if scheme in {"ipv4", "ipv6"} and ":" in rest else []
+    return [f"{scheme}:{each}" for each in dict.fromkeys(entries) if each] or [address]
+
+
 def is_loopback(address: str) -> bool:
-    """Whether an address is this machine, which no proxy can reach."""
-    scheme, host = _split(address)
+    """Whether all servers of an address are on this machine, which no proxy can reach."""
+    return all(map(_is_here, targets_of(address)))
+
+
+def _is_here(target: str) -> bool:
+    scheme, host = _split(target)
     if scheme in _DIRECT_SCHEMES or host == "localhost" or host.endswith(".localhost"):
         return True
     found = _ip(host)
@@ -41,14 +52,13 @@ def is_loopback(address: str) -> bool:
 
 
 def proxy_of(address: str, environment: Mapping[str, str] | None = None) -> Proxy | None:
-    """The proxy between here and an address that is not loopback; None: there is none."""
+    """The proxy between here and any server of an address; None: all are reached directly."""
     environment = os.environ if environment is None else environment
     variable = next((name for name in _VARIABLES if environment.get(name)), None)
-    if variable is None or is_loopback(address):
-        return None
     exception = next((name for name in _EXCEPTIONS if environment.get(name)), _EXCEPTIONS[-1])
-    _, host = _split(address)
-    if any(_covers(entry, host) for entry in environment.get(exception, "").split(",")):
+    entries = environment.get(exception, "").split(",")
+    hosts = (_split(each)[1] for each in targets_of(address) if not is_loopback(each))
+    if variable is None or all(any(_covers(each, host) for each in entries) for host in hosts):
         return None
     url = re.sub(r"//[^/@]*@", "//", environment[variable])
     return Proxy(variable, url, exception)

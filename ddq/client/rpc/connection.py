@@ -18,7 +18,6 @@ import grpc.aio
 
 from ddq.client.access import Certificates, Metadata, TokenFile
 from ddq.client.fork_guard import check_process, claim_process
-from ddq.client.proxy import is_loopback
 from ddq.client.rpc import attempt_limit
 from ddq.client.rpc.channel import Channel
 from ddq.client.rpc.servers import STORE_LOST, Server, Servers
@@ -155,6 +154,7 @@ class Connection:
         self.loop: asyncio.AbstractEventLoop | None = None
         with contextlib.suppress(RuntimeError):
             self.loop = asyncio.get_event_loop()
+        self._servers = Servers(address)
         self._channel = self._open()
         self._draining: set[Channel] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -163,7 +163,6 @@ class Connection:
         self._used_s = time.time()
         self._response_s = 0.0
         self._idle_check: asyncio.Task[None] | None = None
-        self._servers = Servers(address)
         self._search: asyncio.Task[None] | None = None
         self.moves_count = 0
         self.limits = attempt_limit.AttemptLimits()
@@ -208,7 +207,8 @@ class Connection:
             async with asyncio.timeout(timeout_s):
                 state = self._state()
                 while state is not grpc.ChannelConnectivity.READY:
-                    if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+                    has_failed = state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+                    if has_failed and not self._servers.is_split:
                         raise (await self._not_connected()).error
                     state = await self._next_state(state)
         except TimeoutError:
@@ -261,8 +261,11 @@ class Connection:
         """
         if not errors or moves_count != self.moves_count:
             return
-        is_searching = self._search is not None and not self._search.done()
-        if not is_searching and any(isinstance(error, STORE_LOST) for error in errors):
+        if any(isinstance(error, STORE_LOST) for error in errors):
+            self._start_search()
+
+    def _start_search(self) -> None:
+        if self._search is None or self._search.done():
             self._search = self._spawn(self._move_from(self._channel))
 
     async def _move_from(self, channel: Channel) -> None:
@@ -434,19 +437,12 @@ class Connection:
         return has_new_token or credentials is not self.credentials
 
     def _open(self, server: Server | None = None) -> Channel:
-        options: tuple[tuple[str, int | str], ...] = CHANNEL_OPTIONS
-        if server is not None:
-            # The address uses no proxy, but no_proxy may list only its name.
-            options += (("grpc.default_authority", server.authority), ("grpc.enable_http_proxy", 0))
-            return Channel(server.target, self.certificates.current, options, server)
-        scheme, _, addresses = self._address.partition(":")
-        if scheme in {"ipv4", "ipv6"} and "," in addresses:
-            # gRPC would look for the whole list in a server's certificate.
-            options += (("grpc.default_authority", addresses.lstrip("/").partition(",")[0]),)
-        if is_loopback(self._address):
-            # A proxy is another machine, to which this address means itself.
-            options += (("grpc.enable_http_proxy", 0),)
-        return Channel(self._address, self.certificates.current, options)
+        route = server or self._servers.preferred
+        options: list[tuple[str, int | str]] = [*CHANNEL_OPTIONS]
+        options.append(("grpc.enable_http_proxy", int(route.is_proxied)))
+        if route.authority:
+            options.append(("grpc.default_authority", route.authority))
+        return Channel(route.target, self.certificates.current, options, server)
 
     def _leave_for(self, channel: Channel) -> None:
         """Replace a channel whose calls in flight may still succeed."""
@@ -538,4 +534,7 @@ class Connection:
         while not changed.done():
             await asyncio.wait([changed], timeout=RELOAD_S)
             state = self._state()
+            has_failed = state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+            if self._servers.is_split and (has_failed or not changed.done()):
+                self._start_search()
         return state

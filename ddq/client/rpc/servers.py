@@ -1,4 +1,4 @@
-"""Finds the other servers behind a client's address, for when its server has lost the store."""
+"""Finds the other servers behind a client's address, for when its server is of no use."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 import socket
 from dataclasses import dataclass
 
-from ddq.client.proxy import proxy_of
+from ddq.client.proxy import proxy_of, targets_of
 from ddq.errors import NotEnoughReplicas, StoreUnreachable, WriteOutcomeUnknown
 
 STORE_LOST = (StoreUnreachable, WriteOutcomeUnknown, NotEnoughReplicas)
@@ -20,18 +20,33 @@ _DEFAULT_PORT = 443
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """One of several servers: its own gRPC target, and the name for requests and TLS."""
+    """A gRPC target, and the name for requests and TLS; gRPC derives an empty name itself."""
 
     target: str
     authority: str
+    is_proxied: bool = False
 
 
 class Servers:
-    """The servers of an address list, or of a name that the system's resolver can look up."""
+    """The servers of an address list, or of a name that the system's resolver can look up.
+
+    Attributes:
+        preferred: where a new channel connects; gRPC chooses among the servers of its target.
+        is_split: gRPC cannot take a list through a proxy, so each server needs its own channel.
+    """
 
     def __init__(self, address: str) -> None:
         self._address = address
         self._turns: list[Server] = []
+        targets = targets_of(address)
+        self._listed: list[Server] = []
+        # gRPC would look for a whole list in a server's certificate.
+        authority = targets[0].partition(":")[2] if targets != [address] else ""
+        if authority:
+            self._listed = [Server(each, authority, bool(proxy_of(each))) for each in targets]
+        whole = Server(address, authority, bool(proxy_of(address)))
+        self.is_split = whole.is_proxied and bool(self._listed)
+        self.preferred = self._listed[0] if self.is_split else whole
 
     async def others(self, current: Server | None) -> list[Server]:
         """Return the servers to try instead of ``current``, the least recently tried first.
@@ -54,13 +69,10 @@ class Servers:
         self._turns.append(server)
 
     async def _find(self) -> list[Server]:
-        scheme, _, rest = self._address.partition(":")
-        if scheme in {"ipv4", "ipv6"}:
-            entries = [*dict.fromkeys(filter(None, rest.lstrip("/").split(",")))]
-            return [Server(f"{scheme}:{each}", entries[0]) for each in entries]
         name = _NAME.fullmatch(self._address)
-        if name is None or scheme in {"unix", "unix-abstract"} or proxy_of(self._address):
-            return []
+        is_socket = self._address.startswith(("unix:", "unix-abstract:"))
+        if name is None or is_socket or self.preferred.is_proxied:
+            return self._listed
         try:
             records = await asyncio.get_running_loop().getaddrinfo(
                 name["host"], name["port"] or _DEFAULT_PORT, type=socket.SOCK_STREAM
