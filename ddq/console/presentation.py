@@ -16,6 +16,7 @@ from ddq.client.results import drop_text
 from ddq.console.series import Sample, rates
 from ddq.diagnosis.summaries import has_expired, latest_note
 from ddq.durations import exact_span_text, span_text
+from ddq.visible import replace_hidden
 
 PAYLOAD_SHOWN_MAX_BYTES = 8_192
 JSON_SHOWN_MAX_CHARS = 65_536
@@ -30,11 +31,9 @@ _SPARK_SPAN_MIN_S = 300.0
 
 
 def visible(text: str, *, multiline: bool = False) -> str:
-    """Text in which nothing is invisible, or changes the direction of what follows."""
+    """Return text with an escape for each character that could hide or reorder a part of it."""
     kept = "\n\t" if multiline else ""
-    return "".join(
-        char if char.isprintable() or char in kept else f"\\u{{{ord(char):x}}}" for char in text
-    )
+    return replace_hidden(text, lambda char: f"\\u{{{ord(char):x}}}", kept=kept)
 
 
 def shortened(text: str, most_chars: int = TEXT_SHOWN_MAX_CHARS) -> str:
@@ -129,8 +128,8 @@ def size(value: int) -> str:
 
 
 def moment(value: datetime | None) -> str:
-    """A time in UTC, to the second."""
-    return "" if value is None else f"{value.astimezone(UTC):%Y-%m-%d %H:%M:%S}"
+    """Return a time to the second, with its zone."""
+    return "" if value is None else f"{value.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def relative(value: datetime | None) -> str:
