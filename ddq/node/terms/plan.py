@@ -235,7 +235,9 @@ def _change(group: Group, choice: Choice) -> Change | None:
         why = "the store has no leader, and the Sentinels name no working node"
         return Change(why, None, choice.down_after_s + ELECTION_S)
     if named and named is not leader and (change := _hand_over(group, leader, named, choice)):
-        return change
+        # While the leader confirms writes, waiting costs nothing.
+        deference_s = _deference_s(group, leader) if group.is_working and not leader.sickness else 0
+        return replace(change, patience_s=max(change.patience_s, deference_s))
     if not (leader.stamp.leader and leader.stamp.enabled):
         return Change("the leader confirms nothing", leader.address, CATCH_UP_S)
     return _join(group, leader) or _take_over(group, leader, choice)
@@ -283,12 +285,20 @@ def _join(group: Group, leader: NodeState) -> Change | None:
         # The master sends one copy at a time, and the sick node could get its copy first.
         return None
     why = f"the term lacks {', '.join(joining)}"
-    # A guard that misses a node may undo another guard's term. So the leader's guard goes first,
-    # and a node gets its time to log in to a leader that this guard cannot reach.
-    is_taken = any((node.promise or 0) > stamp.term for node in group.nodes.values())
-    goes_first = is_complete or (group.own in {None, leader.address} and not is_taken)
-    patience_s = 0.0 if goes_first else HANDSHAKE_S
+    patience_s = _deference_s(group, leader)
     return Change(why, leader.address, patience_s, joining=joining) if joining else None
+
+
+def _deference_s(group: Group, leader: NodeState) -> float:
+    """Return how long this guard leaves a change of the leader's term to the other guards.
+
+    A guard that misses a node may undo another guard's term. So the leader's guard goes first, and
+    a node gets its time to log in to a leader that this guard cannot reach.
+    """
+    is_complete = group.nodes.keys() == group.members.keys()
+    is_taken = any((node.promise or 0) > leader.stamp.term for node in group.nodes.values())
+    goes_first = is_complete or (group.own in {None, leader.address} and not is_taken)
+    return 0.0 if goes_first else HANDSHAKE_S
 
 
 def _take_over(group: Group, leader: NodeState, choice: Choice) -> Change | None:

@@ -83,6 +83,17 @@ def test_beside_an_unseen_node_only_the_leaders_guard_admits_at_once(own, promis
     assert (change.joining, change.patience_s) == (["b:1"], patience_s)
 
 
+@pytest.mark.parametrize(
+    ("own", "served", "patience_s"),
+    [("a", "b", SETTLE_S), ("b", "b", HANDSHAKE_S), ("b", "", SETTLE_S)],
+    ids=["the leader's guard", "another guard", "writes wait"],
+)
+def test_beside_an_unseen_node_a_working_leaders_guard_hands_over_first(own, served, patience_s):
+    seen = group(leader(served), node("b", "a", IN_SYNC), own=own)
+    (change,) = planned(Change, seen, named="b")
+    assert (change.hands_over, change.patience_s) == (True, patience_s)
+
+
 @pytest.mark.parametrize(("own", "changes_count"), [("a", 1), ("b", 0)])
 def test_only_the_leaders_guard_leaves_out_an_unseen_node_that_copies(own, changes_count):
     seen = group(leader(copying="c"), node("b", "a", promise=TERM - 1), own=own)
