@@ -8,7 +8,6 @@ the client library imports without pydantic.
 from __future__ import annotations
 
 import difflib
-import errno
 import functools
 import tomllib
 from collections.abc import Mapping
@@ -233,9 +232,12 @@ def _read_toml(file: Path) -> dict[str, Any]:
     try:
         written = tomllib.loads(read_text(file))
     except OSError as error:
-        problem = f"{file} is not TOML" if error.errno == errno.EILSEQ else f"cannot read {file}"
-        raise ConfigurationError(f"{problem}: {error.strerror}") from None
-    except tomllib.TOMLDecodeError as error:
+        raise ConfigurationError(f"cannot read {file}: {error.strerror}") from None
+    except RecursionError:
+        raise ConfigurationError(
+            f"{file} is nested too deeply; a setting is a value, or one array or table of strings"
+        ) from None
+    except ValueError as error:
         raise ConfigurationError(f"{file} is not TOML: {error}") from None
     found: dict[str, Any] = {}
     for key, value in written.items():

@@ -1,37 +1,53 @@
-"""Text files as editors save them: UTF-8, or UTF-16 and UTF-32 with a byte order mark."""
+"""Reads text files: UTF-8, with or without a byte order mark, and with any line ending.
+
+Errors are OSError. Their ``strerror`` has the cause and the remedy, and never quotes the content.
+"""
 
 from __future__ import annotations
 
 import codecs
 import errno
 import io
+import re
 from pathlib import Path
 
+SECRET_MAX_KIB = 64
+SETTINGS_MAX_KIB = 1024
+PEM_MAX_KIB = 4 * 1024
+ACCESS_MAX_KIB = 16 * 1024
 
-def encoding_of(start: bytes) -> str:
-    """Return the codec for text that starts with these bytes. The codec drops the mark."""
-    # UTF-32 first: its little-endian mark starts with that of UTF-16.
-    if start.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    return "utf-8-sig"
+_NOT_TEXT = re.compile("[\0\udc80-\udcff]")
+_SAVE = "save the file as uncompressed UTF-8 text"
 
 
-def read_text(path: Path) -> str:
-    """Read a text file, and convert its line endings to LF.
+def decoder() -> io.IncrementalNewlineDecoder:
+    """Return a decoder that ends lines with LF, and leaves invalid bytes for ``check_text``."""
+    utf8 = codecs.getincrementaldecoder("utf-8-sig")("surrogateescape")
+    return io.IncrementalNewlineDecoder(utf8, translate=True)
 
-    Raises:
-        OSError: it cannot be read or decoded. The message never quotes the content.
-    """
-    data = path.read_bytes()
-    try:
-        text = io.TextIOWrapper(io.BytesIO(data), encoding_of(data)).read()
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
-        problem = f"line {line} is not valid {error.encoding.upper()}"
-    else:
-        if "\0" not in text:
-            return text
-        problem = "it has NUL bytes, like UTF-16 without a byte order mark"
-    raise OSError(errno.EILSEQ, f"{problem}; save it as UTF-8", str(path))
+
+def check_text(text: str, path: Path, first_line: int = 1, remedy: str = _SAVE) -> None:
+    """Raise OSError if the output of ``decoder`` has an invalid byte or a NUL."""
+    if found := _NOT_TEXT.search(text):
+        line = first_line + text.count("\n", 0, found.start())
+        cause = "has a NUL byte" if found[0] == "\0" else "is not valid UTF-8"
+        raise OSError(errno.EILSEQ, f"line {line} {cause}; {remedy}", str(path))
+
+
+def read_text(path: Path, max_kib: int = SETTINGS_MAX_KIB, remedy: str = _SAVE) -> str:
+    """Return the text of a file; raise OSError if it is unreadable, too large or not text."""
+    with path.open("rb") as file:
+        data = file.read(max_kib * 1024 + 1)
+    if len(data) > max_kib * 1024:
+        problem = f"it is larger than the limit of {max_kib:,} KiB; check that it is the right file"
+        raise OSError(errno.EFBIG, problem, str(path))
+    text = decoder().decode(data, final=True)
+    check_text(text, path, remedy=remedy)
+    return text
+
+
+def read_pem(path: Path) -> str:
+    """Return the text of a file with certificates or a key; see ``read_text``."""
+    remedy = "save the file as PEM in UTF-8 (openssl converts DER and PKCS #12)"
+    # Concatenated files have marks in the middle, and gRPC skips a certificate that follows one.
+    return read_text(path, PEM_MAX_KIB, remedy).replace("\ufeff", "")

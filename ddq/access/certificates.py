@@ -8,7 +8,6 @@ certificate stays until the files fit together.
 
 from __future__ import annotations
 
-import codecs
 import logging
 import ssl
 import threading
@@ -19,6 +18,7 @@ import grpc
 from ddq.access.expiry import expire_time_s
 from ddq.access.files import Signature, signature
 from ddq.config import Settings, StartupError
+from ddq.text import read_pem
 
 log = logging.getLogger(__name__)
 
@@ -96,6 +96,9 @@ class CertificateFiles:
         Raises:
             OSError: they cannot be used.
         """
+        # OpenSSL would read a file of any size, and does not say what is wrong with it.
+        for path in filter(None, (self._cert, self._key, self._client_ca)):
+            read_pem(path)
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         context.minimum_version = TLS_MIN_VERSION
         # Without an answer to the question OpenSSL would ask for a passphrase on the terminal.
@@ -150,16 +153,16 @@ class CertificateFiles:
         """Raises OSError if the files cannot be used, or changed meanwhile."""
         before = self.signature()
         self.ssl_context()
-        cert = _read_pem(self._cert)
+        cert = read_pem(self._cert)
         configuration = grpc.ssl_server_certificate_configuration(
-            [(_read_pem(self._key), cert)],
-            _read_pem(self._client_ca) if self._client_ca else None,
+            [(read_pem(self._key).encode(), cert.encode())],
+            read_pem(self._client_ca).encode() if self._client_ca else None,
         )
         if self.signature() != before:
             raise OSError("a file changed while it was being read")
         self._signature = before
         try:
-            self.expire_time_s = expire_time_s(cert.decode(errors="replace"))
+            self.expire_time_s = expire_time_s(cert)
         except (ValueError, IndexError):
             # OpenSSL reads more forms of PEM. The certificate is good all the same.
             self.expire_time_s = 0.0
@@ -174,16 +177,8 @@ class CertificateFiles:
         return " with ".join(parts)
 
 
-def _read_pem(path: Path) -> bytes:
-    # OpenSSL accepts a byte order mark, and gRPC's BoringSSL does not.
-    return path.read_bytes().replace(codecs.BOM_UTF8, b"")
-
-
 def _reason(error: OSError) -> str:
     if isinstance(error, ssl.SSLError):
-        return (
-            f"{error.reason or error}; is it PEM, and does the key belong to the certificate? "
-            "A file in UTF-16 has to be saved as UTF-8"
-        )
+        return f"{error.reason or error}; is it PEM, and does the key belong to the certificate?"
     where = f" ({error.filename})" if error.filename else ""
     return f"{error.strerror or error}{where}"

@@ -20,8 +20,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from ddq.access.scopes import Scope, ScopeError, Scopes
+from ddq.access.scopes import Scope, Scopes
 from ddq.access.tokens import Sealed
+from ddq.text import ACCESS_MAX_KIB, read_text
 
 VERSION = 1
 CERTIFICATE_NAMES = ("dns", "uri", "email", "ip", "cn", "subject")
@@ -83,9 +84,8 @@ def read_entries(path: Path) -> Sequence[Entry]:
     """
     name = f"access_file {str(path)!r}"
     try:
-        with path.open("rb") as file:
-            mode = os.fstat(file.fileno()).st_mode
-            data = file.read()
+        text = read_text(path, ACCESS_MAX_KIB)
+        mode = path.stat().st_mode
     except FileNotFoundError:
         raise AccessFileError(
             f"{name} does not exist; create it with: ddq token create NAME --scope SCOPE "
@@ -96,7 +96,7 @@ def read_entries(path: Path) -> Sequence[Entry]:
     if mode & stat.S_IWOTH:
         raise AccessFileError(f"{name} can be written by everyone; run chmod o-w {path}")
     try:
-        return _parse(json.loads(data))
+        return _parse(json.loads(text))
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise AccessFileError(f"{name} is malformed: {_why(error)}") from None
 
@@ -144,6 +144,9 @@ def _locked(path: Path) -> Iterator[int]:
 
 def _write(path: Path, entries: Sequence[Entry]) -> None:
     document = {"version": VERSION, "entries": [_document(entry) for entry in entries]}
+    text = json.dumps(document, indent=2) + "\n"
+    if len(text) > ACCESS_MAX_KIB * 1024:
+        raise OSError(f"it would exceed the limit of {ACCESS_MAX_KIB:,} KiB; revoke unused tokens")
     descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as file:
@@ -153,8 +156,7 @@ def _write(path: Path, entries: Sequence[Entry]) -> None:
                 os.fchmod(file.fileno(), stat.S_IMODE(before.st_mode))
                 with contextlib.suppress(PermissionError):
                     os.fchown(file.fileno(), before.st_uid, before.st_gid)
-            json.dump(document, file, indent=2)
-            file.write("\n")
+            file.write(text)
             file.flush()
             os.fsync(file.fileno())
         Path(temporary).replace(path)
@@ -228,8 +230,8 @@ def _entry(given: Any) -> Entry:
 def _why(error: Exception) -> str:
     if isinstance(error, KeyError):
         return f"the field {error} is missing"
-    if isinstance(error, ScopeError | AccessFileError):
-        return str(error)
+    if isinstance(error, RecursionError):
+        return "it is nested too deeply; an entry holds only strings and a list of scopes"
     return str(error) or type(error).__name__
 
 

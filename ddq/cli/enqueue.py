@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 from enum import StrEnum
 from pathlib import Path
+from threading import Event
 from typing import Annotated
 
 import typer
 
+from ddq.cli.batches import Batches
 from ddq.cli.common.access import with_access
 from ddq.cli.common.connect import connected
-from ddq.cli.common.exits import CommandError, ExitCode, UsageError, guarded
+from ddq.cli.common.exits import CommandError, UsageError, guarded
+from ddq.cli.common.interrupt import interruptible
 from ddq.cli.common.options import (
     DEFAULT_TIMEOUT,
     Address,
@@ -32,9 +36,9 @@ from ddq.cli.common.options import (
 from ddq.cli.common.progress import status_line
 from ddq.cli.enqueue_report import Report
 from ddq.cli.sources import Source, from_file, from_folder, from_lines
-from ddq.client import Access, NewTask, OnConflict, RetryPolicy
-from ddq.config import DEFAULT_ADDRESS, LIMITS
-from ddq.errors import DdqError
+from ddq.client import Access, Client, NewTask, OnConflict, RetryPolicy
+from ddq.config import DEFAULT_ADDRESS
+from ddq.errors import DdqError, OutcomeUnknown
 from ddq.task_options import EXPIRE_AFTER, KEY, KEY_LIMIT
 
 _REPLACING = "Replacing a task"
@@ -83,7 +87,7 @@ def enqueue(
         typer.Option(
             "--lines",
             metavar="PATH",
-            help="Enqueue one task per line of this file; - reads stdin. See also "
+            help="Enqueue one task per line of this UTF-8 file; - reads stdin. See also "
             "--skip-blank-lines.",
         ),
     ] = None,
@@ -162,7 +166,8 @@ def enqueue(
     """Enqueue one task, or many tasks from files or stdin.
 
     Tasks are sent in batches, and each succeeds or fails separately. Failures are listed on stderr,
-    and the first one sets the exit status.
+    and the first one sets the exit status. Lines from a pipe are sent as they arrive. Ctrl-C,
+    SIGTERM or SIGHUP sends the complete lines that have arrived; a second signal exits at once.
 
         ddq enqueue mail 'hello' --delay 90s
 
@@ -174,8 +179,9 @@ def enqueue(
         raise UsageError("--skip-blank-lines requires --lines")
     if key_limit is not None and key is None:
         raise UsageError("--key-limit requires --key, which names the tasks that share the limit")
+    stop = Event()
     sources = _sources(
-        payload, file or [], folder or [], lines or [], skip_blank_lines=skip_blank_lines
+        payload, file or [], folder or [], lines or [], stop, skip_blank_lines=skip_blank_lines
     )
     single = payload is not None or (len(file or []) == 1 and not folder and not lines)
     if delay is not None and at is not None:
@@ -196,39 +202,49 @@ def enqueue(
     )
     report = Report(topic, as_json=as_json, single=single)
 
-    async def send(show: Callable[[str], None]) -> None:
-        async with connected(address, timeout, access) as client:
-            for batch in _batches(sources, report):
-                tasks = [
-                    replace(
-                        template,
-                        payload=source.payload or b"",
-                        id=f"{id_prefix}{source.name}" if id_prefix is not None else task_id,
-                    )
-                    for source in batch
-                ]
-                try:
-                    results = await client.enqueue_batch(topic, tasks)
-                except DdqError:
-                    report.cut_short()
-                    raise
-                for source, task, result in zip(batch, tasks, results, strict=True):
-                    report.done(source, task, result)
+    async def send(client: Client, batch: list[Source]) -> None:
+        fitting = [source for source in batch if source.payload is not None]
+        tasks = [
+            replace(
+                template,
+                payload=source.payload or b"",
+                id=f"{id_prefix}{source.name}" if id_prefix is not None else task_id,
+            )
+            for source in fitting
+        ]
+        try:
+            results = await client.enqueue_batch(topic, tasks) if tasks else []
+            for source, task, result in zip(fitting, tasks, results, strict=True):
+                report.done(source, task, result)
+        except (OutcomeUnknown, asyncio.CancelledError):
+            report.unconfirmed(batch)
+            raise
+        report.batch_done(batch)
+
+    async def send_all(client: Client) -> None:
+        batches = Batches(sources, stop)
+        # JSON lines on the terminal show the progress themselves, and would overwrite the line.
+        with status_line(enabled=not (single or (as_json and sys.stdout.isatty()))) as show:
+            while batch := await batches.take():
+                await send(client, batch)
                 show(report.progress())
 
     async def run() -> None:
-        # JSON lines on the terminal show the progress themselves, and would overwrite the line.
-        with status_line(enabled=not (single or (as_json and sys.stdout.isatty()))) as show:
+        async with connected(address, timeout, access) as client:
             try:
-                await send(show)
-            except CommandError:
-                # A file is unreadable, and the batches before it may have been sent.
-                if report.confirmed_count:
-                    report.cut_short()
+                await send_all(client)
+            except (CommandError, DdqError):
+                report.cut_short()
                 raise
-        report.finish()
+            except asyncio.CancelledError:
+                report.interrupted()
+                raise
+        if stop.is_set():
+            report.interrupted()
+        else:
+            report.finish()
 
-    guarded(run())
+    guarded(interruptible(run(), finish=None if payload is not None else stop.set))
 
 
 def _sources(
@@ -236,6 +252,7 @@ def _sources(
     files: list[Path],
     folders: list[Path],
     lines: list[Path],
+    stop: Event,
     *,
     skip_blank_lines: bool,
 ) -> Iterator[Source]:
@@ -251,11 +268,11 @@ def _sources(
 
     def each() -> Iterator[Source]:
         for path in files:
-            yield from_file(path)
+            yield from_file(path, stop)
         for folder in folders:
-            yield from from_folder(folder)
+            yield from from_folder(folder, stop)
         for path in lines:
-            yield from from_lines(path, skip_blank=skip_blank_lines)
+            yield from from_lines(path, stop, skip_blank=skip_blank_lines)
 
     return each()
 
@@ -270,25 +287,3 @@ def _headers(given: list[str]) -> dict[str, str]:
             raise UsageError(f"--header {key} is given twice")
         headers[key] = value
     return headers
-
-
-def _batches(sources: Iterator[Source], report: Report) -> Iterator[list[Source]]:
-    """As much at once as one request takes, so that any number of files needs little memory."""
-    batch: list[Source] = []
-    size_bytes = 0
-    for source in sources:
-        if source.payload is None:
-            limit = LIMITS.payload_max_bytes
-            report.failed(source.name, f"the payload is larger than {limit} bytes", ExitCode.USAGE)
-            continue
-        full = (
-            len(batch) == LIMITS.batch_max_items
-            or size_bytes + len(source.payload) > LIMITS.batch_max_bytes
-        )
-        if batch and full:
-            yield batch
-            batch, size_bytes = [], 0
-        batch.append(source)
-        size_bytes += len(source.payload)
-    if batch:
-        yield batch

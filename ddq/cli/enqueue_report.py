@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+
 import typer
 
 from ddq.cli.common.exits import ExitCode, complain, exit_code
 from ddq.cli.common.output import emit, plain, say, tasks_text, when
 from ddq.cli.sources import Source
 from ddq.client import Enqueued, ItemResult, NewTask, TaskState
+from ddq.config import LIMITS
 from ddq.errors import DdqError, OptionIgnored, TaskIdConflict
 
 _PENDING = {TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED}
@@ -29,11 +32,7 @@ class Report:
         self._existed = 0
         self._has_ended_ids = False
         self._first_failure: ExitCode | None = None
-
-    @property
-    def confirmed_count(self) -> int:
-        """The number of tasks that were created or already existed."""
-        return self._created + self._existed
+        self._last_name: str | None = None
 
     def done(self, source: Source, task: NewTask, result: ItemResult[Enqueued]) -> None:
         """Report the server's answer for one payload."""
@@ -75,20 +74,50 @@ class Report:
         if self._first_failure is None:
             self._first_failure = code
 
+    def batch_done(self, batch: list[Source]) -> None:
+        """Report the payloads that were too large to send, and show the output of a batch."""
+        for source in batch:
+            if source.payload is None:
+                problem = f"the payload is larger than {LIMITS.payload_max_bytes} bytes"
+                self.failed(source.name, problem, ExitCode.USAGE)
+        self._last_name = batch[-1].name
+        sys.stdout.flush()
+
+    def unconfirmed(self, batch: list[Source]) -> None:
+        """Report a batch whose results are not all known."""
+        self._last_name = batch[-1].name
+        if not self._single:
+            complain(f"{batch[0].name} to {self._last_name} may or may not have been enqueued")
+
     def progress(self) -> str:
         """Return the text of the status line."""
-        return f"enqueueing to {self._topic}: {self.confirmed_count:,} confirmed"
+        return f"enqueueing to {self._topic}: {self._created + self._existed:,} confirmed"
 
     def cut_short(self) -> None:
         """Say how far the command came before an error."""
-        if not self._single:
+        if self._last_name and not self._single:
             complain(
                 f"stopped after enqueueing {tasks_text(self._created)}{self._existed_text()}, "
-                "because of this error:"
+                f"and left out the input after {self._last_name}, because of this error:"
             )
+
+    def interrupted(self) -> None:
+        """Print the totals, and say how far the command came before a signal."""
+        self._print_totals()
+        if self._last_name is None:
+            complain("interrupted; nothing was enqueued")
+        elif not self._single:
+            complain(f"interrupted; any input after {self._last_name} was not enqueued")
+        elif not (self._created or self._existed or self._first_failure):
+            complain("interrupted; the task may or may not have been enqueued")
 
     def finish(self) -> None:
         """Print the totals, and exit with the status of the first failure."""
+        self._print_totals()
+        if self._first_failure is not None:
+            raise typer.Exit(self._first_failure)
+
+    def _print_totals(self) -> None:
         if not self._json and not self._single:
             say(f"enqueued {tasks_text(self._created)} in {self._topic}{self._existed_text()}")
             if self._successors:
@@ -103,8 +132,6 @@ class Report:
                 f"{tasks_text(self._expired)} will be dead without running, because --at plus "
                 "--expire-after is in the past"
             )
-        if self._first_failure is not None:
-            raise typer.Exit(self._first_failure)
 
     def _existed_text(self) -> str:
         return f"; {tasks_text(self._existed)} already existed" if self._existed else ""

@@ -1,24 +1,37 @@
-"""Where `ddq enqueue` takes payloads from: the command line, files, folders, lines, stdin."""
+"""Where `ddq enqueue` takes payloads from: the command line, files, folders, lines, stdin.
+
+Each reader takes an event that a signal sets. It then reads once more, and raises Stopped.
+"""
 
 from __future__ import annotations
 
-import codecs
-import re
+import contextlib
+import errno
+import os
+import stat
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
+from io import FileIO
 from itertools import chain
 from pathlib import Path
-from typing import BinaryIO
+from threading import Event
 
-from ddq.cli.common.exits import CommandError, ExitCode
+from ddq.cli.common.exits import UsageError
 from ddq.config import LIMITS
-from ddq.text import encoding_of
+from ddq.text import check_text, decoder
 
 STDIN = Path("-")
-# A byte order mark before the largest payload, the end of its line behind it, and one more.
-_LINE_MAX_BYTES = len(codecs.BOM_UTF8) + LIMITS.payload_max_bytes + len(b"\r\n") + 1
-_UNMARKED_UTF16 = re.compile(rb"\0?(?:(?:[^\0]\0){4}|(?:[^\0]\0)+\n)")
+_LINE_MAX_MIB = 16
+"""A longer line ends the input, because it may be endless. A shorter one can fail separately."""
+_PIECE_BYTES = 64 * 1024
+"""The capacity of a pipe, so that the last read empties it."""
+_SIGNAL_LAG_S = 0.1
+"""Ctrl-C also stops a pipe's writer, and the end of the pipe can arrive before the signal."""
+
+
+class Stopped(Exception):  # noqa: N818 - not an error
+    """A signal has ended the input. An incomplete line or file is not a payload."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,90 +46,92 @@ class Source:
     payload: bytes | None
 
 
-def from_file(path: Path, name: str | None = None) -> Source:
-    """The whole of a file, or of stdin for ``-``."""
-    if path == STDIN:
-        return _bounded("-", sys.stdin.buffer)
-    try:
-        with path.open("rb") as file:
-            return _bounded(name or str(path), file)
-    except OSError as error:
-        raise CommandError(f"cannot read {path}: {error.strerror}", ExitCode.USAGE) from None
+def from_file(path: Path, stop: Event, name: str | None = None) -> Source:
+    """Return the bytes of a file, or of stdin for ``-``."""
+    payload = b""
+    with _opened(path) as file:
+        for piece in _pieces(file, stop):
+            payload += piece
+            if len(payload) > LIMITS.payload_max_bytes:
+                break
+    return _source(name or str(path), payload)
 
 
-def from_folder(folder: Path) -> Iterator[Source]:
-    """Each file below a folder, in the order of their paths."""
+def from_folder(folder: Path, stop: Event) -> Iterator[Source]:
+    """Yield each file below a folder, in the order of their paths."""
     if not folder.is_dir():
-        raise CommandError(f"{folder} is not a folder", ExitCode.USAGE)
+        raise UsageError(f"{folder} is not a folder")
     for path in sorted(path for path in folder.rglob("*") if path.is_file()):
-        yield from_file(path, path.relative_to(folder).as_posix())
+        yield from_file(path, stop, path.relative_to(folder).as_posix())
 
 
-def from_lines(path: Path, *, skip_blank: bool = False) -> Iterator[Source]:
-    """Each line of a file, or of stdin for ``-``, without its end.
+def from_lines(path: Path, stop: Event, *, skip_blank: bool = False) -> Iterator[Source]:
+    """Yield each line of a text file, or of stdin for ``-``, without its end.
 
     Args:
         skip_blank: leave out lines that hold nothing but white space.
     """
-    if path == STDIN:
-        yield from _lines("-", sys.stdin.buffer, skip_blank=skip_blank)
-        return
-    try:
-        with path.open("rb") as file:
-            yield from _lines(str(path), file, skip_blank=skip_blank)
-    except OSError as error:
-        raise CommandError(f"cannot read {path}: {error.strerror}", ExitCode.USAGE) from None
+    with _opened(path) as file:
+        if _is_regular(file):
+            # Check all lines first, so that the corrected file can be enqueued without duplicates.
+            start = file.tell()
+            for _ in _lines(path, _pieces(file, stop)):
+                pass
+            file.seek(start)
+        for number, line in enumerate(_lines(path, _pieces(file, stop)), 1):
+            payload = line.encode()
+            if payload.strip() or not skip_blank:
+                yield _source(f"{path}:{number}", payload)
 
 
-def _bounded(name: str, file: BinaryIO) -> Source:
-    """Reads no more than it takes to see that it is too much."""
-    payload = file.read(LIMITS.payload_max_bytes + 1)
+def _source(name: str, payload: bytes) -> Source:
     return Source(name, payload if len(payload) <= LIMITS.payload_max_bytes else None)
 
 
-def _lines(name: str, file: BinaryIO, *, skip_blank: bool) -> Iterator[Source]:
-    number = 0
+@contextlib.contextmanager
+def _opened(path: Path) -> Iterator[FileIO]:
+    if path == STDIN and sys.stdin is None:
+        raise UsageError("cannot read stdin: it is closed")
     try:
-        for number, line in enumerate(_split(_pieces(name, file)), 1):
-            payload = line.removesuffix(b"\r")
-            if len(payload) > LIMITS.payload_max_bytes:
-                yield Source(f"{name}:{number}", None)
-            elif payload.strip() or not skip_blank:
-                yield Source(f"{name}:{number}", payload)
-    except UnicodeDecodeError as error:
-        raise CommandError(
-            f"{name} is not valid {error.encoding.upper()} after line {number}; save it as UTF-8",
-            ExitCode.USAGE,
-        ) from None
+        # Unbuffered: Python cannot exit while a thread waits in sys.stdin.buffer.
+        target = sys.stdin.fileno() if path == STDIN else path
+        with open(target, "rb", buffering=0, closefd=path != STDIN) as file:
+            yield file
+    except OSError as error:
+        name = "stdin" if path == STDIN else path
+        raise UsageError(f"cannot read {name}: {error.strerror or error}") from None
 
 
-def _pieces(name: str, file: BinaryIO) -> Iterator[bytes]:
-    """Read a file in pieces of limited size, converting UTF-16 and UTF-32 to UTF-8."""
-    pieces = iter(lambda: file.readline(_LINE_MAX_BYTES), b"")
-    first = next(pieces, b"")
-    if (encoding := encoding_of(first)) != "utf-8-sig":
-        return map(str.encode, codecs.iterdecode(chain([first], pieces), encoding))
-    if _UNMARKED_UTF16.match(first):
-        raise CommandError(
-            f"{name} looks like UTF-16 without a byte order mark; save it as UTF-8, or use --file "
-            "for a binary payload",
-            ExitCode.USAGE,
-        )
-    return chain([first.removeprefix(codecs.BOM_UTF8)], pieces)
+def _is_regular(file: FileIO) -> bool:
+    return stat.S_ISREG(os.fstat(file.fileno()).st_mode)
 
 
-def _split(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield each line; of one that is too large, only enough to show that."""
-    start = b""
-    for piece in pieces:
-        start += piece
-        if b"\n" in piece or len(start) >= _LINE_MAX_BYTES:
-            break
-    # Spreadsheets on macOS end lines with CR alone. In a file with LF, a CR within a line is data.
-    end = b"\r" if b"\n" not in start and b"\r" in start[:-1] else b"\n"
-    rest = b""
-    for piece in chain([start], pieces):
-        *lines, rest = (rest[:_LINE_MAX_BYTES] + piece).split(end)
-        yield from lines
-    if rest:
-        yield rest
+def _pieces(file: FileIO, stop: Event) -> Iterator[bytes]:
+    """Yield the bytes of a file as they arrive."""
+    is_last = stop.is_set()
+    while piece := file.read(_PIECE_BYTES):
+        yield piece
+        if is_last:
+            raise Stopped
+        is_last = stop.is_set()
+    if piece is None:
+        raise OSError(errno.EAGAIN, "it is in non-blocking mode; pipe it through cat")
+    if stop.wait(0 if _is_regular(file) else _SIGNAL_LAG_S):
+        raise Stopped
+
+
+def _lines(path: Path, pieces: Iterator[bytes]) -> Iterator[str]:
+    decode = decoder().decode
+    number, line = 1, ""
+    for piece in chain(pieces, [b""]):
+        for index, part in enumerate(decode(piece, final=not piece).split("\n")):
+            if index:
+                yield line
+                number, line = number + 1, ""
+            check_text(part, path, number)
+            line += part
+        if len(line) > _LINE_MAX_MIB * 2**20:
+            problem = f"line {number} is longer than {_LINE_MAX_MIB} MiB; give one task per line"
+            raise OSError(errno.EFBIG, problem)
+    if line:
+        yield line

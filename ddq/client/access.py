@@ -20,7 +20,7 @@ import grpc
 
 from ddq.client.proxy import is_loopback
 from ddq.paths import expand_path
-from ddq.text import encoding_of
+from ddq.text import SECRET_MAX_KIB, read_pem, read_text
 
 Metadata: TypeAlias = tuple[tuple[str, str], ...]
 """As gRPC takes it."""
@@ -198,9 +198,8 @@ class TokenFile:
 
     def _load(self) -> None:
         self._checked_s: float = time.monotonic()
-        self._sent: Metadata = _bearer(
-            _read("token_file", self._path), f"token_file {str(self._path)!r}"
-        )
+        text = _read("token_file", self._path, lambda path: read_text(path, SECRET_MAX_KIB))
+        self._sent: Metadata = _bearer(text, f"token_file {str(self._path)!r}")
 
 
 def _bearer(text: str, name: str) -> Metadata:
@@ -215,23 +214,18 @@ def _nothing() -> None:
     return None
 
 
-def _read(name: str, path: str) -> str:
-    """Read ASCII text as editors and shells save it: with byte order marks, CRLF or in UTF-16."""
+def _read(name: str, path: str, read: Callable[[Path], str]) -> str:
     try:
-        data = Path(expand_path(str(path))).read_bytes()
+        return read(Path(expand_path(str(path))))
     except OSError as error:
         why = error.strerror or error
         raise AccessError(f"{name} {str(path)!r} cannot be read: {why}") from None
-    # Comments around PEM blocks may have any encoding.
-    text = data.decode(encoding_of(data), errors="replace")
-    # Concatenated files have marks in the middle too.
-    return text.replace("\ufeff", "").replace("\r\n", "\n")
 
 
 def _pem(name: str, path: str | None, label: str) -> bytes | None:
     if not path:
         return None
-    text, where = _read(name, path), f"{name} {str(path)!r}"
+    text, where = _read(name, path, read_pem), f"{name} {str(path)!r}"
     if not re.search(f"-----END [A-Z0-9 ]*{label}-----", text):
         raise AccessError(
             f"{where} has no {label.lower()} in PEM format; give a text file with "

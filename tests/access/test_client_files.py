@@ -20,14 +20,13 @@ def files(folder, pair, **more):
     return Access(tls_ca=str(ca), tls_cert=str(cert), tls_key=str(key), **more)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-async def test_byte_order_marks_and_crlf(store_server, tmp_path, encoding):
+async def test_byte_order_marks_and_crlf(store_server, tmp_path):
     entries = AccessFile(tmp_path)
     (tmp_path / "token").write_text(entries.token("*:all") + "\n")
     access = files(tmp_path, authority().issue("a.test"), token_file=str(tmp_path / "token"))
     for name in ("token", "ca.pem", "client.pem", "client.key"):
         path = tmp_path / name
-        path.write_text("\ufeff" + path.read_text(), encoding=encoding, newline="\r\n")
+        path.write_text("\ufeff" + path.read_text(), encoding="utf-8", newline="\r\n")
     settings = entries.settings(server_settings(tmp_path, mutual=True))
     async with (
         serving(store_server, settings) as server,

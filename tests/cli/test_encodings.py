@@ -1,65 +1,81 @@
 """Files as editors and shells save them are read correctly, or rejected with the cause."""
 
+import gzip
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
-from ddq.access.entries import read_entries
-from ddq.cli.common.exits import CommandError
+from ddq.access.entries import AccessFileError, read_entries
 from ddq.client import Access, Client, SyncClient
-from ddq.config import ConfigurationError
 from ddq.config_loader import load, load_file
 from tests.access.test_tls import server_settings
-from tests.cli.test_sources import read
 from tests.support.access import AccessFile
 from tests.support.certificates import authority
 from tests.support.server import serving
 
 MARK = "\ufeff"
-encodings = pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
 
 
-@encodings
-@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_lines_become_utf8_payloads(encoding, end):
-    # In UTF-16 the first two characters contain the bytes of LF and CR.
-    lines = ["\u4e0a\u4e0d", "", " ä  😀", "a\u2028b"]
-    for last in ("", end):
-        found = read((MARK + end.join(lines) + last).encode(encoding))
-        assert [payload.decode() for _, payload in found] == lines
-
-
-def test_other_bytes_of_a_line_are_kept():
-    assert read(b"a\rb\xe4\0\nc") == [("f:1", b"a\rb\xe4\0"), ("f:2", b"c")]
-
-
-@pytest.mark.parametrize(
-    "data", ["1\n".encode("utf-16-le"), "hello".encode("utf-16-be"), "a\nb".encode("utf-16")[:-1]]
-)
-def test_unmarked_or_truncated_utf16_lines_are_rejected(data):
-    with pytest.raises(CommandError, match=r"UTF-16.*save it as UTF-8"):
-        read(data)
-
-
-@encodings
-def test_configuration_and_access_file_may_have_a_mark(tmp_path, encoding):
+def test_configuration_and_access_file_may_have_a_mark(tmp_path):
     path = tmp_path / "ddq.toml"
-    path.write_text(f"{MARK}drain_ms = 1234\r\n", encoding)
+    path.write_text(f"{MARK}drain_ms = 1234\r\n", "utf-8")
     assert load(file=path).settings.drain_ms == load_file(path)["drain_ms"] == 1234
     access = AccessFile(tmp_path)
     access.token("*:all", name="shop")
-    access.path.write_text(MARK + access.path.read_text(), encoding)
+    access.path.write_text(MARK + access.path.read_text(), "utf-8")
     assert [entry.name for entry in read_entries(access.path)] == ["shop"]
 
 
 @pytest.mark.parametrize(
-    ("data", "cause"), [(b"\n# \xe4", "line 2 is not valid UTF-8"), (b"#\0\n\0", "UTF-16")]
+    "command",
+    [
+        "stats --address 127.0.0.1:1 --token-file {}",
+        "stats --address 127.0.0.1:1 --tls-ca {}",
+        "config show --config {}",
+        "token list --access-file {}",
+        "serve --store rediss://127.0.0.1:1?ca_file={}",
+        "serve --store redis://127.0.0.1:1 --listen 127.0.0.1:0 --tls-server-cert {}",
+    ],
 )
-def test_an_undecodable_configuration_names_the_cause(tmp_path, data, cause):
-    (tmp_path / "ddq.toml").write_bytes(data)
-    with pytest.raises(ConfigurationError, match=cause):
-        load(file=tmp_path / "ddq.toml")
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (b"\r\n# \xe4", "line 2 is not valid UTF-8; save the file as"),
+        ("a".encode("utf-16"), "line 1 is not valid UTF-8; save the file as"),
+        ("a".encode("utf-16-le"), "line 1 has a NUL byte; save the file as"),
+        (gzip.compress(b"a", mtime=0), "line 1 is not valid UTF-8; save the file as"),
+        (None, "larger than the limit of"),
+    ],
+    ids=["latin-1", "utf-16", "unmarked", "gzip", "endless"],
+)
+def test_other_files_are_rejected_with_name_and_cause(cli, tmp_path, command, data, cause):
+    path = tmp_path / "wrong"
+    if data is None:
+        path.symlink_to("/dev/zero")
+    else:
+        path.write_bytes(data)
+    ran = cli(*command.format(path).split())
+    assert ran.status
+    assert str(path) in ran.err
+    assert cause in ran.err
+
+
+@pytest.mark.parametrize(
+    ("command", "start"), [("config show --config", "store = "), ("token list --access-file", "")]
+)
+def test_deep_nesting_is_rejected(cli, tmp_path, command, start):
+    (path := tmp_path / "deep").write_text(start + "[" * 500_000 + "]" * 500_000)
+    assert "is nested too deeply" in cli(*command.split(), str(path)).err
+
+
+def test_an_access_file_does_not_grow_past_its_limit(tmp_path, monkeypatch):
+    access = AccessFile(tmp_path)
+    access.token("*:all", name="shop")
+    monkeypatch.setattr("ddq.access.entries.ACCESS_MAX_KIB", 1)
+    with pytest.raises(AccessFileError, match="exceed the limit"):
+        access.token("*:all", name="x" * 1024)
+    assert [entry.name for entry in read_entries(access.path)] == ["shop"]
 
 
 async def test_certificates_of_a_server_may_have_a_mark(store_server, tmp_path):

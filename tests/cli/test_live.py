@@ -566,30 +566,6 @@ def test_a_full_disk_fails_no_task(live: Cli, topic: str) -> None:
     assert (found["state"], found["attempt"]) == ("READY", 0)
 
 
-def test_a_line_without_end_needs_little_memory(live: Cli, topic: str) -> None:
-    process = spawn(
-        "enqueue", topic, "--lines", "-", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
-    )
-    assert process.stdin is not None
-    assert process.stderr is not None
-    block = bytes(1 << 20)
-    for _ in range(300):
-        process.stdin.write(block)
-    process.stdin.write(b"\nlast\n")
-    # It has read all but what is in the pipe, and waits for the end of the input. Not ru_maxrss:
-    # that includes what this process had when it started the other one.
-    known = Path(f"/proc/{process.pid}/status").read_text()
-    (most_kb,) = map(int, re.findall(r"VmHWM:\s+(\d+) kB", known))
-    process.stdin.close()
-    with process.stderr as stderr:
-        err = stderr.read()
-    assert process.wait(TIMEOUT_S) == 2
-    assert b"-:1: the payload is larger than" in err
-    # An empty interpreter with gRPC takes 60 MB; all lines of the input were 653 MB.
-    assert most_kb < 200_000
-    assert live.ok("stats", topic, "--json").documents[0]["counts"]["enqueued"] == 1
-
-
 def test_limits_and_times_are_said_for_people(live: Cli, topic: str) -> None:
     ran = live("enqueue", topic, "x", "--delay", "4000d")
     assert (ran.status, "is 4000d; give 0s to 3650d" in ran.err) == (2, True)

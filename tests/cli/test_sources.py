@@ -1,87 +1,105 @@
-"""Payloads from lines: bounded while they are read, and byte for byte."""
+"""Payloads from lines are UTF-8 text of a limited size."""
 
-from __future__ import annotations
-
-import io
+import gzip
+import os
+from itertools import repeat
 from pathlib import Path
-from typing import Any
+from threading import Event
 
 import pytest
 
-from ddq.cli.sources import Source, _lines, from_lines
+from ddq.cli.common.exits import UsageError
+from ddq.cli.sources import Stopped, _lines, from_file, from_lines
 from ddq.config import LIMITS
 
 MAX_BYTES = LIMITS.payload_max_bytes
+MARK = b"\xef\xbb\xbf"
 
 
-class Watched(io.BytesIO):
-    """Refuses to read without a bound, and remembers the largest piece."""
+@pytest.fixture
+def read(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
 
-    def __init__(self, content: bytes) -> None:
-        super().__init__(content)
-        self.largest_bytes = 0
+    def read(content, **options):
+        Path("f").write_bytes(content)
+        return [(each.name, each.payload) for each in from_lines(Path("f"), Event(), **options)]
 
-    def readline(self, size: int | None = -1, /) -> bytes:
-        assert size is not None
-        assert 0 < size <= MAX_BYTES + 6
-        piece = super().readline(size)
-        self.largest_bytes = max(self.largest_bytes, len(piece))
-        return piece
-
-    def __next__(self) -> bytes:
-        raise AssertionError("a line without a bound")
-
-    def read(self, *_: Any) -> bytes:
-        raise AssertionError("all of it")
+    return read
 
 
-def read(content: bytes, *, skip_blank: bool = False) -> list[tuple[str, bytes | None]]:
-    sources = _lines("f", Watched(content), skip_blank=skip_blank)
-    return [(source.name, source.payload) for source in sources]
+@pytest.fixture
+def pipe():
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb"), os.fdopen(writing, "wb", buffering=0) as writer:
+        yield Path(f"/dev/fd/{reading}"), writer
 
 
-def test_a_line_that_is_too_large_is_named_and_the_next_one_read() -> None:
-    largest = b"x" * MAX_BYTES
-    content = b"\0" * (3 * MAX_BYTES) + b"\nshort\r\n" + largest + b"\r\n" + largest + b"y\nend"
-    assert read(content) == [
-        ("f:1", None),
-        ("f:2", b"short"),
-        ("f:3", largest),
-        ("f:4", None),
-        ("f:5", b"end"),
-    ]
-
-
-@pytest.mark.parametrize("more_bytes", range(8))
-@pytest.mark.parametrize("end", [b"", b"\n", b"\r\n"])
-@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"])
-def test_lines_around_the_bound(more_bytes: int, end: bytes, mark: bytes) -> None:
-    """Where a piece could end between the end of a line and the next one."""
-    line = b"x" * (MAX_BYTES - 2 + more_bytes)
-    found = read(mark + line + end)
-    assert found == [("f:1", line if len(line) <= MAX_BYTES else None)]
-    if end:
-        assert read(mark + line + end + b"next") == [*found, ("f:2", b"next")]
-
-
-def test_a_byte_order_mark_is_dropped_before_the_first_line_only() -> None:
-    mark = b"\xef\xbb\xbf"
-    assert read(mark + b"a\n" + mark + b"b") == [("f:1", b"a"), ("f:2", mark + b"b")]
+@pytest.mark.parametrize("mark", [b"", MARK])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_lines_may_have_a_mark_and_any_ending(read, mark, end):
+    lines = ["\u4e0a\u4e0d", "", " ä  😀", "\ufeffa\u2028b"]
+    for last in ("", end):
+        data = mark + (end.join(lines) + last).encode()
+        assert [payload.decode() for _, payload in read(data)] == lines
+        assert list(_lines(Path("f"), (bytes([each]) for each in data))) == lines
     assert read(mark) == []
-    assert read(b"") == []
 
 
-def test_blank_lines_are_tasks_unless_they_are_to_be_skipped() -> None:
+def test_a_line_that_is_too_large_is_named_and_the_next_one_read(read):
+    largest = b"x" * MAX_BYTES
+    content = MARK + largest + b"\r\n" + largest + b"y\n" + largest * 3 + b"\nend"
+    assert read(content) == [("f:1", largest), ("f:2", None), ("f:3", None), ("f:4", b"end")]
+
+
+def test_endless_input_is_rejected():
+    with pytest.raises(OSError, match="line 1 is longer than 16 MiB"):
+        next(_lines(Path("f"), repeat(b"x" * MAX_BYTES)))
+    with pytest.raises(UsageError, match="/dev/zero: line 1 has a NUL byte"):
+        next(from_lines(Path("/dev/zero"), Event()))
+    assert from_file(Path("/dev/zero"), Event()).payload is None
+
+
+def test_blank_lines_are_tasks_unless_they_are_to_be_skipped(read):
     content = b"a\n\n \t\r\nb\n"
     assert [payload for _, payload in read(content)] == [b"a", b"", b" \t", b"b"]
     # Names stay: the same command once more adds nothing twice.
     assert read(content, skip_blank=True) == [("f:1", b"a"), ("f:4", b"b")]
 
 
-def test_a_file_is_read_like_stdin(tmp_path: Path) -> None:
-    path = tmp_path / "lines"
-    path.write_bytes(b"a\n\nb")
-    assert list(from_lines(path, skip_blank=True)) == [
-        Source(f"{path}:1", b"a"),
-        Source(f"{path}:3", b"b"),
-    ]
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (b"ok\n" * 30_000 + b"\xe4\n", "line 30001 is not valid UTF-8"),
+        (b"ok\n\xc3", "line 2 is not valid UTF-8"),
+        ("a\nb".encode("utf-16"), "line 1 is not valid UTF-8"),
+        ("a\nb".encode("utf-16-le"), "line 1 has a NUL byte"),
+        (gzip.compress(b"a\nb", mtime=0), "line 1 is not valid UTF-8"),
+    ],
+    ids=["latin-1", "truncated", "utf-16", "unmarked", "gzip"],
+)
+def test_a_file_that_is_not_text_gives_no_line_but_is_a_valid_payload(tmp_path, data, cause):
+    (path := tmp_path / "list").write_bytes(data)
+    with pytest.raises(UsageError, match=f"list: {cause}; save the file as"):
+        next(from_lines(path, Event()))
+    assert from_file(path, Event()).payload == data
+
+
+def test_a_pipe_is_read_up_to_its_first_invalid_line(pipe):
+    path, writer = pipe
+    writer.write(b"a\n\xe4\nb\n")
+    sources = from_lines(path, Event())
+    assert next(sources).payload == b"a"
+    with pytest.raises(UsageError, match="line 2 is not valid"):
+        next(sources)
+
+
+def test_a_signal_keeps_the_complete_lines_in_a_pipe(pipe):
+    (path, writer), stop = pipe, Event()
+    writer.write(b"a\n")
+    sources = from_lines(path, stop)
+    assert next(sources).payload == b"a"
+    writer.write(b"b\nhal")
+    stop.set()
+    assert next(sources).payload == b"b"
+    with pytest.raises(Stopped):
+        next(sources)

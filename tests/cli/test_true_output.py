@@ -117,8 +117,8 @@ def test_a_batch_that_is_cut_short_counts_only_new_tasks(live, topic, tmp_path):
     (tmp_path / "lines").write_text("x\n" * 1_001)
     files = ("--lines", str(tmp_path / "lines"), "--lines", str(tmp_path / "missing"))
     command = ("enqueue", topic, *files, "--id-prefix", "p", "--delay", "1h")
-    assert "stopped after enqueueing 1000 tasks, " in live(*command).err
-    assert "stopped after enqueueing 0 tasks; 1000 tasks already existed" in live(*command).err
+    assert "stopped after enqueueing 1001 tasks, " in live(*command).err
+    assert "stopped after enqueueing 0 tasks; 1001 tasks already existed" in live(*command).err
 
 
 def test_a_task_that_has_already_expired_is_reported(live, topic):

@@ -147,7 +147,7 @@ def test_a_file_that_cannot_be_read_is_refused(file: Path) -> None:
     file.write_text("drain_ms 5")
     assert _refusal({}, file).startswith(f"{file} is not TOML: Expected '=' ")
     file.write_bytes(b"\xff")
-    assert _refusal({}, file).startswith(f"{file} is not TOML: ")
+    assert _refusal({}, file).startswith(f"cannot read {file}: line 1 is not valid UTF-8")
 
 
 def test_a_request_must_not_outlive_the_memory_of_it() -> None:

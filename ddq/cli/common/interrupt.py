@@ -7,22 +7,27 @@ import contextlib
 import signal
 import sys
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 
 import typer
+
+from ddq.stop_signals import StopSignals
 
 _SIGNAL_STATUS = 128
 _BLOCKED_S = 0.5
 """A task that reaches no ``await`` for so long after a signal is interrupted where it is."""
 
 
-async def interruptible(work: Awaitable[None]) -> None:
+async def interruptible(work: Awaitable[None], finish: Callable[[], None] | None = None) -> None:
     """Await ``work``; at Ctrl-C, SIGTERM or SIGHUP cancel it, and exit with 128 plus the signal.
 
     Unlike a handler of the event loop, this also interrupts a task that is blocked on a pipe.
+
+    Args:
+        finish: asks ``work`` to finish at the first signal, so that only the second cancels it.
     """
     with contextlib.ExitStack() as stack:
-        stop = _Stop(stack)
+        stop = _Stop(stack, finish)
         if threading.current_thread() is threading.main_thread():
             for name in ("SIGINT", "SIGTERM", "SIGHUP"):
                 number = getattr(signal, name, None)
@@ -52,10 +57,12 @@ class _Stop:
         is_pending: whether a signal has arrived that has not cancelled the task yet.
     """
 
-    def __init__(self, stack: contextlib.ExitStack) -> None:
+    def __init__(self, stack: contextlib.ExitStack, finish: Callable[[], None] | None) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._task = task
+        self._finish = finish
+        self._distinct = StopSignals()
         self.signals: list[int] = []
         self.is_pending = False
         self._alarm = stack.enter_context(contextlib.ExitStack())
@@ -63,6 +70,11 @@ class _Stop:
 
     def request(self, number: int, _frame: object) -> None:
         self.signals.append(number)
+        self._distinct.add(number)
+        if self._finish and self._distinct.count == 1:
+            if len(self.signals) == 1:
+                self._finish()
+            return
         if self.is_pending:
             return
         self.is_pending = True

@@ -26,7 +26,7 @@ from ddq.paths import data_folder, expand_path
 from ddq.store.topology.node import FORM, AddressMap, Node, parse_address_map, parse_node
 from ddq.store.topology.tls import AliasedSSLConnection
 from ddq.store.topology.tls_contexts import share_context
-from ddq.text import read_text
+from ddq.text import SECRET_MAX_KIB, read_pem, read_text
 
 FORMS = (
     "embedded:FOLDER, redis://HOST:PORT/DB, unix:///SOCKET, "
@@ -107,7 +107,7 @@ class _PasswordFile(CredentialProvider):
     def get_credentials(self) -> tuple[str] | tuple[str, str]:
         """Return the arguments of AUTH; raise AuthenticationError if the file has no password."""
         try:
-            password = read_text(Path(self._path)).rstrip("\r\n")
+            password = read_text(Path(self._path), SECRET_MAX_KIB).rstrip("\n")
         except OSError as error:
             cause = error.strerror or error
             raise AuthenticationError(
@@ -263,11 +263,15 @@ def _check_files(access: Access) -> None:
     context = ssl.create_default_context()
     try:
         if access.ca_file:
+            # OpenSSL would read a file of any size, and does not say what is wrong with it.
+            read_pem(Path(access.ca_file))
             context.load_verify_locations(cafile=access.ca_file)
     except OSError as error:
         raise StoreUrlError(f"ca_file {access.ca_file!r} cannot be used: {error}") from None
     try:
         if access.cert_file:
+            for path in filter(None, (access.cert_file, access.key_file)):
+                read_pem(Path(path))
             context.load_cert_chain(access.cert_file, access.key_file)
     except OSError as error:
         key = f" with key_file {access.key_file!r}" if access.key_file else ""
