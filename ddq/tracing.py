@@ -57,7 +57,7 @@ _OPERATIONS = {
 
 
 _SERVER_ERRORS = {
-    "unknown", "deadline exceeded", "unimplemented", "internal", "unavailable", "data loss",
+    "UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS",
 }  # fmt: skip
 """Codes that are the server's fault, by the conventions for gRPC."""
 
@@ -127,10 +127,7 @@ class Tracing:
         method = kind.name.removesuffix("Request")
         service = "DelayQueueAdminService" if "admin" in kind.file.name else "DelayQueueService"
         name = f"ddq.v1.{service}/{method}"
-        attributes: dict[str, Any] = {
-            "rpc.system": "grpc", "rpc.service": f"ddq.v1.{service}", "rpc.method": method,
-            "server.address": address,
-        }  # fmt: skip
+        attributes: dict[str, Any] = {**_rpc(name), "server.address": address}
         links: list[Link] = []
         context = None
         if (operation := _OPERATIONS.get(method)) is not None:
@@ -161,12 +158,11 @@ class Tracing:
     def serve(self, name: str, metadata: Iterable[tuple[str, Any]] | None) -> Any:
         """Return the span of an RPC in the server, as a context manager."""
         carrier = {key: value for key, value in metadata or () if key in TRACE_HEADERS}
-        service, _, method = name.rpartition("/")
         return self._tracer.start_as_current_span(
             name,
             context=self._propagator.extract(carrier),
             kind=self._trace.SpanKind.SERVER,
-            attributes={"rpc.system": "grpc", "rpc.service": service, "rpc.method": method},
+            attributes=_rpc(name),
             # A client may cause it, without a fault of the server: see ended.
             record_exception=False,
             set_status_on_exception=False,
@@ -175,11 +171,10 @@ class Tracing:
     def ended(self, code: StatusCode, reason: str) -> None:
         """Record the status of the current RPC's span."""
         span = self._trace.get_current_span()
-        number, name = code.value
-        span.set_attribute("rpc.grpc.status_code", number)
+        span.set_attribute("rpc.status_code", code.name)
         if reason:
             span.set_attribute("error.type", reason)
-        if name in _SERVER_ERRORS:
+        if code.name in _SERVER_ERRORS:
             span.set_status(self._trace.StatusCode.ERROR, reason)
 
     def script(self, name: str, topic: str, durability: str) -> Any:
@@ -249,7 +244,7 @@ class Tracing:
         attributes: dict[str, Any] = {
             **_messaging("process", "process", job.topic),
             "messaging.message.id": job.id,
-            "messaging.message.delivery_attempt": job.attempt,
+            "ddq.attempt": job.attempt,
         }
         with self._tracer.start_as_current_span(
             f"process {job.topic}",
@@ -326,54 +321,56 @@ def disable() -> None:
     current = None
 
 
-EXPORT_TIMEOUT_S = 2.0
-"""For one batch of spans, unless OTEL_EXPORTER_OTLP_TIMEOUT says otherwise: the end of a process
-waits for the last one."""
+EXPORT_TIMEOUT_S = 2
+"""The default for one batch of spans. It is short because the exit waits for the last batch."""
 
 
 @contextlib.asynccontextmanager
 async def exported(service: str, *, wanted: bool) -> AsyncIterator[None]:
-    """Send the spans of the block by OTLP over gRPC, if that is wanted, and the last at its end.
+    """Export the spans of the block as the OTEL_* variables say, by default with OTLP over gRPC.
 
-    OTEL_EXPORTER_OTLP_ENDPOINT, OTEL_TRACES_SAMPLER, OTEL_RESOURCE_ATTRIBUTES and so on count.
+    This sets OpenTelemetry's global provider, so it works once in a process.
 
     Args:
-        service: the name of the process, unless OTEL_SERVICE_NAME says otherwise.
+        service: the default name of the process.
 
     Raises:
-        StartupError: OpenTelemetry is not installed.
+        StartupError: OpenTelemetry is not installed, or rejects a variable.
     """
     if not wanted:
         yield
         return
     try:
-        from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import (  # noqa: PLC0415
-            OTLPSpanExporter,
-        )
-        from opentelemetry.sdk.resources import Resource  # noqa: PLC0415
-        from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
-        from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
+        from opentelemetry import trace  # noqa: PLC0415 - optional
+        from opentelemetry.distro import OpenTelemetryConfigurator  # noqa: PLC0415 - optional
+        from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415 - optional
     except ImportError:
         raise StartupError(f"traces need OpenTelemetry: {install_command('otel')}") from None
-    named = "OTEL_SERVICE_NAME" in os.environ or "service.name=" in os.environ.get(
-        "OTEL_RESOURCE_ATTRIBUTES", ""
-    )
-    resource = Resource.create({} if named else {"service.name": service})
-    provider = TracerProvider(resource=resource, shutdown_on_exit=False)
-    own = "OTEL_EXPORTER_OTLP_TIMEOUT" in os.environ
-    exporter = OTLPSpanExporter(timeout=None if own else EXPORT_TIMEOUT_S)
-    provider.add_span_processor(BatchSpanProcessor(exporter))
-    enable(provider)
+    defaults = {"OTEL_TRACES_EXPORTER": "otlp", "OTEL_EXPORTER_OTLP_TIMEOUT": str(EXPORT_TIMEOUT_S)}
+    if "service.name=" not in os.environ.get("OTEL_RESOURCE_ATTRIBUTES", ""):
+        defaults["OTEL_SERVICE_NAME"] = service
+    # For OpenTelemetry, an empty variable is an unset one.
+    os.environ.update({name: os.environ.get(name) or value for name, value in defaults.items()})
+    try:
+        OpenTelemetryConfigurator().configure()
+    except (RuntimeError, ValueError) as error:
+        raise StartupError(f"cannot export traces: {error}; check the OTEL_* variables") from None
+    enable()
     try:
         yield
     finally:
         disable()
-        await asyncio.to_thread(provider.shutdown)
+        if isinstance(provider := trace.get_tracer_provider(), TracerProvider):
+            await asyncio.to_thread(provider.shutdown)
+
+
+def _rpc(method: str) -> dict[str, str]:
+    return {"rpc.system.name": "grpc", "rpc.method": method}
 
 
 def _messaging(kind: str, operation: str, topic: str) -> dict[str, Any]:
     return {
-        "messaging.system": SYSTEM,
+        "messaging.system.name": SYSTEM,
         "messaging.operation.type": kind,
         "messaging.operation.name": operation,
         "messaging.destination.name": topic,

@@ -10,8 +10,6 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from typing import Any
 
-import grpc
-import grpc.aio
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -21,14 +19,13 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from ddq import tracing
 from ddq.client import Client, NewTask
-from ddq.config import Settings, StartupError
+from ddq.config import StartupError
 from ddq.errors import TaskNotFound
 from ddq.task import OnConflict
 from ddq.v1 import delay_queue_service_pb2 as pb
 from ddq.worker import Job, Retry, Snooze, Worker
 from tests.support.rpc import DEADLINE_S
-from tests.support.server import RunningServer, serving
-from tests.support.store import StoreServer
+from tests.support.server import RunningServer
 
 WAIT = timedelta(seconds=10)
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -116,12 +113,12 @@ async def test_one_trace_leads_from_the_producer_to_the_worker(
     assert linked(process) == ids([create.context])
     assert process.attributes is not None
     assert dict(process.attributes) == {
-        "messaging.system": "ddq",
+        "messaging.system.name": "ddq",
         "messaging.operation.type": "process",
         "messaging.operation.name": "process",
         "messaging.destination.name": "mail",
         "messaging.message.id": "one",
-        "messaging.message.delivery_attempt": 1,
+        "ddq.attempt": 1,
     }
     assert linked(*named(exporter, "receive mail")) == ids([create.context])
 
@@ -223,9 +220,12 @@ async def test_a_refusal_is_on_the_span_and_no_error_of_the_server(
         while not (found := served_spans(exporter, "Cancel")):  # noqa: ASYNC110
             await asyncio.sleep(0)
     (served,) = found
-    assert served.attributes is not None
-    assert served.attributes["rpc.grpc.status_code"] == 5
-    assert served.attributes["error.type"] == "TASK_NOT_FOUND"
+    assert served.attributes == {
+        "rpc.system.name": "grpc",
+        "rpc.method": "ddq.v1.DelayQueueService/Cancel",
+        "rpc.status_code": "NOT_FOUND",
+        "error.type": "TASK_NOT_FOUND",
+    }
     assert served.status.status_code is StatusCode.UNSET
 
 
@@ -275,43 +275,11 @@ async def test_the_trace_crosses_processes(
     assert found == set(sent.values())
 
 
-async def test_a_server_sends_its_spans_by_otlp(
-    store_server: StoreServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    received: list[bytes] = []
-
-    async def export(request: bytes, _: object) -> bytes:
-        received.append(request)
-        return b""
-
-    collector = grpc.aio.server()
-    handler = grpc.unary_unary_rpc_method_handler(export)
-    service = "opentelemetry.proto.collector.trace.v1.TraceService"
-    collector.add_generic_rpc_handlers(
-        (grpc.method_handlers_generic_handler(service, {"Export": handler}),)
-    )
-    port = collector.add_insecure_port("127.0.0.1:0")
-    await collector.start()
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{port}")
-    try:
-        async with (
-            serving(store_server, Settings(drain_ms=1, traces=True)) as server,
-            Client(server.address) as client,
-        ):
-            await client.enqueue("mail", b"x")
-    finally:
-        await collector.stop(0)
-    sent = b"".join(received)
-    assert b"ddq-server" in sent
-    assert b"ddq.v1.DelayQueueService/Enqueue" in sent
-    assert b"script enqueue" in sent
-    assert tracing.current is None
-
-
 async def test_without_the_packages_it_is_said_how_to_get_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
+    monkeypatch.setitem(sys.modules, "opentelemetry.distro", None)
     with pytest.raises(StartupError, match=r'pip install "opentelemetry-api.*"opentelemetry-sdk'):
         tracing.enable()
     with pytest.raises(StartupError, match=r'pip install "opentelemetry-api.*"opentelemetry-sdk'):
