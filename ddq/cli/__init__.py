@@ -31,7 +31,6 @@ from ddq.cli.common.exits import (
     complain,
     flush_or_discard_stdout,
 )
-from ddq.cli.common.locale_text import output_encoding
 
 if TYPE_CHECKING:
     from ddq.cli.work.child import ParentLink
@@ -55,7 +54,7 @@ def main(arguments: Sequence[str] | None = None, *, parent: ParentLink | None = 
     # A payload or an id that the locale cannot show is escaped. To fail would be to fail the task.
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(encoding=output_encoding(), errors="backslashreplace")
+            stream.reconfigure(errors="backslashreplace")
     given = list(sys.argv[1:] if arguments is None else arguments)
     behind_dashes: list[str] | None = None
     # `ddq work TOPIC -- COMMAND`: the parser would take the command for more topics.

@@ -18,7 +18,6 @@ from rich.text import Text
 from typer.core import TyperCommand, TyperGroup
 from typer.models import OptionInfo
 
-from ddq.cli.common.locale_text import decode_parameters
 from ddq.cli.common.repeats import check_repeats
 from ddq.config import MIB
 
@@ -50,7 +49,6 @@ class HelpCommand(TyperCommand):
         rest = super().parse_args(ctx, list(args))
         if not ctx.resilient_parsing:
             check_repeats(self, ctx, args)
-        decode_parameters(ctx.params)
         return rest
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
