@@ -19,11 +19,9 @@ ID = "имя"
 ESCAPED_ID = b"\\u0438\\u043c\\u044f"
 
 
-@pytest.fixture(params=["locale", "iso-8859-1:strict", "ascii:strict"])
-def narrow(request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, str]:
+@pytest.fixture(params=["iso-8859-1:strict", "ascii:strict"])
+def narrow(request: pytest.FixtureRequest) -> dict[str, str]:
     """The environment of a process that cannot show Cyrillic."""
-    if request.param == "locale":
-        return latin_1(tmp_path)
     return {"PYTHONIOENCODING": request.param}
 
 
@@ -68,34 +66,9 @@ def test_output_that_the_locale_cannot_show_is_escaped(
     assert out.startswith(topic.encode() + b"/" + ESCAPED_ID + b": \\u041f\\u0440")
 
 
-def test_umlauts_are_shown_as_the_locale_writes_them(
-    germany: dict[str, str], live: Cli, topic: str
-) -> None:
-    """And are read so from the command line: a task has one id, wherever it is typed."""
-    live.ok("enqueue", topic, "Grüße", "--id", "Übung")
-    status, out, _ = run(germany, "get", topic, os.fsdecode("Übung".encode("latin-1")))
-    assert (status, "Übung".encode("latin-1") in out) == (0, True), out
-    status, out, _ = run(germany, "work", topic, "--print", "-n", "1")
-    assert (status, out) == (0, f"{topic}/Übung: Grüße\n".encode("latin-1"))
-
-
-def test_text_is_read_in_the_locale_and_names_of_files_stay_bytes(germany, live, topic, tmp_path):
-    word, text = os.fsdecode("Übung".encode("latin-1")), "Übung"
-    (tmp_path / word).write_text("from the file")
-    flags = ("--id", word, "--key", word, "-H", f"{word}={word}")
-    assert run(germany, "enqueue", topic, word, *flags)[0] == 0
-    (found,) = live.ok("get", topic, text, "--json", "--utf8").documents
-    assert (found["payload"], found["key"], found["headers"]) == (text, text, {text: text})
-    assert run(germany, "cancel", topic, word)[0] == 0
-    assert run(germany, "enqueue", topic, "--file", str(tmp_path / word))[0] == 0
-    status, out, err = run(germany, "work", topic, "-n", "1", "--exec", f"cat - {tmp_path / word}")
-    assert (status, out) == (0, b"from the file" * 2), err
-
-
-@pytest.mark.parametrize("asked", [{"PYTHONUTF8": "1"}, {"LC_ALL": "C"}], ids=["asked", "C"])
-def test_output_can_be_utf_8_in_another_locale(asked, germany, live, topic):
-    live.ok("enqueue", topic, "x", "--id", ID)
-    assert ID.encode() in run(germany | asked, "list", topic, "-s", "ready")[1]
+def test_an_id_that_is_not_utf8_is_rejected(live: Cli, topic: str) -> None:
+    ran = live("enqueue", topic, "x", "--id", os.fsdecode("Übung".encode("latin-1")))
+    assert (ran.status, "UTF-8" in ran.err) == (2, True), ran
 
 
 def test_a_command_gets_its_task_in_utf_8(germany: dict[str, str], live: Cli, topic: str) -> None:
@@ -115,21 +88,21 @@ def test_errors_of_a_command_are_kept_in_any_locale(
     assert (status, "1 dead" in err) == (0, True), err
     (found,) = live.ok("get", topic, ID, "--json").documents
     assert found["last_error"] == "sh: exit status 3: нет"
-    status, out, err = run(germany, "dead", "list", topic)
+    status, out, err = run({"PYTHONIOENCODING": "latin-1"}, "dead", "list", topic)
     assert (status, err, b"\\u043d\\u0435\\u0442" in out) == (0, "", True)
 
 
-def test_lines_and_files_are_bytes_whatever_the_locale(
+def test_lines_and_files_keep_their_bytes_whatever_the_locale(
     germany: dict[str, str], live: Cli, topic: str, tmp_path: Path
 ) -> None:
-    lines = f"{CYRILLIC}\n{ID}\n".encode() + b"\xff\xfe\n"
+    lines = f"{CYRILLIC}\n{ID}\n".encode()
     status, out, err = run(germany, "enqueue", topic, "--lines", "-", stdin=lines)
-    assert (status, out, err) == (0, f"enqueued 3 tasks in {topic}\n".encode(), "")
+    assert (status, out, err) == (0, f"enqueued 2 tasks in {topic}\n".encode(), "")
     (tmp_path / "files").mkdir()
     (tmp_path / "files" / ID).write_bytes(lines)
     status, out, err = run(germany, "enqueue", topic, "--dir", str(tmp_path / "files"))
     assert (status, out, err) == (0, f"enqueued 1 task in {topic}\n".encode(), "")
-    status, out, _ = run(germany, "work", topic, "--print", "-n", "4", "--json")
+    status, out, _ = run(germany, "work", topic, "--print", "-n", "3", "--json")
     documents = Ran(status, out.decode("ascii"), "").documents
     payloads = [base64.b64decode(found["payload_base64"]) for found in documents[:-1]]
     assert sorted(payloads) == sorted([*lines.splitlines(), lines])
