@@ -84,6 +84,7 @@ RULES: Mapping[str, Rule] = {
     "ddq.v1.DelayQueueService/CancelByKey": _PRODUCE,
     "ddq.v1.DelayQueueService/Reschedule": _PRODUCE,
     "ddq.v1.DelayQueueService/GetTask": _READ,
+    "ddq.v1.DelayQueueService/BatchGetTask": _READ,
     "ddq.v1.DelayQueueService/ListTasks": _READ,
     # Each call that it carries is judged by the rule of its own RPC when it begins. If the stream
     # ended when its caller loses its access, the outcomes of calls under way would be unknown.
@@ -99,10 +100,12 @@ RULES: Mapping[str, Rule] = {
     "ddq.v1.DelayQueueAdminService/ListDeadTasks": _READ,
     "ddq.v1.DelayQueueAdminService/RedriveDeadTasks": _ADMIN,
     "ddq.v1.DelayQueueAdminService/DeleteDeadTask": _ADMIN,
+    "ddq.v1.DelayQueueAdminService/BatchDeleteDeadTask": _ADMIN,
     "ddq.v1.DelayQueueAdminService/DeleteDeadTasks": _ADMIN,
     "ddq.v1.DelayQueueAdminService/GetTopicStats": _READ,
     "ddq.v1.DelayQueueAdminService/ListTransitions": _READ,
     "ddq.v1.DelayQueueAdminService/ListWorkers": _READ,
+    "ddq.v1.DelayQueueAdminService/DescribeTopics": Rule(Action.READ, Topics.TOPICS),
     "ddq.v1.DelayQueueAdminService/GetStoreStatus": _READ_ALL,
     # Probes of orchestrators and load balancers have no token, and learn only whether it serves.
     "grpc.health.v1.Health/Check": Rule(public=True),

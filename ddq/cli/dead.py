@@ -13,10 +13,10 @@ from ddq.cli.common.exits import UsageError, complain, exit_code, sure
 from ddq.cli.common.options import Json, Utf8, Yes
 from ddq.cli.common.output import emit, plain, say, tasks_text
 from ddq.cli.common.progress import status_line
-from ddq.cli.listing import MORE, View, first_by_time
+from ddq.cli.listing import MORE, View, first_by_time, first_of_key
 from ddq.cli.tasks import KeyFilter, Limit, Payloads, Topic, page_size
 from ddq.cli.triage import Errors, Functions, ScanLimit
-from ddq.client import DeadTasksDeleted, Redriven
+from ddq.client import DeadTasksDeleted, Redriven, TaskState
 from ddq.client.rpc.steps import after_steps
 from ddq.config import LIMITS
 from ddq.diagnosis.causes import Selection
@@ -67,8 +67,9 @@ async def list_dead(
             count = await view.show_found(client, found)
             triage.explain(scan)
         elif key is not None:
-            tasks = client.list_dead(topic, key=key, page_size=LIMITS.page_max_count)
-            found = await first_by_time(tasks, limit, newest_first=newest_first)
+            found = await first_of_key(
+                client, topic, TaskState.DEAD, key, limit, newest_first=newest_first
+            )
             count = await view.show_found(client, found)
         else:
             tasks = client.list_dead(

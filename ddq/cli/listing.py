@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from ddq.cli.common.output import emit, task_document
 from ddq.cli.task_rows import show_tasks
-from ddq.client import Client, Task
+from ddq.client import Client, Task, TaskState
 from ddq.client.codec.tasks import listed_time_s
-from ddq.config import MIB
-from ddq.errors import TaskNotFound
+from ddq.config import LIMITS, MIB
+from ddq.diagnosis.summaries import with_payloads
 
 MORE = "there are more tasks; --limit 0 shows all"
 TABLE_MAX_BYTES = 32 * MIB
 """When the payloads of a table reach this size, the table is printed and another one begins."""
+_KEYED_STATES = (TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED, TaskState.DEAD)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,31 +52,63 @@ class View:
 
         async def tasks() -> AsyncIterator[Task]:
             for task in found:
-                payload = None
-                if self.payloads:
-                    with suppress(TaskNotFound):
-                        now = await client.get_task(task.topic, task.id)
-                        payload = now.payload if now.incarnation == task.incarnation else None
-                yield replace(task, payload=payload)
+                yield task
 
-        return await self.show(client, tasks())
+        return await self.show(client, with_payloads(client, found) if self.payloads else tasks())
+
+
+async def first_of_key(
+    client: Client,
+    topic: str,
+    state: TaskState | None,
+    key: str,
+    limit: int,
+    *,
+    newest_first: bool = False,
+) -> list[Task]:
+    """Return the first ``limit + 1`` tasks of a key by state and time, or all if the limit is 0.
+
+    The store has a key's tasks by id, and the topic's tasks by time. The first order suits a rare
+    key and the second a frequent one, so both are read in turn until either has the answer.
+    """
+    size = LIMITS.page_max_count
+
+    async def by_time() -> AsyncIterator[Task]:
+        for each in [state] if state else _KEYED_STATES:
+            async for task in client.list_tasks(
+                topic, each, page_size=size, newest_first=newest_first
+            ):
+                yield task
+
+    in_order, earliest = by_time(), list[Task]()
+    found, token = list[Task](), ""
+    while True:
+        page = await client.tasks_page(topic, state, key=key, page_size=size, page_token=token)
+        found += page.items
+        if not (token := page.next_page_token):
+            return _first(found, limit, newest_first=newest_first)
+        if limit:
+            found = _first(found, limit, newest_first=newest_first)
+            for _ in range(size):
+                task = await anext(in_order, None)
+                if task and task.key == key:
+                    earliest.append(task)
+                if task is None or len(earliest) > limit:
+                    return _first(earliest, limit, newest_first=newest_first)
 
 
 async def first_by_time(
     tasks: AsyncIterator[Task], limit: int, *, newest_first: bool = False
 ) -> list[Task]:
-    """Return the first ``limit + 1`` tasks by state and time, or all if the limit is 0.
-
-    This is for tasks that arrive in another order: the server lists the tasks of a key by id.
-    """
-
-    def first(some: list[Task]) -> list[Task]:
-        some.sort(key=lambda task: (task.state, listed_time_s(task)), reverse=newest_first)
-        return some[: limit + 1] if limit else some
-
+    """Return the first ``limit + 1`` tasks by state and time, or all if the limit is 0."""
     found: list[Task] = []
     async for task in tasks:
         found.append(task)
         if limit and len(found) > 2 * limit:
-            found = first(found)
-    return first(found)
+            found = _first(found, limit, newest_first=newest_first)
+    return _first(found, limit, newest_first=newest_first)
+
+
+def _first(tasks: list[Task], limit: int, *, newest_first: bool) -> list[Task]:
+    tasks.sort(key=lambda task: (task.state, listed_time_s(task)), reverse=newest_first)
+    return tasks[: limit + 1] if limit else tasks

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -13,12 +12,16 @@ from ddq.cli.common.exits import complain, exit_code
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, plain, table, when
 from ddq.client import Client, TopicStats
-from ddq.diagnosis.diagnosis import diagnose, diagnose_failure, read_topic
+from ddq.diagnosis.diagnosis import (
+    diagnose,
+    diagnose_failure,
+    diagnose_topics,
+    read_topic,
+    read_topics,
+)
 from ddq.diagnosis.full_keys import full_key_text
 from ddq.diagnosis.late_causes import Explanation, Reading
 from ddq.errors import DdqError, TopicNotFound
-
-_READS_MAX_COUNT = 16
 
 
 @on_server
@@ -89,16 +92,18 @@ async def _read(client: Client, name: str) -> _Result:
 
 async def _read_all(client: Client) -> list[_Result]:
     try:
-        names = [found.name async for found in client.list_topics(page_size=1_000)]
+        topics = [found async for found in client.list_topics(page_size=1_000)]
     except DdqError as error:
         return [_Result(None, None, await diagnose_failure(client, error), error)]
-    slots = asyncio.Semaphore(_READS_MAX_COUNT)
-
-    async def read(name: str) -> _Result:
-        async with slots:
-            return await _read(client, name)
-
-    found = await asyncio.gather(*map(read, names))
+    firsts = await read_topics(client, [topic.name for topic in topics])
+    found = [
+        _Result(topic.name, None, why, last)
+        if isinstance(last, DdqError)
+        else _Result(topic.name, last, why)
+        for topic, (last, why) in zip(
+            topics, await diagnose_topics(client, topics, firsts), strict=True
+        )
+    ]
     # A listed topic may be in the middle of its deletion.
     return [each for each in found if not isinstance(each.error, TopicNotFound)]
 

@@ -28,7 +28,7 @@ from ddq.cli.common.output import (
     when,
 )
 from ddq.cli.common.progress import status_line
-from ddq.cli.listing import MORE, View, first_by_time
+from ddq.cli.listing import MORE, View, first_of_key
 from ddq.client import Client, ResultStatus, Task, TaskState
 from ddq.client.api.results import ONLY_READ_S
 from ddq.client.results import Polling, drop_text, result_of
@@ -319,9 +319,7 @@ async def list_tasks(
             )
             count = await view.show(client, tasks)
         else:
-            found = await first_by_time(
-                client.list_tasks(topic, wanted, key=key, page_size=1_000), limit
-            )
+            found = await first_of_key(client, topic, wanted, key, limit)
             count = await view.show_found(client, found)
     if not count and not as_json:
         if key is not None:

@@ -13,7 +13,7 @@ from ddq.cli.common.exits import CommandError, complain, exit_code
 from ddq.cli.common.options import Json
 from ddq.cli.common.output import emit, plain, say, table
 from ddq.client import Client, WorkerInfo, WorkerList
-from ddq.diagnosis.diagnosis import diagnose_failure
+from ddq.diagnosis.diagnosis import diagnose_failure, read_workers
 from ddq.durations import span_text
 from ddq.errors import DdqError, TopicNotFound, Unimplemented
 
@@ -68,8 +68,7 @@ async def _read(client: Client, topic: str | None) -> tuple[dict[str, WorkerList
     if topic is None:
         awaited = {*await client.awaited_topics()}
         names = {found.name async for found in client.list_topics(page_size=1_000)}
-        lists = {name: await client.list_workers(name) for name in sorted(names | awaited)}
-        return lists, awaited - names
+        return await read_workers(client, sorted(names | awaited)), awaited - names
     listed = await client.list_workers(topic)
     try:
         await client.get_topic(topic)

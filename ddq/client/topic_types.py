@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from ddq.client.types import ItemResult, Page, Receipt, RetryPolicy
+from ddq.client.types import ItemResult, Page, Receipt, RetryPolicy, Task
+from ddq.client.worker_types import WorkerList
 from ddq.task import Durability, FullKey, TaskState
 
 
@@ -322,3 +323,22 @@ class DeadTasksDeleted:
 
     count: int
     results: tuple[ItemResult[bool], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class TopicDetails:
+    """The result of ``describe_topics``.
+
+    Attributes:
+        stats: the statistics, by topic.
+        workers: the workers, by topic.
+        by_id: the task whose id is the text of the search, by topic.
+        by_key: one of the tasks whose key is that text, by topic.
+        searched: the topics that were searched.
+    """
+
+    stats: dict[str, TopicStats]
+    workers: dict[str, WorkerList]
+    by_id: dict[str, Task]
+    by_key: dict[str, Task]
+    searched: frozenset[str]

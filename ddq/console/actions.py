@@ -5,7 +5,6 @@ Each ends on a page that says what was done.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
@@ -88,15 +87,10 @@ class Actions:
     async def delete_selected(self, request: Request, client: Client) -> Response:
         """Delete the selected dead tasks."""
         topic, ids = await _selection(request)
-
-        async def delete(task_id: str) -> tuple[str, DdqError | None]:
-            try:
-                await client.delete_dead(topic, task_id, timeout_s=TIMEOUT_S)
-            except DdqError as error:
-                return task_id, error
-            return task_id, None
-
-        return _selection_done(topic, "deleted", await asyncio.gather(*map(delete, ids)))
+        deleted = await client.delete_dead_tasks(topic, ids, timeout_s=TIMEOUT_S)
+        return _selection_done(
+            topic, "deleted", [(each.id, each.error) for each in deleted.results]
+        )
 
     async def delete_all(self, request: Request, client: Client) -> Response:
         """Delete every task of a topic that is dead now."""

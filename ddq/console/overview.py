@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import batched
 
 from ddq.client import Client, Topic
-from ddq.diagnosis.diagnosis import attempt, diagnose, diagnose_failure, read_topic
+from ddq.diagnosis.diagnosis import diagnose_topics, read_topics
 from ddq.diagnosis.late_causes import Explanation, Reading
 from ddq.errors import DdqError, NotFound
 
@@ -19,7 +19,7 @@ SCAN_MAX_S = 4.0
 """A page starts no further read for the order after this time. The next update continues."""
 OUTDATED_S = 30.0
 """A page says that its order may be wrong if a read is overdue by this long."""
-_READS_MAX_COUNT = 16
+_BATCH_COUNT = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +74,10 @@ class Overview:
         """Return a part of the ordered list, and the number of topics that are yet to be ranked."""
         found: dict[str, Reading | DdqError] = {}
 
-        async def read(topic: Topic) -> None:
-            found[topic.name] = result = await attempt(read_topic(client, topic.name))
-            self._ranks[topic.name] = _Rank(_rank(result), time.monotonic())
+        async def read(some: Sequence[Topic]) -> None:
+            for name, result in (await read_topics(client, [each.name for each in some])).items():
+                found[name] = result
+                self._ranks[name] = _Rank(_rank(result), time.monotonic())
 
         def rank(topic: Topic) -> _Rank:
             return self._ranks.get(topic.name, _UNREAD)
@@ -84,21 +85,18 @@ class Overview:
         start_s = time.monotonic()
         since_s = start_s - sum(topic.shards for topic in topics) / SHARDS_PER_SECOND
         stale = [topic for topic in topics if rank(topic).at_s < since_s]
-        waiting = iter(sorted(stale, key=lambda topic: rank(topic).at_s))
-
-        async def scan() -> None:
-            while time.monotonic() < start_s + SCAN_MAX_S and (topic := next(waiting, None)):
-                await read(topic)
-
-        await asyncio.gather(*(scan() for _ in range(_READS_MAX_COUNT)))
+        for some in batched(sorted(stale, key=lambda topic: rank(topic).at_s), _BATCH_COUNT):
+            if time.monotonic() < start_s + SCAN_MAX_S:
+                await read(some)
         shown = sorted(topics, key=lambda topic: rank(topic).value)[part]
-        await asyncio.gather(*(read(topic) for topic in shown if topic.name not in found))
+        await read([topic for topic in shown if topic.name not in found])
         shown.sort(key=lambda topic: (rank(topic).value, topic.name))
-        rows = await asyncio.gather(*(_row(client, topic, found[topic.name]) for topic in shown))
+        results = await diagnose_topics(client, shown, found)
+        rows = [_row(topic, *result) for topic, result in zip(shown, results, strict=True)]
         return rows, sum(rank(topic).at_s < since_s - OUTDATED_S for topic in stale)
 
 
-async def _row(client: Client, topic: Topic, found: Reading | DdqError) -> Row:
+def _row(topic: Topic, found: Reading | DdqError, why: Explanation | None) -> Row:
     if isinstance(found, DdqError):
-        return Row(topic, None, await diagnose_failure(client, found), found.message)
-    return Row(topic, *await diagnose(client, topic.name, found))
+        return Row(topic, None, why, found.message)
+    return Row(topic, found, why)

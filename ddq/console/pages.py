@@ -12,10 +12,10 @@ from starlette.responses import RedirectResponse, Response
 from ddq.client import Client, Page, ResultStatus, Task, TaskState, Topic
 from ddq.console.overview import Overview
 from ddq.console.presentation import payload
-from ddq.console.queries import find_key, find_task, key_page
+from ddq.console.queries import key_page, search
 from ddq.console.series import Series
 from ddq.console.views import Views, path
-from ddq.diagnosis.diagnosis import diagnose, read_topic
+from ddq.diagnosis.diagnosis import diagnose, read_topic, read_workers
 from ddq.diagnosis.summaries import Summaries, summarize
 from ddq.errors import DdqError, PermissionDenied
 
@@ -81,13 +81,11 @@ class Pages:
         listed: list[Topic | _Awaited] = [*map(_Awaited, sorted(awaited)), *topics]
         matching, part, values = _listing(request, listed)
         shown = matching[part]
-        lists = await asyncio.gather(
-            *(client.list_workers(each.name, limit=WORKERS_PER_TOPIC_COUNT) for each in shown)
-        )
+        lists = await read_workers(client, [each.name for each in shown], WORKERS_PER_TOPIC_COUNT)
         values |= {
             "title": "Workers",
             "awaited": awaited,
-            "rows": list(zip(shown, lists, strict=True)),
+            "rows": list(zip(shown, lists.values(), strict=True)),
         }
         return self._views.render(request, "workers.html", values)
 
@@ -191,13 +189,11 @@ class Pages:
     async def search(self, request: Request, client: Client) -> Response:
         """Open the task with an id or the tasks of a key; list them if there are several."""
         task_id, topic = request.query_params.get("id", ""), request.query_params.get("topic", "")
-        tasks, failed = await find_task(client, task_id, topic)
-        keyed, key_failed = await find_key(client, task_id, topic)
+        tasks, keyed, failed = await search(client, task_id, topic)
         if not (tasks or keyed) and task_id != task_id.strip():
             # Spaces may be part of an id, but more often were pasted with it.
-            tasks, failed = await find_task(client, task_id.strip(), topic)
-            keyed, key_failed = await find_key(client, task_id.strip(), topic)
-        failed, found = key_failed | failed, [*tasks, *keyed]
+            tasks, keyed, failed = await search(client, task_id.strip(), topic)
+        found = [*tasks, *keyed]
         if len(found) == 1 and (not failed or found[0].topic == topic):
             (task,) = found
             if keyed:

@@ -2,71 +2,50 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from ddq.client import Client, Page, Task
-from ddq.errors import (
-    DdqError,
-    InvalidArgument,
-    NotFound,
-    PermissionDenied,
-    Unauthenticated,
-)
-
-_SEARCHES_MAX_COUNT = 25
+from ddq.diagnosis.diagnosis import for_each
+from ddq.errors import DdqError, InvalidArgument, NotFound, PermissionDenied, Unauthenticated
 
 
-async def find_task(client: Client, task_id: str, topic: str) -> tuple[list[Task], dict[str, str]]:
-    """Return the tasks with this id in all topics, and the errors of topics that gave no result.
+async def search(
+    client: Client, text: str, topic: str
+) -> tuple[list[Task], list[Task], dict[str, str]]:
+    """Return the tasks with this id, one task per topic with this key, and the topics' errors.
 
     Args:
         topic: the only topic to search if the client may not list them.
     """
-    return await _search(
-        client, topic, lambda name: client.get_task(name, task_id, with_payload=False)
-    )
-
-
-async def find_key(client: Client, key: str, topic: str) -> tuple[list[Task], dict[str, str]]:
-    """Return one task with this key from each topic that has any; otherwise like find_task."""
-
-    async def first(name: str) -> Task | None:
-        # The text may be no valid key.
-        with suppress(InvalidArgument):
-            page = await key_page(client, name, key, 1, "")
-            return page.items[0] if page.items else None
-        return None
-
-    return await _search(client, topic, first)
-
-
-async def _search(
-    client: Client, topic: str, query: Callable[[str], Awaitable[Task | None]]
-) -> tuple[list[Task], dict[str, str]]:
-    names: Sequence[str]
     failed: dict[str, str] = {}
     try:
-        names = [each.name async for each in client.list_topics()]
+        names = [each.name async for each in client.list_topics(page_size=1_000)]
     except PermissionDenied:
         names = [topic] if topic else []
         failed["other topics"] = "your token may not list them; open a topic and search there"
-    slots = asyncio.Semaphore(_SEARCHES_MAX_COUNT)
+    by_id: dict[str, Task] = {}
+    by_key: dict[str, Task] = {}
+    left = names
+    # Each topic then reports the error.
+    with suppress(DdqError):
+        found = await client.describe_topics(names, search=text)
+        by_id, by_key = found.by_id, found.by_key
+        left = [name for name in names if name not in found.searched]
 
-    async def look(name: str) -> Task | None:
-        try:
-            async with slots:
-                return await query(name)
-        except NotFound:
-            pass
-        except Unauthenticated:
-            raise
-        except DdqError as error:
+    async def look(name: str) -> None:
+        with suppress(NotFound):
+            by_id[name] = await client.get_task(name, text, with_payload=False)
+        # The text may be no valid key.
+        with suppress(NotFound, InvalidArgument):
+            for task in (await key_page(client, name, text, 1, "")).items:
+                by_key[name] = task
+
+    for name, error in (await for_each(left, look)).items():
+        if isinstance(error, Unauthenticated):
+            raise error
+        if error:
             failed[name] = error.message
-        return None
-
-    return [task for task in await asyncio.gather(*map(look, names)) if task], failed
+    return [by_id[n] for n in sorted(by_id)], [by_key[n] for n in sorted(by_key)], failed
 
 
 async def key_page(

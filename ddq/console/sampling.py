@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from itertools import accumulate
 
 from ddq.client import Client
 from ddq.console.series import STEP_S, Series
-from ddq.diagnosis.diagnosis import read_topic
+from ddq.diagnosis.diagnosis import read_topics
 from ddq.errors import DdqError, PermissionDenied, Unauthenticated
 
 log = logging.getLogger(__name__)
@@ -39,18 +40,17 @@ async def sample_topics(client: Client, series: Series) -> None:
 
 async def _sample(client: Client, series: Series) -> None:
     page = await client.topics_page(page_size=SAMPLED_MAX_COUNT)
-    shards_count = 0
-    for topic in page.items:
-        shards_count += topic.shards
-        if shards_count > SHARDS_MAX_COUNT:
-            return
-        try:
-            # One after the other: a chart can wait, the tasks of others should not.
-            reading = await read_topic(client, topic.name)
-        except DdqError as error:
+    totals = accumulate(topic.shards for topic in page.items)
+    names = [
+        topic.name
+        for topic, total in zip(page.items, totals, strict=True)
+        if total <= SHARDS_MAX_COUNT
+    ]
+    for name, found in (await read_topics(client, names)).items():
+        if isinstance(found, DdqError):
             log.debug(
                 "could not collect chart data of %(topic)s; retrying: %(error)s",
-                {"topic": topic.name, "error": error},
+                {"topic": name, "error": found},
             )
         else:
-            series.add(topic.name, reading.stats, reading.late)
+            series.add(name, found.stats, found.late)

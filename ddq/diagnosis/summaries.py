@@ -6,18 +6,18 @@ This module must not need the packages of the extra ``console``.
 
 from __future__ import annotations
 
-import asyncio
 import codecs
 import json
 from collections import OrderedDict
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import islice
 
 from ddq.client import Client, Task, TaskState
 from ddq.diagnosis.error_lines import headline
 from ddq.durations import exact_span_text
-from ddq.errors import DdqError, NotFound
+from ddq.errors import DdqError
 
 SMALL_MAX_BYTES = 16_384
 """A list reads every payload up to this size."""
@@ -28,7 +28,7 @@ _VALUE_MAX_CHARS = 32
 _ITEMS_MAX_COUNT = 3
 _ARGUMENTS_MAX_COUNT = 20
 _DEPTH_MAX_COUNT = 2
-_READS_MAX_COUNT = 8
+_READ_MAX_BYTES = 1_000 * SMALL_MAX_BYTES
 _CACHED_MAX_COUNT = 5_000
 
 
@@ -152,37 +152,43 @@ class Summaries:
         self._cache: OrderedDict[tuple[object, ...], Summary] = OrderedDict()
 
     async def of(self, client: Client, tasks: Sequence[Task]) -> list[Summary]:
-        """Return one summary for each task. A payload that cannot be read raises no error."""
-        found = [TOO_LARGE] * len(tasks)
-        waiting = iter(_within_limits(tasks))
-        failed = False
-
-        async def read() -> None:
-            nonlocal failed
-            for at in waiting:
-                try:
-                    found[at] = NOT_READ if failed else await self._summary(client, tasks[at])
-                except DdqError as error:
-                    # Otherwise each remaining row would wait for its own timeout.
-                    failed = failed or not isinstance(error, NotFound)
-                    found[at] = NOT_READ
-
-        await asyncio.gather(*(read() for _ in range(_READS_MAX_COUNT)))
+        """Return a summary for each of a topic's tasks. An unreadable payload raises no error."""
+        found, unread = [TOO_LARGE] * len(tasks), dict[int, Task]()
+        for at in _within_limits(tasks):
+            task = tasks[at]
+            if task.payload is not None or not task.payload_size_bytes:
+                found[at] = summarize(task.payload or b"")
+            elif summary := self._cache.get(_identity(task)):
+                found[at] = summary
+            else:
+                found[at], unread[at] = NOT_READ, task
+        with suppress(DdqError):
+            places = iter(unread)
+            async for task in with_payloads(client, [*unread.values()]):
+                at = next(places)
+                if task.payload is not None:
+                    found[at] = self._cache[_identity(task)] = summarize(task.payload)
+                    if len(self._cache) > _CACHED_MAX_COUNT:
+                        self._cache.popitem(last=False)
         return found
 
-    async def _summary(self, client: Client, task: Task) -> Summary:
-        if task.payload is not None or not task.payload_size_bytes:
-            return summarize(task.payload or b"")
-        # The time tells the tasks of a topic that was created again from those of the first.
-        identity = (task.topic, task.id, task.incarnation, task.revision, task.create_time)
-        if (summary := self._cache.get(identity)) is None:
-            full = await client.get_task(task.topic, task.id)
-            if full.payload is None or full.incarnation != task.incarnation:
-                return NOT_READ
-            summary = self._cache[identity] = summarize(full.payload)
-            if len(self._cache) > _CACHED_MAX_COUNT:
-                self._cache.popitem(last=False)
-        return summary
+
+async def with_payloads(client: Client, tasks: Sequence[Task]) -> AsyncIterator[Task]:
+    """Yield each of a topic's listed tasks with its payload, or without if that is gone by now."""
+    largest_bytes = max((task.payload_size_bytes for task in tasks), default=0)
+    count = max(_READ_MAX_BYTES // max(largest_bytes, SMALL_MAX_BYTES), 1)
+    for at in range(0, len(tasks), count):
+        some = tasks[at : at + count]
+        found = await client.get_tasks(some[0].topic, [task.id for task in some])
+        for task in some:
+            now = found.get(task.id)
+            payload = now.payload if now and now.incarnation == task.incarnation else None
+            yield replace(task, payload=payload)
+
+
+def _identity(task: Task) -> tuple[object, ...]:
+    # The time tells the tasks of a topic that was created again from those of the first.
+    return task.topic, task.id, task.incarnation, task.revision, task.create_time
 
 
 def _within_limits(tasks: Sequence[Task]) -> list[int]:

@@ -6,7 +6,6 @@ The console and the command line share it, so it must not need the packages of t
 
 from __future__ import annotations
 
-import asyncio
 import math
 import time
 from collections.abc import Callable, Sequence
@@ -14,15 +13,14 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from ddq.client import Client, Task, TaskState, Topic
+from ddq.client import Client, ItemResult, Task, TaskState, Topic
 from ddq.config import LIMITS
 from ddq.diagnosis.causes import Cause, Selection, cause_of
-from ddq.diagnosis.diagnosis import attempt
 from ddq.errors import DdqError, RevisionMismatch, TaskNotDead, TaskNotFound, TopicNotFound
 
 SCAN_DEFAULT_COUNT = 10_000
 """The default limit of a scan, in dead tasks."""
-_IN_FLIGHT_COUNT = 50
+_BATCH_COUNT = LIMITS.batch_max_items
 _CHANGED = (RevisionMismatch, TaskNotDead, TaskNotFound)
 
 
@@ -152,10 +150,16 @@ class Scan:
         if (await client.get_topic(name)).uid != self.topic.uid:
             raise TopicNotFound(f"topic {name!r} was deleted since the scan; scan it again")
         end_s = time.monotonic() + duration_s
-        for at in range(0, len(matches), _IN_FLIGHT_COUNT):
-            batch = matches[at : at + _IN_FLIGHT_COUNT]
-            errors = await (_delete if delete else _redrive)(client, name, batch, timeout_s)
-            for match, error in zip(batch, errors, strict=True):
+        for at in range(0, len(matches), _BATCH_COUNT):
+            batch = matches[at : at + _BATCH_COUNT]
+            try:
+                results = await (_delete if delete else _redrive)(client, name, batch, timeout_s)
+            except DdqError as failure:
+                changes.error = failure
+                break
+            errors = {result.id: result.error for result in results}
+            for match in batch:
+                error = errors.get(match.id, RevisionMismatch("it has changed since the scan"))
                 if error is None or isinstance(error, _CHANGED):
                     passed.add(match.id)
                     changes.count += error is None
@@ -179,42 +183,24 @@ def groups(matches: Sequence[Match]) -> list[Group]:
 
 async def unchanged_tasks(client: Client, topic: str, matches: Sequence[Match]) -> list[Task]:
     """Return the tasks of the matches that have not changed, without their payloads."""
-    found = await asyncio.gather(*(attempt(_get(client, topic, match)) for match in matches))
-    for each in found:
-        if isinstance(each, DdqError) and not isinstance(each, _CHANGED):
-            raise each
-    return [each for each in found if isinstance(each, Task)]
-
-
-async def _get(client: Client, topic: str, match: Match) -> Task:
-    task = await client.get_task(topic, match.id, with_payload=False)
-    if task.revision != match.revision:
-        raise RevisionMismatch(f"task {match.id!r} has changed since the scan")
-    return task
+    found = await client.get_tasks(topic, [match.id for match in matches], with_payload=False)
+    return [
+        task
+        for match in matches
+        if (task := found.get(match.id)) and task.revision == match.revision
+    ]
 
 
 async def _delete(
     client: Client, topic: str, batch: Sequence[Match], timeout_s: float | None
-) -> list[DdqError | None]:
-    """Delete tasks one by one, because only that RPC checks the revision."""
-    calls = (
-        client.delete_dead(topic, match.id, expected_revision=match.revision, timeout_s=timeout_s)
-        for match in batch
-    )
-    results = await asyncio.gather(*map(attempt, calls))
-    return [each if isinstance(each, DdqError) else None for each in results]
+) -> Sequence[ItemResult[bool]]:
+    revisions = {match.id: match.revision for match in batch}
+    return await client.delete_dead_batch(topic, revisions, timeout_s=timeout_s)
 
 
 async def _redrive(
     client: Client, topic: str, batch: Sequence[Match], timeout_s: float | None
-) -> list[DdqError | None]:
+) -> Sequence[ItemResult[bool]]:
     """Redrive tasks. The RPC takes no revision, so the revisions are checked just before it."""
-    found = await asyncio.gather(*(attempt(_get(client, topic, match)) for match in batch))
-    errors: dict[str, DdqError | None] = {}
-    if ids := [each.id for each in found if isinstance(each, Task)]:
-        try:
-            redriven = await client.redrive(topic, ids, timeout_s=timeout_s)
-            errors = {item.id: item.error for item in redriven.results}
-        except DdqError as error:
-            errors = dict.fromkeys(ids, error)
-    return [errors[each.id] if isinstance(each, Task) else each for each in found]
+    ids = [task.id for task in await unchanged_tasks(client, topic, batch)]
+    return (await client.redrive(topic, ids, timeout_s=timeout_s)).results if ids else ()

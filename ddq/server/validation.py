@@ -194,6 +194,13 @@ def unique_ids(problems: Problems, ids: Iterable[str], field: str) -> None:
         seen.setdefault(item_id, position)
 
 
+def task_ids(problems: Problems, ids: Sequence[str], field: str) -> None:
+    """Each id is valid, and stands there once."""
+    for position, each in enumerate(ids):
+        task_id(problems, each, f"{field}[{position}]")
+    unique_ids(problems, ids, field)
+
+
 def not_too_many(problems: Problems, values: Sized, field: str, *, most: int) -> bool:
     """Whether a field has at most ``most`` values.
 

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from ddq.config import Settings
 from ddq.errors import DdqError
-from ddq.store.fanout import one_by_one, run_batch
+from ddq.store.fanout import Args, one_by_one, run_batch
 from ddq.store.pipeline.runner import Call, ScriptReply, Steps, text
 from ddq.store.registry.shard_scripts import ShardScripts, TopicGoneError
 from ddq.store.registry.topics import TopicRegistry
 from ddq.store.schema.errors import refused
-from ddq.store.schema.keys import pack_id, shard_of
+from ddq.store.schema.keys import pack_id
 from ddq.store.walk import Progress, walk
 from ddq.task import Outcome, Receipt, Topic
 
@@ -117,10 +118,7 @@ class OperatorApi:
             head=[call.request_id, 0],
             results_of=lambda body: body[2],
         )
-        failures = [each.error for each in outcomes if each.error and each.receipt is None]
-        if failures and len(failures) == len(outcomes):
-            raise min(failures, key=lambda error: error.definite)
-        return outcomes
+        return _unless_all_failed(outcomes)
 
     async def delete_dead(
         self, topic: Topic, task_id: str, expected_revision: int | None, call: Call
@@ -130,18 +128,34 @@ class OperatorApi:
         Raises:
             TaskNotFound, TaskNotDead, RevisionMismatch: nothing changed.
         """
-        expected = "" if expected_revision is None else expected_revision
-        reply = await self._scripts.run_on_shard(
-            topic,
-            shard_of(task_id, topic.shards),
-            "delete_dead",
-            [pack_id(task_id), expected],
-            call,
-        )
-        status, revision = reply.body[0]
-        if status != b"OK":
-            raise refused(topic, task_id, text(status), revision)
-        return revision, reply.receipt
+        (outcome,) = await self.delete_dead_batch(topic, {task_id: expected_revision}, call)
+        revision = outcome.unwrap()
+        assert outcome.receipt is not None
+        return revision, outcome.receipt
+
+    async def delete_dead_batch(
+        self, topic: Topic, revisions: Mapping[str, int | None], call: Call
+    ) -> list[Outcome[int]]:
+        """Do delete_dead for each id with its expected revision. For errors, see redrive."""
+
+        def arguments(_: Topic, ids: Sequence[str]) -> Args:
+            args: Args = []
+            for task_id in ids:
+                expected = revisions[task_id]
+                args += [pack_id(task_id), "" if expected is None else expected]
+            return args
+
+        def read(task_id: str, result: Sequence[Any]) -> int | DdqError:
+            status, revision = result
+            if status != b"OK":
+                return refused(topic, task_id, text(status), revision)
+            return int(revision)
+
+        outcomes = await run_batch(
+            self._scripts, topic, "delete_dead", [*revisions], str, arguments, one_by_one(read),
+            call, head=[],
+        )  # fmt: skip
+        return _unless_all_failed(outcomes)
 
     async def purge(self, topic: Topic, call: Call, *, while_deleting: bool = False) -> Progress:
         """Ends every task that the topic held at the first call of the request as purged.
@@ -189,3 +203,11 @@ class OperatorApi:
             return (0, *reply.body[0]) if script == "erase" else reply.body[0][:2]
 
         return await walk(step, topic.shards, steps, call, self._settings, clears=clears)
+
+
+def _unless_all_failed(outcomes: list[Outcome[int]]) -> list[Outcome[int]]:
+    """Return the outcomes of a batch, or raise an error if no shard answered."""
+    failures = [each.error for each in outcomes if each.error and each.receipt is None]
+    if failures and len(failures) == len(outcomes):
+        raise min(failures, key=lambda error: error.definite)
+    return outcomes

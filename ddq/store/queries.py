@@ -1,4 +1,4 @@
-"""Paged queries: the tasks in one state, and the history of one task."""
+"""Paged queries: the tasks in one state or with given ids, and the history of one task."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice, repeat
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ddq.config import LIMITS
 from ddq.errors import DdqError, FieldViolation, InvalidArgument, StoreMalformed
+from ddq.store.fanout import rows
 from ddq.store.pipeline.runner import Call, ScriptReply, text
 from ddq.store.registry.shard_scripts import Args, ShardScripts
-from ddq.store.schema.keys import shard_of, unpack_id
+from ddq.store.schema.keys import pack_id, shard_of, unpack_id
 from ddq.store.schema.records import unpack_task
 from ddq.store.schema.types import ENVELOPE_BYTES, Cursor, Order
 from ddq.task import Task, TaskState, Topic
@@ -197,33 +198,66 @@ class _Merge:
         """Read a shard's next entries with their tasks."""
         reply = await self._run(shard.index, int(full), count, max_bytes, call)
         (more, _, _, results), policies, entries = reply.body
-        found: dict[bytes, tuple[Task, int]] = {}
-        for task_id, record, state_record, expiry_ms, record_size_bytes in results:
-            name = unpack_id(task_id)
-            try:
-                task = unpack_task(
-                    self.topic.name,
-                    name,
-                    record,
-                    state_record,
-                    lease_expiry_ms=expiry_ms,
-                    record_size_bytes=record_size_bytes,
-                    policies=policies,
-                )
-            except StoreMalformed as error:
-                # GetTask reports the error for this task; the others are still listed.
-                log.error(  # noqa: TRY400 - no bug of ours
-                    "an unreadable task is left out of a listing: %(error)s", {"error": error}
-                )
-            else:
-                size_bytes = len(name.encode()) + len(record) + len(state_record) + ENVELOPE_BYTES
-                found[task_id] = task, size_bytes
+        found = {
+            task_id: _unpacked(self.topic, unpack_id(task_id), row, policies)
+            for task_id, *row in results
+        }
         shard.entries.extend(
             _Entry(text(score), task_id, *found.get(task_id, (None, 0)))
             for task_id, score in zip(entries[::2], entries[1::2], strict=True)
         )
         shard.unread_score = shard.entries.pop().score if more else None
         shard.expected_count = max(shard.expected_count - len(shard.entries), 0)
+
+
+def _unpacked(
+    topic: Topic, name: str, row: Sequence[Any], policies: Any
+) -> tuple[Task | None, int]:
+    """Return a listed task and its size in a response; no task if it is damaged."""
+    record, state_record, expiry_ms, record_size_bytes = row
+    try:
+        task = unpack_task(
+            topic.name,
+            name,
+            record,
+            state_record,
+            lease_expiry_ms=expiry_ms,
+            record_size_bytes=record_size_bytes,
+            policies=policies,
+        )
+    except StoreMalformed as error:
+        # GetTask reports the error for this task; the others are still listed.
+        log.error(  # noqa: TRY400 - no bug of ours
+            "an unreadable task is left out of a listing: %(error)s", {"error": error}
+        )
+        return None, 0
+    return task, len(name.encode()) + len(record) + len(state_record) + ENVELOPE_BYTES
+
+
+async def tasks_by_id(
+    scripts: ShardScripts, topic: Topic, ids: Sequence[str], *, full: bool, call: Call
+) -> tuple[list[Task], list[str]]:
+    """Return the tasks with these ids that fit a response, and the ids that were not read.
+
+    The shards are read in turn, because each script may return several MiB.
+    """
+    shards: dict[int, list[str]] = {}
+    for task_id in ids:
+        shards.setdefault(shard_of(task_id, topic.shards), []).append(task_id)
+    tasks: list[Task] = []
+    unread, left_bytes = dict.fromkeys(ids), LIMITS.retrieve_max_bytes
+    for index, own in shards.items():
+        args: Args = [int(full), *map(pack_id, own)]
+        results, policies = (await scripts.run_on_shard(topic, index, "get", args, call)).body
+        for task_id, (status, *row) in zip(own, rows(results), strict=False):
+            if status == b"OK":
+                task, size_bytes = _unpacked(topic, task_id, row, policies)
+                if tasks and size_bytes > left_bytes:
+                    return tasks, [*unread]
+                tasks += [task] if task else []
+                left_bytes -= size_bytes
+            del unread[task_id]
+    return tasks, [*unread]
 
 
 ENTRIES_PER_SCRIPT_COUNT = 500

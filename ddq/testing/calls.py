@@ -54,6 +54,7 @@ def follow_test_clock(timetable: Timetable, address: str, patches: Patcher) -> N
         "stats": calls.on_topic,
         "redrive": calls.redrive,
         "get_task": calls.get_task,
+        "get_tasks": calls.get_tasks,
         "tasks_page": calls.tasks_page,
         "retrieve": calls.retrieve,
     }
@@ -291,6 +292,12 @@ class _Calls:
     ) -> Task:
         await self.prepare(client, topic, [task_id])
         return self._timetable.shown(await send(topic, task_id, **options))
+
+    async def get_tasks(
+        self, client: Client, send: _Send, topic: str, *args: Any, **options: Any
+    ) -> dict[str, Task]:
+        found = await self.on_topic(client, send, topic, *args, **options)
+        return {task_id: self._timetable.shown(task) for task_id, task in found.items()}
 
     async def tasks_page(
         self, client: Client, send: _Send, topic: str, *args: Any, **options: Any

@@ -691,6 +691,84 @@ class DeleteDeadTaskResponse(_message.Message):
 Global___DeleteDeadTaskResponse: _TypeAlias = DeleteDeadTaskResponse  # noqa: Y015
 
 @_typing.final
+class BatchDeleteDeadTaskRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    ITEMS_FIELD_NUMBER: _builtins.int
+    NOT_AFTER_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchDeleteDeadTaskItem]:
+        """1 to 1,000 items. A task id may appear only once."""
+
+    @_builtins.property
+    def not_after(self) -> _timestamp_pb2.Timestamp:
+        """Fail with REQUEST_EXPIRED if the request reaches the store after this time.
+        Defaults to the deadline of the call.
+        """
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        items: _abc.Iterable[Global___BatchDeleteDeadTaskItem] | None = ...,
+        not_after: _timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["not_after", b"not_after"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "not_after", b"not_after", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BatchDeleteDeadTaskRequest: _TypeAlias = BatchDeleteDeadTaskRequest  # noqa: Y015
+
+@_typing.final
+class BatchDeleteDeadTaskItem(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    EXPECTED_REVISION_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    expected_revision: _builtins.int
+    """The item fails with REVISION_MISMATCH unless the task has this revision."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        expected_revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_revision", b"expected_revision", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BatchDeleteDeadTaskItem: _TypeAlias = BatchDeleteDeadTaskItem  # noqa: Y015
+
+@_typing.final
+class BatchDeleteDeadTaskResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeleteDeadResult]:
+        """One result per item, in the order of the request."""
+
+    def __init__(
+        self,
+        *,
+        results: _abc.Iterable[Global___DeleteDeadResult] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BatchDeleteDeadTaskResponse: _TypeAlias = BatchDeleteDeadTaskResponse  # noqa: Y015
+
+@_typing.final
 class DeleteDeadTasksRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -787,6 +865,167 @@ class DeleteDeadResult(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeleteDeadResult: _TypeAlias = DeleteDeadResult  # noqa: Y015
+
+@_typing.final
+class DescribeTopicsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: _builtins.int
+    WITH_STATS_FIELD_NUMBER: _builtins.int
+    WORKERS_LIMIT_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
+    with_stats: _builtins.bool
+    """Return `stats`."""
+    workers_limit: _builtins.int
+    """Return `workers`, up to this many per topic; at most 1,000. 0 for none."""
+    search: _builtins.str
+    """A task id or a key. If set, return `matches`."""
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """1 to 1,000 names."""
+
+    def __init__(
+        self,
+        *,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        with_stats: _builtins.bool = ...,
+        workers_limit: _builtins.int = ...,
+        search: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["search", b"search", "topics", b"topics", "with_stats", b"with_stats", "workers_limit", b"workers_limit"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeTopicsRequest: _TypeAlias = DescribeTopicsRequest  # noqa: Y015
+
+@_typing.final
+class DescribeTopicsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class StatsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___GetTopicStatsResponse: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___GetTopicStatsResponse | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class WorkersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___ListWorkersResponse: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___ListWorkersResponse | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class MatchesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___TopicMatches: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___TopicMatches | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    STATS_FIELD_NUMBER: _builtins.int
+    WORKERS_FIELD_NUMBER: _builtins.int
+    MATCHES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def stats(self) -> _containers.MessageMap[_builtins.str, Global___GetTopicStatsResponse]:
+        """The responses of GetTopicStats, by topic."""
+
+    @_builtins.property
+    def workers(self) -> _containers.MessageMap[_builtins.str, Global___ListWorkersResponse]:
+        """The responses of ListWorkers, by topic."""
+
+    @_builtins.property
+    def matches(self) -> _containers.MessageMap[_builtins.str, Global___TopicMatches]:
+        """The result of the search, by topic."""
+
+    def __init__(
+        self,
+        *,
+        stats: _abc.Mapping[_builtins.str, Global___GetTopicStatsResponse] | None = ...,
+        workers: _abc.Mapping[_builtins.str, Global___ListWorkersResponse] | None = ...,
+        matches: _abc.Mapping[_builtins.str, Global___TopicMatches] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["matches", b"matches", "stats", b"stats", "workers", b"workers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeTopicsResponse: _TypeAlias = DescribeTopicsResponse  # noqa: Y015
+
+@_typing.final
+class TopicMatches(_message.Message):
+    """Tasks in the BASIC view. A field is unset if the topic has no such task."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BY_ID_FIELD_NUMBER: _builtins.int
+    BY_KEY_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def by_id(self) -> _task_pb2.Task:
+        """The task with `search` as its id."""
+
+    @_builtins.property
+    def by_key(self) -> _task_pb2.Task:
+        """One of the tasks with `search` as their key."""
+
+    def __init__(
+        self,
+        *,
+        by_id: _task_pb2.Task | None = ...,
+        by_key: _task_pb2.Task | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["by_id", b"by_id", "by_key", b"by_key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_id", b"by_id", "by_key", b"by_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicMatches: _TypeAlias = TopicMatches  # noqa: Y015
 
 @_typing.final
 class GetTopicStatsRequest(_message.Message):

@@ -95,6 +95,11 @@ class DelayQueueAdminServiceStub(object):
                 request_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DeleteDeadTaskRequest.SerializeToString,
                 response_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DeleteDeadTaskResponse.FromString,
                 _registered_method=True)
+        self.BatchDeleteDeadTask = channel.unary_unary(
+                '/ddq.v1.DelayQueueAdminService/BatchDeleteDeadTask',
+                request_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.BatchDeleteDeadTaskRequest.SerializeToString,
+                response_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.BatchDeleteDeadTaskResponse.FromString,
+                _registered_method=True)
         self.DeleteDeadTasks = channel.unary_unary(
                 '/ddq.v1.DelayQueueAdminService/DeleteDeadTasks',
                 request_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DeleteDeadTasksRequest.SerializeToString,
@@ -114,6 +119,11 @@ class DelayQueueAdminServiceStub(object):
                 '/ddq.v1.DelayQueueAdminService/ListWorkers',
                 request_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.ListWorkersRequest.SerializeToString,
                 response_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.ListWorkersResponse.FromString,
+                _registered_method=True)
+        self.DescribeTopics = channel.unary_unary(
+                '/ddq.v1.DelayQueueAdminService/DescribeTopics',
+                request_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DescribeTopicsRequest.SerializeToString,
+                response_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DescribeTopicsResponse.FromString,
                 _registered_method=True)
         self.GetStoreStatus = channel.unary_unary(
                 '/ddq.v1.DelayQueueAdminService/GetStoreStatus',
@@ -213,6 +223,14 @@ class DelayQueueAdminServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BatchDeleteDeadTask(self, request, context):
+        """Discards each of several dead tasks if it has the expected revision. Safe
+        to retry.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DeleteDeadTasks(self, request, context):
         """Discards the given dead tasks, or all dead tasks of a topic. Safe to retry
         with the same request_id: a task that dies after the first call is kept.
@@ -242,6 +260,15 @@ class DelayQueueAdminServiceServicer(object):
         """Lists the workers of a topic, across all servers. The list is for
         operators: it can be 10 s old. The topic need not exist, because a worker
         may wait for it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeTopics(self, request, context):
+        """Returns the statistics or workers of many topics, or searches them. A topic
+        may be left out for lack of time or room, or after an error: then use the
+        RPC for a single topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -313,6 +340,11 @@ def add_DelayQueueAdminServiceServicer_to_server(servicer, server):
                     request_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DeleteDeadTaskRequest.FromString,
                     response_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DeleteDeadTaskResponse.SerializeToString,
             ),
+            'BatchDeleteDeadTask': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchDeleteDeadTask,
+                    request_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.BatchDeleteDeadTaskRequest.FromString,
+                    response_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.BatchDeleteDeadTaskResponse.SerializeToString,
+            ),
             'DeleteDeadTasks': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteDeadTasks,
                     request_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DeleteDeadTasksRequest.FromString,
@@ -332,6 +364,11 @@ def add_DelayQueueAdminServiceServicer_to_server(servicer, server):
                     servicer.ListWorkers,
                     request_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.ListWorkersRequest.FromString,
                     response_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.ListWorkersResponse.SerializeToString,
+            ),
+            'DescribeTopics': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeTopics,
+                    request_deserializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DescribeTopicsRequest.FromString,
+                    response_serializer=ddq_dot_v1_dot_delay__queue__admin__service__pb2.DescribeTopicsResponse.SerializeToString,
             ),
             'GetStoreStatus': grpc.unary_unary_rpc_method_handler(
                     servicer.GetStoreStatus,
@@ -648,6 +685,33 @@ class DelayQueueAdminService(object):
             _registered_method=True)
 
     @staticmethod
+    def BatchDeleteDeadTask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/ddq.v1.DelayQueueAdminService/BatchDeleteDeadTask',
+            ddq_dot_v1_dot_delay__queue__admin__service__pb2.BatchDeleteDeadTaskRequest.SerializeToString,
+            ddq_dot_v1_dot_delay__queue__admin__service__pb2.BatchDeleteDeadTaskResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def DeleteDeadTasks(request,
             target,
             options=(),
@@ -745,6 +809,33 @@ class DelayQueueAdminService(object):
             '/ddq.v1.DelayQueueAdminService/ListWorkers',
             ddq_dot_v1_dot_delay__queue__admin__service__pb2.ListWorkersRequest.SerializeToString,
             ddq_dot_v1_dot_delay__queue__admin__service__pb2.ListWorkersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/ddq.v1.DelayQueueAdminService/DescribeTopics',
+            ddq_dot_v1_dot_delay__queue__admin__service__pb2.DescribeTopicsRequest.SerializeToString,
+            ddq_dot_v1_dot_delay__queue__admin__service__pb2.DescribeTopicsResponse.FromString,
             options,
             channel_credentials,
             insecure,

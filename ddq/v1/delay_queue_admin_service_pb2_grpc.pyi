@@ -74,6 +74,10 @@ class DelayQueueAdminServiceStub:
     """Discards one dead task. Safe to retry; set expected_revision so that a
     delayed retry cannot discard a newer task with the same id.
     """
+    BatchDeleteDeadTask: _grpc.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.BatchDeleteDeadTaskRequest, _delay_queue_admin_service_pb2.BatchDeleteDeadTaskResponse]
+    """Discards each of several dead tasks if it has the expected revision. Safe
+    to retry.
+    """
     DeleteDeadTasks: _grpc.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.DeleteDeadTasksRequest, _delay_queue_admin_service_pb2.DeleteDeadTasksResponse]
     """Discards the given dead tasks, or all dead tasks of a topic. Safe to retry
     with the same request_id: a task that dies after the first call is kept.
@@ -91,6 +95,11 @@ class DelayQueueAdminServiceStub:
     """Lists the workers of a topic, across all servers. The list is for
     operators: it can be 10 s old. The topic need not exist, because a worker
     may wait for it.
+    """
+    DescribeTopics: _grpc.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.DescribeTopicsRequest, _delay_queue_admin_service_pb2.DescribeTopicsResponse]
+    """Returns the statistics or workers of many topics, or searches them. A topic
+    may be left out for lack of time or room, or after an error: then use the
+    RPC for a single topic.
     """
     GetStoreStatus: _grpc.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.GetStoreStatusRequest, _delay_queue_admin_service_pb2.GetStoreStatusResponse]
     """Returns the store's masters and replicas, and the connections to them, as
@@ -141,6 +150,10 @@ class DelayQueueAdminServiceAsyncStub(DelayQueueAdminServiceStub):
     """Discards one dead task. Safe to retry; set expected_revision so that a
     delayed retry cannot discard a newer task with the same id.
     """
+    BatchDeleteDeadTask: _aio.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.BatchDeleteDeadTaskRequest, _delay_queue_admin_service_pb2.BatchDeleteDeadTaskResponse]  # type: ignore[assignment]
+    """Discards each of several dead tasks if it has the expected revision. Safe
+    to retry.
+    """
     DeleteDeadTasks: _aio.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.DeleteDeadTasksRequest, _delay_queue_admin_service_pb2.DeleteDeadTasksResponse]  # type: ignore[assignment]
     """Discards the given dead tasks, or all dead tasks of a topic. Safe to retry
     with the same request_id: a task that dies after the first call is kept.
@@ -158,6 +171,11 @@ class DelayQueueAdminServiceAsyncStub(DelayQueueAdminServiceStub):
     """Lists the workers of a topic, across all servers. The list is for
     operators: it can be 10 s old. The topic need not exist, because a worker
     may wait for it.
+    """
+    DescribeTopics: _aio.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.DescribeTopicsRequest, _delay_queue_admin_service_pb2.DescribeTopicsResponse]  # type: ignore[assignment]
+    """Returns the statistics or workers of many topics, or searches them. A topic
+    may be left out for lack of time or room, or after an error: then use the
+    RPC for a single topic.
     """
     GetStoreStatus: _aio.UnaryUnaryMultiCallable[_delay_queue_admin_service_pb2.GetStoreStatusRequest, _delay_queue_admin_service_pb2.GetStoreStatusResponse]  # type: ignore[assignment]
     """Returns the store's masters and replicas, and the connections to them, as
@@ -273,6 +291,16 @@ class DelayQueueAdminServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def BatchDeleteDeadTask(
+        self,
+        request: _delay_queue_admin_service_pb2.BatchDeleteDeadTaskRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_delay_queue_admin_service_pb2.BatchDeleteDeadTaskResponse, _abc.Awaitable[_delay_queue_admin_service_pb2.BatchDeleteDeadTaskResponse]]:
+        """Discards each of several dead tasks if it has the expected revision. Safe
+        to retry.
+        """
+
+    @_abc_1.abstractmethod
     def DeleteDeadTasks(
         self,
         request: _delay_queue_admin_service_pb2.DeleteDeadTasksRequest,
@@ -312,6 +340,17 @@ class DelayQueueAdminServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lists the workers of a topic, across all servers. The list is for
         operators: it can be 10 s old. The topic need not exist, because a worker
         may wait for it.
+        """
+
+    @_abc_1.abstractmethod
+    def DescribeTopics(
+        self,
+        request: _delay_queue_admin_service_pb2.DescribeTopicsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_delay_queue_admin_service_pb2.DescribeTopicsResponse, _abc.Awaitable[_delay_queue_admin_service_pb2.DescribeTopicsResponse]]:
+        """Returns the statistics or workers of many topics, or searches them. A topic
+        may be left out for lack of time or room, or after an error: then use the
+        RPC for a single topic.
         """
 
     @_abc_1.abstractmethod

@@ -145,6 +145,11 @@ class DelayQueueServiceStub(object):
                 request_serializer=ddq_dot_v1_dot_delay__queue__service__pb2.GetTaskRequest.SerializeToString,
                 response_deserializer=ddq_dot_v1_dot_delay__queue__service__pb2.GetTaskResponse.FromString,
                 _registered_method=True)
+        self.BatchGetTask = channel.unary_unary(
+                '/ddq.v1.DelayQueueService/BatchGetTask',
+                request_serializer=ddq_dot_v1_dot_delay__queue__service__pb2.BatchGetTaskRequest.SerializeToString,
+                response_deserializer=ddq_dot_v1_dot_delay__queue__service__pb2.BatchGetTaskResponse.FromString,
+                _registered_method=True)
         self.ListTasks = channel.unary_unary(
                 '/ddq.v1.DelayQueueService/ListTasks',
                 request_serializer=ddq_dot_v1_dot_delay__queue__service__pb2.ListTasksRequest.SerializeToString,
@@ -328,6 +333,13 @@ class DelayQueueServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BatchGetTask(self, request, context):
+        """Returns the tasks with the given ids, without their results.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListTasks(self, request, context):
         """Lists the tasks in one state or with one key. Across all shards, scheduled
         and ready tasks are ordered by due time, leased tasks by lease expiry, and
@@ -461,6 +473,11 @@ def add_DelayQueueServiceServicer_to_server(servicer, server):
                     servicer.GetTask,
                     request_deserializer=ddq_dot_v1_dot_delay__queue__service__pb2.GetTaskRequest.FromString,
                     response_serializer=ddq_dot_v1_dot_delay__queue__service__pb2.GetTaskResponse.SerializeToString,
+            ),
+            'BatchGetTask': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchGetTask,
+                    request_deserializer=ddq_dot_v1_dot_delay__queue__service__pb2.BatchGetTaskRequest.FromString,
+                    response_serializer=ddq_dot_v1_dot_delay__queue__service__pb2.BatchGetTaskResponse.SerializeToString,
             ),
             'ListTasks': grpc.unary_unary_rpc_method_handler(
                     servicer.ListTasks,
@@ -1041,6 +1058,33 @@ class DelayQueueService(object):
             '/ddq.v1.DelayQueueService/GetTask',
             ddq_dot_v1_dot_delay__queue__service__pb2.GetTaskRequest.SerializeToString,
             ddq_dot_v1_dot_delay__queue__service__pb2.GetTaskResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchGetTask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/ddq.v1.DelayQueueService/BatchGetTask',
+            ddq_dot_v1_dot_delay__queue__service__pb2.BatchGetTaskRequest.SerializeToString,
+            ddq_dot_v1_dot_delay__queue__service__pb2.BatchGetTaskResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -130,6 +130,8 @@ class DelayQueueServiceStub:
     """Returns one task. A finished task can be read until the topic's
     tombstone_retention has passed.
     """
+    BatchGetTask: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.BatchGetTaskRequest, _delay_queue_service_pb2.BatchGetTaskResponse]
+    """Returns the tasks with the given ids, without their results."""
     ListTasks: _grpc.UnaryUnaryMultiCallable[_delay_queue_service_pb2.ListTasksRequest, _delay_queue_service_pb2.ListTasksResponse]
     """Lists the tasks in one state or with one key. Across all shards, scheduled
     and ready tasks are ordered by due time, leased tasks by lease expiry, and
@@ -229,6 +231,8 @@ class DelayQueueServiceAsyncStub(DelayQueueServiceStub):
     """Returns one task. A finished task can be read until the topic's
     tombstone_retention has passed.
     """
+    BatchGetTask: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.BatchGetTaskRequest, _delay_queue_service_pb2.BatchGetTaskResponse]  # type: ignore[assignment]
+    """Returns the tasks with the given ids, without their results."""
     ListTasks: _aio.UnaryUnaryMultiCallable[_delay_queue_service_pb2.ListTasksRequest, _delay_queue_service_pb2.ListTasksResponse]  # type: ignore[assignment]
     """Lists the tasks in one state or with one key. Across all shards, scheduled
     and ready tasks are ordered by due time, leased tasks by lease expiry, and
@@ -451,6 +455,14 @@ class DelayQueueServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns one task. A finished task can be read until the topic's
         tombstone_retention has passed.
         """
+
+    @_abc_1.abstractmethod
+    def BatchGetTask(
+        self,
+        request: _delay_queue_service_pb2.BatchGetTaskRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_delay_queue_service_pb2.BatchGetTaskResponse, _abc.Awaitable[_delay_queue_service_pb2.BatchGetTaskResponse]]:
+        """Returns the tasks with the given ids, without their results."""
 
     @_abc_1.abstractmethod
     def ListTasks(

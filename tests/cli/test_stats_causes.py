@@ -82,7 +82,7 @@ def test_a_topic_that_is_deleted_meanwhile_is_left_out(live, topic, monkeypatch)
 )
 def test_an_unreadable_topic_does_not_hide_the_others(live, topic, monkeypatch, error, status):
     first, broken, last = names = [f"{topic}-{index}" for index in range(3)]
-    read = Client.stats
+    read, describe = Client.stats, Client.describe_topics
 
     async def listing(client, **_options):
         for name in names:
@@ -95,7 +95,12 @@ def test_an_unreadable_topic_does_not_hide_the_others(live, topic, monkeypatch, 
         return await read(client, name)
 
     monkeypatch.setattr(Client, "list_topics", listing)
+
+    def without_broken(client, names, **options):
+        return describe(client, [name for name in names if name != broken], **options)
+
     monkeypatch.setattr(Client, "stats", stats)
+    monkeypatch.setattr(Client, "describe_topics", without_broken)
     text, as_json = live("stats"), live("stats", "--json")
     assert [line.split()[0] for line in text.out.splitlines()[1:]] == [first, last]
     assert ["counts" in each for each in as_json.documents] == [True, False, True]

@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 from ddq.cli import triage
-from ddq.client import Client, NewTask, SyncClient, TaskState
+from ddq.client import Client, ItemResult, NewTask, SyncClient, TaskState
 from ddq.config import LIMITS, MIB
 from ddq.diagnosis.causes import Selection
 from ddq.errors import StoreUnreachable
@@ -137,15 +137,15 @@ def test_nothing_is_deleted_in_a_topic_that_was_created_again(live, client, topi
 
 
 def test_a_failure_says_how_many_tasks_were_deleted(live, client, topic, monkeypatch):
-    delete = Client.delete_dead
+    delete = Client.delete_dead_batch
 
-    async def partly(self, topic, task_id, **options):
-        if task_id == "c3":
-            raise StoreUnreachable("the master is down")
-        return await delete(self, topic, task_id, **options)
+    async def partly(self, topic, revisions, **options):
+        others = {task_id: each for task_id, each in revisions.items() if task_id != "c3"}
+        results = await delete(self, topic, others, **options) if others else []
+        return [*results, ItemResult("c3", error=StoreUnreachable("the master is down"))]
 
     bury(client, topic, DEAD)
-    monkeypatch.setattr(Client, "delete_dead", partly)
+    monkeypatch.setattr(Client, "delete_dead_batch", partly)
     ran = live("dead", "delete", topic, *DECLINED, "--yes")
     assert (ran.status, "deleted 4 tasks" in ran.out, "1 task left" in ran.err) == (6, True, True)
     assert live("dead", "delete", topic, *DECLINED, "--yes").status == 5

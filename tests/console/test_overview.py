@@ -94,7 +94,14 @@ async def test_an_update_reads_its_page_and_asks_more_only_of_late_topics(client
         method = getattr(client, name)
         monkeypatch.setattr(client, name, lambda *a, **k: calls.update([name]) or method(*a, **k))
 
-    for name in ("stats", "list_workers", "store_status", "get_topic", "tasks_page"):
+    for name in (
+        "describe_topics",
+        "stats",
+        "list_workers",
+        "store_status",
+        "get_topic",
+        "tasks_page",
+    ):
         count(name)
     monkeypatch.setattr(overview, "SHARDS_PER_SECOND", 0.01)
     topics, ranks = [topic async for topic in client.list_topics()], overview.Overview()
@@ -105,7 +112,7 @@ async def test_an_update_reads_its_page_and_asks_more_only_of_late_topics(client
     calls.clear()
     rows, _ = await ranks.rows(client, topics, slice(5))
     assert [row.topic.name for row in rows] == ["t29", *NAMES[:4]]
-    assert calls == {"stats": 6, "list_workers": 1, "get_topic": 1}
+    assert calls == {"describe_topics": 1, "stats": 1, "list_workers": 1}
 
 
 async def test_an_unreadable_topic_hides_no_other_row_or_chart(server, client):

@@ -65,20 +65,20 @@ async def test_a_list_reads_few_bytes_once_and_survives_a_rejection(server, monk
         await client.enqueue_batch("jobs", new)
         tasks = [task async for task in client.list_tasks("jobs", TaskState.SCHEDULED)]
         tasks.sort(key=lambda task: task.id)
-        get_task, read, summaries = client.get_task, [], Summaries()
+        get_tasks, read, summaries = client.get_tasks, [], Summaries()
 
-        async def counted(topic, task_id):
-            read.append(task_id)
-            return await get_task(topic, task_id)
+        async def counted(topic, task_ids):
+            read.extend(task_ids)
+            return await get_tasks(topic, task_ids)
 
         async def denied(*_):
             raise PermissionDenied("no payloads")
 
-        monkeypatch.setattr(client, "get_task", counted)
+        monkeypatch.setattr(client, "get_tasks", counted)
         for _ in range(2):
             found = await summaries.of(client, tasks)
             assert [each.function for each in found[:2]] == ["a", "b"]
             assert found[2:] == [TOO_LARGE] * 2
         assert sorted(read) == ["a", "b"]
-        monkeypatch.setattr(client, "get_task", denied)
+        monkeypatch.setattr(client, "get_tasks", denied)
         assert await Summaries().of(client, tasks) == [NOT_READ] * 2 + [TOO_LARGE] * 2

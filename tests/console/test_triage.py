@@ -88,7 +88,7 @@ async def test_an_action_changes_only_unchanged_tasks_of_its_group(scene, action
 async def test_a_long_action_shows_its_progress_and_continues(scene, monkeypatch):
     visitor, _, reader = scene
     monkeypatch.setattr(triage_pages, "STEP_S", 0)
-    monkeypatch.setattr("ddq.diagnosis.triage._IN_FLIGHT_COUNT", 2)
+    monkeypatch.setattr("ddq.diagnosis.triage._BATCH_COUNT", 2)
     _, fields = await scan(visitor, function="g")
     page = await visitor.post("/dead/delete-matches", fields | {"count": "3"})
     assert "Deleted 2 of 3 tasks." in words(page)

@@ -62,6 +62,11 @@ REQUESTS: dict[str, Build] = {
         topic=text,
         items=[pb.BatchEnqueueItem(task=task_pb2.TaskSpec(id=i)) for i in ids(text)],
     ),
+    "BatchGetTask": lambda text: pb.BatchGetTaskRequest(topic=text, ids=ids(text)),
+    "BatchDeleteDeadTask": lambda text: admin_pb.BatchDeleteDeadTaskRequest(
+        topic=text, items=[admin_pb.BatchDeleteDeadTaskItem(id=i) for i in ids(text)]
+    ),
+    "DescribeTopics": lambda text: admin_pb.DescribeTopicsRequest(topics=ids(text), search=text),
     "Retrieve": lambda text: pb.RetrieveRequest(topics=ids(text)),
     "Cancel": lambda text: pb.CancelRequest(topic=text * 1_000, id=text * 1_000),
     "Enqueue": lambda text: pb.EnqueueRequest(

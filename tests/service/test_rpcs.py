@@ -522,6 +522,48 @@ async def ListWorkers(server: RunningServer) -> None:  # noqa: N802
     assert not (await server.admin.ListWorkers(admin_pb.ListWorkersRequest(topic="other"))).workers
 
 
+@rpc
+async def BatchGetTask(server: RunningServer) -> None:  # noqa: N802
+    ids = [f"t{number}" for number in range(5)]
+    for task_id in ids:
+        await Producer(server.queue).add(task_id, payload=b"x" * 2**20, delay=seconds(60))
+    request = pb.BatchGetTaskRequest(topic="jobs", ids=["no", *ids], view=task_pb2.TASK_VIEW_FULL)
+    reply = await server.queue.BatchGetTask(request)
+    assert {len(task.payload) for task in reply.tasks} == {2**20}
+    assert reply.unread_ids
+    assert [*(task.id for task in reply.tasks), *reply.unread_ids] == ids
+
+
+@rpc
+async def BatchDeleteDeadTask(server: RunningServer) -> None:  # noqa: N802
+    await Producer(server.queue).dead_letter("a")
+    task = (await server.queue.GetTask(pb.GetTaskRequest(topic="jobs", id="a"))).task
+    request = admin_pb.BatchDeleteDeadTaskRequest(topic="jobs")
+    request.items.add(id="unknown")
+    item = request.items.add(id="a", expected_revision=task.revision - 1)
+    results = (await server.admin.BatchDeleteDeadTask(request)).results
+    reasons = [failure_in(each.status).reason for each in results]
+    assert reasons == ["TASK_NOT_FOUND", "REVISION_MISMATCH"]
+    item.expected_revision = task.revision
+    for _ in range(2):
+        ok((await server.admin.BatchDeleteDeadTask(request)).results[1])
+    assert await state_of(server) == State.PURGED
+
+
+@rpc
+async def DescribeTopics(server: RunningServer) -> None:  # noqa: N802
+    await Producer(server.queue).add("a", delay=seconds(60))
+    reply = await server.admin.DescribeTopics(
+        admin_pb.DescribeTopicsRequest(
+            topics=["jobs", "none"], with_stats=True, workers_limit=5, search="a"
+        )
+    )
+    assert {name: each.counts.scheduled for name, each in reply.stats.items()} == {"jobs": 1}
+    assert set(reply.workers) == {"jobs", "none"}
+    (found,) = reply.matches.values()
+    assert (found.by_id.id, found.HasField("by_key")) == ("a", False)
+
+
 # Last, when all cases are registered.
 @pytest.mark.parametrize("name", sorted(CASES))
 async def test_rpc(server: RunningServer, name: str) -> None:

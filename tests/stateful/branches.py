@@ -61,7 +61,7 @@ _BYTES = "more than 4 MiB of records in one call: tests/store/test_bounds.py"
 EXPLANATIONS: tuple[Explanation, ...] = (
     *(
         Explanation(f"{script}.lua", "t == false then", _BY_HAND)
-        for script in ("delete_dead", "enqueue", "reschedule")
+        for script in ("enqueue", "reschedule")
     ),
     *(
         Explanation(f"{script}.lua", "if not read_ahead(", _BYTES)

@@ -226,6 +226,11 @@ class Producer:
 async def _delete_dead(client: Client, request: Request) -> None:
     if request.options.get("batch"):
         (await client.delete_dead_tasks(request.topic, [request.task])).results[0].unwrap()
+    elif zlib.crc32(request.id.encode()) % 2 and (
+        found := await client.get_tasks(request.topic, [request.task], with_payload=False)
+    ):
+        revisions = {request.task: found[request.task].revision}
+        (await client.delete_dead_batch(request.topic, revisions))[0].unwrap()
     else:
         await client.delete_dead(request.topic, request.task)
 
@@ -240,7 +245,9 @@ async def _read(client: Client, topic: str, task: str) -> None:
     with contextlib.suppress(TaskNotFound):
         await client.get_task(topic, task)
     await client.tasks_page(topic, TaskState.SCHEDULED)
+    await client.get_tasks(topic, [task])
     await client.topics_page()
+    await client.describe_topics([topic], with_stats=True, workers_limit=10, search=task)
     await client.stats(topic)
     await client.store_status()
     await client.list_workers(topic)

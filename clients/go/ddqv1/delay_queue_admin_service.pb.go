@@ -1399,6 +1399,167 @@ func (x *DeleteDeadTaskResponse) GetReceipt() *Receipt {
 	return nil
 }
 
+type BatchDeleteDeadTaskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// 1 to 1,000 items. A task id may appear only once.
+	Items []*BatchDeleteDeadTaskItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
+	// Fail with REQUEST_EXPIRED if the request reaches the store after this time.
+	// Defaults to the deadline of the call.
+	NotAfter      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchDeleteDeadTaskRequest) Reset() {
+	*x = BatchDeleteDeadTaskRequest{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchDeleteDeadTaskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchDeleteDeadTaskRequest) ProtoMessage() {}
+
+func (x *BatchDeleteDeadTaskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchDeleteDeadTaskRequest.ProtoReflect.Descriptor instead.
+func (*BatchDeleteDeadTaskRequest) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *BatchDeleteDeadTaskRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *BatchDeleteDeadTaskRequest) GetItems() []*BatchDeleteDeadTaskItem {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *BatchDeleteDeadTaskRequest) GetNotAfter() *timestamppb.Timestamp {
+	if x != nil {
+		return x.NotAfter
+	}
+	return nil
+}
+
+type BatchDeleteDeadTaskItem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The item fails with REVISION_MISMATCH unless the task has this revision.
+	ExpectedRevision uint64 `protobuf:"varint,2,opt,name=expected_revision,json=expectedRevision,proto3" json:"expected_revision,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *BatchDeleteDeadTaskItem) Reset() {
+	*x = BatchDeleteDeadTaskItem{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchDeleteDeadTaskItem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchDeleteDeadTaskItem) ProtoMessage() {}
+
+func (x *BatchDeleteDeadTaskItem) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchDeleteDeadTaskItem.ProtoReflect.Descriptor instead.
+func (*BatchDeleteDeadTaskItem) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *BatchDeleteDeadTaskItem) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BatchDeleteDeadTaskItem) GetExpectedRevision() uint64 {
+	if x != nil {
+		return x.ExpectedRevision
+	}
+	return 0
+}
+
+type BatchDeleteDeadTaskResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One result per item, in the order of the request.
+	Results       []*DeleteDeadResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchDeleteDeadTaskResponse) Reset() {
+	*x = BatchDeleteDeadTaskResponse{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchDeleteDeadTaskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchDeleteDeadTaskResponse) ProtoMessage() {}
+
+func (x *BatchDeleteDeadTaskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchDeleteDeadTaskResponse.ProtoReflect.Descriptor instead.
+func (*BatchDeleteDeadTaskResponse) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *BatchDeleteDeadTaskResponse) GetResults() []*DeleteDeadResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
 type DeleteDeadTasksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -1419,7 +1580,7 @@ type DeleteDeadTasksRequest struct {
 
 func (x *DeleteDeadTasksRequest) Reset() {
 	*x = DeleteDeadTasksRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[23]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1592,7 @@ func (x *DeleteDeadTasksRequest) String() string {
 func (*DeleteDeadTasksRequest) ProtoMessage() {}
 
 func (x *DeleteDeadTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[23]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1605,7 @@ func (x *DeleteDeadTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadTasksRequest.ProtoReflect.Descriptor instead.
 func (*DeleteDeadTasksRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{23}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeleteDeadTasksRequest) GetTopic() string {
@@ -1496,7 +1657,7 @@ type DeleteDeadTasksResponse struct {
 
 func (x *DeleteDeadTasksResponse) Reset() {
 	*x = DeleteDeadTasksResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[24]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1669,7 @@ func (x *DeleteDeadTasksResponse) String() string {
 func (*DeleteDeadTasksResponse) ProtoMessage() {}
 
 func (x *DeleteDeadTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[24]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1682,7 @@ func (x *DeleteDeadTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadTasksResponse.ProtoReflect.Descriptor instead.
 func (*DeleteDeadTasksResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{24}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DeleteDeadTasksResponse) GetDeleted() uint64 {
@@ -1555,7 +1716,7 @@ type DeleteDeadResult struct {
 
 func (x *DeleteDeadResult) Reset() {
 	*x = DeleteDeadResult{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[25]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1728,7 @@ func (x *DeleteDeadResult) String() string {
 func (*DeleteDeadResult) ProtoMessage() {}
 
 func (x *DeleteDeadResult) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[25]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1741,7 @@ func (x *DeleteDeadResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadResult.ProtoReflect.Descriptor instead.
 func (*DeleteDeadResult) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{25}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeleteDeadResult) GetId() string {
@@ -1597,6 +1758,196 @@ func (x *DeleteDeadResult) GetStatus() *status.Status {
 	return nil
 }
 
+type DescribeTopicsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 1,000 names.
+	Topics []string `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	// Return `stats`.
+	WithStats bool `protobuf:"varint,2,opt,name=with_stats,json=withStats,proto3" json:"with_stats,omitempty"`
+	// Return `workers`, up to this many per topic; at most 1,000. 0 for none.
+	WorkersLimit uint32 `protobuf:"varint,3,opt,name=workers_limit,json=workersLimit,proto3" json:"workers_limit,omitempty"`
+	// A task id or a key. If set, return `matches`.
+	Search        string `protobuf:"bytes,4,opt,name=search,proto3" json:"search,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeTopicsRequest) Reset() {
+	*x = DescribeTopicsRequest{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeTopicsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeTopicsRequest) ProtoMessage() {}
+
+func (x *DescribeTopicsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeTopicsRequest.ProtoReflect.Descriptor instead.
+func (*DescribeTopicsRequest) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DescribeTopicsRequest) GetTopics() []string {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+func (x *DescribeTopicsRequest) GetWithStats() bool {
+	if x != nil {
+		return x.WithStats
+	}
+	return false
+}
+
+func (x *DescribeTopicsRequest) GetWorkersLimit() uint32 {
+	if x != nil {
+		return x.WorkersLimit
+	}
+	return 0
+}
+
+func (x *DescribeTopicsRequest) GetSearch() string {
+	if x != nil {
+		return x.Search
+	}
+	return ""
+}
+
+type DescribeTopicsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The responses of GetTopicStats, by topic.
+	Stats map[string]*GetTopicStatsResponse `protobuf:"bytes,1,rep,name=stats,proto3" json:"stats,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The responses of ListWorkers, by topic.
+	Workers map[string]*ListWorkersResponse `protobuf:"bytes,2,rep,name=workers,proto3" json:"workers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The result of the search, by topic.
+	Matches       map[string]*TopicMatches `protobuf:"bytes,3,rep,name=matches,proto3" json:"matches,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeTopicsResponse) Reset() {
+	*x = DescribeTopicsResponse{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeTopicsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeTopicsResponse) ProtoMessage() {}
+
+func (x *DescribeTopicsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeTopicsResponse.ProtoReflect.Descriptor instead.
+func (*DescribeTopicsResponse) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DescribeTopicsResponse) GetStats() map[string]*GetTopicStatsResponse {
+	if x != nil {
+		return x.Stats
+	}
+	return nil
+}
+
+func (x *DescribeTopicsResponse) GetWorkers() map[string]*ListWorkersResponse {
+	if x != nil {
+		return x.Workers
+	}
+	return nil
+}
+
+func (x *DescribeTopicsResponse) GetMatches() map[string]*TopicMatches {
+	if x != nil {
+		return x.Matches
+	}
+	return nil
+}
+
+// Tasks in the BASIC view. A field is unset if the topic has no such task.
+type TopicMatches struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The task with `search` as its id.
+	ById *Task `protobuf:"bytes,1,opt,name=by_id,json=byId,proto3" json:"by_id,omitempty"`
+	// One of the tasks with `search` as their key.
+	ByKey         *Task `protobuf:"bytes,2,opt,name=by_key,json=byKey,proto3" json:"by_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicMatches) Reset() {
+	*x = TopicMatches{}
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicMatches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicMatches) ProtoMessage() {}
+
+func (x *TopicMatches) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicMatches.ProtoReflect.Descriptor instead.
+func (*TopicMatches) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *TopicMatches) GetById() *Task {
+	if x != nil {
+		return x.ById
+	}
+	return nil
+}
+
+func (x *TopicMatches) GetByKey() *Task {
+	if x != nil {
+		return x.ByKey
+	}
+	return nil
+}
+
 type GetTopicStatsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -1606,7 +1957,7 @@ type GetTopicStatsRequest struct {
 
 func (x *GetTopicStatsRequest) Reset() {
 	*x = GetTopicStatsRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[26]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1969,7 @@ func (x *GetTopicStatsRequest) String() string {
 func (*GetTopicStatsRequest) ProtoMessage() {}
 
 func (x *GetTopicStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[26]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1982,7 @@ func (x *GetTopicStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopicStatsRequest.ProtoReflect.Descriptor instead.
 func (*GetTopicStatsRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{26}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetTopicStatsRequest) GetTopic() string {
@@ -1655,7 +2006,7 @@ type GetTopicStatsResponse struct {
 
 func (x *GetTopicStatsResponse) Reset() {
 	*x = GetTopicStatsResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[27]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +2018,7 @@ func (x *GetTopicStatsResponse) String() string {
 func (*GetTopicStatsResponse) ProtoMessage() {}
 
 func (x *GetTopicStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[27]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +2031,7 @@ func (x *GetTopicStatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTopicStatsResponse.ProtoReflect.Descriptor instead.
 func (*GetTopicStatsResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{27}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetTopicStatsResponse) GetCounts() *TaskCounts {
@@ -1733,7 +2084,7 @@ type TaskCounts struct {
 
 func (x *TaskCounts) Reset() {
 	*x = TaskCounts{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[28]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1745,7 +2096,7 @@ func (x *TaskCounts) String() string {
 func (*TaskCounts) ProtoMessage() {}
 
 func (x *TaskCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[28]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1758,7 +2109,7 @@ func (x *TaskCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCounts.ProtoReflect.Descriptor instead.
 func (*TaskCounts) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{28}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TaskCounts) GetEnqueued() uint64 {
@@ -1841,7 +2192,7 @@ type TaskEvents struct {
 
 func (x *TaskEvents) Reset() {
 	*x = TaskEvents{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[29]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +2204,7 @@ func (x *TaskEvents) String() string {
 func (*TaskEvents) ProtoMessage() {}
 
 func (x *TaskEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[29]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +2217,7 @@ func (x *TaskEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskEvents.ProtoReflect.Descriptor instead.
 func (*TaskEvents) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{29}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TaskEvents) GetFailedAttempts() uint64 {
@@ -1941,7 +2292,7 @@ type ShardStats struct {
 
 func (x *ShardStats) Reset() {
 	*x = ShardStats{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[30]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2304,7 @@ func (x *ShardStats) String() string {
 func (*ShardStats) ProtoMessage() {}
 
 func (x *ShardStats) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[30]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2317,7 @@ func (x *ShardStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStats.ProtoReflect.Descriptor instead.
 func (*ShardStats) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{30}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ShardStats) GetShard() uint32 {
@@ -2090,7 +2441,7 @@ type FullKey struct {
 
 func (x *FullKey) Reset() {
 	*x = FullKey{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2102,7 +2453,7 @@ func (x *FullKey) String() string {
 func (*FullKey) ProtoMessage() {}
 
 func (x *FullKey) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[31]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2115,7 +2466,7 @@ func (x *FullKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FullKey.ProtoReflect.Descriptor instead.
 func (*FullKey) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{31}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FullKey) GetKey() string {
@@ -2160,7 +2511,7 @@ type ListTransitionsRequest struct {
 
 func (x *ListTransitionsRequest) Reset() {
 	*x = ListTransitionsRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2172,7 +2523,7 @@ func (x *ListTransitionsRequest) String() string {
 func (*ListTransitionsRequest) ProtoMessage() {}
 
 func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[32]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2185,7 +2536,7 @@ func (x *ListTransitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransitionsRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{32}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListTransitionsRequest) GetTopic() string {
@@ -2231,7 +2582,7 @@ type ListTransitionsResponse struct {
 
 func (x *ListTransitionsResponse) Reset() {
 	*x = ListTransitionsResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2594,7 @@ func (x *ListTransitionsResponse) String() string {
 func (*ListTransitionsResponse) ProtoMessage() {}
 
 func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[33]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2607,7 @@ func (x *ListTransitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransitionsResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{33}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListTransitionsResponse) GetTransitions() []*Transition {
@@ -2313,7 +2664,7 @@ type Transition struct {
 
 func (x *Transition) Reset() {
 	*x = Transition{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2325,7 +2676,7 @@ func (x *Transition) String() string {
 func (*Transition) ProtoMessage() {}
 
 func (x *Transition) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[34]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2338,7 +2689,7 @@ func (x *Transition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transition.ProtoReflect.Descriptor instead.
 func (*Transition) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{34}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Transition) GetOperation() string {
@@ -2436,7 +2787,7 @@ type ListWorkersRequest struct {
 
 func (x *ListWorkersRequest) Reset() {
 	*x = ListWorkersRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2799,7 @@ func (x *ListWorkersRequest) String() string {
 func (*ListWorkersRequest) ProtoMessage() {}
 
 func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[35]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2812,7 @@ func (x *ListWorkersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkersRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{35}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListWorkersRequest) GetTopic() string {
@@ -2494,7 +2845,7 @@ type ListWorkersResponse struct {
 
 func (x *ListWorkersResponse) Reset() {
 	*x = ListWorkersResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2857,7 @@ func (x *ListWorkersResponse) String() string {
 func (*ListWorkersResponse) ProtoMessage() {}
 
 func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[36]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2870,7 @@ func (x *ListWorkersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkersResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkersResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{36}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListWorkersResponse) GetWorkers() []*WorkerInfo {
@@ -2579,7 +2930,7 @@ type WorkerInfo struct {
 
 func (x *WorkerInfo) Reset() {
 	*x = WorkerInfo{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2942,7 @@ func (x *WorkerInfo) String() string {
 func (*WorkerInfo) ProtoMessage() {}
 
 func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2955,7 @@ func (x *WorkerInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerInfo.ProtoReflect.Descriptor instead.
 func (*WorkerInfo) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{37}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WorkerInfo) GetId() string {
@@ -2704,7 +3055,7 @@ type HeldTask struct {
 
 func (x *HeldTask) Reset() {
 	*x = HeldTask{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +3067,7 @@ func (x *HeldTask) String() string {
 func (*HeldTask) ProtoMessage() {}
 
 func (x *HeldTask) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[38]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +3080,7 @@ func (x *HeldTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldTask.ProtoReflect.Descriptor instead.
 func (*HeldTask) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{38}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *HeldTask) GetId() string {
@@ -2758,7 +3109,7 @@ type GetStoreStatusRequest struct {
 
 func (x *GetStoreStatusRequest) Reset() {
 	*x = GetStoreStatusRequest{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +3121,7 @@ func (x *GetStoreStatusRequest) String() string {
 func (*GetStoreStatusRequest) ProtoMessage() {}
 
 func (x *GetStoreStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[39]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +3134,7 @@ func (x *GetStoreStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStoreStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStoreStatusRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{39}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetStoreStatusRequest) GetPageSize() uint32 {
@@ -2824,7 +3175,7 @@ type GetStoreStatusResponse struct {
 
 func (x *GetStoreStatusResponse) Reset() {
 	*x = GetStoreStatusResponse{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +3187,7 @@ func (x *GetStoreStatusResponse) String() string {
 func (*GetStoreStatusResponse) ProtoMessage() {}
 
 func (x *GetStoreStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[40]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +3200,7 @@ func (x *GetStoreStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStoreStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStoreStatusResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{40}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetStoreStatusResponse) GetTopology() string {
@@ -2919,7 +3270,7 @@ type StoreMaster struct {
 
 func (x *StoreMaster) Reset() {
 	*x = StoreMaster{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3282,7 @@ func (x *StoreMaster) String() string {
 func (*StoreMaster) ProtoMessage() {}
 
 func (x *StoreMaster) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[41]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3295,7 @@ func (x *StoreMaster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreMaster.ProtoReflect.Descriptor instead.
 func (*StoreMaster) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{41}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StoreMaster) GetAddress() string {
@@ -2993,7 +3344,7 @@ type StoreReplica struct {
 
 func (x *StoreReplica) Reset() {
 	*x = StoreReplica{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3005,7 +3356,7 @@ func (x *StoreReplica) String() string {
 func (*StoreReplica) ProtoMessage() {}
 
 func (x *StoreReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[42]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3018,7 +3369,7 @@ func (x *StoreReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreReplica.ProtoReflect.Descriptor instead.
 func (*StoreReplica) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{42}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StoreReplica) GetAddress() string {
@@ -3053,7 +3404,7 @@ type StoreConnection struct {
 
 func (x *StoreConnection) Reset() {
 	*x = StoreConnection{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3416,7 @@ func (x *StoreConnection) String() string {
 func (*StoreConnection) ProtoMessage() {}
 
 func (x *StoreConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3429,7 @@ func (x *StoreConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreConnection.ProtoReflect.Descriptor instead.
 func (*StoreConnection) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{43}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StoreConnection) GetAddress() string {
@@ -3133,7 +3484,7 @@ type StoreSickNode struct {
 
 func (x *StoreSickNode) Reset() {
 	*x = StoreSickNode{}
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[44]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3145,7 +3496,7 @@ func (x *StoreSickNode) String() string {
 func (*StoreSickNode) ProtoMessage() {}
 
 func (x *StoreSickNode) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[44]
+	mi := &file_ddq_v1_delay_queue_admin_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3158,7 +3509,7 @@ func (x *StoreSickNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreSickNode.ProtoReflect.Descriptor instead.
 func (*StoreSickNode) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{44}
+	return file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StoreSickNode) GetAddress() string {
@@ -3285,7 +3636,16 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\x12_expected_revision\"_\n" +
 	"\x16DeleteDeadTaskResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12)\n" +
-	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xaa\x01\n" +
+	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xa2\x01\n" +
+	"\x1aBatchDeleteDeadTaskRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x125\n" +
+	"\x05items\x18\x02 \x03(\v2\x1f.ddq.v1.BatchDeleteDeadTaskItemR\x05items\x127\n" +
+	"\tnot_after\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\"V\n" +
+	"\x17BatchDeleteDeadTaskItem\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12+\n" +
+	"\x11expected_revision\x18\x02 \x01(\x04R\x10expectedRevision\"Q\n" +
+	"\x1bBatchDeleteDeadTaskResponse\x122\n" +
+	"\aresults\x18\x01 \x03(\v2\x18.ddq.v1.DeleteDeadResultR\aresults\"\xaa\x01\n" +
 	"\x16DeleteDeadTasksRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x1d\n" +
@@ -3299,7 +3659,30 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\aresults\x18\x03 \x03(\v2\x18.ddq.v1.DeleteDeadResultR\aresults\"N\n" +
 	"\x10DeleteDeadResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
-	"\x06status\x18\x02 \x01(\v2\x12.google.rpc.StatusR\x06status\",\n" +
+	"\x06status\x18\x02 \x01(\v2\x12.google.rpc.StatusR\x06status\"\x8b\x01\n" +
+	"\x15DescribeTopicsRequest\x12\x16\n" +
+	"\x06topics\x18\x01 \x03(\tR\x06topics\x12\x1d\n" +
+	"\n" +
+	"with_stats\x18\x02 \x01(\bR\twithStats\x12#\n" +
+	"\rworkers_limit\x18\x03 \x01(\rR\fworkersLimit\x12\x16\n" +
+	"\x06search\x18\x04 \x01(\tR\x06search\"\xeb\x03\n" +
+	"\x16DescribeTopicsResponse\x12?\n" +
+	"\x05stats\x18\x01 \x03(\v2).ddq.v1.DescribeTopicsResponse.StatsEntryR\x05stats\x12E\n" +
+	"\aworkers\x18\x02 \x03(\v2+.ddq.v1.DescribeTopicsResponse.WorkersEntryR\aworkers\x12E\n" +
+	"\amatches\x18\x03 \x03(\v2+.ddq.v1.DescribeTopicsResponse.MatchesEntryR\amatches\x1aW\n" +
+	"\n" +
+	"StatsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x123\n" +
+	"\x05value\x18\x02 \x01(\v2\x1d.ddq.v1.GetTopicStatsResponseR\x05value:\x028\x01\x1aW\n" +
+	"\fWorkersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.ddq.v1.ListWorkersResponseR\x05value:\x028\x01\x1aP\n" +
+	"\fMatchesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.ddq.v1.TopicMatchesR\x05value:\x028\x01\"V\n" +
+	"\fTopicMatches\x12!\n" +
+	"\x05by_id\x18\x01 \x01(\v2\f.ddq.v1.TaskR\x04byId\x12#\n" +
+	"\x06by_key\x18\x02 \x01(\v2\f.ddq.v1.TaskR\x05byKey\",\n" +
 	"\x14GetTopicStatsRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\"\x9b\x01\n" +
 	"\x15GetTopicStatsResponse\x12*\n" +
@@ -3438,7 +3821,8 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05cause\x18\x02 \x01(\tR\x05cause\x12 \n" +
 	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x16\n" +
-	"\x06remedy\x18\x04 \x01(\tR\x06remedy2\xcb\t\n" +
+	"\x06remedy\x18\x04 \x01(\tR\x06remedy2\xfc\n" +
+	"\n" +
 	"\x16DelayQueueAdminService\x12F\n" +
 	"\vCreateTopic\x12\x1a.ddq.v1.CreateTopicRequest\x1a\x1b.ddq.v1.CreateTopicResponse\x12=\n" +
 	"\bGetTopic\x12\x17.ddq.v1.GetTopicRequest\x1a\x18.ddq.v1.GetTopicResponse\x12C\n" +
@@ -3453,11 +3837,13 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"PurgeTopic\x12\x19.ddq.v1.PurgeTopicRequest\x1a\x1a.ddq.v1.PurgeTopicResponse\x12L\n" +
 	"\rListDeadTasks\x12\x1c.ddq.v1.ListDeadTasksRequest\x1a\x1d.ddq.v1.ListDeadTasksResponse\x12U\n" +
 	"\x10RedriveDeadTasks\x12\x1f.ddq.v1.RedriveDeadTasksRequest\x1a .ddq.v1.RedriveDeadTasksResponse\x12O\n" +
-	"\x0eDeleteDeadTask\x12\x1d.ddq.v1.DeleteDeadTaskRequest\x1a\x1e.ddq.v1.DeleteDeadTaskResponse\x12R\n" +
+	"\x0eDeleteDeadTask\x12\x1d.ddq.v1.DeleteDeadTaskRequest\x1a\x1e.ddq.v1.DeleteDeadTaskResponse\x12^\n" +
+	"\x13BatchDeleteDeadTask\x12\".ddq.v1.BatchDeleteDeadTaskRequest\x1a#.ddq.v1.BatchDeleteDeadTaskResponse\x12R\n" +
 	"\x0fDeleteDeadTasks\x12\x1e.ddq.v1.DeleteDeadTasksRequest\x1a\x1f.ddq.v1.DeleteDeadTasksResponse\x12L\n" +
 	"\rGetTopicStats\x12\x1c.ddq.v1.GetTopicStatsRequest\x1a\x1d.ddq.v1.GetTopicStatsResponse\x12R\n" +
 	"\x0fListTransitions\x12\x1e.ddq.v1.ListTransitionsRequest\x1a\x1f.ddq.v1.ListTransitionsResponse\x12F\n" +
 	"\vListWorkers\x12\x1a.ddq.v1.ListWorkersRequest\x1a\x1b.ddq.v1.ListWorkersResponse\x12O\n" +
+	"\x0eDescribeTopics\x12\x1d.ddq.v1.DescribeTopicsRequest\x1a\x1e.ddq.v1.DescribeTopicsResponse\x12O\n" +
 	"\x0eGetStoreStatus\x12\x1d.ddq.v1.GetStoreStatusRequest\x1a\x1e.ddq.v1.GetStoreStatusResponseB8\n" +
 	"\x06ddq.v1B DelayQueueAdminServiceOuterClassZ\fddq/v1;ddqv1b\x06proto3"
 
@@ -3473,155 +3859,179 @@ func file_ddq_v1_delay_queue_admin_service_proto_rawDescGZIP() []byte {
 	return file_ddq_v1_delay_queue_admin_service_proto_rawDescData
 }
 
-var file_ddq_v1_delay_queue_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_ddq_v1_delay_queue_admin_service_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_ddq_v1_delay_queue_admin_service_proto_goTypes = []any{
-	(*CreateTopicRequest)(nil),       // 0: ddq.v1.CreateTopicRequest
-	(*CreateTopicResponse)(nil),      // 1: ddq.v1.CreateTopicResponse
-	(*GetTopicRequest)(nil),          // 2: ddq.v1.GetTopicRequest
-	(*GetTopicResponse)(nil),         // 3: ddq.v1.GetTopicResponse
-	(*ListTopicsRequest)(nil),        // 4: ddq.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),       // 5: ddq.v1.ListTopicsResponse
-	(*UpdateTopicRequest)(nil),       // 6: ddq.v1.UpdateTopicRequest
-	(*UpdateTopicResponse)(nil),      // 7: ddq.v1.UpdateTopicResponse
-	(*DeleteTopicRequest)(nil),       // 8: ddq.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),      // 9: ddq.v1.DeleteTopicResponse
-	(*PauseTopicRequest)(nil),        // 10: ddq.v1.PauseTopicRequest
-	(*PauseTopicResponse)(nil),       // 11: ddq.v1.PauseTopicResponse
-	(*ResumeTopicRequest)(nil),       // 12: ddq.v1.ResumeTopicRequest
-	(*ResumeTopicResponse)(nil),      // 13: ddq.v1.ResumeTopicResponse
-	(*PurgeTopicRequest)(nil),        // 14: ddq.v1.PurgeTopicRequest
-	(*PurgeTopicResponse)(nil),       // 15: ddq.v1.PurgeTopicResponse
-	(*ListDeadTasksRequest)(nil),     // 16: ddq.v1.ListDeadTasksRequest
-	(*ListDeadTasksResponse)(nil),    // 17: ddq.v1.ListDeadTasksResponse
-	(*RedriveDeadTasksRequest)(nil),  // 18: ddq.v1.RedriveDeadTasksRequest
-	(*RedriveDeadTasksResponse)(nil), // 19: ddq.v1.RedriveDeadTasksResponse
-	(*RedriveResult)(nil),            // 20: ddq.v1.RedriveResult
-	(*DeleteDeadTaskRequest)(nil),    // 21: ddq.v1.DeleteDeadTaskRequest
-	(*DeleteDeadTaskResponse)(nil),   // 22: ddq.v1.DeleteDeadTaskResponse
-	(*DeleteDeadTasksRequest)(nil),   // 23: ddq.v1.DeleteDeadTasksRequest
-	(*DeleteDeadTasksResponse)(nil),  // 24: ddq.v1.DeleteDeadTasksResponse
-	(*DeleteDeadResult)(nil),         // 25: ddq.v1.DeleteDeadResult
-	(*GetTopicStatsRequest)(nil),     // 26: ddq.v1.GetTopicStatsRequest
-	(*GetTopicStatsResponse)(nil),    // 27: ddq.v1.GetTopicStatsResponse
-	(*TaskCounts)(nil),               // 28: ddq.v1.TaskCounts
-	(*TaskEvents)(nil),               // 29: ddq.v1.TaskEvents
-	(*ShardStats)(nil),               // 30: ddq.v1.ShardStats
-	(*FullKey)(nil),                  // 31: ddq.v1.FullKey
-	(*ListTransitionsRequest)(nil),   // 32: ddq.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil),  // 33: ddq.v1.ListTransitionsResponse
-	(*Transition)(nil),               // 34: ddq.v1.Transition
-	(*ListWorkersRequest)(nil),       // 35: ddq.v1.ListWorkersRequest
-	(*ListWorkersResponse)(nil),      // 36: ddq.v1.ListWorkersResponse
-	(*WorkerInfo)(nil),               // 37: ddq.v1.WorkerInfo
-	(*HeldTask)(nil),                 // 38: ddq.v1.HeldTask
-	(*GetStoreStatusRequest)(nil),    // 39: ddq.v1.GetStoreStatusRequest
-	(*GetStoreStatusResponse)(nil),   // 40: ddq.v1.GetStoreStatusResponse
-	(*StoreMaster)(nil),              // 41: ddq.v1.StoreMaster
-	(*StoreReplica)(nil),             // 42: ddq.v1.StoreReplica
-	(*StoreConnection)(nil),          // 43: ddq.v1.StoreConnection
-	(*StoreSickNode)(nil),            // 44: ddq.v1.StoreSickNode
-	(*TopicSettings)(nil),            // 45: ddq.v1.TopicSettings
-	(*timestamppb.Timestamp)(nil),    // 46: google.protobuf.Timestamp
-	(*Topic)(nil),                    // 47: ddq.v1.Topic
-	(*fieldmaskpb.FieldMask)(nil),    // 48: google.protobuf.FieldMask
-	(TaskView)(0),                    // 49: ddq.v1.TaskView
-	(*Task)(nil),                     // 50: ddq.v1.Task
-	(*status.Status)(nil),            // 51: google.rpc.Status
-	(*Receipt)(nil),                  // 52: ddq.v1.Receipt
-	(*durationpb.Duration)(nil),      // 53: google.protobuf.Duration
-	(TaskState)(0),                   // 54: ddq.v1.TaskState
-	(Durability)(0),                  // 55: ddq.v1.Durability
+	(*CreateTopicRequest)(nil),          // 0: ddq.v1.CreateTopicRequest
+	(*CreateTopicResponse)(nil),         // 1: ddq.v1.CreateTopicResponse
+	(*GetTopicRequest)(nil),             // 2: ddq.v1.GetTopicRequest
+	(*GetTopicResponse)(nil),            // 3: ddq.v1.GetTopicResponse
+	(*ListTopicsRequest)(nil),           // 4: ddq.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),          // 5: ddq.v1.ListTopicsResponse
+	(*UpdateTopicRequest)(nil),          // 6: ddq.v1.UpdateTopicRequest
+	(*UpdateTopicResponse)(nil),         // 7: ddq.v1.UpdateTopicResponse
+	(*DeleteTopicRequest)(nil),          // 8: ddq.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),         // 9: ddq.v1.DeleteTopicResponse
+	(*PauseTopicRequest)(nil),           // 10: ddq.v1.PauseTopicRequest
+	(*PauseTopicResponse)(nil),          // 11: ddq.v1.PauseTopicResponse
+	(*ResumeTopicRequest)(nil),          // 12: ddq.v1.ResumeTopicRequest
+	(*ResumeTopicResponse)(nil),         // 13: ddq.v1.ResumeTopicResponse
+	(*PurgeTopicRequest)(nil),           // 14: ddq.v1.PurgeTopicRequest
+	(*PurgeTopicResponse)(nil),          // 15: ddq.v1.PurgeTopicResponse
+	(*ListDeadTasksRequest)(nil),        // 16: ddq.v1.ListDeadTasksRequest
+	(*ListDeadTasksResponse)(nil),       // 17: ddq.v1.ListDeadTasksResponse
+	(*RedriveDeadTasksRequest)(nil),     // 18: ddq.v1.RedriveDeadTasksRequest
+	(*RedriveDeadTasksResponse)(nil),    // 19: ddq.v1.RedriveDeadTasksResponse
+	(*RedriveResult)(nil),               // 20: ddq.v1.RedriveResult
+	(*DeleteDeadTaskRequest)(nil),       // 21: ddq.v1.DeleteDeadTaskRequest
+	(*DeleteDeadTaskResponse)(nil),      // 22: ddq.v1.DeleteDeadTaskResponse
+	(*BatchDeleteDeadTaskRequest)(nil),  // 23: ddq.v1.BatchDeleteDeadTaskRequest
+	(*BatchDeleteDeadTaskItem)(nil),     // 24: ddq.v1.BatchDeleteDeadTaskItem
+	(*BatchDeleteDeadTaskResponse)(nil), // 25: ddq.v1.BatchDeleteDeadTaskResponse
+	(*DeleteDeadTasksRequest)(nil),      // 26: ddq.v1.DeleteDeadTasksRequest
+	(*DeleteDeadTasksResponse)(nil),     // 27: ddq.v1.DeleteDeadTasksResponse
+	(*DeleteDeadResult)(nil),            // 28: ddq.v1.DeleteDeadResult
+	(*DescribeTopicsRequest)(nil),       // 29: ddq.v1.DescribeTopicsRequest
+	(*DescribeTopicsResponse)(nil),      // 30: ddq.v1.DescribeTopicsResponse
+	(*TopicMatches)(nil),                // 31: ddq.v1.TopicMatches
+	(*GetTopicStatsRequest)(nil),        // 32: ddq.v1.GetTopicStatsRequest
+	(*GetTopicStatsResponse)(nil),       // 33: ddq.v1.GetTopicStatsResponse
+	(*TaskCounts)(nil),                  // 34: ddq.v1.TaskCounts
+	(*TaskEvents)(nil),                  // 35: ddq.v1.TaskEvents
+	(*ShardStats)(nil),                  // 36: ddq.v1.ShardStats
+	(*FullKey)(nil),                     // 37: ddq.v1.FullKey
+	(*ListTransitionsRequest)(nil),      // 38: ddq.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),     // 39: ddq.v1.ListTransitionsResponse
+	(*Transition)(nil),                  // 40: ddq.v1.Transition
+	(*ListWorkersRequest)(nil),          // 41: ddq.v1.ListWorkersRequest
+	(*ListWorkersResponse)(nil),         // 42: ddq.v1.ListWorkersResponse
+	(*WorkerInfo)(nil),                  // 43: ddq.v1.WorkerInfo
+	(*HeldTask)(nil),                    // 44: ddq.v1.HeldTask
+	(*GetStoreStatusRequest)(nil),       // 45: ddq.v1.GetStoreStatusRequest
+	(*GetStoreStatusResponse)(nil),      // 46: ddq.v1.GetStoreStatusResponse
+	(*StoreMaster)(nil),                 // 47: ddq.v1.StoreMaster
+	(*StoreReplica)(nil),                // 48: ddq.v1.StoreReplica
+	(*StoreConnection)(nil),             // 49: ddq.v1.StoreConnection
+	(*StoreSickNode)(nil),               // 50: ddq.v1.StoreSickNode
+	nil,                                 // 51: ddq.v1.DescribeTopicsResponse.StatsEntry
+	nil,                                 // 52: ddq.v1.DescribeTopicsResponse.WorkersEntry
+	nil,                                 // 53: ddq.v1.DescribeTopicsResponse.MatchesEntry
+	(*TopicSettings)(nil),               // 54: ddq.v1.TopicSettings
+	(*timestamppb.Timestamp)(nil),       // 55: google.protobuf.Timestamp
+	(*Topic)(nil),                       // 56: ddq.v1.Topic
+	(*fieldmaskpb.FieldMask)(nil),       // 57: google.protobuf.FieldMask
+	(TaskView)(0),                       // 58: ddq.v1.TaskView
+	(*Task)(nil),                        // 59: ddq.v1.Task
+	(*status.Status)(nil),               // 60: google.rpc.Status
+	(*Receipt)(nil),                     // 61: ddq.v1.Receipt
+	(*durationpb.Duration)(nil),         // 62: google.protobuf.Duration
+	(TaskState)(0),                      // 63: ddq.v1.TaskState
+	(Durability)(0),                     // 64: ddq.v1.Durability
 }
 var file_ddq_v1_delay_queue_admin_service_proto_depIdxs = []int32{
-	45, // 0: ddq.v1.CreateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
-	46, // 1: ddq.v1.CreateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	47, // 2: ddq.v1.CreateTopicResponse.topic:type_name -> ddq.v1.Topic
-	47, // 3: ddq.v1.GetTopicResponse.topic:type_name -> ddq.v1.Topic
-	47, // 4: ddq.v1.ListTopicsResponse.topics:type_name -> ddq.v1.Topic
-	45, // 5: ddq.v1.UpdateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
-	48, // 6: ddq.v1.UpdateTopicRequest.update_mask:type_name -> google.protobuf.FieldMask
-	46, // 7: ddq.v1.UpdateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	47, // 8: ddq.v1.UpdateTopicResponse.topic:type_name -> ddq.v1.Topic
-	46, // 9: ddq.v1.DeleteTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	46, // 10: ddq.v1.PauseTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	47, // 11: ddq.v1.PauseTopicResponse.topic:type_name -> ddq.v1.Topic
-	46, // 12: ddq.v1.ResumeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	47, // 13: ddq.v1.ResumeTopicResponse.topic:type_name -> ddq.v1.Topic
-	46, // 14: ddq.v1.PurgeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
-	49, // 15: ddq.v1.ListDeadTasksRequest.view:type_name -> ddq.v1.TaskView
-	50, // 16: ddq.v1.ListDeadTasksResponse.tasks:type_name -> ddq.v1.Task
-	46, // 17: ddq.v1.RedriveDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
+	54, // 0: ddq.v1.CreateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
+	55, // 1: ddq.v1.CreateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	56, // 2: ddq.v1.CreateTopicResponse.topic:type_name -> ddq.v1.Topic
+	56, // 3: ddq.v1.GetTopicResponse.topic:type_name -> ddq.v1.Topic
+	56, // 4: ddq.v1.ListTopicsResponse.topics:type_name -> ddq.v1.Topic
+	54, // 5: ddq.v1.UpdateTopicRequest.settings:type_name -> ddq.v1.TopicSettings
+	57, // 6: ddq.v1.UpdateTopicRequest.update_mask:type_name -> google.protobuf.FieldMask
+	55, // 7: ddq.v1.UpdateTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	56, // 8: ddq.v1.UpdateTopicResponse.topic:type_name -> ddq.v1.Topic
+	55, // 9: ddq.v1.DeleteTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	55, // 10: ddq.v1.PauseTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	56, // 11: ddq.v1.PauseTopicResponse.topic:type_name -> ddq.v1.Topic
+	55, // 12: ddq.v1.ResumeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	56, // 13: ddq.v1.ResumeTopicResponse.topic:type_name -> ddq.v1.Topic
+	55, // 14: ddq.v1.PurgeTopicRequest.not_after:type_name -> google.protobuf.Timestamp
+	58, // 15: ddq.v1.ListDeadTasksRequest.view:type_name -> ddq.v1.TaskView
+	59, // 16: ddq.v1.ListDeadTasksResponse.tasks:type_name -> ddq.v1.Task
+	55, // 17: ddq.v1.RedriveDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
 	20, // 18: ddq.v1.RedriveDeadTasksResponse.results:type_name -> ddq.v1.RedriveResult
-	51, // 19: ddq.v1.RedriveResult.status:type_name -> google.rpc.Status
-	46, // 20: ddq.v1.DeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
-	52, // 21: ddq.v1.DeleteDeadTaskResponse.receipt:type_name -> ddq.v1.Receipt
-	46, // 22: ddq.v1.DeleteDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
-	25, // 23: ddq.v1.DeleteDeadTasksResponse.results:type_name -> ddq.v1.DeleteDeadResult
-	51, // 24: ddq.v1.DeleteDeadResult.status:type_name -> google.rpc.Status
-	28, // 25: ddq.v1.GetTopicStatsResponse.counts:type_name -> ddq.v1.TaskCounts
-	30, // 26: ddq.v1.GetTopicStatsResponse.shards:type_name -> ddq.v1.ShardStats
-	29, // 27: ddq.v1.GetTopicStatsResponse.events:type_name -> ddq.v1.TaskEvents
-	28, // 28: ddq.v1.ShardStats.counts:type_name -> ddq.v1.TaskCounts
-	46, // 29: ddq.v1.ShardStats.next_due_time:type_name -> google.protobuf.Timestamp
-	46, // 30: ddq.v1.ShardStats.next_lease_expire_time:type_name -> google.protobuf.Timestamp
-	53, // 31: ddq.v1.ShardStats.oldest_ready_age:type_name -> google.protobuf.Duration
-	52, // 32: ddq.v1.ShardStats.receipt:type_name -> ddq.v1.Receipt
-	46, // 33: ddq.v1.ShardStats.leader_expire_time:type_name -> google.protobuf.Timestamp
-	29, // 34: ddq.v1.ShardStats.events:type_name -> ddq.v1.TaskEvents
-	31, // 35: ddq.v1.ShardStats.full_keys:type_name -> ddq.v1.FullKey
-	34, // 36: ddq.v1.ListTransitionsResponse.transitions:type_name -> ddq.v1.Transition
-	46, // 37: ddq.v1.ListTransitionsResponse.searched_until:type_name -> google.protobuf.Timestamp
-	54, // 38: ddq.v1.Transition.from_state:type_name -> ddq.v1.TaskState
-	54, // 39: ddq.v1.Transition.to_state:type_name -> ddq.v1.TaskState
-	46, // 40: ddq.v1.Transition.time:type_name -> google.protobuf.Timestamp
-	46, // 41: ddq.v1.Transition.due_time:type_name -> google.protobuf.Timestamp
-	37, // 42: ddq.v1.ListWorkersResponse.workers:type_name -> ddq.v1.WorkerInfo
-	46, // 43: ddq.v1.ListWorkersResponse.list_time:type_name -> google.protobuf.Timestamp
-	46, // 44: ddq.v1.WorkerInfo.last_seen_time:type_name -> google.protobuf.Timestamp
-	38, // 45: ddq.v1.WorkerInfo.tasks:type_name -> ddq.v1.HeldTask
-	46, // 46: ddq.v1.HeldTask.since_time:type_name -> google.protobuf.Timestamp
-	41, // 47: ddq.v1.GetStoreStatusResponse.masters:type_name -> ddq.v1.StoreMaster
-	43, // 48: ddq.v1.GetStoreStatusResponse.connections:type_name -> ddq.v1.StoreConnection
-	44, // 49: ddq.v1.GetStoreStatusResponse.sick_nodes:type_name -> ddq.v1.StoreSickNode
-	42, // 50: ddq.v1.StoreMaster.replicas:type_name -> ddq.v1.StoreReplica
-	55, // 51: ddq.v1.StoreConnection.durability:type_name -> ddq.v1.Durability
-	0,  // 52: ddq.v1.DelayQueueAdminService.CreateTopic:input_type -> ddq.v1.CreateTopicRequest
-	2,  // 53: ddq.v1.DelayQueueAdminService.GetTopic:input_type -> ddq.v1.GetTopicRequest
-	4,  // 54: ddq.v1.DelayQueueAdminService.ListTopics:input_type -> ddq.v1.ListTopicsRequest
-	6,  // 55: ddq.v1.DelayQueueAdminService.UpdateTopic:input_type -> ddq.v1.UpdateTopicRequest
-	8,  // 56: ddq.v1.DelayQueueAdminService.DeleteTopic:input_type -> ddq.v1.DeleteTopicRequest
-	10, // 57: ddq.v1.DelayQueueAdminService.PauseTopic:input_type -> ddq.v1.PauseTopicRequest
-	12, // 58: ddq.v1.DelayQueueAdminService.ResumeTopic:input_type -> ddq.v1.ResumeTopicRequest
-	14, // 59: ddq.v1.DelayQueueAdminService.PurgeTopic:input_type -> ddq.v1.PurgeTopicRequest
-	16, // 60: ddq.v1.DelayQueueAdminService.ListDeadTasks:input_type -> ddq.v1.ListDeadTasksRequest
-	18, // 61: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:input_type -> ddq.v1.RedriveDeadTasksRequest
-	21, // 62: ddq.v1.DelayQueueAdminService.DeleteDeadTask:input_type -> ddq.v1.DeleteDeadTaskRequest
-	23, // 63: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:input_type -> ddq.v1.DeleteDeadTasksRequest
-	26, // 64: ddq.v1.DelayQueueAdminService.GetTopicStats:input_type -> ddq.v1.GetTopicStatsRequest
-	32, // 65: ddq.v1.DelayQueueAdminService.ListTransitions:input_type -> ddq.v1.ListTransitionsRequest
-	35, // 66: ddq.v1.DelayQueueAdminService.ListWorkers:input_type -> ddq.v1.ListWorkersRequest
-	39, // 67: ddq.v1.DelayQueueAdminService.GetStoreStatus:input_type -> ddq.v1.GetStoreStatusRequest
-	1,  // 68: ddq.v1.DelayQueueAdminService.CreateTopic:output_type -> ddq.v1.CreateTopicResponse
-	3,  // 69: ddq.v1.DelayQueueAdminService.GetTopic:output_type -> ddq.v1.GetTopicResponse
-	5,  // 70: ddq.v1.DelayQueueAdminService.ListTopics:output_type -> ddq.v1.ListTopicsResponse
-	7,  // 71: ddq.v1.DelayQueueAdminService.UpdateTopic:output_type -> ddq.v1.UpdateTopicResponse
-	9,  // 72: ddq.v1.DelayQueueAdminService.DeleteTopic:output_type -> ddq.v1.DeleteTopicResponse
-	11, // 73: ddq.v1.DelayQueueAdminService.PauseTopic:output_type -> ddq.v1.PauseTopicResponse
-	13, // 74: ddq.v1.DelayQueueAdminService.ResumeTopic:output_type -> ddq.v1.ResumeTopicResponse
-	15, // 75: ddq.v1.DelayQueueAdminService.PurgeTopic:output_type -> ddq.v1.PurgeTopicResponse
-	17, // 76: ddq.v1.DelayQueueAdminService.ListDeadTasks:output_type -> ddq.v1.ListDeadTasksResponse
-	19, // 77: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:output_type -> ddq.v1.RedriveDeadTasksResponse
-	22, // 78: ddq.v1.DelayQueueAdminService.DeleteDeadTask:output_type -> ddq.v1.DeleteDeadTaskResponse
-	24, // 79: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:output_type -> ddq.v1.DeleteDeadTasksResponse
-	27, // 80: ddq.v1.DelayQueueAdminService.GetTopicStats:output_type -> ddq.v1.GetTopicStatsResponse
-	33, // 81: ddq.v1.DelayQueueAdminService.ListTransitions:output_type -> ddq.v1.ListTransitionsResponse
-	36, // 82: ddq.v1.DelayQueueAdminService.ListWorkers:output_type -> ddq.v1.ListWorkersResponse
-	40, // 83: ddq.v1.DelayQueueAdminService.GetStoreStatus:output_type -> ddq.v1.GetStoreStatusResponse
-	68, // [68:84] is the sub-list for method output_type
-	52, // [52:68] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	60, // 19: ddq.v1.RedriveResult.status:type_name -> google.rpc.Status
+	55, // 20: ddq.v1.DeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
+	61, // 21: ddq.v1.DeleteDeadTaskResponse.receipt:type_name -> ddq.v1.Receipt
+	24, // 22: ddq.v1.BatchDeleteDeadTaskRequest.items:type_name -> ddq.v1.BatchDeleteDeadTaskItem
+	55, // 23: ddq.v1.BatchDeleteDeadTaskRequest.not_after:type_name -> google.protobuf.Timestamp
+	28, // 24: ddq.v1.BatchDeleteDeadTaskResponse.results:type_name -> ddq.v1.DeleteDeadResult
+	55, // 25: ddq.v1.DeleteDeadTasksRequest.not_after:type_name -> google.protobuf.Timestamp
+	28, // 26: ddq.v1.DeleteDeadTasksResponse.results:type_name -> ddq.v1.DeleteDeadResult
+	60, // 27: ddq.v1.DeleteDeadResult.status:type_name -> google.rpc.Status
+	51, // 28: ddq.v1.DescribeTopicsResponse.stats:type_name -> ddq.v1.DescribeTopicsResponse.StatsEntry
+	52, // 29: ddq.v1.DescribeTopicsResponse.workers:type_name -> ddq.v1.DescribeTopicsResponse.WorkersEntry
+	53, // 30: ddq.v1.DescribeTopicsResponse.matches:type_name -> ddq.v1.DescribeTopicsResponse.MatchesEntry
+	59, // 31: ddq.v1.TopicMatches.by_id:type_name -> ddq.v1.Task
+	59, // 32: ddq.v1.TopicMatches.by_key:type_name -> ddq.v1.Task
+	34, // 33: ddq.v1.GetTopicStatsResponse.counts:type_name -> ddq.v1.TaskCounts
+	36, // 34: ddq.v1.GetTopicStatsResponse.shards:type_name -> ddq.v1.ShardStats
+	35, // 35: ddq.v1.GetTopicStatsResponse.events:type_name -> ddq.v1.TaskEvents
+	34, // 36: ddq.v1.ShardStats.counts:type_name -> ddq.v1.TaskCounts
+	55, // 37: ddq.v1.ShardStats.next_due_time:type_name -> google.protobuf.Timestamp
+	55, // 38: ddq.v1.ShardStats.next_lease_expire_time:type_name -> google.protobuf.Timestamp
+	62, // 39: ddq.v1.ShardStats.oldest_ready_age:type_name -> google.protobuf.Duration
+	61, // 40: ddq.v1.ShardStats.receipt:type_name -> ddq.v1.Receipt
+	55, // 41: ddq.v1.ShardStats.leader_expire_time:type_name -> google.protobuf.Timestamp
+	35, // 42: ddq.v1.ShardStats.events:type_name -> ddq.v1.TaskEvents
+	37, // 43: ddq.v1.ShardStats.full_keys:type_name -> ddq.v1.FullKey
+	40, // 44: ddq.v1.ListTransitionsResponse.transitions:type_name -> ddq.v1.Transition
+	55, // 45: ddq.v1.ListTransitionsResponse.searched_until:type_name -> google.protobuf.Timestamp
+	63, // 46: ddq.v1.Transition.from_state:type_name -> ddq.v1.TaskState
+	63, // 47: ddq.v1.Transition.to_state:type_name -> ddq.v1.TaskState
+	55, // 48: ddq.v1.Transition.time:type_name -> google.protobuf.Timestamp
+	55, // 49: ddq.v1.Transition.due_time:type_name -> google.protobuf.Timestamp
+	43, // 50: ddq.v1.ListWorkersResponse.workers:type_name -> ddq.v1.WorkerInfo
+	55, // 51: ddq.v1.ListWorkersResponse.list_time:type_name -> google.protobuf.Timestamp
+	55, // 52: ddq.v1.WorkerInfo.last_seen_time:type_name -> google.protobuf.Timestamp
+	44, // 53: ddq.v1.WorkerInfo.tasks:type_name -> ddq.v1.HeldTask
+	55, // 54: ddq.v1.HeldTask.since_time:type_name -> google.protobuf.Timestamp
+	47, // 55: ddq.v1.GetStoreStatusResponse.masters:type_name -> ddq.v1.StoreMaster
+	49, // 56: ddq.v1.GetStoreStatusResponse.connections:type_name -> ddq.v1.StoreConnection
+	50, // 57: ddq.v1.GetStoreStatusResponse.sick_nodes:type_name -> ddq.v1.StoreSickNode
+	48, // 58: ddq.v1.StoreMaster.replicas:type_name -> ddq.v1.StoreReplica
+	64, // 59: ddq.v1.StoreConnection.durability:type_name -> ddq.v1.Durability
+	33, // 60: ddq.v1.DescribeTopicsResponse.StatsEntry.value:type_name -> ddq.v1.GetTopicStatsResponse
+	42, // 61: ddq.v1.DescribeTopicsResponse.WorkersEntry.value:type_name -> ddq.v1.ListWorkersResponse
+	31, // 62: ddq.v1.DescribeTopicsResponse.MatchesEntry.value:type_name -> ddq.v1.TopicMatches
+	0,  // 63: ddq.v1.DelayQueueAdminService.CreateTopic:input_type -> ddq.v1.CreateTopicRequest
+	2,  // 64: ddq.v1.DelayQueueAdminService.GetTopic:input_type -> ddq.v1.GetTopicRequest
+	4,  // 65: ddq.v1.DelayQueueAdminService.ListTopics:input_type -> ddq.v1.ListTopicsRequest
+	6,  // 66: ddq.v1.DelayQueueAdminService.UpdateTopic:input_type -> ddq.v1.UpdateTopicRequest
+	8,  // 67: ddq.v1.DelayQueueAdminService.DeleteTopic:input_type -> ddq.v1.DeleteTopicRequest
+	10, // 68: ddq.v1.DelayQueueAdminService.PauseTopic:input_type -> ddq.v1.PauseTopicRequest
+	12, // 69: ddq.v1.DelayQueueAdminService.ResumeTopic:input_type -> ddq.v1.ResumeTopicRequest
+	14, // 70: ddq.v1.DelayQueueAdminService.PurgeTopic:input_type -> ddq.v1.PurgeTopicRequest
+	16, // 71: ddq.v1.DelayQueueAdminService.ListDeadTasks:input_type -> ddq.v1.ListDeadTasksRequest
+	18, // 72: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:input_type -> ddq.v1.RedriveDeadTasksRequest
+	21, // 73: ddq.v1.DelayQueueAdminService.DeleteDeadTask:input_type -> ddq.v1.DeleteDeadTaskRequest
+	23, // 74: ddq.v1.DelayQueueAdminService.BatchDeleteDeadTask:input_type -> ddq.v1.BatchDeleteDeadTaskRequest
+	26, // 75: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:input_type -> ddq.v1.DeleteDeadTasksRequest
+	32, // 76: ddq.v1.DelayQueueAdminService.GetTopicStats:input_type -> ddq.v1.GetTopicStatsRequest
+	38, // 77: ddq.v1.DelayQueueAdminService.ListTransitions:input_type -> ddq.v1.ListTransitionsRequest
+	41, // 78: ddq.v1.DelayQueueAdminService.ListWorkers:input_type -> ddq.v1.ListWorkersRequest
+	29, // 79: ddq.v1.DelayQueueAdminService.DescribeTopics:input_type -> ddq.v1.DescribeTopicsRequest
+	45, // 80: ddq.v1.DelayQueueAdminService.GetStoreStatus:input_type -> ddq.v1.GetStoreStatusRequest
+	1,  // 81: ddq.v1.DelayQueueAdminService.CreateTopic:output_type -> ddq.v1.CreateTopicResponse
+	3,  // 82: ddq.v1.DelayQueueAdminService.GetTopic:output_type -> ddq.v1.GetTopicResponse
+	5,  // 83: ddq.v1.DelayQueueAdminService.ListTopics:output_type -> ddq.v1.ListTopicsResponse
+	7,  // 84: ddq.v1.DelayQueueAdminService.UpdateTopic:output_type -> ddq.v1.UpdateTopicResponse
+	9,  // 85: ddq.v1.DelayQueueAdminService.DeleteTopic:output_type -> ddq.v1.DeleteTopicResponse
+	11, // 86: ddq.v1.DelayQueueAdminService.PauseTopic:output_type -> ddq.v1.PauseTopicResponse
+	13, // 87: ddq.v1.DelayQueueAdminService.ResumeTopic:output_type -> ddq.v1.ResumeTopicResponse
+	15, // 88: ddq.v1.DelayQueueAdminService.PurgeTopic:output_type -> ddq.v1.PurgeTopicResponse
+	17, // 89: ddq.v1.DelayQueueAdminService.ListDeadTasks:output_type -> ddq.v1.ListDeadTasksResponse
+	19, // 90: ddq.v1.DelayQueueAdminService.RedriveDeadTasks:output_type -> ddq.v1.RedriveDeadTasksResponse
+	22, // 91: ddq.v1.DelayQueueAdminService.DeleteDeadTask:output_type -> ddq.v1.DeleteDeadTaskResponse
+	25, // 92: ddq.v1.DelayQueueAdminService.BatchDeleteDeadTask:output_type -> ddq.v1.BatchDeleteDeadTaskResponse
+	27, // 93: ddq.v1.DelayQueueAdminService.DeleteDeadTasks:output_type -> ddq.v1.DeleteDeadTasksResponse
+	33, // 94: ddq.v1.DelayQueueAdminService.GetTopicStats:output_type -> ddq.v1.GetTopicStatsResponse
+	39, // 95: ddq.v1.DelayQueueAdminService.ListTransitions:output_type -> ddq.v1.ListTransitionsResponse
+	42, // 96: ddq.v1.DelayQueueAdminService.ListWorkers:output_type -> ddq.v1.ListWorkersResponse
+	30, // 97: ddq.v1.DelayQueueAdminService.DescribeTopics:output_type -> ddq.v1.DescribeTopicsResponse
+	46, // 98: ddq.v1.DelayQueueAdminService.GetStoreStatus:output_type -> ddq.v1.GetStoreStatusResponse
+	81, // [81:99] is the sub-list for method output_type
+	63, // [63:81] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_delay_queue_admin_service_proto_init() }
@@ -3634,14 +4044,14 @@ func file_ddq_v1_delay_queue_admin_service_proto_init() {
 	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[6].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[16].OneofWrappers = []any{}
 	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[21].OneofWrappers = []any{}
-	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[37].OneofWrappers = []any{}
+	file_ddq_v1_delay_queue_admin_service_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ddq_v1_delay_queue_admin_service_proto_rawDesc), len(file_ddq_v1_delay_queue_admin_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,22 +22,24 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	DelayQueueAdminService_CreateTopic_FullMethodName      = "/ddq.v1.DelayQueueAdminService/CreateTopic"
-	DelayQueueAdminService_GetTopic_FullMethodName         = "/ddq.v1.DelayQueueAdminService/GetTopic"
-	DelayQueueAdminService_ListTopics_FullMethodName       = "/ddq.v1.DelayQueueAdminService/ListTopics"
-	DelayQueueAdminService_UpdateTopic_FullMethodName      = "/ddq.v1.DelayQueueAdminService/UpdateTopic"
-	DelayQueueAdminService_DeleteTopic_FullMethodName      = "/ddq.v1.DelayQueueAdminService/DeleteTopic"
-	DelayQueueAdminService_PauseTopic_FullMethodName       = "/ddq.v1.DelayQueueAdminService/PauseTopic"
-	DelayQueueAdminService_ResumeTopic_FullMethodName      = "/ddq.v1.DelayQueueAdminService/ResumeTopic"
-	DelayQueueAdminService_PurgeTopic_FullMethodName       = "/ddq.v1.DelayQueueAdminService/PurgeTopic"
-	DelayQueueAdminService_ListDeadTasks_FullMethodName    = "/ddq.v1.DelayQueueAdminService/ListDeadTasks"
-	DelayQueueAdminService_RedriveDeadTasks_FullMethodName = "/ddq.v1.DelayQueueAdminService/RedriveDeadTasks"
-	DelayQueueAdminService_DeleteDeadTask_FullMethodName   = "/ddq.v1.DelayQueueAdminService/DeleteDeadTask"
-	DelayQueueAdminService_DeleteDeadTasks_FullMethodName  = "/ddq.v1.DelayQueueAdminService/DeleteDeadTasks"
-	DelayQueueAdminService_GetTopicStats_FullMethodName    = "/ddq.v1.DelayQueueAdminService/GetTopicStats"
-	DelayQueueAdminService_ListTransitions_FullMethodName  = "/ddq.v1.DelayQueueAdminService/ListTransitions"
-	DelayQueueAdminService_ListWorkers_FullMethodName      = "/ddq.v1.DelayQueueAdminService/ListWorkers"
-	DelayQueueAdminService_GetStoreStatus_FullMethodName   = "/ddq.v1.DelayQueueAdminService/GetStoreStatus"
+	DelayQueueAdminService_CreateTopic_FullMethodName         = "/ddq.v1.DelayQueueAdminService/CreateTopic"
+	DelayQueueAdminService_GetTopic_FullMethodName            = "/ddq.v1.DelayQueueAdminService/GetTopic"
+	DelayQueueAdminService_ListTopics_FullMethodName          = "/ddq.v1.DelayQueueAdminService/ListTopics"
+	DelayQueueAdminService_UpdateTopic_FullMethodName         = "/ddq.v1.DelayQueueAdminService/UpdateTopic"
+	DelayQueueAdminService_DeleteTopic_FullMethodName         = "/ddq.v1.DelayQueueAdminService/DeleteTopic"
+	DelayQueueAdminService_PauseTopic_FullMethodName          = "/ddq.v1.DelayQueueAdminService/PauseTopic"
+	DelayQueueAdminService_ResumeTopic_FullMethodName         = "/ddq.v1.DelayQueueAdminService/ResumeTopic"
+	DelayQueueAdminService_PurgeTopic_FullMethodName          = "/ddq.v1.DelayQueueAdminService/PurgeTopic"
+	DelayQueueAdminService_ListDeadTasks_FullMethodName       = "/ddq.v1.DelayQueueAdminService/ListDeadTasks"
+	DelayQueueAdminService_RedriveDeadTasks_FullMethodName    = "/ddq.v1.DelayQueueAdminService/RedriveDeadTasks"
+	DelayQueueAdminService_DeleteDeadTask_FullMethodName      = "/ddq.v1.DelayQueueAdminService/DeleteDeadTask"
+	DelayQueueAdminService_BatchDeleteDeadTask_FullMethodName = "/ddq.v1.DelayQueueAdminService/BatchDeleteDeadTask"
+	DelayQueueAdminService_DeleteDeadTasks_FullMethodName     = "/ddq.v1.DelayQueueAdminService/DeleteDeadTasks"
+	DelayQueueAdminService_GetTopicStats_FullMethodName       = "/ddq.v1.DelayQueueAdminService/GetTopicStats"
+	DelayQueueAdminService_ListTransitions_FullMethodName     = "/ddq.v1.DelayQueueAdminService/ListTransitions"
+	DelayQueueAdminService_ListWorkers_FullMethodName         = "/ddq.v1.DelayQueueAdminService/ListWorkers"
+	DelayQueueAdminService_DescribeTopics_FullMethodName      = "/ddq.v1.DelayQueueAdminService/DescribeTopics"
+	DelayQueueAdminService_GetStoreStatus_FullMethodName      = "/ddq.v1.DelayQueueAdminService/GetStoreStatus"
 )
 
 // DelayQueueAdminServiceClient is the client API for DelayQueueAdminService service.
@@ -78,6 +80,9 @@ type DelayQueueAdminServiceClient interface {
 	// Discards one dead task. Safe to retry; set expected_revision so that a
 	// delayed retry cannot discard a newer task with the same id.
 	DeleteDeadTask(ctx context.Context, in *DeleteDeadTaskRequest, opts ...grpc.CallOption) (*DeleteDeadTaskResponse, error)
+	// Discards each of several dead tasks if it has the expected revision. Safe
+	// to retry.
+	BatchDeleteDeadTask(ctx context.Context, in *BatchDeleteDeadTaskRequest, opts ...grpc.CallOption) (*BatchDeleteDeadTaskResponse, error)
 	// Discards the given dead tasks, or all dead tasks of a topic. Safe to retry
 	// with the same request_id: a task that dies after the first call is kept.
 	DeleteDeadTasks(ctx context.Context, in *DeleteDeadTasksRequest, opts ...grpc.CallOption) (*DeleteDeadTasksResponse, error)
@@ -92,6 +97,10 @@ type DelayQueueAdminServiceClient interface {
 	// operators: it can be 10 s old. The topic need not exist, because a worker
 	// may wait for it.
 	ListWorkers(ctx context.Context, in *ListWorkersRequest, opts ...grpc.CallOption) (*ListWorkersResponse, error)
+	// Returns the statistics or workers of many topics, or searches them. A topic
+	// may be left out for lack of time or room, or after an error: then use the
+	// RPC for a single topic.
+	DescribeTopics(ctx context.Context, in *DescribeTopicsRequest, opts ...grpc.CallOption) (*DescribeTopicsResponse, error)
 	// Returns the store's masters and replicas, and the connections to them, as
 	// seen by the server process that handles the call.
 	GetStoreStatus(ctx context.Context, in *GetStoreStatusRequest, opts ...grpc.CallOption) (*GetStoreStatusResponse, error)
@@ -215,6 +224,16 @@ func (c *delayQueueAdminServiceClient) DeleteDeadTask(ctx context.Context, in *D
 	return out, nil
 }
 
+func (c *delayQueueAdminServiceClient) BatchDeleteDeadTask(ctx context.Context, in *BatchDeleteDeadTaskRequest, opts ...grpc.CallOption) (*BatchDeleteDeadTaskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BatchDeleteDeadTaskResponse)
+	err := c.cc.Invoke(ctx, DelayQueueAdminService_BatchDeleteDeadTask_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *delayQueueAdminServiceClient) DeleteDeadTasks(ctx context.Context, in *DeleteDeadTasksRequest, opts ...grpc.CallOption) (*DeleteDeadTasksResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteDeadTasksResponse)
@@ -249,6 +268,16 @@ func (c *delayQueueAdminServiceClient) ListWorkers(ctx context.Context, in *List
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListWorkersResponse)
 	err := c.cc.Invoke(ctx, DelayQueueAdminService_ListWorkers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *delayQueueAdminServiceClient) DescribeTopics(ctx context.Context, in *DescribeTopicsRequest, opts ...grpc.CallOption) (*DescribeTopicsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DescribeTopicsResponse)
+	err := c.cc.Invoke(ctx, DelayQueueAdminService_DescribeTopics_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -303,6 +332,9 @@ type DelayQueueAdminServiceServer interface {
 	// Discards one dead task. Safe to retry; set expected_revision so that a
 	// delayed retry cannot discard a newer task with the same id.
 	DeleteDeadTask(context.Context, *DeleteDeadTaskRequest) (*DeleteDeadTaskResponse, error)
+	// Discards each of several dead tasks if it has the expected revision. Safe
+	// to retry.
+	BatchDeleteDeadTask(context.Context, *BatchDeleteDeadTaskRequest) (*BatchDeleteDeadTaskResponse, error)
 	// Discards the given dead tasks, or all dead tasks of a topic. Safe to retry
 	// with the same request_id: a task that dies after the first call is kept.
 	DeleteDeadTasks(context.Context, *DeleteDeadTasksRequest) (*DeleteDeadTasksResponse, error)
@@ -317,6 +349,10 @@ type DelayQueueAdminServiceServer interface {
 	// operators: it can be 10 s old. The topic need not exist, because a worker
 	// may wait for it.
 	ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error)
+	// Returns the statistics or workers of many topics, or searches them. A topic
+	// may be left out for lack of time or room, or after an error: then use the
+	// RPC for a single topic.
+	DescribeTopics(context.Context, *DescribeTopicsRequest) (*DescribeTopicsResponse, error)
 	// Returns the store's masters and replicas, and the connections to them, as
 	// seen by the server process that handles the call.
 	GetStoreStatus(context.Context, *GetStoreStatusRequest) (*GetStoreStatusResponse, error)
@@ -363,6 +399,9 @@ func (UnimplementedDelayQueueAdminServiceServer) RedriveDeadTasks(context.Contex
 func (UnimplementedDelayQueueAdminServiceServer) DeleteDeadTask(context.Context, *DeleteDeadTaskRequest) (*DeleteDeadTaskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteDeadTask not implemented")
 }
+func (UnimplementedDelayQueueAdminServiceServer) BatchDeleteDeadTask(context.Context, *BatchDeleteDeadTaskRequest) (*BatchDeleteDeadTaskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BatchDeleteDeadTask not implemented")
+}
 func (UnimplementedDelayQueueAdminServiceServer) DeleteDeadTasks(context.Context, *DeleteDeadTasksRequest) (*DeleteDeadTasksResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteDeadTasks not implemented")
 }
@@ -374,6 +413,9 @@ func (UnimplementedDelayQueueAdminServiceServer) ListTransitions(context.Context
 }
 func (UnimplementedDelayQueueAdminServiceServer) ListWorkers(context.Context, *ListWorkersRequest) (*ListWorkersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListWorkers not implemented")
+}
+func (UnimplementedDelayQueueAdminServiceServer) DescribeTopics(context.Context, *DescribeTopicsRequest) (*DescribeTopicsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DescribeTopics not implemented")
 }
 func (UnimplementedDelayQueueAdminServiceServer) GetStoreStatus(context.Context, *GetStoreStatusRequest) (*GetStoreStatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetStoreStatus not implemented")
@@ -598,6 +640,24 @@ func _DelayQueueAdminService_DeleteDeadTask_Handler(srv interface{}, ctx context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _DelayQueueAdminService_BatchDeleteDeadTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BatchDeleteDeadTaskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DelayQueueAdminServiceServer).BatchDeleteDeadTask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DelayQueueAdminService_BatchDeleteDeadTask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DelayQueueAdminServiceServer).BatchDeleteDeadTask(ctx, req.(*BatchDeleteDeadTaskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _DelayQueueAdminService_DeleteDeadTasks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteDeadTasksRequest)
 	if err := dec(in); err != nil {
@@ -666,6 +726,24 @@ func _DelayQueueAdminService_ListWorkers_Handler(srv interface{}, ctx context.Co
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DelayQueueAdminServiceServer).ListWorkers(ctx, req.(*ListWorkersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _DelayQueueAdminService_DescribeTopics_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DescribeTopicsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DelayQueueAdminServiceServer).DescribeTopics(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DelayQueueAdminService_DescribeTopics_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DelayQueueAdminServiceServer).DescribeTopics(ctx, req.(*DescribeTopicsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -740,6 +818,10 @@ var DelayQueueAdminService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _DelayQueueAdminService_DeleteDeadTask_Handler,
 		},
 		{
+			MethodName: "BatchDeleteDeadTask",
+			Handler:    _DelayQueueAdminService_BatchDeleteDeadTask_Handler,
+		},
+		{
 			MethodName: "DeleteDeadTasks",
 			Handler:    _DelayQueueAdminService_DeleteDeadTasks_Handler,
 		},
@@ -754,6 +836,10 @@ var DelayQueueAdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListWorkers",
 			Handler:    _DelayQueueAdminService_ListWorkers_Handler,
+		},
+		{
+			MethodName: "DescribeTopics",
+			Handler:    _DelayQueueAdminService_DescribeTopics_Handler,
 		},
 		{
 			MethodName: "GetStoreStatus",

@@ -5093,6 +5093,122 @@ func (x *GetTaskResponse) GetReceipt() *Receipt {
 	return nil
 }
 
+type BatchGetTaskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// 1 to 1,000 ids. An id may appear only once.
+	Ids           []string `protobuf:"bytes,2,rep,name=ids,proto3" json:"ids,omitempty"`
+	View          TaskView `protobuf:"varint,3,opt,name=view,proto3,enum=ddq.v1.TaskView" json:"view,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchGetTaskRequest) Reset() {
+	*x = BatchGetTaskRequest{}
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchGetTaskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchGetTaskRequest) ProtoMessage() {}
+
+func (x *BatchGetTaskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchGetTaskRequest.ProtoReflect.Descriptor instead.
+func (*BatchGetTaskRequest) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *BatchGetTaskRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *BatchGetTaskRequest) GetIds() []string {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *BatchGetTaskRequest) GetView() TaskView {
+	if x != nil {
+		return x.View
+	}
+	return TaskView_TASK_VIEW_UNSPECIFIED
+}
+
+type BatchGetTaskResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The tasks that exist, in no particular order. As in a listing, a task whose
+	// stored data is damaged is left out.
+	Tasks []*Task `protobuf:"bytes,1,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	// The ids for which the response had no room. Send them again.
+	UnreadIds     []string `protobuf:"bytes,2,rep,name=unread_ids,json=unreadIds,proto3" json:"unread_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchGetTaskResponse) Reset() {
+	*x = BatchGetTaskResponse{}
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchGetTaskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchGetTaskResponse) ProtoMessage() {}
+
+func (x *BatchGetTaskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchGetTaskResponse.ProtoReflect.Descriptor instead.
+func (*BatchGetTaskResponse) Descriptor() ([]byte, []int) {
+	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *BatchGetTaskResponse) GetTasks() []*Task {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
+func (x *BatchGetTaskResponse) GetUnreadIds() []string {
+	if x != nil {
+		return x.UnreadIds
+	}
+	return nil
+}
+
 type ListTasksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -5117,7 +5233,7 @@ type ListTasksRequest struct {
 
 func (x *ListTasksRequest) Reset() {
 	*x = ListTasksRequest{}
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[70]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5245,7 @@ func (x *ListTasksRequest) String() string {
 func (*ListTasksRequest) ProtoMessage() {}
 
 func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[70]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5258,7 @@ func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksRequest.ProtoReflect.Descriptor instead.
 func (*ListTasksRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{70}
+	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListTasksRequest) GetTopic() string {
@@ -5205,7 +5321,7 @@ type ListTasksResponse struct {
 
 func (x *ListTasksResponse) Reset() {
 	*x = ListTasksResponse{}
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[71]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5217,7 +5333,7 @@ func (x *ListTasksResponse) String() string {
 func (*ListTasksResponse) ProtoMessage() {}
 
 func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[71]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5230,7 +5346,7 @@ func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksResponse.ProtoReflect.Descriptor instead.
 func (*ListTasksResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{71}
+	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListTasksResponse) GetTasks() []*Task {
@@ -5266,7 +5382,7 @@ type StreamCallsRequest struct {
 
 func (x *StreamCallsRequest) Reset() {
 	*x = StreamCallsRequest{}
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[72]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5278,7 +5394,7 @@ func (x *StreamCallsRequest) String() string {
 func (*StreamCallsRequest) ProtoMessage() {}
 
 func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[72]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5291,7 +5407,7 @@ func (x *StreamCallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsRequest.ProtoReflect.Descriptor instead.
 func (*StreamCallsRequest) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{72}
+	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *StreamCallsRequest) GetNumber() uint64 {
@@ -5343,7 +5459,7 @@ type StreamCallsResponse struct {
 
 func (x *StreamCallsResponse) Reset() {
 	*x = StreamCallsResponse{}
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[73]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5355,7 +5471,7 @@ func (x *StreamCallsResponse) String() string {
 func (*StreamCallsResponse) ProtoMessage() {}
 
 func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[73]
+	mi := &file_ddq_v1_delay_queue_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5368,7 +5484,7 @@ func (x *StreamCallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamCallsResponse.ProtoReflect.Descriptor instead.
 func (*StreamCallsResponse) Descriptor() ([]byte, []int) {
-	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{73}
+	return file_ddq_v1_delay_queue_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *StreamCallsResponse) GetNumber() uint64 {
@@ -5784,7 +5900,15 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x04wait\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"^\n" +
 	"\x0fGetTaskResponse\x12 \n" +
 	"\x04task\x18\x01 \x01(\v2\f.ddq.v1.TaskR\x04task\x12)\n" +
-	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"\xf5\x01\n" +
+	"\areceipt\x18\x02 \x01(\v2\x0f.ddq.v1.ReceiptR\areceipt\"c\n" +
+	"\x13BatchGetTaskRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x10\n" +
+	"\x03ids\x18\x02 \x03(\tR\x03ids\x12$\n" +
+	"\x04view\x18\x03 \x01(\x0e2\x10.ddq.v1.TaskViewR\x04view\"Y\n" +
+	"\x14BatchGetTaskResponse\x12\"\n" +
+	"\x05tasks\x18\x01 \x03(\v2\f.ddq.v1.TaskR\x05tasks\x12\x1d\n" +
+	"\n" +
+	"unread_ids\x18\x02 \x03(\tR\tunreadIds\"\xf5\x01\n" +
 	"\x10ListTasksRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12'\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x11.ddq.v1.TaskStateR\x05state\x12\x1b\n" +
@@ -5821,7 +5945,7 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\x0fRetrieveAttempt\x12 \n" +
 	"\x1cRETRIEVE_ATTEMPT_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16RETRIEVE_ATTEMPT_FIRST\x10\x01\x12\x1a\n" +
-	"\x16RETRIEVE_ATTEMPT_RETRY\x10\x022\xfd\v\n" +
+	"\x16RETRIEVE_ATTEMPT_RETRY\x10\x022\xc8\f\n" +
 	"\x11DelayQueueService\x12:\n" +
 	"\aEnqueue\x12\x16.ddq.v1.EnqueueRequest\x1a\x17.ddq.v1.EnqueueResponse\x12I\n" +
 	"\fBatchEnqueue\x12\x1b.ddq.v1.BatchEnqueueRequest\x1a\x1c.ddq.v1.BatchEnqueueResponse\x12=\n" +
@@ -5844,7 +5968,8 @@ const file_ddq_v1_delay_queue_service_proto_rawDesc = "" +
 	"\vCancelByKey\x12\x1a.ddq.v1.CancelByKeyRequest\x1a\x1b.ddq.v1.CancelByKeyResponse\x12C\n" +
 	"\n" +
 	"Reschedule\x12\x19.ddq.v1.RescheduleRequest\x1a\x1a.ddq.v1.RescheduleResponse\x12:\n" +
-	"\aGetTask\x12\x16.ddq.v1.GetTaskRequest\x1a\x17.ddq.v1.GetTaskResponse\x12@\n" +
+	"\aGetTask\x12\x16.ddq.v1.GetTaskRequest\x1a\x17.ddq.v1.GetTaskResponse\x12I\n" +
+	"\fBatchGetTask\x12\x1b.ddq.v1.BatchGetTaskRequest\x1a\x1c.ddq.v1.BatchGetTaskResponse\x12@\n" +
 	"\tListTasks\x12\x18.ddq.v1.ListTasksRequest\x1a\x19.ddq.v1.ListTasksResponse\x12J\n" +
 	"\vStreamCalls\x12\x1a.ddq.v1.StreamCallsRequest\x1a\x1b.ddq.v1.StreamCallsResponse(\x010\x01B3\n" +
 	"\x06ddq.v1B\x1bDelayQueueServiceOuterClassZ\fddq/v1;ddqv1b\x06proto3"
@@ -5862,7 +5987,7 @@ func file_ddq_v1_delay_queue_service_proto_rawDescGZIP() []byte {
 }
 
 var file_ddq_v1_delay_queue_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_ddq_v1_delay_queue_service_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_ddq_v1_delay_queue_service_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_ddq_v1_delay_queue_service_proto_goTypes = []any{
 	(OnConflict)(0),                // 0: ddq.v1.OnConflict
 	(RetrieveAttempt)(0),           // 1: ddq.v1.RetrieveAttempt
@@ -5936,202 +6061,208 @@ var file_ddq_v1_delay_queue_service_proto_goTypes = []any{
 	(*RescheduleResponse)(nil),     // 69: ddq.v1.RescheduleResponse
 	(*GetTaskRequest)(nil),         // 70: ddq.v1.GetTaskRequest
 	(*GetTaskResponse)(nil),        // 71: ddq.v1.GetTaskResponse
-	(*ListTasksRequest)(nil),       // 72: ddq.v1.ListTasksRequest
-	(*ListTasksResponse)(nil),      // 73: ddq.v1.ListTasksResponse
-	(*StreamCallsRequest)(nil),     // 74: ddq.v1.StreamCallsRequest
-	(*StreamCallsResponse)(nil),    // 75: ddq.v1.StreamCallsResponse
-	nil,                            // 76: ddq.v1.TaskContent.HeadersEntry
-	(*TaskSpec)(nil),               // 77: ddq.v1.TaskSpec
-	(*timestamppb.Timestamp)(nil),  // 78: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 79: google.protobuf.Duration
-	(*Receipt)(nil),                // 80: ddq.v1.Receipt
-	(TaskState)(0),                 // 81: ddq.v1.TaskState
-	(*status.Status)(nil),          // 82: google.rpc.Status
-	(*Task)(nil),                   // 83: ddq.v1.Task
-	(DropCause)(0),                 // 84: ddq.v1.DropCause
-	(ResultStatus)(0),              // 85: ddq.v1.ResultStatus
-	(TaskView)(0),                  // 86: ddq.v1.TaskView
+	(*BatchGetTaskRequest)(nil),    // 72: ddq.v1.BatchGetTaskRequest
+	(*BatchGetTaskResponse)(nil),   // 73: ddq.v1.BatchGetTaskResponse
+	(*ListTasksRequest)(nil),       // 74: ddq.v1.ListTasksRequest
+	(*ListTasksResponse)(nil),      // 75: ddq.v1.ListTasksResponse
+	(*StreamCallsRequest)(nil),     // 76: ddq.v1.StreamCallsRequest
+	(*StreamCallsResponse)(nil),    // 77: ddq.v1.StreamCallsResponse
+	nil,                            // 78: ddq.v1.TaskContent.HeadersEntry
+	(*TaskSpec)(nil),               // 79: ddq.v1.TaskSpec
+	(*timestamppb.Timestamp)(nil),  // 80: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 81: google.protobuf.Duration
+	(*Receipt)(nil),                // 82: ddq.v1.Receipt
+	(TaskState)(0),                 // 83: ddq.v1.TaskState
+	(*status.Status)(nil),          // 84: google.rpc.Status
+	(*Task)(nil),                   // 85: ddq.v1.Task
+	(DropCause)(0),                 // 86: ddq.v1.DropCause
+	(ResultStatus)(0),              // 87: ddq.v1.ResultStatus
+	(TaskView)(0),                  // 88: ddq.v1.TaskView
 }
 var file_ddq_v1_delay_queue_service_proto_depIdxs = []int32{
-	77,  // 0: ddq.v1.EnqueueRequest.task:type_name -> ddq.v1.TaskSpec
+	79,  // 0: ddq.v1.EnqueueRequest.task:type_name -> ddq.v1.TaskSpec
 	0,   // 1: ddq.v1.EnqueueRequest.on_conflict:type_name -> ddq.v1.OnConflict
-	78,  // 2: ddq.v1.EnqueueRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 3: ddq.v1.EnqueueRequest.debounce_limit:type_name -> google.protobuf.Duration
-	79,  // 4: ddq.v1.EnqueueRequest.requested_delay:type_name -> google.protobuf.Duration
+	80,  // 2: ddq.v1.EnqueueRequest.not_after:type_name -> google.protobuf.Timestamp
+	81,  // 3: ddq.v1.EnqueueRequest.debounce_limit:type_name -> google.protobuf.Duration
+	81,  // 4: ddq.v1.EnqueueRequest.requested_delay:type_name -> google.protobuf.Duration
 	4,   // 5: ddq.v1.EnqueueResponse.result:type_name -> ddq.v1.EnqueueResult
-	80,  // 6: ddq.v1.EnqueueResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 7: ddq.v1.EnqueueResult.state:type_name -> ddq.v1.TaskState
-	78,  // 8: ddq.v1.EnqueueResult.due_time:type_name -> google.protobuf.Timestamp
+	82,  // 6: ddq.v1.EnqueueResponse.receipt:type_name -> ddq.v1.Receipt
+	83,  // 7: ddq.v1.EnqueueResult.state:type_name -> ddq.v1.TaskState
+	80,  // 8: ddq.v1.EnqueueResult.due_time:type_name -> google.protobuf.Timestamp
 	6,   // 9: ddq.v1.BatchEnqueueRequest.items:type_name -> ddq.v1.BatchEnqueueItem
-	78,  // 10: ddq.v1.BatchEnqueueRequest.not_after:type_name -> google.protobuf.Timestamp
-	77,  // 11: ddq.v1.BatchEnqueueItem.task:type_name -> ddq.v1.TaskSpec
+	80,  // 10: ddq.v1.BatchEnqueueRequest.not_after:type_name -> google.protobuf.Timestamp
+	79,  // 11: ddq.v1.BatchEnqueueItem.task:type_name -> ddq.v1.TaskSpec
 	0,   // 12: ddq.v1.BatchEnqueueItem.on_conflict:type_name -> ddq.v1.OnConflict
-	79,  // 13: ddq.v1.BatchEnqueueItem.debounce_limit:type_name -> google.protobuf.Duration
-	79,  // 14: ddq.v1.BatchEnqueueItem.requested_delay:type_name -> google.protobuf.Duration
+	81,  // 13: ddq.v1.BatchEnqueueItem.debounce_limit:type_name -> google.protobuf.Duration
+	81,  // 14: ddq.v1.BatchEnqueueItem.requested_delay:type_name -> google.protobuf.Duration
 	8,   // 15: ddq.v1.BatchEnqueueResponse.results:type_name -> ddq.v1.BatchEnqueueResult
-	82,  // 16: ddq.v1.BatchEnqueueResult.status:type_name -> google.rpc.Status
+	84,  // 16: ddq.v1.BatchEnqueueResult.status:type_name -> google.rpc.Status
 	4,   // 17: ddq.v1.BatchEnqueueResult.result:type_name -> ddq.v1.EnqueueResult
-	80,  // 18: ddq.v1.BatchEnqueueResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 19: ddq.v1.RetrieveRequest.lease_duration:type_name -> google.protobuf.Duration
-	79,  // 20: ddq.v1.RetrieveRequest.wait:type_name -> google.protobuf.Duration
-	78,  // 21: ddq.v1.RetrieveRequest.not_after:type_name -> google.protobuf.Timestamp
+	82,  // 18: ddq.v1.BatchEnqueueResult.receipt:type_name -> ddq.v1.Receipt
+	81,  // 19: ddq.v1.RetrieveRequest.lease_duration:type_name -> google.protobuf.Duration
+	81,  // 20: ddq.v1.RetrieveRequest.wait:type_name -> google.protobuf.Duration
+	80,  // 21: ddq.v1.RetrieveRequest.not_after:type_name -> google.protobuf.Timestamp
 	1,   // 22: ddq.v1.RetrieveRequest.attempt:type_name -> ddq.v1.RetrieveAttempt
 	11,  // 23: ddq.v1.RetrieveResponse.tasks:type_name -> ddq.v1.LeasedTask
-	83,  // 24: ddq.v1.LeasedTask.task:type_name -> ddq.v1.Task
-	78,  // 25: ddq.v1.LeasedTask.lease_expire_time:type_name -> google.protobuf.Timestamp
-	79,  // 26: ddq.v1.LeasedTask.lease_remaining:type_name -> google.protobuf.Duration
-	80,  // 27: ddq.v1.LeasedTask.receipt:type_name -> ddq.v1.Receipt
-	79,  // 28: ddq.v1.LeasedTask.max_run:type_name -> google.protobuf.Duration
+	85,  // 24: ddq.v1.LeasedTask.task:type_name -> ddq.v1.Task
+	80,  // 25: ddq.v1.LeasedTask.lease_expire_time:type_name -> google.protobuf.Timestamp
+	81,  // 26: ddq.v1.LeasedTask.lease_remaining:type_name -> google.protobuf.Duration
+	82,  // 27: ddq.v1.LeasedTask.receipt:type_name -> ddq.v1.Receipt
+	81,  // 28: ddq.v1.LeasedTask.max_run:type_name -> google.protobuf.Duration
 	13,  // 29: ddq.v1.StreamRetrieveRequest.subscribe:type_name -> ddq.v1.Subscription
-	79,  // 30: ddq.v1.Subscription.lease_duration:type_name -> google.protobuf.Duration
+	81,  // 30: ddq.v1.Subscription.lease_duration:type_name -> google.protobuf.Duration
 	11,  // 31: ddq.v1.StreamRetrieveResponse.tasks:type_name -> ddq.v1.LeasedTask
 	16,  // 32: ddq.v1.ReportWorkerRequest.tasks:type_name -> ddq.v1.ReportedTask
-	79,  // 33: ddq.v1.ReportedTask.held_for:type_name -> google.protobuf.Duration
-	78,  // 34: ddq.v1.AckRequest.not_after:type_name -> google.protobuf.Timestamp
-	84,  // 35: ddq.v1.AckRequest.drop_cause:type_name -> ddq.v1.DropCause
+	81,  // 33: ddq.v1.ReportedTask.held_for:type_name -> google.protobuf.Duration
+	80,  // 34: ddq.v1.AckRequest.not_after:type_name -> google.protobuf.Timestamp
+	86,  // 35: ddq.v1.AckRequest.drop_cause:type_name -> ddq.v1.DropCause
 	20,  // 36: ddq.v1.AckResponse.result:type_name -> ddq.v1.AckResult
-	80,  // 37: ddq.v1.AckResponse.receipt:type_name -> ddq.v1.Receipt
-	85,  // 38: ddq.v1.AckResult.result_status:type_name -> ddq.v1.ResultStatus
+	82,  // 37: ddq.v1.AckResponse.receipt:type_name -> ddq.v1.Receipt
+	87,  // 38: ddq.v1.AckResult.result_status:type_name -> ddq.v1.ResultStatus
 	22,  // 39: ddq.v1.BatchAckRequest.items:type_name -> ddq.v1.BatchAckItem
-	78,  // 40: ddq.v1.BatchAckRequest.not_after:type_name -> google.protobuf.Timestamp
-	84,  // 41: ddq.v1.BatchAckItem.drop_cause:type_name -> ddq.v1.DropCause
+	80,  // 40: ddq.v1.BatchAckRequest.not_after:type_name -> google.protobuf.Timestamp
+	86,  // 41: ddq.v1.BatchAckItem.drop_cause:type_name -> ddq.v1.DropCause
 	24,  // 42: ddq.v1.BatchAckResponse.results:type_name -> ddq.v1.BatchAckResult
-	82,  // 43: ddq.v1.BatchAckResult.status:type_name -> google.rpc.Status
+	84,  // 43: ddq.v1.BatchAckResult.status:type_name -> google.rpc.Status
 	20,  // 44: ddq.v1.BatchAckResult.result:type_name -> ddq.v1.AckResult
-	80,  // 45: ddq.v1.BatchAckResult.receipt:type_name -> ddq.v1.Receipt
+	82,  // 45: ddq.v1.BatchAckResult.receipt:type_name -> ddq.v1.Receipt
 	26,  // 46: ddq.v1.RunAgainRequest.next:type_name -> ddq.v1.NextRun
-	78,  // 47: ddq.v1.RunAgainRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 48: ddq.v1.NextRun.delay:type_name -> google.protobuf.Duration
-	78,  // 49: ddq.v1.NextRun.due_time:type_name -> google.protobuf.Timestamp
+	80,  // 47: ddq.v1.RunAgainRequest.not_after:type_name -> google.protobuf.Timestamp
+	81,  // 48: ddq.v1.NextRun.delay:type_name -> google.protobuf.Duration
+	80,  // 49: ddq.v1.NextRun.due_time:type_name -> google.protobuf.Timestamp
 	27,  // 50: ddq.v1.NextRun.content:type_name -> ddq.v1.TaskContent
-	76,  // 51: ddq.v1.TaskContent.headers:type_name -> ddq.v1.TaskContent.HeadersEntry
+	78,  // 51: ddq.v1.TaskContent.headers:type_name -> ddq.v1.TaskContent.HeadersEntry
 	29,  // 52: ddq.v1.RunAgainResponse.result:type_name -> ddq.v1.RunAgainResult
-	80,  // 53: ddq.v1.RunAgainResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 54: ddq.v1.RunAgainResult.due_time:type_name -> google.protobuf.Timestamp
+	82,  // 53: ddq.v1.RunAgainResponse.receipt:type_name -> ddq.v1.Receipt
+	80,  // 54: ddq.v1.RunAgainResult.due_time:type_name -> google.protobuf.Timestamp
 	31,  // 55: ddq.v1.NackRequest.verdict:type_name -> ddq.v1.NackVerdict
-	78,  // 56: ddq.v1.NackRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 57: ddq.v1.NackVerdict.delay:type_name -> google.protobuf.Duration
+	80,  // 56: ddq.v1.NackRequest.not_after:type_name -> google.protobuf.Timestamp
+	81,  // 57: ddq.v1.NackVerdict.delay:type_name -> google.protobuf.Duration
 	33,  // 58: ddq.v1.NackResponse.result:type_name -> ddq.v1.NackResult
-	80,  // 59: ddq.v1.NackResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 60: ddq.v1.NackResult.state:type_name -> ddq.v1.TaskState
-	78,  // 61: ddq.v1.NackResult.due_time:type_name -> google.protobuf.Timestamp
+	82,  // 59: ddq.v1.NackResponse.receipt:type_name -> ddq.v1.Receipt
+	83,  // 60: ddq.v1.NackResult.state:type_name -> ddq.v1.TaskState
+	80,  // 61: ddq.v1.NackResult.due_time:type_name -> google.protobuf.Timestamp
 	35,  // 62: ddq.v1.BatchNackRequest.items:type_name -> ddq.v1.BatchNackItem
-	78,  // 63: ddq.v1.BatchNackRequest.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 63: ddq.v1.BatchNackRequest.not_after:type_name -> google.protobuf.Timestamp
 	31,  // 64: ddq.v1.BatchNackItem.verdict:type_name -> ddq.v1.NackVerdict
 	37,  // 65: ddq.v1.BatchNackResponse.results:type_name -> ddq.v1.BatchNackResult
-	82,  // 66: ddq.v1.BatchNackResult.status:type_name -> google.rpc.Status
+	84,  // 66: ddq.v1.BatchNackResult.status:type_name -> google.rpc.Status
 	33,  // 67: ddq.v1.BatchNackResult.result:type_name -> ddq.v1.NackResult
-	80,  // 68: ddq.v1.BatchNackResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 69: ddq.v1.ExtendRequest.lease_duration:type_name -> google.protobuf.Duration
-	78,  // 70: ddq.v1.ExtendRequest.not_after:type_name -> google.protobuf.Timestamp
+	82,  // 68: ddq.v1.BatchNackResult.receipt:type_name -> ddq.v1.Receipt
+	81,  // 69: ddq.v1.ExtendRequest.lease_duration:type_name -> google.protobuf.Duration
+	80,  // 70: ddq.v1.ExtendRequest.not_after:type_name -> google.protobuf.Timestamp
 	40,  // 71: ddq.v1.ExtendResponse.result:type_name -> ddq.v1.ExtendResult
-	80,  // 72: ddq.v1.ExtendResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 73: ddq.v1.ExtendResult.lease_expire_time:type_name -> google.protobuf.Timestamp
-	79,  // 74: ddq.v1.ExtendResult.lease_remaining:type_name -> google.protobuf.Duration
+	82,  // 72: ddq.v1.ExtendResponse.receipt:type_name -> ddq.v1.Receipt
+	80,  // 73: ddq.v1.ExtendResult.lease_expire_time:type_name -> google.protobuf.Timestamp
+	81,  // 74: ddq.v1.ExtendResult.lease_remaining:type_name -> google.protobuf.Duration
 	42,  // 75: ddq.v1.BatchExtendRequest.items:type_name -> ddq.v1.BatchExtendItem
-	78,  // 76: ddq.v1.BatchExtendRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 77: ddq.v1.BatchExtendItem.lease_duration:type_name -> google.protobuf.Duration
+	80,  // 76: ddq.v1.BatchExtendRequest.not_after:type_name -> google.protobuf.Timestamp
+	81,  // 77: ddq.v1.BatchExtendItem.lease_duration:type_name -> google.protobuf.Duration
 	44,  // 78: ddq.v1.BatchExtendResponse.results:type_name -> ddq.v1.BatchExtendResult
-	82,  // 79: ddq.v1.BatchExtendResult.status:type_name -> google.rpc.Status
+	84,  // 79: ddq.v1.BatchExtendResult.status:type_name -> google.rpc.Status
 	40,  // 80: ddq.v1.BatchExtendResult.result:type_name -> ddq.v1.ExtendResult
-	80,  // 81: ddq.v1.BatchExtendResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 82: ddq.v1.ReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
+	82,  // 81: ddq.v1.BatchExtendResult.receipt:type_name -> ddq.v1.Receipt
+	80,  // 82: ddq.v1.ReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
 	47,  // 83: ddq.v1.ReleaseResponse.result:type_name -> ddq.v1.ReleaseResult
-	80,  // 84: ddq.v1.ReleaseResponse.receipt:type_name -> ddq.v1.Receipt
+	82,  // 84: ddq.v1.ReleaseResponse.receipt:type_name -> ddq.v1.Receipt
 	49,  // 85: ddq.v1.BatchReleaseRequest.items:type_name -> ddq.v1.BatchReleaseItem
-	78,  // 86: ddq.v1.BatchReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 86: ddq.v1.BatchReleaseRequest.not_after:type_name -> google.protobuf.Timestamp
 	51,  // 87: ddq.v1.BatchReleaseResponse.results:type_name -> ddq.v1.BatchReleaseResult
-	82,  // 88: ddq.v1.BatchReleaseResult.status:type_name -> google.rpc.Status
+	84,  // 88: ddq.v1.BatchReleaseResult.status:type_name -> google.rpc.Status
 	47,  // 89: ddq.v1.BatchReleaseResult.result:type_name -> ddq.v1.ReleaseResult
-	80,  // 90: ddq.v1.BatchReleaseResult.receipt:type_name -> ddq.v1.Receipt
-	79,  // 91: ddq.v1.SnoozeRequest.delay:type_name -> google.protobuf.Duration
-	78,  // 92: ddq.v1.SnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
+	82,  // 90: ddq.v1.BatchReleaseResult.receipt:type_name -> ddq.v1.Receipt
+	81,  // 91: ddq.v1.SnoozeRequest.delay:type_name -> google.protobuf.Duration
+	80,  // 92: ddq.v1.SnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
 	54,  // 93: ddq.v1.SnoozeResponse.result:type_name -> ddq.v1.SnoozeResult
-	80,  // 94: ddq.v1.SnoozeResponse.receipt:type_name -> ddq.v1.Receipt
-	78,  // 95: ddq.v1.SnoozeResult.due_time:type_name -> google.protobuf.Timestamp
+	82,  // 94: ddq.v1.SnoozeResponse.receipt:type_name -> ddq.v1.Receipt
+	80,  // 95: ddq.v1.SnoozeResult.due_time:type_name -> google.protobuf.Timestamp
 	56,  // 96: ddq.v1.BatchSnoozeRequest.items:type_name -> ddq.v1.BatchSnoozeItem
-	78,  // 97: ddq.v1.BatchSnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
-	79,  // 98: ddq.v1.BatchSnoozeItem.delay:type_name -> google.protobuf.Duration
+	80,  // 97: ddq.v1.BatchSnoozeRequest.not_after:type_name -> google.protobuf.Timestamp
+	81,  // 98: ddq.v1.BatchSnoozeItem.delay:type_name -> google.protobuf.Duration
 	58,  // 99: ddq.v1.BatchSnoozeResponse.results:type_name -> ddq.v1.BatchSnoozeResult
-	82,  // 100: ddq.v1.BatchSnoozeResult.status:type_name -> google.rpc.Status
+	84,  // 100: ddq.v1.BatchSnoozeResult.status:type_name -> google.rpc.Status
 	54,  // 101: ddq.v1.BatchSnoozeResult.result:type_name -> ddq.v1.SnoozeResult
-	80,  // 102: ddq.v1.BatchSnoozeResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 103: ddq.v1.CancelRequest.not_after:type_name -> google.protobuf.Timestamp
+	82,  // 102: ddq.v1.BatchSnoozeResult.receipt:type_name -> ddq.v1.Receipt
+	80,  // 103: ddq.v1.CancelRequest.not_after:type_name -> google.protobuf.Timestamp
 	61,  // 104: ddq.v1.CancelResponse.result:type_name -> ddq.v1.CancelResult
-	80,  // 105: ddq.v1.CancelResponse.receipt:type_name -> ddq.v1.Receipt
+	82,  // 105: ddq.v1.CancelResponse.receipt:type_name -> ddq.v1.Receipt
 	63,  // 106: ddq.v1.BatchCancelRequest.items:type_name -> ddq.v1.BatchCancelItem
-	78,  // 107: ddq.v1.BatchCancelRequest.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 107: ddq.v1.BatchCancelRequest.not_after:type_name -> google.protobuf.Timestamp
 	65,  // 108: ddq.v1.BatchCancelResponse.results:type_name -> ddq.v1.BatchCancelResult
-	82,  // 109: ddq.v1.BatchCancelResult.status:type_name -> google.rpc.Status
+	84,  // 109: ddq.v1.BatchCancelResult.status:type_name -> google.rpc.Status
 	61,  // 110: ddq.v1.BatchCancelResult.result:type_name -> ddq.v1.CancelResult
-	80,  // 111: ddq.v1.BatchCancelResult.receipt:type_name -> ddq.v1.Receipt
-	78,  // 112: ddq.v1.CancelByKeyRequest.not_after:type_name -> google.protobuf.Timestamp
-	80,  // 113: ddq.v1.CancelByKeyResponse.receipts:type_name -> ddq.v1.Receipt
-	79,  // 114: ddq.v1.RescheduleRequest.delay:type_name -> google.protobuf.Duration
-	78,  // 115: ddq.v1.RescheduleRequest.due_time:type_name -> google.protobuf.Timestamp
-	78,  // 116: ddq.v1.RescheduleRequest.not_after:type_name -> google.protobuf.Timestamp
-	78,  // 117: ddq.v1.RescheduleResponse.due_time:type_name -> google.protobuf.Timestamp
-	80,  // 118: ddq.v1.RescheduleResponse.receipt:type_name -> ddq.v1.Receipt
-	86,  // 119: ddq.v1.GetTaskRequest.view:type_name -> ddq.v1.TaskView
-	79,  // 120: ddq.v1.GetTaskRequest.wait:type_name -> google.protobuf.Duration
-	83,  // 121: ddq.v1.GetTaskResponse.task:type_name -> ddq.v1.Task
-	80,  // 122: ddq.v1.GetTaskResponse.receipt:type_name -> ddq.v1.Receipt
-	81,  // 123: ddq.v1.ListTasksRequest.state:type_name -> ddq.v1.TaskState
-	86,  // 124: ddq.v1.ListTasksRequest.view:type_name -> ddq.v1.TaskView
-	83,  // 125: ddq.v1.ListTasksResponse.tasks:type_name -> ddq.v1.Task
-	79,  // 126: ddq.v1.StreamCallsRequest.timeout:type_name -> google.protobuf.Duration
-	82,  // 127: ddq.v1.StreamCallsResponse.status:type_name -> google.rpc.Status
-	2,   // 128: ddq.v1.DelayQueueService.Enqueue:input_type -> ddq.v1.EnqueueRequest
-	5,   // 129: ddq.v1.DelayQueueService.BatchEnqueue:input_type -> ddq.v1.BatchEnqueueRequest
-	9,   // 130: ddq.v1.DelayQueueService.Retrieve:input_type -> ddq.v1.RetrieveRequest
-	12,  // 131: ddq.v1.DelayQueueService.StreamRetrieve:input_type -> ddq.v1.StreamRetrieveRequest
-	15,  // 132: ddq.v1.DelayQueueService.ReportWorker:input_type -> ddq.v1.ReportWorkerRequest
-	18,  // 133: ddq.v1.DelayQueueService.Ack:input_type -> ddq.v1.AckRequest
-	21,  // 134: ddq.v1.DelayQueueService.BatchAck:input_type -> ddq.v1.BatchAckRequest
-	25,  // 135: ddq.v1.DelayQueueService.RunAgain:input_type -> ddq.v1.RunAgainRequest
-	30,  // 136: ddq.v1.DelayQueueService.Nack:input_type -> ddq.v1.NackRequest
-	34,  // 137: ddq.v1.DelayQueueService.BatchNack:input_type -> ddq.v1.BatchNackRequest
-	38,  // 138: ddq.v1.DelayQueueService.Extend:input_type -> ddq.v1.ExtendRequest
-	41,  // 139: ddq.v1.DelayQueueService.BatchExtend:input_type -> ddq.v1.BatchExtendRequest
-	45,  // 140: ddq.v1.DelayQueueService.Release:input_type -> ddq.v1.ReleaseRequest
-	48,  // 141: ddq.v1.DelayQueueService.BatchRelease:input_type -> ddq.v1.BatchReleaseRequest
-	52,  // 142: ddq.v1.DelayQueueService.Snooze:input_type -> ddq.v1.SnoozeRequest
-	55,  // 143: ddq.v1.DelayQueueService.BatchSnooze:input_type -> ddq.v1.BatchSnoozeRequest
-	59,  // 144: ddq.v1.DelayQueueService.Cancel:input_type -> ddq.v1.CancelRequest
-	62,  // 145: ddq.v1.DelayQueueService.BatchCancel:input_type -> ddq.v1.BatchCancelRequest
-	66,  // 146: ddq.v1.DelayQueueService.CancelByKey:input_type -> ddq.v1.CancelByKeyRequest
-	68,  // 147: ddq.v1.DelayQueueService.Reschedule:input_type -> ddq.v1.RescheduleRequest
-	70,  // 148: ddq.v1.DelayQueueService.GetTask:input_type -> ddq.v1.GetTaskRequest
-	72,  // 149: ddq.v1.DelayQueueService.ListTasks:input_type -> ddq.v1.ListTasksRequest
-	74,  // 150: ddq.v1.DelayQueueService.StreamCalls:input_type -> ddq.v1.StreamCallsRequest
-	3,   // 151: ddq.v1.DelayQueueService.Enqueue:output_type -> ddq.v1.EnqueueResponse
-	7,   // 152: ddq.v1.DelayQueueService.BatchEnqueue:output_type -> ddq.v1.BatchEnqueueResponse
-	10,  // 153: ddq.v1.DelayQueueService.Retrieve:output_type -> ddq.v1.RetrieveResponse
-	14,  // 154: ddq.v1.DelayQueueService.StreamRetrieve:output_type -> ddq.v1.StreamRetrieveResponse
-	17,  // 155: ddq.v1.DelayQueueService.ReportWorker:output_type -> ddq.v1.ReportWorkerResponse
-	19,  // 156: ddq.v1.DelayQueueService.Ack:output_type -> ddq.v1.AckResponse
-	23,  // 157: ddq.v1.DelayQueueService.BatchAck:output_type -> ddq.v1.BatchAckResponse
-	28,  // 158: ddq.v1.DelayQueueService.RunAgain:output_type -> ddq.v1.RunAgainResponse
-	32,  // 159: ddq.v1.DelayQueueService.Nack:output_type -> ddq.v1.NackResponse
-	36,  // 160: ddq.v1.DelayQueueService.BatchNack:output_type -> ddq.v1.BatchNackResponse
-	39,  // 161: ddq.v1.DelayQueueService.Extend:output_type -> ddq.v1.ExtendResponse
-	43,  // 162: ddq.v1.DelayQueueService.BatchExtend:output_type -> ddq.v1.BatchExtendResponse
-	46,  // 163: ddq.v1.DelayQueueService.Release:output_type -> ddq.v1.ReleaseResponse
-	50,  // 164: ddq.v1.DelayQueueService.BatchRelease:output_type -> ddq.v1.BatchReleaseResponse
-	53,  // 165: ddq.v1.DelayQueueService.Snooze:output_type -> ddq.v1.SnoozeResponse
-	57,  // 166: ddq.v1.DelayQueueService.BatchSnooze:output_type -> ddq.v1.BatchSnoozeResponse
-	60,  // 167: ddq.v1.DelayQueueService.Cancel:output_type -> ddq.v1.CancelResponse
-	64,  // 168: ddq.v1.DelayQueueService.BatchCancel:output_type -> ddq.v1.BatchCancelResponse
-	67,  // 169: ddq.v1.DelayQueueService.CancelByKey:output_type -> ddq.v1.CancelByKeyResponse
-	69,  // 170: ddq.v1.DelayQueueService.Reschedule:output_type -> ddq.v1.RescheduleResponse
-	71,  // 171: ddq.v1.DelayQueueService.GetTask:output_type -> ddq.v1.GetTaskResponse
-	73,  // 172: ddq.v1.DelayQueueService.ListTasks:output_type -> ddq.v1.ListTasksResponse
-	75,  // 173: ddq.v1.DelayQueueService.StreamCalls:output_type -> ddq.v1.StreamCallsResponse
-	151, // [151:174] is the sub-list for method output_type
-	128, // [128:151] is the sub-list for method input_type
-	128, // [128:128] is the sub-list for extension type_name
-	128, // [128:128] is the sub-list for extension extendee
-	0,   // [0:128] is the sub-list for field type_name
+	82,  // 111: ddq.v1.BatchCancelResult.receipt:type_name -> ddq.v1.Receipt
+	80,  // 112: ddq.v1.CancelByKeyRequest.not_after:type_name -> google.protobuf.Timestamp
+	82,  // 113: ddq.v1.CancelByKeyResponse.receipts:type_name -> ddq.v1.Receipt
+	81,  // 114: ddq.v1.RescheduleRequest.delay:type_name -> google.protobuf.Duration
+	80,  // 115: ddq.v1.RescheduleRequest.due_time:type_name -> google.protobuf.Timestamp
+	80,  // 116: ddq.v1.RescheduleRequest.not_after:type_name -> google.protobuf.Timestamp
+	80,  // 117: ddq.v1.RescheduleResponse.due_time:type_name -> google.protobuf.Timestamp
+	82,  // 118: ddq.v1.RescheduleResponse.receipt:type_name -> ddq.v1.Receipt
+	88,  // 119: ddq.v1.GetTaskRequest.view:type_name -> ddq.v1.TaskView
+	81,  // 120: ddq.v1.GetTaskRequest.wait:type_name -> google.protobuf.Duration
+	85,  // 121: ddq.v1.GetTaskResponse.task:type_name -> ddq.v1.Task
+	82,  // 122: ddq.v1.GetTaskResponse.receipt:type_name -> ddq.v1.Receipt
+	88,  // 123: ddq.v1.BatchGetTaskRequest.view:type_name -> ddq.v1.TaskView
+	85,  // 124: ddq.v1.BatchGetTaskResponse.tasks:type_name -> ddq.v1.Task
+	83,  // 125: ddq.v1.ListTasksRequest.state:type_name -> ddq.v1.TaskState
+	88,  // 126: ddq.v1.ListTasksRequest.view:type_name -> ddq.v1.TaskView
+	85,  // 127: ddq.v1.ListTasksResponse.tasks:type_name -> ddq.v1.Task
+	81,  // 128: ddq.v1.StreamCallsRequest.timeout:type_name -> google.protobuf.Duration
+	84,  // 129: ddq.v1.StreamCallsResponse.status:type_name -> google.rpc.Status
+	2,   // 130: ddq.v1.DelayQueueService.Enqueue:input_type -> ddq.v1.EnqueueRequest
+	5,   // 131: ddq.v1.DelayQueueService.BatchEnqueue:input_type -> ddq.v1.BatchEnqueueRequest
+	9,   // 132: ddq.v1.DelayQueueService.Retrieve:input_type -> ddq.v1.RetrieveRequest
+	12,  // 133: ddq.v1.DelayQueueService.StreamRetrieve:input_type -> ddq.v1.StreamRetrieveRequest
+	15,  // 134: ddq.v1.DelayQueueService.ReportWorker:input_type -> ddq.v1.ReportWorkerRequest
+	18,  // 135: ddq.v1.DelayQueueService.Ack:input_type -> ddq.v1.AckRequest
+	21,  // 136: ddq.v1.DelayQueueService.BatchAck:input_type -> ddq.v1.BatchAckRequest
+	25,  // 137: ddq.v1.DelayQueueService.RunAgain:input_type -> ddq.v1.RunAgainRequest
+	30,  // 138: ddq.v1.DelayQueueService.Nack:input_type -> ddq.v1.NackRequest
+	34,  // 139: ddq.v1.DelayQueueService.BatchNack:input_type -> ddq.v1.BatchNackRequest
+	38,  // 140: ddq.v1.DelayQueueService.Extend:input_type -> ddq.v1.ExtendRequest
+	41,  // 141: ddq.v1.DelayQueueService.BatchExtend:input_type -> ddq.v1.BatchExtendRequest
+	45,  // 142: ddq.v1.DelayQueueService.Release:input_type -> ddq.v1.ReleaseRequest
+	48,  // 143: ddq.v1.DelayQueueService.BatchRelease:input_type -> ddq.v1.BatchReleaseRequest
+	52,  // 144: ddq.v1.DelayQueueService.Snooze:input_type -> ddq.v1.SnoozeRequest
+	55,  // 145: ddq.v1.DelayQueueService.BatchSnooze:input_type -> ddq.v1.BatchSnoozeRequest
+	59,  // 146: ddq.v1.DelayQueueService.Cancel:input_type -> ddq.v1.CancelRequest
+	62,  // 147: ddq.v1.DelayQueueService.BatchCancel:input_type -> ddq.v1.BatchCancelRequest
+	66,  // 148: ddq.v1.DelayQueueService.CancelByKey:input_type -> ddq.v1.CancelByKeyRequest
+	68,  // 149: ddq.v1.DelayQueueService.Reschedule:input_type -> ddq.v1.RescheduleRequest
+	70,  // 150: ddq.v1.DelayQueueService.GetTask:input_type -> ddq.v1.GetTaskRequest
+	72,  // 151: ddq.v1.DelayQueueService.BatchGetTask:input_type -> ddq.v1.BatchGetTaskRequest
+	74,  // 152: ddq.v1.DelayQueueService.ListTasks:input_type -> ddq.v1.ListTasksRequest
+	76,  // 153: ddq.v1.DelayQueueService.StreamCalls:input_type -> ddq.v1.StreamCallsRequest
+	3,   // 154: ddq.v1.DelayQueueService.Enqueue:output_type -> ddq.v1.EnqueueResponse
+	7,   // 155: ddq.v1.DelayQueueService.BatchEnqueue:output_type -> ddq.v1.BatchEnqueueResponse
+	10,  // 156: ddq.v1.DelayQueueService.Retrieve:output_type -> ddq.v1.RetrieveResponse
+	14,  // 157: ddq.v1.DelayQueueService.StreamRetrieve:output_type -> ddq.v1.StreamRetrieveResponse
+	17,  // 158: ddq.v1.DelayQueueService.ReportWorker:output_type -> ddq.v1.ReportWorkerResponse
+	19,  // 159: ddq.v1.DelayQueueService.Ack:output_type -> ddq.v1.AckResponse
+	23,  // 160: ddq.v1.DelayQueueService.BatchAck:output_type -> ddq.v1.BatchAckResponse
+	28,  // 161: ddq.v1.DelayQueueService.RunAgain:output_type -> ddq.v1.RunAgainResponse
+	32,  // 162: ddq.v1.DelayQueueService.Nack:output_type -> ddq.v1.NackResponse
+	36,  // 163: ddq.v1.DelayQueueService.BatchNack:output_type -> ddq.v1.BatchNackResponse
+	39,  // 164: ddq.v1.DelayQueueService.Extend:output_type -> ddq.v1.ExtendResponse
+	43,  // 165: ddq.v1.DelayQueueService.BatchExtend:output_type -> ddq.v1.BatchExtendResponse
+	46,  // 166: ddq.v1.DelayQueueService.Release:output_type -> ddq.v1.ReleaseResponse
+	50,  // 167: ddq.v1.DelayQueueService.BatchRelease:output_type -> ddq.v1.BatchReleaseResponse
+	53,  // 168: ddq.v1.DelayQueueService.Snooze:output_type -> ddq.v1.SnoozeResponse
+	57,  // 169: ddq.v1.DelayQueueService.BatchSnooze:output_type -> ddq.v1.BatchSnoozeResponse
+	60,  // 170: ddq.v1.DelayQueueService.Cancel:output_type -> ddq.v1.CancelResponse
+	64,  // 171: ddq.v1.DelayQueueService.BatchCancel:output_type -> ddq.v1.BatchCancelResponse
+	67,  // 172: ddq.v1.DelayQueueService.CancelByKey:output_type -> ddq.v1.CancelByKeyResponse
+	69,  // 173: ddq.v1.DelayQueueService.Reschedule:output_type -> ddq.v1.RescheduleResponse
+	71,  // 174: ddq.v1.DelayQueueService.GetTask:output_type -> ddq.v1.GetTaskResponse
+	73,  // 175: ddq.v1.DelayQueueService.BatchGetTask:output_type -> ddq.v1.BatchGetTaskResponse
+	75,  // 176: ddq.v1.DelayQueueService.ListTasks:output_type -> ddq.v1.ListTasksResponse
+	77,  // 177: ddq.v1.DelayQueueService.StreamCalls:output_type -> ddq.v1.StreamCallsResponse
+	154, // [154:178] is the sub-list for method output_type
+	130, // [130:154] is the sub-list for method input_type
+	130, // [130:130] is the sub-list for extension type_name
+	130, // [130:130] is the sub-list for extension extendee
+	0,   // [0:130] is the sub-list for field type_name
 }
 
 func init() { file_ddq_v1_delay_queue_service_proto_init() }
@@ -6156,14 +6287,14 @@ func file_ddq_v1_delay_queue_service_proto_init() {
 		(*RescheduleRequest_Delay)(nil),
 		(*RescheduleRequest_DueTime)(nil),
 	}
-	file_ddq_v1_delay_queue_service_proto_msgTypes[70].OneofWrappers = []any{}
+	file_ddq_v1_delay_queue_service_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ddq_v1_delay_queue_service_proto_rawDesc), len(file_ddq_v1_delay_queue_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   75,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

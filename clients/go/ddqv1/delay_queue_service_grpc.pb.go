@@ -63,6 +63,7 @@ const (
 	DelayQueueService_CancelByKey_FullMethodName    = "/ddq.v1.DelayQueueService/CancelByKey"
 	DelayQueueService_Reschedule_FullMethodName     = "/ddq.v1.DelayQueueService/Reschedule"
 	DelayQueueService_GetTask_FullMethodName        = "/ddq.v1.DelayQueueService/GetTask"
+	DelayQueueService_BatchGetTask_FullMethodName   = "/ddq.v1.DelayQueueService/BatchGetTask"
 	DelayQueueService_ListTasks_FullMethodName      = "/ddq.v1.DelayQueueService/ListTasks"
 	DelayQueueService_StreamCalls_FullMethodName    = "/ddq.v1.DelayQueueService/StreamCalls"
 )
@@ -135,6 +136,8 @@ type DelayQueueServiceClient interface {
 	// Returns one task. A finished task can be read until the topic's
 	// tombstone_retention has passed.
 	GetTask(ctx context.Context, in *GetTaskRequest, opts ...grpc.CallOption) (*GetTaskResponse, error)
+	// Returns the tasks with the given ids, without their results.
+	BatchGetTask(ctx context.Context, in *BatchGetTaskRequest, opts ...grpc.CallOption) (*BatchGetTaskResponse, error)
 	// Lists the tasks in one state or with one key. Across all shards, scheduled
 	// and ready tasks are ordered by due time, leased tasks by lease expiry, and
 	// the others by when they reached their state; the call fails if a shard is
@@ -374,6 +377,16 @@ func (c *delayQueueServiceClient) GetTask(ctx context.Context, in *GetTaskReques
 	return out, nil
 }
 
+func (c *delayQueueServiceClient) BatchGetTask(ctx context.Context, in *BatchGetTaskRequest, opts ...grpc.CallOption) (*BatchGetTaskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BatchGetTaskResponse)
+	err := c.cc.Invoke(ctx, DelayQueueService_BatchGetTask_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *delayQueueServiceClient) ListTasks(ctx context.Context, in *ListTasksRequest, opts ...grpc.CallOption) (*ListTasksResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListTasksResponse)
@@ -465,6 +478,8 @@ type DelayQueueServiceServer interface {
 	// Returns one task. A finished task can be read until the topic's
 	// tombstone_retention has passed.
 	GetTask(context.Context, *GetTaskRequest) (*GetTaskResponse, error)
+	// Returns the tasks with the given ids, without their results.
+	BatchGetTask(context.Context, *BatchGetTaskRequest) (*BatchGetTaskResponse, error)
 	// Lists the tasks in one state or with one key. Across all shards, scheduled
 	// and ready tasks are ordered by due time, leased tasks by lease expiry, and
 	// the others by when they reached their state; the call fails if a shard is
@@ -553,6 +568,9 @@ func (UnimplementedDelayQueueServiceServer) Reschedule(context.Context, *Resched
 }
 func (UnimplementedDelayQueueServiceServer) GetTask(context.Context, *GetTaskRequest) (*GetTaskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTask not implemented")
+}
+func (UnimplementedDelayQueueServiceServer) BatchGetTask(context.Context, *BatchGetTaskRequest) (*BatchGetTaskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BatchGetTask not implemented")
 }
 func (UnimplementedDelayQueueServiceServer) ListTasks(context.Context, *ListTasksRequest) (*ListTasksResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListTasks not implemented")
@@ -948,6 +966,24 @@ func _DelayQueueService_GetTask_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _DelayQueueService_BatchGetTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BatchGetTaskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DelayQueueServiceServer).BatchGetTask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: DelayQueueService_BatchGetTask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DelayQueueServiceServer).BatchGetTask(ctx, req.(*BatchGetTaskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _DelayQueueService_ListTasks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListTasksRequest)
 	if err := dec(in); err != nil {
@@ -1059,6 +1095,10 @@ var DelayQueueService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTask",
 			Handler:    _DelayQueueService_GetTask_Handler,
+		},
+		{
+			MethodName: "BatchGetTask",
+			Handler:    _DelayQueueService_BatchGetTask_Handler,
 		},
 		{
 			MethodName: "ListTasks",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from datetime import datetime, timedelta
 from typing import Any, Unpack
 
@@ -30,6 +30,8 @@ from ddq.client.types import (
     RetryPolicy,
     Task,
 )
+from ddq.config import LIMITS
+from ddq.errors import TaskNotFound, Unimplemented
 from ddq.task import OnConflict, TaskState
 from ddq.task_options import TaskOptions, check_option_names
 from ddq.v1 import delay_queue_service_pb2 as pb
@@ -458,6 +460,47 @@ class TaskCalls(Invoker):
             self._deadline(timeout_s),
         )
         return convert.task(reply.task)
+
+    async def get_tasks(
+        self,
+        topic: str,
+        task_ids: Sequence[str],
+        *,
+        with_payload: bool = True,
+        timeout_s: float | None = None,
+    ) -> dict[str, Task]:
+        """Return the tasks with these ids, by id. Unknown ids are left out.
+
+        Use ``get_task`` to read a task's result.
+
+        Args:
+            timeout_s: the timeout for each request, which reads up to 1,000 tasks.
+
+        Raises:
+            TopicNotFound, TransportError
+        """
+        ids = [*dict.fromkeys(convert.text("ids", each) for each in listed("task_ids", task_ids))]
+        view, found = _view(with_payload=with_payload), dict[str, Task]()
+        try:
+            while ids:
+                some = ids[: LIMITS.batch_max_items]
+                request = pb.BatchGetTaskRequest(
+                    topic=convert.text("topic", topic), ids=some, view=view
+                )
+                deadline = self._deadline(timeout_s)
+                reply = await self._call(
+                    methods.GET_TASK, topic, self._queue.BatchGetTask, request, deadline
+                )
+                found |= {each.id: convert.task(each) for each in reply.tasks}
+                ids[: len(some)] = reply.unread_ids
+        except Unimplemented:
+            # A server of 0.10 lacks the RPC.
+            for task_id in ids:
+                with suppress(TaskNotFound):
+                    found[task_id] = await self.get_task(
+                        topic, task_id, with_payload=with_payload, timeout_s=timeout_s
+                    )
+        return found
 
     async def list_tasks(
         self,

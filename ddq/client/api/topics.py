@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import suppress
+from itertools import batched
 
 from google.protobuf.field_mask_pb2 import FieldMask
 from grpc_health.v1 import health_pb2
 
+from ddq.client.api.workers import worker_list
 from ddq.client.codec import tasks as convert
 from ddq.client.codec import topics as convert_topics
 from ddq.client.codec.arguments import listed
@@ -19,12 +22,21 @@ from ddq.client.topic_types import (
     Redriven,
     StoreStatus,
     Topic,
+    TopicDetails,
     TopicSettings,
     TopicStats,
     TransitionPage,
 )
 from ddq.client.types import DeadDeleted, ItemResult, Page, Task
-from ddq.errors import OptionIgnored, PermissionDenied
+from ddq.config import LIMITS
+from ddq.errors import (
+    OptionIgnored,
+    PermissionDenied,
+    RevisionMismatch,
+    TaskNotDead,
+    TaskNotFound,
+    Unimplemented,
+)
 from ddq.v1 import delay_queue_admin_service_pb2 as pb
 from ddq.v1 import task_pb2
 
@@ -377,6 +389,44 @@ class TopicCalls(Invoker):
         )
         return DeadDeleted(reply.revision, convert.receipt(reply.receipt))
 
+    async def delete_dead_batch(
+        self, topic: str, revisions: Mapping[str, int], *, timeout_s: float | None = None
+    ) -> list[ItemResult[bool]]:
+        """Do ``delete_dead`` for several tasks, and return one result per task, in order.
+
+        Args:
+            revisions: the expected revision of each of 1 to 1,000 task ids.
+
+        Raises:
+            TopicNotFound, InvalidArgument, OutcomeUnknown
+        """
+        deadline = self._deadline(timeout_s)
+        request = pb.BatchDeleteDeadTaskRequest(topic=convert.text("topic", topic))
+        for task_id, revision in revisions.items():
+            request.items.add(
+                id=convert.text("id", task_id),
+                expected_revision=convert.uint("expected_revision", revision),
+            )
+        try:
+            async with self._in_order({(topic, task_id) for task_id in revisions}, deadline):
+                method = self._admin.BatchDeleteDeadTask
+                reply = await self._call(methods.DELETE_DEAD_TASK, topic, method, request, deadline)
+        except Unimplemented:
+            # A server of 0.10 lacks the RPC.
+            return [await self._try_to_delete(topic, item, timeout_s) for item in request.items]
+        return [*map(_dead_task_result, reply.results)]
+
+    async def _try_to_delete(
+        self, topic: str, item: pb.BatchDeleteDeadTaskItem, timeout_s: float | None
+    ) -> ItemResult[bool]:
+        try:
+            await self.delete_dead(
+                topic, item.id, expected_revision=item.expected_revision, timeout_s=timeout_s
+            )
+        except (RevisionMismatch, TaskNotDead, TaskNotFound) as error:
+            return ItemResult(item.id, error=error)
+        return ItemResult(item.id, value=True)
+
     async def stats(self, topic: str, *, timeout_s: float | None = None) -> TopicStats:
         """Return a topic's statistics.
 
@@ -392,6 +442,51 @@ class TopicCalls(Invoker):
             self._deadline(timeout_s),
         )
         return convert_topics.topic_stats(reply)
+
+    async def describe_topics(
+        self,
+        topics: Sequence[str],
+        *,
+        with_stats: bool = False,
+        workers_limit: int = 0,
+        search: str = "",
+        timeout_s: float | None = None,
+    ) -> TopicDetails:
+        """Read many topics with one request per 1,000 of them.
+
+        Any topic may be missing from the result, for example after an error. Use ``stats``,
+        ``list_workers``, ``get_task`` or ``list_tasks`` for such a topic.
+
+        Args:
+            workers_limit: return up to this many workers of each topic, at most 1,000.
+            search: a task id or a key to look for.
+
+        Raises:
+            InvalidArgument, TransportError
+        """
+        names = [convert.text("topics", each) for each in listed("topics", topics)]
+        found, method = pb.DescribeTopicsResponse(), self._admin.DescribeTopics
+        # A server of 0.10 lacks the RPC.
+        with suppress(Unimplemented):
+            for some in batched(names, LIMITS.batch_max_items):
+                request = pb.DescribeTopicsRequest(
+                    topics=some,
+                    with_stats=with_stats,
+                    workers_limit=convert.uint("workers_limit", workers_limit, bits=32),
+                    search=convert.text("search", search),
+                )
+                deadline = self._deadline(timeout_s)
+                found.MergeFrom(
+                    await self._call(methods.DESCRIBE_TOPICS, "topics", method, request, deadline)
+                )
+        matches = found.matches.items()
+        return TopicDetails(
+            {name: convert_topics.topic_stats(each) for name, each in found.stats.items()},
+            {name: worker_list(each) for name, each in found.workers.items()},
+            {name: convert.task(each.by_id) for name, each in matches if each.HasField("by_id")},
+            {name: convert.task(each.by_key) for name, each in matches if each.HasField("by_key")},
+            frozenset(found.matches),
+        )
 
     async def transitions_page(
         self,

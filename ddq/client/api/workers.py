@@ -57,8 +57,7 @@ class WorkerCalls(Invoker):
         reply = await self._call(
             methods.LIST_WORKERS, topic, self._admin.ListWorkers, request, self._deadline(timeout_s)
         )
-        workers = tuple(map(_worker, reply.workers))
-        return WorkerList(workers, reply.truncated, reply.list_time.ToDatetime(UTC))
+        return worker_list(reply)
 
     async def awaited_topics(self, *, timeout_s: float | None = None) -> list[str]:
         """Return up to 1,000 names that have workers but no topic, in order.
@@ -77,6 +76,12 @@ class WorkerCalls(Invoker):
             self._deadline(timeout_s),
         )
         return list(reply.awaited_topics)
+
+
+def worker_list(reply: admin_pb.ListWorkersResponse) -> WorkerList:
+    """Decode the workers of a topic."""
+    workers = tuple(map(_worker, reply.workers))
+    return WorkerList(workers, reply.truncated, reply.list_time.ToDatetime(UTC))
 
 
 def _worker(message: admin_pb.WorkerInfo) -> WorkerInfo:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TypeVar
 
@@ -16,6 +15,7 @@ from ddq.errors import RevisionMismatch, TopicExists, TopicNotFound
 from ddq.server import validation as check
 from ddq.server.services import encode
 from ddq.server.services.decode import listed_key, page_size, view_is_full
+from ddq.server.services.topic_details import TopicDetails, topic_stats
 from ddq.server.services.workers import LISTED_MAX_COUNT, worker_list
 from ddq.server.status import OK, to_status
 from ddq.server.validation import Problems
@@ -26,9 +26,8 @@ from ddq.store.registry.pages import READ_MAX_COUNT
 from ddq.store.registry.topics import deleting_message
 from ddq.store.runtime.open import Store
 from ddq.store.runtime.status import store_status
-from ddq.store.schema.keys import ShardId
 from ddq.store.schema.types import Cursor
-from ddq.task import TaskState, Topic
+from ddq.task import Outcome, TaskState, Topic
 from ddq.v1 import delay_queue_admin_service_pb2 as pb
 from ddq.v1 import task_pb2, topic_pb2
 
@@ -275,10 +274,7 @@ class AdminService:
             progress = await self._store.operator_api.purge_all_dead(topic, call)
             return pb.DeleteDeadTasksResponse(deleted=progress.count, done=progress.done)
         outcomes = await self._store.operator_api.purge_dead(topic, request.ids, call)
-        results = [
-            pb.DeleteDeadResult(id=task_id, status=to_status(each.error) if each.error else OK)
-            for task_id, each in zip(request.ids, outcomes, strict=True)
-        ]
+        results = _deletions(request.ids, outcomes)
         deleted = sum(outcome.error is None for outcome in outcomes)
         return pb.DeleteDeadTasksResponse(deleted=deleted, done=True, results=results)
 
@@ -290,9 +286,7 @@ class AdminService:
         check.topic_name(problems, request.topic)
         check.request_id(problems, request.request_id, required=True)
         if check.not_too_many(problems, request.ids, "ids", most=LIMITS.batch_max_items):
-            for position, task_id in enumerate(request.ids):
-                check.task_id(problems, task_id, f"ids[{position}]")
-            check.unique_ids(problems, request.ids, "ids")
+            check.task_ids(problems, request.ids, "ids")
         check.uid(problems, request.uid)
         problems.raise_if_any()
         topic = await self._load_usable(request.topic, call)
@@ -318,6 +312,20 @@ class AdminService:
         )
         return pb.DeleteDeadTaskResponse(revision=revision, receipt=encode.receipt(receipt))
 
+    async def batch_delete_dead_task(
+        self, request: pb.BatchDeleteDeadTaskRequest, call: Call
+    ) -> pb.BatchDeleteDeadTaskResponse:
+        """Purge the dead tasks that have their expected revisions."""
+        problems = Problems()
+        check.topic_name(problems, request.topic)
+        if check.batch_size(problems, request.items, "items"):
+            check.task_ids(problems, [item.id for item in request.items], "items")
+        problems.raise_if_any()
+        topic = await self._topics.require(request.topic, call)
+        revisions = {item.id: item.expected_revision for item in request.items}
+        outcomes = await self._store.operator_api.delete_dead_batch(topic, revisions, call)
+        return pb.BatchDeleteDeadTaskResponse(results=_deletions(revisions, outcomes))
+
     # Figures -------------------------------------------------------------------------------
 
     async def get_topic_stats(
@@ -327,18 +335,7 @@ class AdminService:
         problems = Problems()
         check.topic_name(problems, request.topic)
         problems.raise_if_any()
-        topic = await self._topics.require(request.topic, call)
-        surveys = await asyncio.gather(
-            *(
-                self._store.scheduler_api.survey(topic, ShardId(topic.name, index), call)
-                for index in range(topic.shards)
-            )
-        )
-        return pb.GetTopicStatsResponse(
-            counts=encode.total_counts(surveys),
-            events=encode.total_events(surveys),
-            shards=[encode.shard_stats(index, survey) for index, survey in enumerate(surveys)],
-        )
+        return await topic_stats(self._store, request.topic, call)
 
     async def list_transitions(
         self, request: pb.ListTransitionsRequest, call: Call
@@ -386,6 +383,21 @@ class AdminService:
             request.topic, found, limit, time.monotonic(), self._store.clock.now_ms()
         )
 
+    async def describe_topics(
+        self, request: pb.DescribeTopicsRequest, call: Call
+    ) -> pb.DescribeTopicsResponse:
+        """Return what can be read about many topics in half of the call's time."""
+        problems = Problems()
+        if check.batch_size(problems, request.topics, "topics"):
+            for position, name in enumerate(request.topics):
+                check.topic_name(problems, name, f"topics[{position}]")
+        most = LISTED_MAX_COUNT
+        check.count(problems, request.workers_limit, "workers_limit", default=0, most=most)
+        if request.search:
+            check.task_id(problems, request.search, "search")
+        problems.raise_if_any()
+        return await TopicDetails(self._store, self._workers, request).read(call.half())
+
     async def get_store_status(
         self, request: pb.GetStoreStatusRequest, call: Call
     ) -> pb.GetStoreStatusResponse:
@@ -412,6 +424,13 @@ class AdminService:
         if topic.deleting:
             raise TopicNotFound(deleting_message(name))
         return topic
+
+
+def _deletions(ids: Iterable[str], outcomes: list[Outcome[int]]) -> list[pb.DeleteDeadResult]:
+    return [
+        pb.DeleteDeadResult(id=task_id, status=to_status(each.error) if each.error else OK)
+        for task_id, each in zip(ids, outcomes, strict=True)
+    ]
 
 
 async def _retry_if_changed(change: Callable[[], Awaitable[V]]) -> V:

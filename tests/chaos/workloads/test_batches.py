@@ -32,7 +32,7 @@ async def test_every_batch_rpc_gets_items_with_different_results(server, tmp_pat
         outcomes[op.op, op.index].add(op.outcome)
     mixed = {f"Batch{op.title()}" for (op, _), seen in outcomes.items() if seen >= {"ok", "fail"}}
     methods = DESCRIPTOR.services_by_name["DelayQueueService"].methods_by_name
-    assert mixed == {name for name in methods if name.startswith("Batch")}
+    assert mixed == {name for name in methods if name.startswith("Batch")} - {"BatchGetTask"}
 
 
 async def test_a_value_that_leaks_to_the_next_item_is_found(store_server, tmp_path, monkeypatch):

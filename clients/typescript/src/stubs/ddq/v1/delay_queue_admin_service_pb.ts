@@ -21,7 +21,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file ddq/v1/delay_queue_admin_service.proto.
  */
 export const file_ddq_v1_delay_queue_admin_service: GenFile = /*@__PURE__*/
-  fileDesc("CiZkZHEvdjEvZGVsYXlfcXVldWVfYWRtaW5fc2VydmljZS5wcm90bxIGZGRxLnYxIooBChJDcmVhdGVUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIOCgZzaGFyZHMYAiABKA0SJwoIc2V0dGluZ3MYAyABKAsyFS5kZHEudjEuVG9waWNTZXR0aW5ncxItCglub3RfYWZ0ZXIYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIkQKE0NyZWF0ZVRvcGljUmVzcG9uc2USHAoFdG9waWMYASABKAsyDS5kZHEudjEuVG9waWMSDwoHY3JlYXRlZBgCIAEoCCIfCg9HZXRUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCSIwChBHZXRUb3BpY1Jlc3BvbnNlEhwKBXRvcGljGAEgASgLMg0uZGRxLnYxLlRvcGljIlcKEUxpc3RUb3BpY3NSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgBIAEoDRISCgpwYWdlX3Rva2VuGAIgASgJEhsKE3dpdGhfYXdhaXRlZF90b3BpY3MYAyABKAgiZAoSTGlzdFRvcGljc1Jlc3BvbnNlEh0KBnRvcGljcxgBIAMoCzINLmRkcS52MS5Ub3BpYxIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSFgoOYXdhaXRlZF90b3BpY3MYAyADKAki4QEKElVwZGF0ZVRvcGljUmVxdWVzdBIMCgRuYW1lGAEgASgJEicKCHNldHRpbmdzGAIgASgLMhUuZGRxLnYxLlRvcGljU2V0dGluZ3MSLwoLdXBkYXRlX21hc2sYAyABKAsyGi5nb29nbGUucHJvdG9idWYuRmllbGRNYXNrEh4KEWV4cGVjdGVkX3JldmlzaW9uGAQgASgESACIAQESLQoJbm90X2FmdGVyGAUgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcEIUChJfZXhwZWN0ZWRfcmV2aXNpb24iMwoTVXBkYXRlVG9waWNSZXNwb25zZRIcCgV0b3BpYxgBIAEoCzINLmRkcS52MS5Ub3BpYyJeChJEZWxldGVUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCRILCgN1aWQYAiABKAwSLQoJbm90X2FmdGVyGAMgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCIzChNEZWxldGVUb3BpY1Jlc3BvbnNlEgwKBGRvbmUYASABKAgSDgoGcHVyZ2VkGAIgASgEIlAKEVBhdXNlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSLQoJbm90X2FmdGVyGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCIyChJQYXVzZVRvcGljUmVzcG9uc2USHAoFdG9waWMYASABKAsyDS5kZHEudjEuVG9waWMiUQoSUmVzdW1lVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSLQoJbm90X2FmdGVyGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCIzChNSZXN1bWVUb3BpY1Jlc3BvbnNlEhwKBXRvcGljGAEgASgLMg0uZGRxLnYxLlRvcGljInEKEVB1cmdlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSEgoKcmVxdWVzdF9pZBgCIAEoCRItCglub3RfYWZ0ZXIYAyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgsKA3VpZBgEIAEoDCIyChJQdXJnZVRvcGljUmVzcG9uc2USDAoEZG9uZRgBIAEoCBIOCgZwdXJnZWQYAiABKAQinAEKFExpc3REZWFkVGFza3NSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCXBhZ2Vfc2l6ZRgCIAEoDRISCgpwYWdlX3Rva2VuGAMgASgJEh4KBHZpZXcYBCABKA4yEC5kZHEudjEuVGFza1ZpZXcSEAoDa2V5GAUgASgJSACIAQESFAoMbmV3ZXN0X2ZpcnN0GAYgASgIQgYKBF9rZXkiTQoVTGlzdERlYWRUYXNrc1Jlc3BvbnNlEhsKBXRhc2tzGAEgAygLMgwuZGRxLnYxLlRhc2sSFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIoUBChdSZWRyaXZlRGVhZFRhc2tzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRILCgNpZHMYAiADKAkSEgoKcmVxdWVzdF9pZBgDIAEoCRItCglub3RfYWZ0ZXIYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgsKA3VpZBgFIAEoDCJiChhSZWRyaXZlRGVhZFRhc2tzUmVzcG9uc2USEAoIcmVkcml2ZW4YASABKAQSDAoEZG9uZRgCIAEoCBImCgdyZXN1bHRzGAMgAygLMhUuZGRxLnYxLlJlZHJpdmVSZXN1bHQiPwoNUmVkcml2ZVJlc3VsdBIKCgJpZBgBIAEoCRIiCgZzdGF0dXMYAiABKAsyEi5nb29nbGUucnBjLlN0YXR1cyKXAQoVRGVsZXRlRGVhZFRhc2tSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEgoKAmlkGAIgASgJEh4KEWV4cGVjdGVkX3JldmlzaW9uGAMgASgESACIAQESLQoJbm90X2FmdGVyGAQgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcEIUChJfZXhwZWN0ZWRfcmV2aXNpb24iTAoWRGVsZXRlRGVhZFRhc2tSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIgCgdyZWNlaXB0GAIgASgLMg8uZGRxLnYxLlJlY2VpcHQihAEKFkRlbGV0ZURlYWRUYXNrc1JlcXVlc3QSDQoFdG9waWMYASABKAkSCwoDaWRzGAIgAygJEhIKCnJlcXVlc3RfaWQYAyABKAkSLQoJbm90X2FmdGVyGAQgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBILCgN1aWQYBSABKAwiYwoXRGVsZXRlRGVhZFRhc2tzUmVzcG9uc2USDwoHZGVsZXRlZBgBIAEoBBIMCgRkb25lGAIgASgIEikKB3Jlc3VsdHMYAyADKAsyGC5kZHEudjEuRGVsZXRlRGVhZFJlc3VsdCJCChBEZWxldGVEZWFkUmVzdWx0EgoKAmlkGAEgASgJEiIKBnN0YXR1cxgCIAEoCzISLmdvb2dsZS5ycGMuU3RhdHVzIiUKFEdldFRvcGljU3RhdHNSZXF1ZXN0Eg0KBXRvcGljGAEgASgJIoMBChVHZXRUb3BpY1N0YXRzUmVzcG9uc2USIgoGY291bnRzGAEgASgLMhIuZGRxLnYxLlRhc2tDb3VudHMSIgoGc2hhcmRzGAIgAygLMhIuZGRxLnYxLlNoYXJkU3RhdHMSIgoGZXZlbnRzGAMgASgLMhIuZGRxLnYxLlRhc2tFdmVudHMipwEKClRhc2tDb3VudHMSEAoIZW5xdWV1ZWQYASABKAQSEQoJc2NoZWR1bGVkGAIgASgEEg0KBXJlYWR5GAMgASgEEg4KBmxlYXNlZBgEIAEoBBIMCgRkZWFkGAUgASgEEhEKCXN1Y2NlZWRlZBgGIAEoBBIRCgljYW5jZWxsZWQYByABKAQSDgoGcHVyZ2VkGAggASgEEhEKCXNldF9hc2lkZRgJIAEoBCJtCgpUYXNrRXZlbnRzEhcKD2ZhaWxlZF9hdHRlbXB0cxgBIAEoBBIVCg1kZWFkX2xldHRlcmVkGAIgASgEEhUKDWV4cGlyZWRfdGFza3MYAyABKAQSGAoQcmV0ZW50aW9uX3B1cmdlZBgEIAEoBCKOBAoKU2hhcmRTdGF0cxINCgVzaGFyZBgBIAEoDRIiCgZjb3VudHMYAiABKAsyEi5kZHEudjEuVGFza0NvdW50cxISCgp0b21ic3RvbmVzGAMgASgEEhUKDXN0cmF5X2VudHJpZXMYBCABKAQSMQoNbmV4dF9kdWVfdGltZRgFIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASOgoWbmV4dF9sZWFzZV9leHBpcmVfdGltZRgGIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASMwoQb2xkZXN0X3JlYWR5X2FnZRgHIAEoCzIZLmdvb2dsZS5wcm90b2J1Zi5EdXJhdGlvbhIUCgxsZWFkZXJfZXBvY2gYCCABKAQSIAoHcmVjZWlwdBgJIAEoCzIPLmRkcS52MS5SZWNlaXB0EhEKCWxlYWRlcl9pZBgKIAEoCRI2ChJsZWFkZXJfZXhwaXJlX3RpbWUYCyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEhoKEmRlbGl2ZXJpZXNfbGltaXRlZBgMIAEoCBIiCgZldmVudHMYDSABKAsyEi5kZHEudjEuVGFza0V2ZW50cxIXCg93YWl0aW5nX2Zvcl9rZXkYDiABKAQSIgoJZnVsbF9rZXlzGA8gAygLMg8uZGRxLnYxLkZ1bGxLZXkiTwoHRnVsbEtleRILCgNrZXkYASABKAkSEQoJa2V5X2xpbWl0GAIgASgNEhMKC3Nsb3RzX3Rha2VuGAMgASgNEg8KB3dhaXRpbmcYBCABKAQiWgoWTGlzdFRyYW5zaXRpb25zUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIKCgJpZBgCIAEoCRIRCglwYWdlX3NpemUYAyABKA0SEgoKcGFnZV90b2tlbhgEIAEoCSKPAQoXTGlzdFRyYW5zaXRpb25zUmVzcG9uc2USJwoLdHJhbnNpdGlvbnMYASADKAsyEi5kZHEudjEuVHJhbnNpdGlvbhIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSMgoOc2VhcmNoZWRfdW50aWwYAyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIsQCCgpUcmFuc2l0aW9uEhEKCW9wZXJhdGlvbhgBIAEoCRIlCgpmcm9tX3N0YXRlGAIgASgOMhEuZGRxLnYxLlRhc2tTdGF0ZRIjCgh0b19zdGF0ZRgDIAEoDjIRLmRkcS52MS5UYXNrU3RhdGUSKAoEdGltZRgEIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXASLAoIZHVlX3RpbWUYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEhAKCHJldmlzaW9uGAYgASgEEhMKC2luY2FybmF0aW9uGAcgASgEEhEKCXByb21vdGlvbhgIIAEoDRIPCgdhdHRlbXB0GAkgASgNEgsKA3J1bhgKIAEoDRIUCgxsZWFkZXJfZXBvY2gYCyABKAQSEQoJbGVhZGVyX2lkGAwgASgJIjIKEkxpc3RXb3JrZXJzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRINCgVsaW1pdBgCIAEoDSJ8ChNMaXN0V29ya2Vyc1Jlc3BvbnNlEiMKB3dvcmtlcnMYASADKAsyEi5kZHEudjEuV29ya2VySW5mbxIRCgl0cnVuY2F0ZWQYAiABKAgSLQoJbGlzdF90aW1lGAMgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCKbAgoKV29ya2VySW5mbxIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEg8KB2FkZHJlc3MYAyABKAkSDwoHbGlicmFyeRgEIAEoCRIXCg9saWJyYXJ5X3ZlcnNpb24YBSABKAkSDQoFc2xvdHMYBiABKA0SFwoKYnVzeV9zbG90cxgHIAEoDUgAiAEBEgwKBGZ1bGwYCCABKAgSEAoIZHJhaW5pbmcYCSABKAgSMgoObGFzdF9zZWVuX3RpbWUYCiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgwKBGdvbmUYCyABKAgSHwoFdGFza3MYDCADKAsyEC5kZHEudjEuSGVsZFRhc2tCDQoLX2J1c3lfc2xvdHMiRgoISGVsZFRhc2sSCgoCaWQYASABKAkSLgoKc2luY2VfdGltZRgCIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiPgoVR2V0U3RvcmVTdGF0dXNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgBIAEoDRISCgpwYWdlX3Rva2VuGAIgASgJIuUBChZHZXRTdG9yZVN0YXR1c1Jlc3BvbnNlEhAKCHRvcG9sb2d5GAEgASgJEiQKB21hc3RlcnMYAiADKAsyEy5kZHEudjEuU3RvcmVNYXN0ZXISLAoLY29ubmVjdGlvbnMYAyADKAsyFy5kZHEudjEuU3RvcmVDb25uZWN0aW9uEhIKCmRhdGFfbm9kZXMYBCABKA0SDQoFZXJyb3IYBSABKAkSFwoPbmV4dF9wYWdlX3Rva2VuGAYgASgJEikKCnNpY2tfbm9kZXMYByADKAsyFS5kZHEudjEuU3RvcmVTaWNrTm9kZSKKAQoLU3RvcmVNYXN0ZXISDwoHYWRkcmVzcxgBIAEoCRImCghyZXBsaWNhcxgCIAMoCzIULmRkcS52MS5TdG9yZVJlcGxpY2ESDQoFZXJyb3IYAyABKAkSGQoRdXNlZF9tZW1vcnlfYnl0ZXMYBCABKAQSGAoQbWF4X21lbW9yeV9ieXRlcxgFIAEoBCIvCgxTdG9yZVJlcGxpY2ESDwoHYWRkcmVzcxgBIAEoCRIOCgZvbmxpbmUYAiABKAgijgEKD1N0b3JlQ29ubmVjdGlvbhIPCgdhZGRyZXNzGAEgASgJEiYKCmR1cmFiaWxpdHkYAiABKA4yEi5kZHEudjEuRHVyYWJpbGl0eRINCgVmc3luYxgDIAEoCBIbChN1bmNvbmZpcm1lZF9yZXBsaWVzGAQgASgNEhYKDmJyb2tlbl9iZWNhdXNlGAUgASgJIlQKDVN0b3JlU2lja05vZGUSDwoHYWRkcmVzcxgBIAEoCRINCgVjYXVzZRgCIAEoCRITCgtkZXNjcmlwdGlvbhgDIAEoCRIOCgZyZW1lZHkYBCABKAkyywkKFkRlbGF5UXVldWVBZG1pblNlcnZpY2USRgoLQ3JlYXRlVG9waWMSGi5kZHEudjEuQ3JlYXRlVG9waWNSZXF1ZXN0GhsuZGRxLnYxLkNyZWF0ZVRvcGljUmVzcG9uc2USPQoIR2V0VG9waWMSFy5kZHEudjEuR2V0VG9waWNSZXF1ZXN0GhguZGRxLnYxLkdldFRvcGljUmVzcG9uc2USQwoKTGlzdFRvcGljcxIZLmRkcS52MS5MaXN0VG9waWNzUmVxdWVzdBoaLmRkcS52MS5MaXN0VG9waWNzUmVzcG9uc2USRgoLVXBkYXRlVG9waWMSGi5kZHEudjEuVXBkYXRlVG9waWNSZXF1ZXN0GhsuZGRxLnYxLlVwZGF0ZVRvcGljUmVzcG9uc2USRgoLRGVsZXRlVG9waWMSGi5kZHEudjEuRGVsZXRlVG9waWNSZXF1ZXN0GhsuZGRxLnYxLkRlbGV0ZVRvcGljUmVzcG9uc2USQwoKUGF1c2VUb3BpYxIZLmRkcS52MS5QYXVzZVRvcGljUmVxdWVzdBoaLmRkcS52MS5QYXVzZVRvcGljUmVzcG9uc2USRgoLUmVzdW1lVG9waWMSGi5kZHEudjEuUmVzdW1lVG9waWNSZXF1ZXN0GhsuZGRxLnYxLlJlc3VtZVRvcGljUmVzcG9uc2USQwoKUHVyZ2VUb3BpYxIZLmRkcS52MS5QdXJnZVRvcGljUmVxdWVzdBoaLmRkcS52MS5QdXJnZVRvcGljUmVzcG9uc2USTAoNTGlzdERlYWRUYXNrcxIcLmRkcS52MS5MaXN0RGVhZFRhc2tzUmVxdWVzdBodLmRkcS52MS5MaXN0RGVhZFRhc2tzUmVzcG9uc2USVQoQUmVkcml2ZURlYWRUYXNrcxIfLmRkcS52MS5SZWRyaXZlRGVhZFRhc2tzUmVxdWVzdBogLmRkcS52MS5SZWRyaXZlRGVhZFRhc2tzUmVzcG9uc2USTwoORGVsZXRlRGVhZFRhc2sSHS5kZHEudjEuRGVsZXRlRGVhZFRhc2tSZXF1ZXN0Gh4uZGRxLnYxLkRlbGV0ZURlYWRUYXNrUmVzcG9uc2USUgoPRGVsZXRlRGVhZFRhc2tzEh4uZGRxLnYxLkRlbGV0ZURlYWRUYXNrc1JlcXVlc3QaHy5kZHEudjEuRGVsZXRlRGVhZFRhc2tzUmVzcG9uc2USTAoNR2V0VG9waWNTdGF0cxIcLmRkcS52MS5HZXRUb3BpY1N0YXRzUmVxdWVzdBodLmRkcS52MS5HZXRUb3BpY1N0YXRzUmVzcG9uc2USUgoPTGlzdFRyYW5zaXRpb25zEh4uZGRxLnYxLkxpc3RUcmFuc2l0aW9uc1JlcXVlc3QaHy5kZHEudjEuTGlzdFRyYW5zaXRpb25zUmVzcG9uc2USRgoLTGlzdFdvcmtlcnMSGi5kZHEudjEuTGlzdFdvcmtlcnNSZXF1ZXN0GhsuZGRxLnYxLkxpc3RXb3JrZXJzUmVzcG9uc2USTwoOR2V0U3RvcmVTdGF0dXMSHS5kZHEudjEuR2V0U3RvcmVTdGF0dXNSZXF1ZXN0Gh4uZGRxLnYxLkdldFN0b3JlU3RhdHVzUmVzcG9uc2VCOAoGZGRxLnYxQiBEZWxheVF1ZXVlQWRtaW5TZXJ2aWNlT3V0ZXJDbGFzc1oMZGRxL3YxO2RkcXYxYgZwcm90bzM", [file_ddq_v1_task, file_ddq_v1_topic, file_google_protobuf_duration, file_google_protobuf_field_mask, file_google_protobuf_timestamp, file_google_rpc_status]);
+  fileDesc("CiZkZHEvdjEvZGVsYXlfcXVldWVfYWRtaW5fc2VydmljZS5wcm90bxIGZGRxLnYxIooBChJDcmVhdGVUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIOCgZzaGFyZHMYAiABKA0SJwoIc2V0dGluZ3MYAyABKAsyFS5kZHEudjEuVG9waWNTZXR0aW5ncxItCglub3RfYWZ0ZXIYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIkQKE0NyZWF0ZVRvcGljUmVzcG9uc2USHAoFdG9waWMYASABKAsyDS5kZHEudjEuVG9waWMSDwoHY3JlYXRlZBgCIAEoCCIfCg9HZXRUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCSIwChBHZXRUb3BpY1Jlc3BvbnNlEhwKBXRvcGljGAEgASgLMg0uZGRxLnYxLlRvcGljIlcKEUxpc3RUb3BpY3NSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgBIAEoDRISCgpwYWdlX3Rva2VuGAIgASgJEhsKE3dpdGhfYXdhaXRlZF90b3BpY3MYAyABKAgiZAoSTGlzdFRvcGljc1Jlc3BvbnNlEh0KBnRvcGljcxgBIAMoCzINLmRkcS52MS5Ub3BpYxIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSFgoOYXdhaXRlZF90b3BpY3MYAyADKAki4QEKElVwZGF0ZVRvcGljUmVxdWVzdBIMCgRuYW1lGAEgASgJEicKCHNldHRpbmdzGAIgASgLMhUuZGRxLnYxLlRvcGljU2V0dGluZ3MSLwoLdXBkYXRlX21hc2sYAyABKAsyGi5nb29nbGUucHJvdG9idWYuRmllbGRNYXNrEh4KEWV4cGVjdGVkX3JldmlzaW9uGAQgASgESACIAQESLQoJbm90X2FmdGVyGAUgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcEIUChJfZXhwZWN0ZWRfcmV2aXNpb24iMwoTVXBkYXRlVG9waWNSZXNwb25zZRIcCgV0b3BpYxgBIAEoCzINLmRkcS52MS5Ub3BpYyJeChJEZWxldGVUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCRILCgN1aWQYAiABKAwSLQoJbm90X2FmdGVyGAMgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCIzChNEZWxldGVUb3BpY1Jlc3BvbnNlEgwKBGRvbmUYASABKAgSDgoGcHVyZ2VkGAIgASgEIlAKEVBhdXNlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSLQoJbm90X2FmdGVyGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCIyChJQYXVzZVRvcGljUmVzcG9uc2USHAoFdG9waWMYASABKAsyDS5kZHEudjEuVG9waWMiUQoSUmVzdW1lVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSLQoJbm90X2FmdGVyGAIgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCIzChNSZXN1bWVUb3BpY1Jlc3BvbnNlEhwKBXRvcGljGAEgASgLMg0uZGRxLnYxLlRvcGljInEKEVB1cmdlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSEgoKcmVxdWVzdF9pZBgCIAEoCRItCglub3RfYWZ0ZXIYAyABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgsKA3VpZBgEIAEoDCIyChJQdXJnZVRvcGljUmVzcG9uc2USDAoEZG9uZRgBIAEoCBIOCgZwdXJnZWQYAiABKAQinAEKFExpc3REZWFkVGFza3NSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCXBhZ2Vfc2l6ZRgCIAEoDRISCgpwYWdlX3Rva2VuGAMgASgJEh4KBHZpZXcYBCABKA4yEC5kZHEudjEuVGFza1ZpZXcSEAoDa2V5GAUgASgJSACIAQESFAoMbmV3ZXN0X2ZpcnN0GAYgASgIQgYKBF9rZXkiTQoVTGlzdERlYWRUYXNrc1Jlc3BvbnNlEhsKBXRhc2tzGAEgAygLMgwuZGRxLnYxLlRhc2sSFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJIoUBChdSZWRyaXZlRGVhZFRhc2tzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRILCgNpZHMYAiADKAkSEgoKcmVxdWVzdF9pZBgDIAEoCRItCglub3RfYWZ0ZXIYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgsKA3VpZBgFIAEoDCJiChhSZWRyaXZlRGVhZFRhc2tzUmVzcG9uc2USEAoIcmVkcml2ZW4YASABKAQSDAoEZG9uZRgCIAEoCBImCgdyZXN1bHRzGAMgAygLMhUuZGRxLnYxLlJlZHJpdmVSZXN1bHQiPwoNUmVkcml2ZVJlc3VsdBIKCgJpZBgBIAEoCRIiCgZzdGF0dXMYAiABKAsyEi5nb29nbGUucnBjLlN0YXR1cyKXAQoVRGVsZXRlRGVhZFRhc2tSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEgoKAmlkGAIgASgJEh4KEWV4cGVjdGVkX3JldmlzaW9uGAMgASgESACIAQESLQoJbm90X2FmdGVyGAQgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcEIUChJfZXhwZWN0ZWRfcmV2aXNpb24iTAoWRGVsZXRlRGVhZFRhc2tSZXNwb25zZRIQCghyZXZpc2lvbhgBIAEoBBIgCgdyZWNlaXB0GAIgASgLMg8uZGRxLnYxLlJlY2VpcHQiigEKGkJhdGNoRGVsZXRlRGVhZFRhc2tSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEi4KBWl0ZW1zGAIgAygLMh8uZGRxLnYxLkJhdGNoRGVsZXRlRGVhZFRhc2tJdGVtEi0KCW5vdF9hZnRlchgDIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAiQAoXQmF0Y2hEZWxldGVEZWFkVGFza0l0ZW0SCgoCaWQYASABKAkSGQoRZXhwZWN0ZWRfcmV2aXNpb24YAiABKAQiSAobQmF0Y2hEZWxldGVEZWFkVGFza1Jlc3BvbnNlEikKB3Jlc3VsdHMYASADKAsyGC5kZHEudjEuRGVsZXRlRGVhZFJlc3VsdCKEAQoWRGVsZXRlRGVhZFRhc2tzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRILCgNpZHMYAiADKAkSEgoKcmVxdWVzdF9pZBgDIAEoCRItCglub3RfYWZ0ZXIYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEgsKA3VpZBgFIAEoDCJjChdEZWxldGVEZWFkVGFza3NSZXNwb25zZRIPCgdkZWxldGVkGAEgASgEEgwKBGRvbmUYAiABKAgSKQoHcmVzdWx0cxgDIAMoCzIYLmRkcS52MS5EZWxldGVEZWFkUmVzdWx0IkIKEERlbGV0ZURlYWRSZXN1bHQSCgoCaWQYASABKAkSIgoGc3RhdHVzGAIgASgLMhIuZ29vZ2xlLnJwYy5TdGF0dXMiYgoVRGVzY3JpYmVUb3BpY3NSZXF1ZXN0Eg4KBnRvcGljcxgBIAMoCRISCgp3aXRoX3N0YXRzGAIgASgIEhUKDXdvcmtlcnNfbGltaXQYAyABKA0SDgoGc2VhcmNoGAQgASgJIq4DChZEZXNjcmliZVRvcGljc1Jlc3BvbnNlEjgKBXN0YXRzGAEgAygLMikuZGRxLnYxLkRlc2NyaWJlVG9waWNzUmVzcG9uc2UuU3RhdHNFbnRyeRI8Cgd3b3JrZXJzGAIgAygLMisuZGRxLnYxLkRlc2NyaWJlVG9waWNzUmVzcG9uc2UuV29ya2Vyc0VudHJ5EjwKB21hdGNoZXMYAyADKAsyKy5kZHEudjEuRGVzY3JpYmVUb3BpY3NSZXNwb25zZS5NYXRjaGVzRW50cnkaSwoKU3RhdHNFbnRyeRILCgNrZXkYASABKAkSLAoFdmFsdWUYAiABKAsyHS5kZHEudjEuR2V0VG9waWNTdGF0c1Jlc3BvbnNlOgI4ARpLCgxXb3JrZXJzRW50cnkSCwoDa2V5GAEgASgJEioKBXZhbHVlGAIgASgLMhsuZGRxLnYxLkxpc3RXb3JrZXJzUmVzcG9uc2U6AjgBGkQKDE1hdGNoZXNFbnRyeRILCgNrZXkYASABKAkSIwoFdmFsdWUYAiABKAsyFC5kZHEudjEuVG9waWNNYXRjaGVzOgI4ASJJCgxUb3BpY01hdGNoZXMSGwoFYnlfaWQYASABKAsyDC5kZHEudjEuVGFzaxIcCgZieV9rZXkYAiABKAsyDC5kZHEudjEuVGFzayIlChRHZXRUb3BpY1N0YXRzUmVxdWVzdBINCgV0b3BpYxgBIAEoCSKDAQoVR2V0VG9waWNTdGF0c1Jlc3BvbnNlEiIKBmNvdW50cxgBIAEoCzISLmRkcS52MS5UYXNrQ291bnRzEiIKBnNoYXJkcxgCIAMoCzISLmRkcS52MS5TaGFyZFN0YXRzEiIKBmV2ZW50cxgDIAEoCzISLmRkcS52MS5UYXNrRXZlbnRzIqcBCgpUYXNrQ291bnRzEhAKCGVucXVldWVkGAEgASgEEhEKCXNjaGVkdWxlZBgCIAEoBBINCgVyZWFkeRgDIAEoBBIOCgZsZWFzZWQYBCABKAQSDAoEZGVhZBgFIAEoBBIRCglzdWNjZWVkZWQYBiABKAQSEQoJY2FuY2VsbGVkGAcgASgEEg4KBnB1cmdlZBgIIAEoBBIRCglzZXRfYXNpZGUYCSABKAQibQoKVGFza0V2ZW50cxIXCg9mYWlsZWRfYXR0ZW1wdHMYASABKAQSFQoNZGVhZF9sZXR0ZXJlZBgCIAEoBBIVCg1leHBpcmVkX3Rhc2tzGAMgASgEEhgKEHJldGVudGlvbl9wdXJnZWQYBCABKAQijgQKClNoYXJkU3RhdHMSDQoFc2hhcmQYASABKA0SIgoGY291bnRzGAIgASgLMhIuZGRxLnYxLlRhc2tDb3VudHMSEgoKdG9tYnN0b25lcxgDIAEoBBIVCg1zdHJheV9lbnRyaWVzGAQgASgEEjEKDW5leHRfZHVlX3RpbWUYBSABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEjoKFm5leHRfbGVhc2VfZXhwaXJlX3RpbWUYBiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEjMKEG9sZGVzdF9yZWFkeV9hZ2UYByABKAsyGS5nb29nbGUucHJvdG9idWYuRHVyYXRpb24SFAoMbGVhZGVyX2Vwb2NoGAggASgEEiAKB3JlY2VpcHQYCSABKAsyDy5kZHEudjEuUmVjZWlwdBIRCglsZWFkZXJfaWQYCiABKAkSNgoSbGVhZGVyX2V4cGlyZV90aW1lGAsgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIaChJkZWxpdmVyaWVzX2xpbWl0ZWQYDCABKAgSIgoGZXZlbnRzGA0gASgLMhIuZGRxLnYxLlRhc2tFdmVudHMSFwoPd2FpdGluZ19mb3Jfa2V5GA4gASgEEiIKCWZ1bGxfa2V5cxgPIAMoCzIPLmRkcS52MS5GdWxsS2V5Ik8KB0Z1bGxLZXkSCwoDa2V5GAEgASgJEhEKCWtleV9saW1pdBgCIAEoDRITCgtzbG90c190YWtlbhgDIAEoDRIPCgd3YWl0aW5nGAQgASgEIloKFkxpc3RUcmFuc2l0aW9uc1JlcXVlc3QSDQoFdG9waWMYASABKAkSCgoCaWQYAiABKAkSEQoJcGFnZV9zaXplGAMgASgNEhIKCnBhZ2VfdG9rZW4YBCABKAkijwEKF0xpc3RUcmFuc2l0aW9uc1Jlc3BvbnNlEicKC3RyYW5zaXRpb25zGAEgAygLMhIuZGRxLnYxLlRyYW5zaXRpb24SFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgJEjIKDnNlYXJjaGVkX3VudGlsGAMgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcCLEAgoKVHJhbnNpdGlvbhIRCglvcGVyYXRpb24YASABKAkSJQoKZnJvbV9zdGF0ZRgCIAEoDjIRLmRkcS52MS5UYXNrU3RhdGUSIwoIdG9fc3RhdGUYAyABKA4yES5kZHEudjEuVGFza1N0YXRlEigKBHRpbWUYBCABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wEiwKCGR1ZV90aW1lGAUgASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIQCghyZXZpc2lvbhgGIAEoBBITCgtpbmNhcm5hdGlvbhgHIAEoBBIRCglwcm9tb3Rpb24YCCABKA0SDwoHYXR0ZW1wdBgJIAEoDRILCgNydW4YCiABKA0SFAoMbGVhZGVyX2Vwb2NoGAsgASgEEhEKCWxlYWRlcl9pZBgMIAEoCSIyChJMaXN0V29ya2Vyc1JlcXVlc3QSDQoFdG9waWMYASABKAkSDQoFbGltaXQYAiABKA0ifAoTTGlzdFdvcmtlcnNSZXNwb25zZRIjCgd3b3JrZXJzGAEgAygLMhIuZGRxLnYxLldvcmtlckluZm8SEQoJdHJ1bmNhdGVkGAIgASgIEi0KCWxpc3RfdGltZRgDIAEoCzIaLmdvb2dsZS5wcm90b2J1Zi5UaW1lc3RhbXAimwIKCldvcmtlckluZm8SCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEg8KB2xpYnJhcnkYBCABKAkSFwoPbGlicmFyeV92ZXJzaW9uGAUgASgJEg0KBXNsb3RzGAYgASgNEhcKCmJ1c3lfc2xvdHMYByABKA1IAIgBARIMCgRmdWxsGAggASgIEhAKCGRyYWluaW5nGAkgASgIEjIKDmxhc3Rfc2Vlbl90aW1lGAogASgLMhouZ29vZ2xlLnByb3RvYnVmLlRpbWVzdGFtcBIMCgRnb25lGAsgASgIEh8KBXRhc2tzGAwgAygLMhAuZGRxLnYxLkhlbGRUYXNrQg0KC19idXN5X3Nsb3RzIkYKCEhlbGRUYXNrEgoKAmlkGAEgASgJEi4KCnNpbmNlX3RpbWUYAiABKAsyGi5nb29nbGUucHJvdG9idWYuVGltZXN0YW1wIj4KFUdldFN0b3JlU3RhdHVzUmVxdWVzdBIRCglwYWdlX3NpemUYASABKA0SEgoKcGFnZV90b2tlbhgCIAEoCSLlAQoWR2V0U3RvcmVTdGF0dXNSZXNwb25zZRIQCgh0b3BvbG9neRgBIAEoCRIkCgdtYXN0ZXJzGAIgAygLMhMuZGRxLnYxLlN0b3JlTWFzdGVyEiwKC2Nvbm5lY3Rpb25zGAMgAygLMhcuZGRxLnYxLlN0b3JlQ29ubmVjdGlvbhISCgpkYXRhX25vZGVzGAQgASgNEg0KBWVycm9yGAUgASgJEhcKD25leHRfcGFnZV90b2tlbhgGIAEoCRIpCgpzaWNrX25vZGVzGAcgAygLMhUuZGRxLnYxLlN0b3JlU2lja05vZGUiigEKC1N0b3JlTWFzdGVyEg8KB2FkZHJlc3MYASABKAkSJgoIcmVwbGljYXMYAiADKAsyFC5kZHEudjEuU3RvcmVSZXBsaWNhEg0KBWVycm9yGAMgASgJEhkKEXVzZWRfbWVtb3J5X2J5dGVzGAQgASgEEhgKEG1heF9tZW1vcnlfYnl0ZXMYBSABKAQiLwoMU3RvcmVSZXBsaWNhEg8KB2FkZHJlc3MYASABKAkSDgoGb25saW5lGAIgASgIIo4BCg9TdG9yZUNvbm5lY3Rpb24SDwoHYWRkcmVzcxgBIAEoCRImCgpkdXJhYmlsaXR5GAIgASgOMhIuZGRxLnYxLkR1cmFiaWxpdHkSDQoFZnN5bmMYAyABKAgSGwoTdW5jb25maXJtZWRfcmVwbGllcxgEIAEoDRIWCg5icm9rZW5fYmVjYXVzZRgFIAEoCSJUCg1TdG9yZVNpY2tOb2RlEg8KB2FkZHJlc3MYASABKAkSDQoFY2F1c2UYAiABKAkSEwoLZGVzY3JpcHRpb24YAyABKAkSDgoGcmVtZWR5GAQgASgJMvwKChZEZWxheVF1ZXVlQWRtaW5TZXJ2aWNlEkYKC0NyZWF0ZVRvcGljEhouZGRxLnYxLkNyZWF0ZVRvcGljUmVxdWVzdBobLmRkcS52MS5DcmVhdGVUb3BpY1Jlc3BvbnNlEj0KCEdldFRvcGljEhcuZGRxLnYxLkdldFRvcGljUmVxdWVzdBoYLmRkcS52MS5HZXRUb3BpY1Jlc3BvbnNlEkMKCkxpc3RUb3BpY3MSGS5kZHEudjEuTGlzdFRvcGljc1JlcXVlc3QaGi5kZHEudjEuTGlzdFRvcGljc1Jlc3BvbnNlEkYKC1VwZGF0ZVRvcGljEhouZGRxLnYxLlVwZGF0ZVRvcGljUmVxdWVzdBobLmRkcS52MS5VcGRhdGVUb3BpY1Jlc3BvbnNlEkYKC0RlbGV0ZVRvcGljEhouZGRxLnYxLkRlbGV0ZVRvcGljUmVxdWVzdBobLmRkcS52MS5EZWxldGVUb3BpY1Jlc3BvbnNlEkMKClBhdXNlVG9waWMSGS5kZHEudjEuUGF1c2VUb3BpY1JlcXVlc3QaGi5kZHEudjEuUGF1c2VUb3BpY1Jlc3BvbnNlEkYKC1Jlc3VtZVRvcGljEhouZGRxLnYxLlJlc3VtZVRvcGljUmVxdWVzdBobLmRkcS52MS5SZXN1bWVUb3BpY1Jlc3BvbnNlEkMKClB1cmdlVG9waWMSGS5kZHEudjEuUHVyZ2VUb3BpY1JlcXVlc3QaGi5kZHEudjEuUHVyZ2VUb3BpY1Jlc3BvbnNlEkwKDUxpc3REZWFkVGFza3MSHC5kZHEudjEuTGlzdERlYWRUYXNrc1JlcXVlc3QaHS5kZHEudjEuTGlzdERlYWRUYXNrc1Jlc3BvbnNlElUKEFJlZHJpdmVEZWFkVGFza3MSHy5kZHEudjEuUmVkcml2ZURlYWRUYXNrc1JlcXVlc3QaIC5kZHEudjEuUmVkcml2ZURlYWRUYXNrc1Jlc3BvbnNlEk8KDkRlbGV0ZURlYWRUYXNrEh0uZGRxLnYxLkRlbGV0ZURlYWRUYXNrUmVxdWVzdBoeLmRkcS52MS5EZWxldGVEZWFkVGFza1Jlc3BvbnNlEl4KE0JhdGNoRGVsZXRlRGVhZFRhc2sSIi5kZHEudjEuQmF0Y2hEZWxldGVEZWFkVGFza1JlcXVlc3QaIy5kZHEudjEuQmF0Y2hEZWxldGVEZWFkVGFza1Jlc3BvbnNlElIKD0RlbGV0ZURlYWRUYXNrcxIeLmRkcS52MS5EZWxldGVEZWFkVGFza3NSZXF1ZXN0Gh8uZGRxLnYxLkRlbGV0ZURlYWRUYXNrc1Jlc3BvbnNlEkwKDUdldFRvcGljU3RhdHMSHC5kZHEudjEuR2V0VG9waWNTdGF0c1JlcXVlc3QaHS5kZHEudjEuR2V0VG9waWNTdGF0c1Jlc3BvbnNlElIKD0xpc3RUcmFuc2l0aW9ucxIeLmRkcS52MS5MaXN0VHJhbnNpdGlvbnNSZXF1ZXN0Gh8uZGRxLnYxLkxpc3RUcmFuc2l0aW9uc1Jlc3BvbnNlEkYKC0xpc3RXb3JrZXJzEhouZGRxLnYxLkxpc3RXb3JrZXJzUmVxdWVzdBobLmRkcS52MS5MaXN0V29ya2Vyc1Jlc3BvbnNlEk8KDkRlc2NyaWJlVG9waWNzEh0uZGRxLnYxLkRlc2NyaWJlVG9waWNzUmVxdWVzdBoeLmRkcS52MS5EZXNjcmliZVRvcGljc1Jlc3BvbnNlEk8KDkdldFN0b3JlU3RhdHVzEh0uZGRxLnYxLkdldFN0b3JlU3RhdHVzUmVxdWVzdBoeLmRkcS52MS5HZXRTdG9yZVN0YXR1c1Jlc3BvbnNlQjgKBmRkcS52MUIgRGVsYXlRdWV1ZUFkbWluU2VydmljZU91dGVyQ2xhc3NaDGRkcS92MTtkZHF2MWIGcHJvdG8z", [file_ddq_v1_task, file_ddq_v1_topic, file_google_protobuf_duration, file_google_protobuf_field_mask, file_google_protobuf_timestamp, file_google_rpc_status]);
 
 /**
  * @generated from message ddq.v1.CreateTopicRequest
@@ -698,6 +698,81 @@ export const DeleteDeadTaskResponseSchema: GenMessage<DeleteDeadTaskResponse> = 
   messageDesc(file_ddq_v1_delay_queue_admin_service, 22);
 
 /**
+ * @generated from message ddq.v1.BatchDeleteDeadTaskRequest
+ */
+export type BatchDeleteDeadTaskRequest = Message<"ddq.v1.BatchDeleteDeadTaskRequest"> & {
+  /**
+   * @generated from field: string topic = 1;
+   */
+  topic: string;
+
+  /**
+   * 1 to 1,000 items. A task id may appear only once.
+   *
+   * @generated from field: repeated ddq.v1.BatchDeleteDeadTaskItem items = 2;
+   */
+  items: BatchDeleteDeadTaskItem[];
+
+  /**
+   * Fail with REQUEST_EXPIRED if the request reaches the store after this time.
+   * Defaults to the deadline of the call.
+   *
+   * @generated from field: google.protobuf.Timestamp not_after = 3;
+   */
+  notAfter?: Timestamp | undefined;
+};
+
+/**
+ * Describes the message ddq.v1.BatchDeleteDeadTaskRequest.
+ * Use `create(BatchDeleteDeadTaskRequestSchema)` to create a new message.
+ */
+export const BatchDeleteDeadTaskRequestSchema: GenMessage<BatchDeleteDeadTaskRequest> = /*@__PURE__*/
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 23);
+
+/**
+ * @generated from message ddq.v1.BatchDeleteDeadTaskItem
+ */
+export type BatchDeleteDeadTaskItem = Message<"ddq.v1.BatchDeleteDeadTaskItem"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * The item fails with REVISION_MISMATCH unless the task has this revision.
+   *
+   * @generated from field: uint64 expected_revision = 2;
+   */
+  expectedRevision: bigint;
+};
+
+/**
+ * Describes the message ddq.v1.BatchDeleteDeadTaskItem.
+ * Use `create(BatchDeleteDeadTaskItemSchema)` to create a new message.
+ */
+export const BatchDeleteDeadTaskItemSchema: GenMessage<BatchDeleteDeadTaskItem> = /*@__PURE__*/
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 24);
+
+/**
+ * @generated from message ddq.v1.BatchDeleteDeadTaskResponse
+ */
+export type BatchDeleteDeadTaskResponse = Message<"ddq.v1.BatchDeleteDeadTaskResponse"> & {
+  /**
+   * One result per item, in the order of the request.
+   *
+   * @generated from field: repeated ddq.v1.DeleteDeadResult results = 1;
+   */
+  results: DeleteDeadResult[];
+};
+
+/**
+ * Describes the message ddq.v1.BatchDeleteDeadTaskResponse.
+ * Use `create(BatchDeleteDeadTaskResponseSchema)` to create a new message.
+ */
+export const BatchDeleteDeadTaskResponseSchema: GenMessage<BatchDeleteDeadTaskResponse> = /*@__PURE__*/
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 25);
+
+/**
  * @generated from message ddq.v1.DeleteDeadTasksRequest
  */
 export type DeleteDeadTasksRequest = Message<"ddq.v1.DeleteDeadTasksRequest"> & {
@@ -743,7 +818,7 @@ export type DeleteDeadTasksRequest = Message<"ddq.v1.DeleteDeadTasksRequest"> & 
  * Use `create(DeleteDeadTasksRequestSchema)` to create a new message.
  */
 export const DeleteDeadTasksRequestSchema: GenMessage<DeleteDeadTasksRequest> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 23);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 26);
 
 /**
  * @generated from message ddq.v1.DeleteDeadTasksResponse
@@ -776,7 +851,7 @@ export type DeleteDeadTasksResponse = Message<"ddq.v1.DeleteDeadTasksResponse"> 
  * Use `create(DeleteDeadTasksResponseSchema)` to create a new message.
  */
 export const DeleteDeadTasksResponseSchema: GenMessage<DeleteDeadTasksResponse> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 24);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 27);
 
 /**
  * @generated from message ddq.v1.DeleteDeadResult
@@ -798,7 +873,108 @@ export type DeleteDeadResult = Message<"ddq.v1.DeleteDeadResult"> & {
  * Use `create(DeleteDeadResultSchema)` to create a new message.
  */
 export const DeleteDeadResultSchema: GenMessage<DeleteDeadResult> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 25);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 28);
+
+/**
+ * @generated from message ddq.v1.DescribeTopicsRequest
+ */
+export type DescribeTopicsRequest = Message<"ddq.v1.DescribeTopicsRequest"> & {
+  /**
+   * 1 to 1,000 names.
+   *
+   * @generated from field: repeated string topics = 1;
+   */
+  topics: string[];
+
+  /**
+   * Return `stats`.
+   *
+   * @generated from field: bool with_stats = 2;
+   */
+  withStats: boolean;
+
+  /**
+   * Return `workers`, up to this many per topic; at most 1,000. 0 for none.
+   *
+   * @generated from field: uint32 workers_limit = 3;
+   */
+  workersLimit: number;
+
+  /**
+   * A task id or a key. If set, return `matches`.
+   *
+   * @generated from field: string search = 4;
+   */
+  search: string;
+};
+
+/**
+ * Describes the message ddq.v1.DescribeTopicsRequest.
+ * Use `create(DescribeTopicsRequestSchema)` to create a new message.
+ */
+export const DescribeTopicsRequestSchema: GenMessage<DescribeTopicsRequest> = /*@__PURE__*/
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 29);
+
+/**
+ * @generated from message ddq.v1.DescribeTopicsResponse
+ */
+export type DescribeTopicsResponse = Message<"ddq.v1.DescribeTopicsResponse"> & {
+  /**
+   * The responses of GetTopicStats, by topic.
+   *
+   * @generated from field: map<string, ddq.v1.GetTopicStatsResponse> stats = 1;
+   */
+  stats: { [key: string]: GetTopicStatsResponse };
+
+  /**
+   * The responses of ListWorkers, by topic.
+   *
+   * @generated from field: map<string, ddq.v1.ListWorkersResponse> workers = 2;
+   */
+  workers: { [key: string]: ListWorkersResponse };
+
+  /**
+   * The result of the search, by topic.
+   *
+   * @generated from field: map<string, ddq.v1.TopicMatches> matches = 3;
+   */
+  matches: { [key: string]: TopicMatches };
+};
+
+/**
+ * Describes the message ddq.v1.DescribeTopicsResponse.
+ * Use `create(DescribeTopicsResponseSchema)` to create a new message.
+ */
+export const DescribeTopicsResponseSchema: GenMessage<DescribeTopicsResponse> = /*@__PURE__*/
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 30);
+
+/**
+ * Tasks in the BASIC view. A field is unset if the topic has no such task.
+ *
+ * @generated from message ddq.v1.TopicMatches
+ */
+export type TopicMatches = Message<"ddq.v1.TopicMatches"> & {
+  /**
+   * The task with `search` as its id.
+   *
+   * @generated from field: ddq.v1.Task by_id = 1;
+   */
+  byId?: Task | undefined;
+
+  /**
+   * One of the tasks with `search` as their key.
+   *
+   * @generated from field: ddq.v1.Task by_key = 2;
+   */
+  byKey?: Task | undefined;
+};
+
+/**
+ * Describes the message ddq.v1.TopicMatches.
+ * Use `create(TopicMatchesSchema)` to create a new message.
+ */
+export const TopicMatchesSchema: GenMessage<TopicMatches> = /*@__PURE__*/
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 31);
 
 /**
  * @generated from message ddq.v1.GetTopicStatsRequest
@@ -815,7 +991,7 @@ export type GetTopicStatsRequest = Message<"ddq.v1.GetTopicStatsRequest"> & {
  * Use `create(GetTopicStatsRequestSchema)` to create a new message.
  */
 export const GetTopicStatsRequestSchema: GenMessage<GetTopicStatsRequest> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 26);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 32);
 
 /**
  * @generated from message ddq.v1.GetTopicStatsResponse
@@ -848,7 +1024,7 @@ export type GetTopicStatsResponse = Message<"ddq.v1.GetTopicStatsResponse"> & {
  * Use `create(GetTopicStatsResponseSchema)` to create a new message.
  */
 export const GetTopicStatsResponseSchema: GenMessage<GetTopicStatsResponse> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 27);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 33);
 
 /**
  * Numbers of tasks by state. `enqueued` always equals the sum of all other
@@ -927,7 +1103,7 @@ export type TaskCounts = Message<"ddq.v1.TaskCounts"> & {
  * Use `create(TaskCountsSchema)` to create a new message.
  */
 export const TaskCountsSchema: GenMessage<TaskCounts> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 28);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 34);
 
 /**
  * Counters of events since the topic was created. They never decrease.
@@ -969,7 +1145,7 @@ export type TaskEvents = Message<"ddq.v1.TaskEvents"> & {
  * Use `create(TaskEventsSchema)` to create a new message.
  */
 export const TaskEventsSchema: GenMessage<TaskEvents> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 29);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 35);
 
 /**
  * Statistics of one shard. At most one scheduler, the shard's leader, moves the
@@ -1090,7 +1266,7 @@ export type ShardStats = Message<"ddq.v1.ShardStats"> & {
  * Use `create(ShardStatsSchema)` to create a new message.
  */
 export const ShardStatsSchema: GenMessage<ShardStats> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 30);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 36);
 
 /**
  * A key whose slots are taken while more of its tasks are due.
@@ -1130,7 +1306,7 @@ export type FullKey = Message<"ddq.v1.FullKey"> & {
  * Use `create(FullKeySchema)` to create a new message.
  */
 export const FullKeySchema: GenMessage<FullKey> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 31);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 37);
 
 /**
  * @generated from message ddq.v1.ListTransitionsRequest
@@ -1166,7 +1342,7 @@ export type ListTransitionsRequest = Message<"ddq.v1.ListTransitionsRequest"> & 
  * Use `create(ListTransitionsRequestSchema)` to create a new message.
  */
 export const ListTransitionsRequestSchema: GenMessage<ListTransitionsRequest> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 32);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 38);
 
 /**
  * @generated from message ddq.v1.ListTransitionsResponse
@@ -1199,7 +1375,7 @@ export type ListTransitionsResponse = Message<"ddq.v1.ListTransitionsResponse"> 
  * Use `create(ListTransitionsResponseSchema)` to create a new message.
  */
 export const ListTransitionsResponseSchema: GenMessage<ListTransitionsResponse> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 33);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 39);
 
 /**
  * One change to a task, as recorded in the journal. The fields from due_time to
@@ -1290,7 +1466,7 @@ export type Transition = Message<"ddq.v1.Transition"> & {
  * Use `create(TransitionSchema)` to create a new message.
  */
 export const TransitionSchema: GenMessage<Transition> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 34);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 40);
 
 /**
  * @generated from message ddq.v1.ListWorkersRequest
@@ -1314,7 +1490,7 @@ export type ListWorkersRequest = Message<"ddq.v1.ListWorkersRequest"> & {
  * Use `create(ListWorkersRequestSchema)` to create a new message.
  */
 export const ListWorkersRequestSchema: GenMessage<ListWorkersRequest> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 35);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 41);
 
 /**
  * @generated from message ddq.v1.ListWorkersResponse
@@ -1349,7 +1525,7 @@ export type ListWorkersResponse = Message<"ddq.v1.ListWorkersResponse"> & {
  * Use `create(ListWorkersResponseSchema)` to create a new message.
  */
 export const ListWorkersResponseSchema: GenMessage<ListWorkersResponse> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 36);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 42);
 
 /**
  * A worker of a topic, as of its last report. A client that does not call
@@ -1447,7 +1623,7 @@ export type WorkerInfo = Message<"ddq.v1.WorkerInfo"> & {
  * Use `create(WorkerInfoSchema)` to create a new message.
  */
 export const WorkerInfoSchema: GenMessage<WorkerInfo> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 37);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 43);
 
 /**
  * A task that a worker held when it was last seen.
@@ -1474,7 +1650,7 @@ export type HeldTask = Message<"ddq.v1.HeldTask"> & {
  * Use `create(HeldTaskSchema)` to create a new message.
  */
 export const HeldTaskSchema: GenMessage<HeldTask> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 38);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 44);
 
 /**
  * @generated from message ddq.v1.GetStoreStatusRequest
@@ -1500,7 +1676,7 @@ export type GetStoreStatusRequest = Message<"ddq.v1.GetStoreStatusRequest"> & {
  * Use `create(GetStoreStatusRequestSchema)` to create a new message.
  */
 export const GetStoreStatusRequestSchema: GenMessage<GetStoreStatusRequest> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 39);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 45);
 
 /**
  * @generated from message ddq.v1.GetStoreStatusResponse
@@ -1563,7 +1739,7 @@ export type GetStoreStatusResponse = Message<"ddq.v1.GetStoreStatusResponse"> & 
  * Use `create(GetStoreStatusResponseSchema)` to create a new message.
  */
 export const GetStoreStatusResponseSchema: GenMessage<GetStoreStatusResponse> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 40);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 46);
 
 /**
  * A master node of the store, and its replicas.
@@ -1610,7 +1786,7 @@ export type StoreMaster = Message<"ddq.v1.StoreMaster"> & {
  * Use `create(StoreMasterSchema)` to create a new message.
  */
 export const StoreMasterSchema: GenMessage<StoreMaster> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 41);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 47);
 
 /**
  * @generated from message ddq.v1.StoreReplica
@@ -1634,7 +1810,7 @@ export type StoreReplica = Message<"ddq.v1.StoreReplica"> & {
  * Use `create(StoreReplicaSchema)` to create a new message.
  */
 export const StoreReplicaSchema: GenMessage<StoreReplica> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 42);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 48);
 
 /**
  * A connection from the server to a master, used for the requests of one
@@ -1679,7 +1855,7 @@ export type StoreConnection = Message<"ddq.v1.StoreConnection"> & {
  * Use `create(StoreConnectionSchema)` to create a new message.
  */
 export const StoreConnectionSchema: GenMessage<StoreConnection> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 43);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 49);
 
 /**
  * A data node that responds, but cannot do its whole job.
@@ -1720,7 +1896,7 @@ export type StoreSickNode = Message<"ddq.v1.StoreSickNode"> & {
  * Use `create(StoreSickNodeSchema)` to create a new message.
  */
 export const StoreSickNodeSchema: GenMessage<StoreSickNode> = /*@__PURE__*/
-  messageDesc(file_ddq_v1_delay_queue_admin_service, 44);
+  messageDesc(file_ddq_v1_delay_queue_admin_service, 50);
 
 /**
  * Manages topics and dead tasks, and reports statistics.
@@ -1849,6 +2025,17 @@ export const DelayQueueAdminService: GenService<{
     output: typeof DeleteDeadTaskResponseSchema;
   },
   /**
+   * Discards each of several dead tasks if it has the expected revision. Safe
+   * to retry.
+   *
+   * @generated from rpc ddq.v1.DelayQueueAdminService.BatchDeleteDeadTask
+   */
+  batchDeleteDeadTask: {
+    methodKind: "unary";
+    input: typeof BatchDeleteDeadTaskRequestSchema;
+    output: typeof BatchDeleteDeadTaskResponseSchema;
+  },
+  /**
    * Discards the given dead tasks, or all dead tasks of a topic. Safe to retry
    * with the same request_id: a task that dies after the first call is kept.
    *
@@ -1893,6 +2080,18 @@ export const DelayQueueAdminService: GenService<{
     methodKind: "unary";
     input: typeof ListWorkersRequestSchema;
     output: typeof ListWorkersResponseSchema;
+  },
+  /**
+   * Returns the statistics or workers of many topics, or searches them. A topic
+   * may be left out for lack of time or room, or after an error: then use the
+   * RPC for a single topic.
+   *
+   * @generated from rpc ddq.v1.DelayQueueAdminService.DescribeTopics
+   */
+  describeTopics: {
+    methodKind: "unary";
+    input: typeof DescribeTopicsRequestSchema;
+    output: typeof DescribeTopicsResponseSchema;
   },
   /**
    * Returns the store's masters and replicas, and the connections to them, as
