@@ -78,7 +78,8 @@ class DdqBackend(BaseTaskBackend):  # type: ignore[misc]
         due = utc_time(task.run_after)
         parts = {"args": args, "kwargs": kwargs, "run_after": due}
         call = {name: value for name, value in parts.items() if value}
-        own_id = ids.new_id(task.module_path) if self.shared.options.results else None
+        keeps_results = self.shared.options.results
+        own_id = ids.new_id(task.module_path, task.queue_name) if keeps_results else None
         sender = self.shared.sender(task.queue_name, task.module_path)
         function = sender.options(due=due, task_id=own_id)
         app, databases = self.shared.app(task.queue_name), self.shared.followed_databases()

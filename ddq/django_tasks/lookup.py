@@ -39,7 +39,7 @@ def find_result(shared: Queues, queues: Collection[str], task_id: str) -> KeptRe
         raise TaskResultDoesNotExist(task_id) from None
     if waiting := transactions.uncommitted.get((shared.alias, task_id)):
         return cast("KeptResult", copy.copy(waiting))
-    apps = {queue: shared.app(queue) for queue in sorted(queues or shared.used_queues())}
+    apps = {queue: shared.app(queue) for queue in sorted(_queues_of(shared, queues, task_id))}
     polling = Polling(shared.options.timeout_s or DEFAULT_TIMEOUT_S)
     # Rows come first, for the reason in ddq.app.waiting, and need no server.
     for queue, app in apps.items():
@@ -53,6 +53,15 @@ def find_result(shared: Queues, queues: Collection[str], task_id: str) -> KeptRe
         if task := app.find_task(task_id):
             return _result(shared, queue, task_id, task.result or task.payload, _of_task(task))
     raise TaskResultDoesNotExist(task_id)
+
+
+def _queues_of(shared: Queues, queues: Collection[str], task_id: str) -> Collection[str]:
+    """Return the queues that may have a task. The server is asked for names only if need be."""
+    if not queues and (known := ids.named_queues(task_id, shared.local_queues())):
+        return known
+    queues = queues or shared.used_queues()
+    named = ids.named_queues(task_id, queues)
+    return queues if named is None else named
 
 
 def _of_row(topic: str, row: OutboxRow) -> dict[str, Any]:

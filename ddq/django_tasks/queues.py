@@ -85,6 +85,10 @@ class Queues:
                 self._senders[queue, path] = sender
             return self._senders[queue, path]
 
+    def local_queues(self) -> list[str]:
+        """Return the queues that this process has used."""
+        return [*self._apps]
+
     def used_queues(self) -> set[str]:
         """Return the queues that this process or the server knows, for an empty ``QUEUES``."""
         prefix = self.options.topic_prefix
@@ -159,7 +163,8 @@ class _QueueApp(App):
 
     def topic_names(self) -> list[str]:
         """List the server's topics."""
-        topics = self._connect().client.list_topics(timeout_s=self._queues.options.timeout_s)
+        timeout_s = self._queues.options.timeout_s
+        topics = self._connect().client.list_topics(page_size=1_000, timeout_s=timeout_s)
         return [topic.name for topic in topics]
 
     def _connect(self) -> Connection:

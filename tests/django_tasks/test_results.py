@@ -14,8 +14,8 @@ from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 
 from ddq import errors
-from ddq.client import NewTask, ResultStatus, RetryPolicy
-from ddq.django_tasks import queue_app
+from ddq.client import Client, NewTask, ResultStatus, RetryPolicy
+from ddq.django_tasks import ids, queue_app
 from ddq.outbox import Outbox
 
 
@@ -183,3 +183,29 @@ def test_without_the_option_nothing_is_kept(ddq_queue, configure):
     assert ddq_queue.client.get_task("mail", result.id).result_status is ResultStatus.NONE
     with pytest.raises(NotImplementedError, match='"results": True'):
         result.refresh()
+
+
+@pytest.mark.parametrize("queues", [[], ["default", "mail", "sms"]])
+def test_a_lookup_reads_only_the_queue_of_its_id(ddq_queue, configure, monkeypatch, queues):
+    configure(results=True, queues=queues)
+    measure.enqueue("a"), measure.using(queue_name="mail").enqueue("a")
+    task_id = measure.using(queue_name="sms").enqueue("a").id
+    read, get_task = [], Client.get_task
+
+    def noted(client, topic, *args, **options):
+        read.append(topic)
+        return get_task(client, topic, *args, **options)
+
+    monkeypatch.setattr(Client, "get_task", noted)
+    assert default_task_backend.get_result(task_id).task.queue_name == "sms"
+    with pytest.raises(TaskResultDoesNotExist):
+        default_task_backend.get_result(task_id[:19] + "0" * 16 + task_id[35:])
+    assert read == ["sms", "sms"]
+
+
+def test_an_id_of_0_10_is_found_in_any_queue(ddq_queue, configure, monkeypatch):
+    configure(results=True, queues=["default", "sms"])
+    old_id = f"{'0' * 18}-{'a' * 16}{ids.suffix_of(measure.module_path)}"
+    monkeypatch.setattr(ids, "new_id", lambda *_: old_id)
+    measure.using(queue_name="sms").enqueue("a")
+    assert default_task_backend.get_result(old_id).task.queue_name == "sms"

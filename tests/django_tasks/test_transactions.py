@@ -195,7 +195,7 @@ def test_a_test_case_sees_a_row_at_once_and_another_task_with_the_callbacks(apps
 def test_without_an_outbox_a_failure_is_raised(aliases, ddq_queue, configure, monkeypatch):
     configure(results=True)
     ddq_queue.client.cancel("default", cancelled := echo.enqueue().id)
-    monkeypatch.setattr(ids, "new_id", lambda _: cancelled)
+    monkeypatch.setattr(ids, "new_id", lambda *_: cancelled)
     called = []
 
     def view():
