@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 
 from starlette.applications import Starlette
@@ -17,20 +16,27 @@ from ddq.console.actions import Actions
 from ddq.console.pages import Pages
 from ddq.console.security import Shield
 from ddq.console.series import Series
-from ddq.console.sessions import IDLE_MAX_S, Sessions, SignInError
+from ddq.console.sessions import Sessions, SignInError
 from ddq.console.triage_pages import TriagePages
-from ddq.console.views import STATIC, FormError, SelectionError, Views, path, read_form
+from ddq.console.views import (
+    STATIC,
+    FormError,
+    SelectionError,
+    Views,
+    is_page,
+    page_of,
+    path,
+    read_form,
+)
 from ddq.diagnosis.diagnosis import diagnose_failure
 from ddq.errors import DdqError, Unauthenticated
 
 Handler = Callable[[Request, Client], Awaitable[Response]]
 
 RELOAD = '<!doctype html><meta http-equiv="refresh" content="0"><title>ddq</title>'
-
-
-def _is_page(address: str) -> bool:
-    """Whether a person may be sent there after signing in."""
-    return re.fullmatch(r"/(topic|task|workers|store|search)(\?.*)?", address) is not None
+COOKIE_MAX_S = 400 * 86_400
+"""The most that browsers allow. Sessions ends a sign-in, because it knows when that was used."""
+UNSENT = "Nothing was done, because you were signed out. Sign in and retry."
 
 
 class Console:
@@ -115,8 +121,11 @@ class Console:
             # A link on another site, such as an alert's: the browser holds the cookie back for that
             # request, and sends it when the page loads itself again.
             return HTMLResponse(RELOAD)
-        wanted = f"{request.url.path}?{request.url.query}".removesuffix("?")
-        return RedirectResponse(path("/sign-in", next=wanted if _is_page(wanted) else ""), 303)
+        # An action or a download returns to the page that it was started from.
+        wanted = page_of(request.url) or _referring_page(request)
+        unsent = "yes" if wanted and request.method == "POST" else ""
+        query = {"next": wanted if wanted != "/" else "", "unsent": unsent}
+        return RedirectResponse(path("/sign-in", **query), 303)
 
     async def not_found(self, request: Request, _error: Exception) -> Response:
         """For an address that is none of the console's."""
@@ -129,7 +138,8 @@ class Console:
 
     async def _sign_in(self, request: Request) -> Response:
         wanted = request.query_params.get("next", "")
-        values = {"title": "Sign in", "message": "", "next": wanted}
+        message = UNSENT if "unsent" in request.query_params else ""
+        values = {"title": "Sign in", "message": message, "next": wanted}
         if request.method != "POST":
             return self._views.render(request, "sign_in.html", values)
         try:
@@ -144,9 +154,9 @@ class Console:
             )
         await self._sessions.sign_out(request.cookies.get(self._cookie))
         # Only to a page of the console: a link from elsewhere could name any address.
-        response = RedirectResponse(wanted if _is_page(wanted) else "/", 303)
+        response = RedirectResponse(wanted if is_page(wanted) else "/", 303)
         response.set_cookie(
-            self._cookie, session_id, max_age=round(IDLE_MAX_S), httponly=True, samesite="strict",
+            self._cookie, session_id, max_age=COOKIE_MAX_S, httponly=True, samesite="strict",
             secure=self._secure,
         )  # fmt: skip
         return response
@@ -156,6 +166,11 @@ class Console:
         response = RedirectResponse("/sign-in", 303)
         response.delete_cookie(self._cookie, httponly=True, samesite="strict", secure=self._secure)
         return response
+
+
+def _referring_page(request: Request) -> str:
+    address = request.headers.get("referer", "").partition(f"//{request.url.netloc}")[2]
+    return address if is_page(address) else ""
 
 
 async def _is_up(_: Request) -> Response:

@@ -31,13 +31,13 @@ NOTICES = {
     "is retried if it fails; to prevent that, cancel again and include running tasks.",
     "retention": "The retention of dead tasks is saved.",
     "rescheduled": "The task has a new due time.",
-    "redriven": "{count} dead tasks are due again, with their attempt count reset.",
-    "redriven-one": "The task is due again, with its attempt count reset.",
+    "redriven": "{count} dead tasks were redriven, with their attempt count reset.",
+    "redriven-one": "The task was redriven, with its attempt count reset.",
     "deleted": "The dead task is deleted.",
     "redriven-selected": "Dead tasks redriven: {count}.",
     "deleted-selected": "Dead tasks deleted: {count}.",
-    "paused": "The topic is paused: it accepts tasks, but delivers none.",
-    "resumed": "The topic delivers tasks again.",
+    "paused": "The topic was paused. A paused topic accepts tasks, but delivers none.",
+    "resumed": "The topic was resumed.",
 }
 
 
@@ -133,11 +133,7 @@ class Pages:
             "next": tasks.next_page_token,
             "notice": _notice(request),
         }
-        # The counts of an action are shown nowhere else, so updates keep its notice.
-        query = request.query_params
-        kept = ("done", "count", "running") if "count" in query else ()
-        notice = {field: query.get(field) for field in kept}
-        values["live"] = path("/topic", name=name, view=view, key=key, page=token, **notice)
+        values["live"] = _live(request, name=name, view=view, key=key, page=token)
         return self._views.render(request, "topic.html", values)
 
     async def task(self, request: Request, client: Client) -> Response:
@@ -153,7 +149,9 @@ class Pages:
         )
         incarnation, _, revision = query.get("seen", "").partition(".")
         history, content, summary, no_history = None, None, None, ""
-        if revision != str(task.revision):
+        is_new = incarnation != str(task.incarnation)
+        has_changed = is_new or revision != str(task.revision)
+        if has_changed:
             try:
                 history = await client.transitions_page(
                     name, task_id, page_size=TRANSITIONS_PER_PAGE_COUNT
@@ -161,15 +159,17 @@ class Pages:
             except DdqError as error:
                 # The task can be seen and changed without its history.
                 no_history = error.message
-        if incarnation != str(task.incarnation) and task.payload_size_bytes:
+        if is_new and task.payload_size_bytes:
             full = await client.get_task(name, task_id)
             if full.payload is not None:
                 content, summary = payload(full.payload), summarize(full.payload)
         result = None
-        if revision != str(task.revision) and task.result_status is ResultStatus.KEPT:
+        if has_changed and task.result_status is ResultStatus.KEPT:
             full = await client.get_task(name, task_id)
             if full.result is not None and full.incarnation == task.incarnation:
                 result = payload(full.result)
+        # Without a revision, the next update reads the history again.
+        seen = f"{task.incarnation}.{'' if no_history else task.revision}"
         values = {
             "title": task_id,
             "topic": topic,
@@ -180,9 +180,7 @@ class Pages:
             "result": result,
             "summary": summary,
             "notice": _notice(request),
-            "live": path(
-                "/task", topic=name, id=task_id, seen=f"{task.incarnation}.{task.revision}"
-            ),
+            "live": _live(request, topic=name, id=task_id, seen=seen),
         }
         return self._views.render(request, "task.html", values)
 
@@ -286,6 +284,12 @@ def _listing(
         "live": path(request.url.path, filter=text, page=page),
     }
     return matching, slice(end - TOPICS_PER_PAGE_COUNT, end), values
+
+
+def _live(request: Request, **query: str) -> str:
+    """Return the address that a page updates itself from, which keeps its notice."""
+    notice = {field: request.query_params.get(field) for field in ("done", "count", "running")}
+    return path(request.url.path, **query, **notice)
 
 
 def _notice(request: Request) -> str:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from starlette.datastructures import URL
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
@@ -20,6 +22,7 @@ from ddq.errors import DdqError
 FOLDER = Path(__file__).parent
 STATIC = FOLDER / "static"
 FORM_MAX_BYTES = 65_536
+_PAGE = re.compile(r"/(topic|task|workers|store|search|dead/summary)?(\?.*)?")
 
 _STATUSES: tuple[tuple[type[DdqError], int, str], ...] = (
     (errors.Unauthenticated, 401, "Sign in"),
@@ -62,6 +65,17 @@ def path(page: str, /, **query: object) -> str:
     return f"{page}?{urlencode(given)}" if given else page
 
 
+def is_page(address: str) -> bool:
+    """Return whether a path and query are those of a page, and not of a download or an action."""
+    return _PAGE.fullmatch(address) is not None
+
+
+def page_of(url: URL) -> str:
+    """Return the path and query of an address if they are those of a page, else nothing."""
+    address = f"{url.path}?{url.query}".removesuffix("?")
+    return address if is_page(address) else ""
+
+
 class Views:
     """Renders the templates.
 
@@ -91,7 +105,13 @@ class Views:
     ) -> HTMLResponse:
         """A page; ``live`` among the values is the address that it updates itself from."""
         signed_in = getattr(request.state, "signed_in", False)
-        context = {"live": None, "signed_in": signed_in, "title": ""} | dict(values)
+        context: dict[str, Any] = {
+            "live": None,
+            "signed_in": signed_in,
+            "title": "",
+            "failed": status >= 500,
+        }
+        context |= values
         return HTMLResponse(self._environment.get_template(template).render(context), status)
 
     def error(
@@ -105,18 +125,17 @@ class Views:
         status, heading = status_of(errors.Unavailable(error.message) if why else error)
         if isinstance(error, errors.TaskLeased) and "successor_removed" in error.metadata:
             heading = "Only the successor was cancelled"
-        again = request.method == "GET" and status >= 500
         message = error.message
         if isinstance(error, errors.Unimplemented) and "upgrade" not in message:
             # gRPC's own message for an RPC that the server lacks has no remedy.
             message += f" (upgrade the servers to ddq {__version__})"
-        query = f"?{request.url.query}" if request.url.query else ""
         values = {
             "title": heading,
             "heading": heading,
             "message": message,
             "why": why,
-            "live": f"{request.url.path}{query}" if again else None,
+            # Never a download, whose bytes would be inserted as HTML.
+            "live": page_of(request.url) if status >= 500 else None,
         }
         return self.render(request, "error.html", values, status)
 

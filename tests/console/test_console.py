@@ -82,7 +82,7 @@ async def test_without_a_token_nothing_is_shown_or_done(
                 reply = await visitor.get(page)
                 where = urlsplit(reply.headers["location"])
                 assert (reply.status, where.path, reply.body) == (303, "/sign-in", "")
-                kept = ("/topic?", "/task?", "/store", "/search", "/workers")
+                kept = ("/topic?", "/task?", "/store", "/search", "/workers", "/dead/summary")
                 back = [page] if page.startswith(kept) else []
                 assert parse_qs(where.query).get("next", []) == back
             # Without the cookie, which a browser holds back after a link on another site.

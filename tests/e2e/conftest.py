@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.browser import Browser, browsing
 from tests.support.pidfd import pidfd_open
 from tools.repo import ROOT
 
@@ -105,6 +106,20 @@ def dev() -> Iterator[Dev]:
             yield running
         finally:
             running.stop()
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Browser]:
+    with browsing() as opened:
+        yield opened
+
+
+@pytest.fixture
+def browser(chromium: Browser) -> Browser:
+    """Without the page of the test before, which asks a console that is gone."""
+    chromium.open("about:blank")
+    chromium.errors()
+    return chromium
 
 
 def ddq(

@@ -14,29 +14,13 @@ from datetime import timedelta
 from pathlib import Path
 from urllib.parse import urlencode
 
-import pytest
-
 from chaos.clusters.process import FAST_PERIODS_MS, SentinelCluster
 from ddq.client import Access, RetryPolicy, SyncClient, TaskState, TopicSettings
 from tests.e2e.conftest import DDQ, TIMEOUT_S, Dev
 from tests.support.access import AccessFile
-from tests.support.browser import Browser, browsing
+from tests.support.browser import Browser
 
 HOSTILE = "<img src=x onerror='window.ran=1'><script>window.ran=1</script>"
-
-
-@pytest.fixture(scope="module")
-def chromium() -> Iterator[Browser]:
-    with browsing() as opened:
-        yield opened
-
-
-@pytest.fixture
-def browser(chromium: Browser) -> Browser:
-    """Without the page of the test before, which asks a console that is gone."""
-    chromium.open("about:blank")
-    chromium.errors()
-    return chromium
 
 
 def console(address: str) -> AbstractContextManager[str]:
@@ -135,9 +119,9 @@ def test_a_change_of_leadership_is_seen(browser: Browser, tmp_path: Path) -> Non
             browser.open(f"{url}topic?name=mail&view=shards")
             first = leader(0)
             dev.kill(dev.pid)
-            browser.shows("h1", ["The server does not answer"])
+            browser.shows("#outdated strong", ["The server does not answer"])
             dev.start("--leader-lease-ms", "500", "--listen", dev.address)
-            browser.shows("h1", ["mail"])
+            browser.shows("#connection", ["Live"])
             assert leader(1) != first
     finally:
         dev.stop()

@@ -123,7 +123,7 @@ async def test_a_missing_scheduler_and_a_store_that_does_not_confirm_are_named(b
         # On a loaded machine the short timeout can expire before the command has connected.
         printed = browser.until(lambda: run().stdout)
         assert json.loads(printed)["late_cause"] == "store_not_confirming"
-        reads(browser, ".why", "the store is not confirming writes", "has 0 of its 2 replicas")
+        reads(browser, "#outdated", "the store is not confirming writes", "has 0 of its 2 replicas")
         browser.open("about:blank")
 
     try:

@@ -1,11 +1,11 @@
 """The summary of dead tasks in a browser."""
 
 from ddq.client import SyncClient
-from tests.e2e.test_console import HOSTILE, browser, chromium, console  # noqa: F401 - fixtures
+from tests.e2e.test_console import HOSTILE, console
 from tests.support.dead import bury, call_of
 
 
-def test_the_dead_tasks_of_one_error_are_counted_and_deleted(browser, dev):  # noqa: F811 - a fixture
+def test_the_dead_tasks_of_one_error_are_counted_and_deleted(browser, dev):
     with console(dev.address) as url, SyncClient(dev.address) as client:
         bury(client, "shop", {f"c{n}": (call_of("charge"), f"Declined: {n}") for n in range(3)})
         bury(client, "shop", {"other": (call_of(HOSTILE), HOSTILE)})

@@ -51,7 +51,7 @@
     if (seconds >= 60) return `${number.format(seconds / 60)}m`;
     return seconds >= 1 || seconds === 0 ? `${number.format(seconds)}s` : `${Math.round(seconds * 1000)}ms`;
   };
-  const clock = (seconds) => new Date(seconds * 1000).toISOString().slice(11, 16);
+  const clock = (seconds, chars) => `${new Date(seconds * 1000).toISOString().slice(11, 11 + chars)} UTC`;
 
   const columns = (host, chart) => {
     const data = JSON.parse(host.dataset.series);
@@ -80,7 +80,7 @@
       const tell = (plot) => {
         const pointed = plot.cursor.idx ?? null;
         const at = pointed ?? plot.data[0].length - 1;
-        moment.textContent = pointed === null ? "" : new Date(plot.data[0][at] * 1000).toISOString().slice(11, 19);
+        moment.textContent = pointed === null ? "" : clock(plot.data[0][at], 8);
         values.forEach((value, i) => {
           const found = plot.data[i + 1][at] ?? null;
           value.textContent = chart.rate ? rate(found) : chart.seconds ? exactDuration(found ?? 0) : exact.format(found ?? 0);
@@ -91,7 +91,7 @@
       const options = {
         width: width(host),
         height: HEIGHT,
-        padding: [8, 14, 0, 0],
+        padding: [8, 28, 0, 0],
         legend: { show: false },
         hooks: { setCursor: [tell], setData: [tell], ready: [tell] },
         cursor: { y: false, points: { size: 6 }, drag: { x: false, y: false } },
@@ -102,7 +102,7 @@
           y: { range: (_, __, top) => [0, Math.max(top * 1.1, chart.seconds || chart.rate ? 1 : 4)] },
         },
         axes: [
-          { ...common, space: 60, size: 26, grid: { show: false }, values: (_, at) => at.map(clock) },
+          { ...common, space: 75, size: 26, grid: { show: false }, values: (_, at) => at.map((time) => clock(time, 5)) },
           { ...common, size: chart.rate ? 52 : 44, space: 34, ...(chart.seconds && { incrs: STEPS_S }), values: (_, at) => at.map((value) => (chart.seconds || chart.rate || Number.isInteger(value) ? show(value) : "")) },
         ],
         series: [

@@ -1,4 +1,4 @@
-// Theme, keyboard, and whether the page is live. htmx updates it, charts.js draws.
+// Theme, keyboard, selection and the address. live.js watches the updates, charts.js draws.
 "use strict";
 
 const root = document.documentElement;
@@ -30,44 +30,25 @@ theme.addEventListener("click", () => {
 });
 showTheme();
 
-// Live: a tab that is not seen asks for nothing.
-const connection = document.getElementById("connection");
-const showConnection = (live) => {
-  connection.className = live ? "live" : "lost";
-  connection.textContent = live ? "Live" : "The console does not answer; this page may be out of date";
-};
-if (document.querySelector("#live[hx-get]")) showConnection(true);
-document.addEventListener("htmx:before:request", (event) => {
-  if (document.hidden && event.detail.ctx.sourceElement?.id === "live") event.preventDefault();
-});
-document.addEventListener("htmx:after:swap", () => showConnection(true));
-document.addEventListener("htmx:error", () => showConnection(false));
-
-// Selecting dead tasks. Updates wait meanwhile: they could put another task behind a checked box.
+// Selecting dead tasks.
 const boxes = () => [...document.querySelectorAll("input[form=selection]")];
-const selectedCount = () => boxes().filter((box) => box.checked).length;
 document.addEventListener("change", ({ target }) => {
   if (!target.closest(".select")) return;
   const all = document.getElementById("select-all");
   if (target === all) for (const box of boxes()) box.checked = all.checked;
-  const count = selectedCount();
+  const count = boxes().filter((box) => box.checked).length;
   all.checked = count === boxes().length;
   for (const button of document.querySelectorAll("[data-needs-selection]")) button.disabled = !count;
   for (const label of document.querySelectorAll("[data-selected]")) label.textContent = count === 1 ? "1 task" : `${count} tasks`;
-  connection.className = "";
-  connection.textContent = count ? "Not updated while tasks are selected" : "";
 });
-for (const name of ["htmx:before:request", "htmx:before:swap"]) {
-  document.addEventListener(name, (event) => {
-    if (selectedCount()) event.preventDefault();
-  });
-}
 
 // The address follows the filter, so that a reload or a link keeps it.
 document.addEventListener("input", ({ target }) => {
   if (!target.closest("#filter")) return;
   const query = target.value ? `?${new URLSearchParams({ filter: target.value })}` : "";
   history.replaceState(null, "", location.pathname + query);
+  // The filter's own request may fail, and then the next update has to apply it.
+  document.getElementById("live").setAttribute("hx-get", location.pathname + query);
 });
 
 // On a narrow screen the chosen tab may be beyond the edge.
