@@ -21,7 +21,7 @@ from typing import Any, TypeAlias
 from ddq.access.entries import AccessFileError, Entry, read_entries
 from ddq.access.expiry import expire_time_s
 from ddq.access.files import Signature, signature
-from ddq.access.rules import Rule
+from ddq.access.rules import Rule, Topics
 from ddq.access.scopes import Scope, Scopes
 from ddq.access.tokens import UNKNOWN, split_token
 from ddq.config import Settings, StartupError
@@ -188,6 +188,10 @@ class AccessControl:
         self, rule: Rule, caller: Caller, topics: Sequence[str] | None
     ) -> PermissionDenied | None:
         assert rule.action is not None
+        if rule.topics is Topics.ALLOWED and any(
+            rule.action in scope.actions for scope in caller.scopes.all
+        ):
+            return None
         if topics is None or len(topics) > NAMED_MAX_COUNT:
             if caller.scopes.allow_everywhere(rule.action):
                 return None

@@ -21,6 +21,7 @@ class Topics(Enum):
     TOPICS = "topics"
     SUBSCRIBED = "subscribe.topics"
     EVERY = "every topic"
+    ALLOWED = "the topics that the caller's scopes allow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +41,7 @@ class Rule:
     waits: bool = False
 
     def named(self, request: Any) -> Sequence[str] | None:
-        """The topics that a request names; None: it is about every topic."""
+        """The topics that a request names; None: it names none."""
         where = self.topics
         if where is Topics.TOPIC:
             return (request.topic,)
@@ -91,7 +92,7 @@ RULES: Mapping[str, Rule] = {
     "ddq.v1.DelayQueueService/StreamCalls": Rule(),
     "ddq.v1.DelayQueueAdminService/CreateTopic": _ADMIN_TOPIC,
     "ddq.v1.DelayQueueAdminService/GetTopic": _READ_TOPIC,
-    "ddq.v1.DelayQueueAdminService/ListTopics": _READ_ALL,
+    "ddq.v1.DelayQueueAdminService/ListTopics": Rule(Action.READ, Topics.ALLOWED),
     "ddq.v1.DelayQueueAdminService/UpdateTopic": _ADMIN_TOPIC,
     "ddq.v1.DelayQueueAdminService/DeleteTopic": _ADMIN_TOPIC,
     "ddq.v1.DelayQueueAdminService/PauseTopic": _ADMIN_TOPIC,

@@ -20,6 +20,7 @@ SCAN_MAX_S = 4.0
 OUTDATED_S = 30.0
 """A page says that its order may be wrong if a read is overdue by this long."""
 _BATCH_COUNT = 200
+UNLISTED_MAX_S = 3_600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,16 +58,17 @@ def _rank(found: Reading | DdqError) -> tuple[int, float]:
 class Overview:
     """Remembers which topics are in trouble, so that an update need not read all of them.
 
-    Browsers share the ranks. A token that may list the topics may also read their statistics.
+    Browsers share the ranks. A token may read the statistics of the topics that it can list.
     """
 
     def __init__(self) -> None:
         self._ranks: dict[str, _Rank] = {}
 
     def keep_only(self, topics: Sequence[Topic]) -> None:
-        """Forget the ranks of all other topics."""
+        """Forget the old ranks of other topics. Recent ones may be in use with another token."""
         for name in self._ranks.keys() - {topic.name for topic in topics}:
-            del self._ranks[name]
+            if self._ranks[name].at_s < time.monotonic() - UNLISTED_MAX_S:
+                del self._ranks[name]
 
     async def rows(
         self, client: Client, topics: Sequence[Topic], part: slice

@@ -178,7 +178,9 @@ async def test_without_a_token_nothing_is_served(scene: Scene, name: str) -> Non
 
 def wrong_tokens(name: str) -> Iterator[str]:
     action = RULES[name].action
-    yield from ("nothing", f"others {action}", f"elsewhere {action}")
+    yield from ("nothing", f"others {action}")
+    if RULES[name].topics is not Topics.ALLOWED:
+        yield f"elsewhere {action}"
     if RULES[name].topics is Topics.EVERY:
         # One topic is not every topic.
         yield f"right {action}"
@@ -193,7 +195,7 @@ async def test_with_the_wrong_scope_it_is_denied(
         assert code is grpc.StatusCode.PERMISSION_DENIED, wrong
         info = info_of(error)
         assert (info.reason, info.domain) == ("PERMISSION_DENIED", "ddq.v1")
-        topic = "*" if RULES[name].topics is Topics.EVERY else TOPIC
+        topic = "*" if RULES[name].topics in {Topics.EVERY, Topics.ALLOWED} else TOPIC
         assert info.metadata["needs"] == f"{topic}:{RULES[name].action}"
         assert error is not None
         assert "ddq token create" in (error.details() or "")

@@ -185,7 +185,7 @@ async def test_a_token_shows_and_changes_what_its_scopes_allow(
         assert (await visitor.post("/sign-in", {"token": token})).status == 303
         listed = await visitor.get("/")
         assert listed.status == 200
-        assert "Your token may not list all topics" in words(listed)
+        assert 'id="topic-jobs"' in listed.body
         assert (await visitor.get("/topic?name=jobs")).status == 200
         for page in ("/topic?name=other", "/store"):
             denied = await visitor.get(page)

@@ -187,7 +187,7 @@ def test_a_person_signs_in_with_a_token(browser: Browser, tmp_path: Path) -> Non
             browser.press("main button", "Sign in")
             browser.shows("h1", ["a"])
             browser.open(url)
-            browser.shows("h2", ["Your token may not list all topics"])
+            browser.shows("tbody th", ["mail"])
             (cookie,) = browser.cookies()
             assert (cookie["httpOnly"], cookie["sameSite"]) == (True, "Strict")
             browser.open(task)

@@ -18,6 +18,7 @@ from ddq.server.services.decode import listed_key, page_size, view_is_full
 from ddq.server.services.topic_details import TopicDetails, topic_stats
 from ddq.server.services.workers import LISTED_MAX_COUNT, worker_list
 from ddq.server.status import OK, to_status
+from ddq.server.transport.auth import may_read
 from ddq.server.validation import Problems
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.pipeline.runner import Call
@@ -101,7 +102,7 @@ class AdminService:
         )
         problems.raise_if_any()
         after = encode.cursor(request.page_token).id
-        topics, more = await self._store.directory.page(after, limit, call)
+        topics, more = await self._store.directory.page(after, limit, call, may_read)
         cursor = Cursor(0, "", topics[-1].name.encode()) if more else None
         return pb.ListTopicsResponse(
             topics=[encode.topic(topic) for topic in topics],
@@ -111,7 +112,7 @@ class AdminService:
 
     async def _awaited_topics(self, call: Call) -> list[str]:
         """Return the names that have workers but no topic."""
-        registry, names = self._store.topics, await self._workers.topics()
+        registry, names = self._store.topics, [*filter(may_read, await self._workers.topics())]
         awaited: list[str] = []
         for at in range(0, len(names), READ_MAX_COUNT):
             page = names[at : at + READ_MAX_COUNT]

@@ -6,14 +6,25 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Iterator
+from contextvars import ContextVar
 from typing import Any
 
 from ddq.access import AccessControl, Caller, Waiting, rule_of
+from ddq.access.rules import Topics
+from ddq.access.scopes import Action, Scopes
 from ddq.errors import DdqError
 from ddq.server.throttled_log import ThrottledLog
 from ddq.telemetry.metrics import Metrics
 
 log = logging.getLogger(__name__)
+
+_scopes: ContextVar[Scopes | None] = ContextVar("scopes", default=None)
+
+
+def may_read(topic: str) -> bool:
+    """Return whether the caller of the current call, whose rule is ALLOWED, may read a topic."""
+    scopes = _scopes.get()
+    return scopes is None or scopes.allow(Action.READ, [topic])
 
 
 class MethodAccess:
@@ -47,6 +58,8 @@ class MethodAccess:
             caller = self.authenticate(context)
         if error := self._access.refusal(self._rule, caller, request):
             raise self._recorded(context, error)
+        if self._rule.topics is Topics.ALLOWED:
+            _scopes.set(caller.scopes)
 
     @contextlib.contextmanager
     def watch(self, context: Any, request: Any) -> Iterator[Waiting]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Protocol
 
 from ddq.errors import StoreMalformed
@@ -73,28 +74,30 @@ class TopicDirectory:
                 return names
             cursor = page.cursor
 
-    async def page(self, after: bytes, limit: int, call: Call) -> tuple[list[Topic], bool]:
+    async def page(
+        self, after: bytes, limit: int, call: Call, keep: Callable[[str], bool] = bool
+    ) -> tuple[list[Topic], bool]:
         """Return the next topics in name order, and whether more may follow.
 
         Args:
             after: the last name of the previous page; empty for the first page.
             limit: the maximum number of topics.
+            keep: selects the topics by name.
 
         Raises:
             StoreMalformed: a record on this page cannot be parsed.
         """
         names = await self.names(call)
-        at = bisect_right(names, after)
+        later = names[bisect_right(names, after) :]
+        left = (name for name in later if keep(name.decode(errors="replace")))
         topics: list[Topic] = []
-        while at < len(names) and len(topics) < limit:
-            part = names[at : at + min(READ_MAX_COUNT, limit - len(topics))]
+        while part := list(islice(left, min(READ_MAX_COUNT, limit - len(topics)))):
             for found in await self._registry.load_many(part, call):
                 if isinstance(found, StoreMalformed):
                     raise found
                 if found is not None:
                     topics.append(found)
-            at += len(part)
-        return topics, at < len(names)
+        return topics, next(left, None) is not None
 
     async def load_all(
         self, call: Call | Callable[[], Call]
