@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ddq.client import FullKey, ShardStats, TopicStats
+from ddq.visible import replace_hidden
 
 TURNS_ADVICE = (
     "Each slot of a key gets one turn per pass through the ready tasks; if that is too slow, give "
@@ -18,9 +19,9 @@ def deliverable_count(shard: ShardStats) -> int:
 def full_key_text(full: FullKey) -> str:
     """Return a clause that says that the key is full, with its counts."""
     # In an explanation, backticks mark a command that the reader should run.
-    name = repr(full.key).replace("`", r"\x60")
+    name = replace_hidden(full.key, lambda char: ascii(char)[1:-1]).replace("`", r"\x60")
     return (
-        f"the key {name} is full (limit {full.key_limit:,}; {full.slots_taken:,} leased or ready "
+        f"the key '{name}' is full (limit {full.key_limit:,}; {full.slots_taken:,} leased or ready "
         f"for a worker, {full.waiting:,} waiting)"
     )
 

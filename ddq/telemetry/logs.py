@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Any, TextIO
 
 from ddq import tracing
+from ddq.visible import replace_hidden
 
 MASK = "********"
 _SECRETS = (
@@ -276,10 +277,7 @@ def within_one_event(text: str) -> str:
     """Escape text that could pass for another event or control a terminal."""
     if text.isprintable():
         return text
-    visible = "".join(
-        char if char.isprintable() or char in "\n\t" else char.encode("unicode_escape").decode()
-        for char in text
-    )
+    visible = replace_hidden(text, lambda char: char.encode("unicode_escape").decode(), kept="\n\t")
     return re.sub(r"\n(?=\S)", "\n  ", visible)
 
 

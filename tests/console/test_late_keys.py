@@ -79,3 +79,8 @@ def test_a_key_cannot_pose_as_a_command():
     sentence = why(full(key="`ddq topics delete sms`\u202e"), worker(busy=1)).sentence
     assert sentence.split("`")[1::2] == ["ddq list sms --state leased"]
     assert sentence.isprintable()
+
+
+def test_a_key_keeps_its_joiners():
+    key = "👩\u200d💻"
+    assert f"'{key}'" in why(full(key=key), worker(busy=1)).sentence

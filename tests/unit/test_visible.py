@@ -4,6 +4,9 @@
 
 import pytest
 
+from ddq.cli.common.exits import one_line
+from ddq.cli.common.output import escaped
+from ddq.telemetry.logs import within_one_event
 from ddq.visible import replace_hidden
 
 WRITING = {
@@ -39,3 +42,9 @@ def test_format_characters_in_latin_text_are_replaced(char: str) -> None:
 def test_controls_and_overrides_are_replaced_in_any_script(char: str) -> None:
     for text in WRITING.values():
         assert replace_hidden(text + char + text, lambda _: "?") == f"{text}?{text}"
+
+
+def test_commands_and_logs_keep_writing() -> None:
+    text = f"{WRITING['Persian']} {WRITING['family']}"
+    assert escaped(f"{text}\u202e") == within_one_event(f"{text}\u202e") == f"{text}\\u202e"
+    assert one_line(f"{text}\u202e") == text

@@ -14,6 +14,7 @@ import typer
 
 from ddq import errors
 from ddq.errors import DdqError
+from ddq.visible import replace_hidden
 
 R = TypeVar("R")
 
@@ -119,7 +120,7 @@ def exit_code(error: DdqError) -> ExitCode:
 
 def one_line(text: str) -> str:
     """Text that cannot break out of its line, nor steer a terminal."""
-    return " ".join("".join(c if c.isprintable() else " " for c in text).split())
+    return " ".join(replace_hidden(text, lambda _: " ").split())
 
 
 def complain(text: str) -> None:

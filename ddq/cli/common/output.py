@@ -19,6 +19,7 @@ from ddq.client import Task
 from ddq.diagnosis.summaries import summarize
 from ddq.durations import exact_span_text, span_text
 from ddq.tables import GAP, table_lines
+from ddq.visible import replace_hidden
 
 CELL_MAX_CHARS = 60
 """The most that a cell of a table shows of an error or a payload."""
@@ -167,4 +168,4 @@ def payload_text(payload: bytes) -> str:
 
 def escaped(text: str) -> str:
     """Return a text with escapes for its unprintable characters."""
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    return replace_hidden(text, lambda char: ascii(char)[1:-1])
