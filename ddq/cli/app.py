@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Any
 
 import typer
@@ -12,7 +13,7 @@ from typer.main import get_command
 
 from ddq import __version__
 from ddq.cli.command_line import is_ddq_program
-from ddq.cli.commands import COMMANDS, register
+from ddq.cli.commands import COMMANDS, register, register_summary
 from ddq.cli.common.exits import MEANINGS
 from ddq.cli.common.help import HelpGroup
 
@@ -22,12 +23,31 @@ _EXITS = "Exit status:\n\n" + "\n".join(f"- {code.value} {text}" for code, text 
 def parser(arguments: Sequence[str] = ()) -> Any:
     """Return a parser that has the command which the arguments name, or else all commands."""
     if arguments and arguments[0] in COMMANDS:
-        return _parser_of(arguments[0])
-    return _parser_of() if list(arguments) == ["--version"] else _parser_of(*COMMANDS)
+        return _parser_of(register, arguments[0])
+    runs_no_command = list(arguments) in (["--version"], ["--help"], ["-h"])
+    return _parser_of(register_summary if runs_no_command else register, *COMMANDS)
+
+
+@contextlib.contextmanager
+def _loading() -> Iterator[None]:
+    """Keep the garbage collector away from ddq's own modules, which live until the exit.
+
+    Scanning them would take a fifth of a short command's time. No application is loaded yet.
+    """
+    if not is_ddq_program():
+        yield
+        return
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @functools.cache
-def _parser_of(*names: str) -> Any:
+@_loading()
+def _parser_of(add: Callable[[typer.Typer, str], None], *names: str) -> Any:
     app = typer.Typer(
         cls=HelpGroup,
         add_completion=True,
@@ -38,7 +58,7 @@ def _parser_of(*names: str) -> Any:
     )
     app.callback(invoke_without_command=True)(root)
     for name in names:
-        register(app, name)
+        add(app, name)
     return get_command(app)
 
 
@@ -50,10 +70,6 @@ def root(
 
     Run `ddq dev` for a local server, or `ddq demo` for a demonstration.
     """
-    if is_ddq_program():
-        # The chosen command is loaded by now, and no application is. Collecting ddq's own modules
-        # at the exit would take over a tenth of a short command's time.
-        gc.freeze()
     if version:
         typer.echo(f"ddq {__version__}")
         raise typer.Exit

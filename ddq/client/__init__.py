@@ -4,6 +4,9 @@ Errors are those of ddq.errors. Of a mutation OutcomeUnknown means that it may o
 taken effect; after any other error it certainly has not.
 """
 
+# Few programs use these classes, which are slow to create. Python before 3.15 ignores this.
+__lazy_modules__ = ["ddq.client.topic_types", "ddq.client.worker_types"]
+
 from ddq.client.access import Access, AccessError
 from ddq.client.aio import Client
 from ddq.client.fork_guard import WrongProcessError

@@ -22,7 +22,8 @@ def modules_after(code):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("arguments", "expected"), [(["--version"], set()), (["get", "--help"], {"ddq.cli.tasks"})]
+    ("arguments", "expected"),
+    [(["--version"], set()), (["--help"], set()), (["get", "--help"], {"ddq.cli.tasks"})],
 )
 def test_only_the_chosen_command_is_imported(arguments, expected):
     loaded = modules_after(f"from ddq.cli import main; main({arguments})")
@@ -32,8 +33,34 @@ def test_only_the_chosen_command_is_imported(arguments, expected):
 
 @pytest.mark.slow
 def test_no_command_and_no_library_imports_prometheus_before_it_runs():
-    code = "import ddq.app, ddq.cli.work_process; ddq.cli.main(['--help'])"
+    code = "import ddq.app, ddq.cli.work_process; ddq.cli.parser()"
     assert "prometheus_client" not in modules_after(code)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="__lazy_modules__ is new in Python 3.15")
+@pytest.mark.parametrize(
+    ("code", "unneeded"),
+    [
+        ("from ddq.cli import main; main(['--help'])", "asyncio grpc ddq.client ddq.config"),
+        ("from ddq.cli import parser; parser(['enqueue'])", "rich.console ddq.client.topic_types"),
+        ("from ddq.cli import parser; parser(['list'])", "ddq.client.topic_types ddq.worker"),
+        ("from ddq.app import App; App('a')", "ddq.client.topic_types ddq.client.worker_types"),
+    ],
+)
+def test_what_is_not_needed_is_not_imported(code, unneeded):
+    assert not modules_after(code) & {*unneeded.split(), "ddq.server", "ddq.store"}
+
+
+def test_the_table_repeats_the_first_line_of_each_help():
+    lines = {name: each.help.partition("\n")[0] for name, each in parser().commands.items()}
+    assert {name: entry.summary for name, entry in COMMANDS.items()} == lines
+
+
+@pytest.mark.slow
+def test_the_program_collects_garbage_after_it_has_loaded():
+    code = "import gc, ddq.cli; sys.argv = ['ddq']; ddq.cli.parser(['get']); "
+    assert modules_after(code + "assert gc.isenabled() and gc.get_freeze_count()")
 
 
 SHOP = """

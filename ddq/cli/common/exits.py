@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["asyncio", "ddq", "ddq.errors"]
+
 import asyncio
 import os
 import re
@@ -65,25 +67,6 @@ MEANINGS = {
     ExitCode.TERMINATED: "interrupted by SIGTERM",
 }
 
-_CODES: tuple[tuple[type[DdqError], ExitCode], ...] = (
-    (errors.OutcomeUnknown, ExitCode.UNKNOWN),
-    (errors.TaskPending, ExitCode.PENDING),
-    (errors.TaskDead, ExitCode.DEAD),
-    (errors.TaskCancelled, ExitCode.CANCELLED),
-    (errors.ResultDropped, ExitCode.RESULT_DROPPED),
-    (errors.ResultMissing, ExitCode.RESULT_MISSING),
-    (errors.InvalidArgument, ExitCode.USAGE),
-    (errors.NotFound, ExitCode.NOT_FOUND),
-    (errors.AlreadyExists, ExitCode.CONFLICT),
-    (errors.FailedPrecondition, ExitCode.CONFLICT),
-    (errors.Aborted, ExitCode.CONFLICT),
-    (errors.ResourceExhausted, ExitCode.FULL),
-    (errors.Unavailable, ExitCode.UNAVAILABLE),
-    (errors.TransportError, ExitCode.UNAVAILABLE),
-    (errors.Unauthenticated, ExitCode.DENIED),
-    (errors.PermissionDenied, ExitCode.DENIED),
-)
-
 
 class CommandError(Exception):
     """A command cannot continue; the message is the one line that is printed."""
@@ -112,7 +95,25 @@ def reject_on_windows(
 
 def exit_code(error: DdqError) -> ExitCode:
     """Return the exit status for an error."""
-    for kind, code in _CODES:
+    codes: tuple[tuple[type[DdqError], ExitCode], ...] = (
+        (errors.OutcomeUnknown, ExitCode.UNKNOWN),
+        (errors.TaskPending, ExitCode.PENDING),
+        (errors.TaskDead, ExitCode.DEAD),
+        (errors.TaskCancelled, ExitCode.CANCELLED),
+        (errors.ResultDropped, ExitCode.RESULT_DROPPED),
+        (errors.ResultMissing, ExitCode.RESULT_MISSING),
+        (errors.InvalidArgument, ExitCode.USAGE),
+        (errors.NotFound, ExitCode.NOT_FOUND),
+        (errors.AlreadyExists, ExitCode.CONFLICT),
+        (errors.FailedPrecondition, ExitCode.CONFLICT),
+        (errors.Aborted, ExitCode.CONFLICT),
+        (errors.ResourceExhausted, ExitCode.FULL),
+        (errors.Unavailable, ExitCode.UNAVAILABLE),
+        (errors.TransportError, ExitCode.UNAVAILABLE),
+        (errors.Unauthenticated, ExitCode.DENIED),
+        (errors.PermissionDenied, ExitCode.DENIED),
+    )
+    for kind, code in codes:
         if isinstance(error, kind):
             return code
     return ExitCode.FAILED

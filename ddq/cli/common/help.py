@@ -6,6 +6,8 @@ docs/reference/cli.md is generated from the same descriptions.
 
 from __future__ import annotations
 
+__lazy_modules__ = ["ddq.config", "rich.console", "rich.padding", "rich.text"]
+
 import copy
 import inspect
 from collections.abc import Iterable, Mapping, Sequence
@@ -33,7 +35,7 @@ COMMON = {
 }
 """Command -> the settings that its short help shows."""
 _NAME_MAX_CHARS = 31
-_Row = tuple[str, Text]
+type _Row = tuple[str, Text]
 
 
 class HelpCommand(TyperCommand):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["ddq.tables", "rich.console", "rich.text"]
+
 import base64
 import json
 import sys

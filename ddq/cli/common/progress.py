@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["rich.console"]
+
 import contextlib
 import sys
 import time

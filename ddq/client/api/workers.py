@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["ddq.client.worker_types"]
+
 from datetime import UTC
 
 from ddq.client.codec import tasks as convert
