@@ -4,16 +4,13 @@ import contextlib
 import os
 import uuid
 from queue import Empty
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kombu.transport import virtual
 
-from ddq.celery import worker
+from ddq.celery import lifetimes, worker
+from ddq.celery.base import BaseTransport
 from ddq.celery.publishing import PublishingChannel
-from ddq.celery.settings import warn_once
-
-if TYPE_CHECKING:
-    from ddq.celery.transport import Transport
 
 PREFETCH_MAX_COUNT = 1_000
 """Stands for Celery's unlimited prefetch."""
@@ -40,12 +37,12 @@ class Channel(PublishingChannel):
 
     QoS = QoS
 
-    def __init__(self, connection: "Transport", **options: object) -> None:
+    def __init__(self, connection: BaseTransport, **options: object) -> None:
         super().__init__(connection, **options)
         self._name = uuid.uuid4().hex
         self._topics: dict[str, str] = {}
         self._labels: dict[str, str] = {}
-        """The consumers' labels, by topic and by queue; see ``Transport.queues``."""
+        """The consumers' labels, by topic and by queue; see ``BaseTransport.queues``."""
 
     def tell(self, *fields: object) -> None:
         """Send a frame that has no reply. A closed connection has returned its leases already."""
@@ -97,12 +94,8 @@ class Channel(PublishingChannel):
         if self._group_of(queue):
             self._listen(queue, label)
             return
-        if queue in self._transport.temporary:
-            warn_once(
-                "ddq does not delete temporary queues, so each leaves a topic behind; if "
-                "result_backend is rpc://, use another backend"
-            )
         self._transport.open_feed()
+        self._use(queue, lifetimes.of_own_results(queue))
         self._call("register_later", self._topic(queue))
         self._topics[self._topic(queue)] = label
         if worker.is_gated(self):

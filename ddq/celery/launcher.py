@@ -144,6 +144,7 @@ def _start(settings: Settings) -> tuple[str, subprocess.Popen[bytes]]:
             )
             # Not as arguments, since other users can read those, and the settings may have a token.
             orders = {"listener": listener.fileno(), "settings": dataclasses.asdict(settings)}
+        orders["parent"] = os.getpid()
         folders = [*map(str, sys.path)]
         orders |= {"root": _ROOT, "libraries": [*filter(_has_packages, folders)], "path": folders}
         assert process.stdin is not None

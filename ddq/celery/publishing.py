@@ -3,22 +3,21 @@
 import time
 import uuid
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from amqp.protocol import queue_declare_ok_t
-from celery import current_app
+from celery import current_app, current_task
 from kombu import compression, serialization
 from kombu.exceptions import KombuError, OperationalError
 from kombu.transport import virtual
+from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils import json
 
-from ddq.celery import lengths, messages
+from ddq.celery import lengths, lifetimes, messages
+from ddq.celery.base import BaseTransport
 from ddq.celery.link import FullError
 from ddq.celery.settings import log, warn_once
 from ddq.celery.start_gate import is_last_chance, note_publish
-
-if TYPE_CHECKING:
-    from ddq.celery.transport import Transport
 
 UNCONFIRMED_MAX_COUNT = 1_000
 RETRY_PAUSE_S = 1.0
@@ -30,7 +29,7 @@ _unconfirmed: dict[str, str] = {}
 class PublishingChannel(virtual.Channel):  # type: ignore[misc]
     """A queue is a topic. Control commands, replies and events go to each listener's inbox."""
 
-    def __init__(self, connection: "Transport", **options: object) -> None:
+    def __init__(self, connection: BaseTransport, **options: object) -> None:
         super().__init__(connection, **options)
         self._transport, self._call = connection, connection.call
 
@@ -84,9 +83,14 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         queues = () if kind else sorted(self._lookup(exchange, routing_key))
         known = _unconfirmed.pop(messages.digest(payload.decode()), "") if _unconfirmed else ""
         message_id = known or str(uuid.uuid4())
+        is_result = "task" not in message["headers"] and "correlation_id" in message["properties"]
         try:
+            if current_task and (reply_to := message["properties"].get("reply_to")):
+                self._use(reply_to, lifetimes.of_own_results(reply_to))
             for queue in queues:
                 self._publish(self._topic(queue), message_id, message, payload)
+                if is_result and (lifetime := lifetimes.of_results(queue)):
+                    self._call("adopt", self._topic(queue), lifetime[0])
             # Celery does not declare the exchange of a Broadcast queue to its publishers.
             if not (
                 queues or self._call("broadcast", group, message_id, body=payload)[0][0] or kind
@@ -188,9 +192,17 @@ class PublishingChannel(virtual.Channel):  # type: ignore[misc]
         queue = queue or f"amq.gen-{uuid.uuid4()}"
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
-        if options.get("auto_delete"):
-            self._transport.temporary.add(queue)
+        self._use(queue, lifetimes.declared(queue, options))
         return lengths.Declared(queue, self._size)
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: object) -> Any:
+        """Turn options such as ``expires`` into arguments of ``queue_declare``."""
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
+    def _use(self, queue: str, lifetime: lifetimes.Lifetime | None) -> None:
+        """Tell the helper of a queue if it is temporary."""
+        if lifetime:
+            self._call("use", self._topic(queue), *lifetime)
 
     @property
     def client(self) -> lengths.RedisClient:

@@ -7,16 +7,16 @@ from typing import Any
 
 from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport import virtual
-from kombu.utils import json
 
 from ddq import __version__
 from ddq.celery import frames, launcher, link, urls, worker
+from ddq.celery.base import BaseTransport
 from ddq.celery.consuming import Channel
-from ddq.celery.settings import DEFAULT_PORT, log, settings_of
-from ddq.celery.start_gate import TAG_PREFIX, note_publish
+from ddq.celery.settings import DEFAULT_PORT, log
+from ddq.celery.start_gate import note_publish
 
 
-class Transport(virtual.Transport):  # type: ignore[misc]
+class Transport(BaseTransport):
     """The value of Celery's ``broker_transport``: ``"ddq.celery:Transport"``."""
 
     Channel = Channel
@@ -27,34 +27,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     implements = virtual.Transport.implements.extend(
         asynchronous=True, exchange_type=frozenset({"direct", "topic", "fanout"})
     )
-
-    def __init__(self, client: Any, **options: object) -> None:
-        super().__init__(client, **options)
-        self.settings = settings_of(client)
-        self.feed: link.Link | None = None
-        """The connection on which messages arrive. Its end returns their leases."""
-        self.queues: dict[str, str] = {}
-        """By the label of their consumer. A later consumer must not get an earlier one's frames."""
-        self.temporary: set[str] = set()
-        self.bound: set[str] = set()
-        """The exchanges whose queues from ``task_queues`` have been declared."""
-        self._path, self._feed_number = "", 0
-        self._hub: Any = None
+    _hub: Any = None
 
     def driver_version(self) -> str:
         """Return ddq's version."""
         return __version__
-
-    def call(self, *fields: object, body: bytes = b"", is_long: bool = False) -> frames.Frame:
-        """Call the helper. A call that ``is_long`` has a timeout only for each of its requests."""
-        try:
-            timeout_s = None if is_long else self.settings.timeout_s
-            return link.call(self._path, timeout_s, *fields, body=body)
-        except ConnectionError:
-            # Without task_publish_retry, Kombu would never connect again.
-            if self.feed is None:
-                self._path = launcher.helper_path(self.settings, check=True)
-            raise
 
     def establish_connection(self) -> Any:
         """Start the helper if necessary, and check that a server is reachable."""
@@ -66,15 +43,6 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             note_publish(has_failed=True)
             raise ConnectionError(*error.args) from None
         return super().establish_connection()
-
-    def open_feed(self) -> int:
-        """Return the helper's number for this connection's feed."""
-        if self.feed is None or self.feed.pid != os.getpid():
-            feed = link.Link(self._path)
-            feed.send("feed")
-            (self._feed_number,), _ = feed.receive(link.SLACK_S)
-            self.feed = feed
-        return self._feed_number
 
     def close_connection(self, connection: Any) -> None:
         """Close the channels, and wait for their acks: a container ends with its main process."""
@@ -135,10 +103,3 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             return False
         callback(message)
         return True
-
-    def message_of(self, payload: bytes, number: int, is_redelivered: bool, leased_s: float) -> Any:
-        """Return the Kombu message of a delivery."""
-        message = json.loads(payload)["message"]
-        message["properties"]["delivery_tag"] = f"{TAG_PREFIX}{self._path}:{leased_s}:{number}"
-        message["properties"]["delivery_info"]["redelivered"] = is_redelivered
-        return message

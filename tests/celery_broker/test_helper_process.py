@@ -1,13 +1,14 @@
 """What the helper process loads, and that it ends with its parent."""
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import grpc
 
-from tests.celery_broker.site import PATIENCE_S
+from tests.celery_broker.site import PATIENCE_S, until
 from tools.repo import ROOT
 
 PUBLISH = """
@@ -27,7 +28,6 @@ def run(site, program, *folders):
     env = os.environ | {"SHOP_FOLDER": str(site.folder)}
     inherited = filter(None, [env.get("PYTHONPATH")])
     env["PYTHONPATH"] = os.pathsep.join(map(str, [*folders, ROOT, *inherited]))
-    # With a pipe, run() would itself wait for the helper, which inherits stderr.
     with (site.folder / "log").open("w") as log:
         command = [sys.executable, "-c", f"import sys\n{program}", site.url]
         done = subprocess.run(
@@ -51,6 +51,36 @@ def test_a_process_reaps_its_helper_after_its_last_publish(site):
 def test_the_exit_of_a_forked_process_leaves_the_helper_to_its_parent(site):
     run(site, f"{PUBLISH}\nimport os\nif os.fork():\n    os.wait()\npublish()")
     assert (site.counts().enqueued, site.log) == (3, "")
+
+
+DAEMON = """
+import os, time
+if child := os.fork():
+    print(child, flush=True)
+    os._exit(0)
+for number in 1, 2, int(sys.argv[2]):
+    os.dup2(os.open(os.devnull, os.O_WRONLY), number)
+time.sleep(600)
+"""
+
+
+def test_a_helper_that_outlives_its_parent_holds_none_of_its_pipes(site):
+    env = os.environ | {"SHOP_FOLDER": str(site.folder), "TMPDIR": str(site.folder)}
+    reader, writer = os.pipe()
+    command = [sys.executable, "-c", f"import sys{PUBLISH}{DAEMON}", site.url, str(writer)]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "pass_fds": [writer]}
+    with subprocess.Popen(command, env=env, **pipes) as parent, os.fdopen(reader, "rb") as other:
+        os.close(writer)
+        daemon = int(parent.stdout.readline())
+        try:
+            assert parent.communicate(timeout=PATIENCE_S / 3) == (b"", b"")
+            assert other.read() == b""
+            (helper,) = site.helpers
+            assert [Path(f"/proc/{helper}/fd/2").readlink()] == [*site.folder.glob("ddq-*.log")]
+        finally:
+            os.kill(daemon, signal.SIGKILL)
+    until(lambda: not site.helpers)
+    assert not [*site.folder.glob("ddq-*")]
 
 
 def test_the_helper_loads_no_module_of_the_application(site):

@@ -86,9 +86,20 @@ def test_a_purge_spares_running_tasks(site):
     site.send("note")
     (lease,) = site.client.retrieve(site.topic, wait=timedelta(seconds=30))
     site.send("note")
-    site.send("note", eta=TOMORROW)
-    assert site.app.control.purge() == 2
+    assert site.app.control.purge() == 1
     site.client.ack(lease)
+
+
+def test_a_purge_spares_timers_also_when_they_are_due(site):
+    site.send("note")
+    (lease,) = site.client.retrieve(site.topic, wait=timedelta(seconds=30))
+    site.client.nack(lease, delay=timedelta(0))
+    timers = {site.send("note", eta=TOMORROW).id for _ in "ab"}
+    site.client.reschedule(site.topic, stored(site)[-1].id)
+    site.send("note", countdown=0)
+    until(lambda: site.counts().ready == 3)
+    assert site.app.control.purge() == 2
+    assert {task.key for task in stored(site) + stored(site, TaskState.READY)} == timers
 
 
 def test_a_retry_after_an_unknown_outcome_adds_no_second_task(site, route):

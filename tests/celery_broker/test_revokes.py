@@ -214,6 +214,15 @@ def test_a_revoke_cancels_although_the_workers_cannot_be_told(site):
     assert site.counts().cancelled == 1
 
 
+def test_a_revoke_that_asks_for_replies_cancels_although_it_gets_no_inbox(site):
+    app = site.publisher(broker_transport_options={"timeout_s": 2})
+    result, listeners = app.send_task("note", countdown=3_600), f"{site.namespace}._listeners"
+    site.client.enqueue(listeners, delay=DAY)
+    site.client.update_topic(listeners, TopicSettings(max_tasks=1))
+    assert app.control.revoke(result.id, reply=True, timeout=0.1) == []
+    assert site.counts().cancelled == 1
+
+
 async def test_a_full_topic_delays_the_reports_but_no_cancel(site, ddq_address, monkeypatch):
     monkeypatch.setattr(revokes, "BATCH_MAX_COUNT", 2)
     async with Client(ddq_address) as client:

@@ -1,11 +1,13 @@
 """Carries out the calls of Celery's processes."""
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+from ddq import errors
 from ddq.celery import frames
 from ddq.celery.helper.context import Context
 from ddq.celery.helper.feed import Feed
@@ -28,6 +30,24 @@ class Helper:
         self.leases = Leases(self.context, self._queues)
         self._feeds: dict[int, Feed] = {}
         self._numbers = itertools.count()
+        self._upkeep = [
+            asyncio.create_task(self.leases.renew()),
+            asyncio.create_task(self._queues.temporary.keep(self._consumed)),
+        ]
+        self._sweeping: asyncio.Task[None] | None = None
+
+    def _consumed(self) -> set[str]:
+        return {topic for feed in self._feeds.values() for topic in feed.topics}
+
+    async def close(self) -> None:
+        """Finish the work in the background, and close the client."""
+        context = self.context
+        self._queues.temporary.give_up()
+        await context.finish_owed()
+        await context.finish(context.running)
+        for task in filter(None, (*self._upkeep, self._sweeping, *context.running)):
+            task.cancel()
+        await context.client.close()
 
     async def call(self, verb: str, fields: list[Any], body: bytes) -> bytes:
         """Return the frame of a call's reply."""
@@ -42,6 +62,8 @@ class Helper:
                 value = await getattr(self.leases, verb)(*fields)
             case "refusal" | "keep", _:
                 value = getattr(self.leases, verb)(*fields)
+            case "use" | "adopt", _:
+                getattr(self._queues.temporary, verb)(*fields)
             case "send_later", [group, is_event]:
                 self._listeners.send_later(group, body, is_event=is_event)
             case "broadcast", [group, message_id]:
@@ -51,13 +73,18 @@ class Helper:
             case "listen", [feed, *rest]:
                 await self._feeds[feed].listen(*rest)
             case "take", [feed, channel, topic]:
-                for lease in await client.retrieve(topic, lease=self.context.lease):
-                    if held := self._feeds[feed].channel(channel).hold(lease):
-                        return frames.pack("ok", *held.fields(), body=lease.payload)
-                return frames.pack("ok")
+                return await self._take(self._feeds[feed], channel, topic)
             case _:
                 value = await getattr(self._queues, verb)(*fields)
         return frames.pack("ok", value)
+
+    async def _take(self, feed: Feed, channel: str, topic: str) -> bytes:
+        with contextlib.suppress(errors.StoreFull):  # Taking messages makes room.
+            await self._queues.temporary.hold(topic)
+        for lease in await self.context.client.retrieve(topic, lease=self.context.lease):
+            if held := feed.channel(channel).hold(lease):
+                return frames.pack("ok", *held.fields(), body=lease.payload)
+        return frames.pack("ok")
 
     async def serve_feed(
         self, requests: AsyncIterator[frames.Frame], writer: asyncio.StreamWriter
@@ -78,6 +105,9 @@ class Helper:
                 if fields == ["close"] or not path.exists():  # noqa: ASYNC240 - a local file
                     break
                 feed.handle(*fields)
+                if fields[0] == "subscribe" and not self._sweeping:
+                    sweep = self._queues.temporary.sweep(self._queues.purge)
+                    self._sweeping = asyncio.create_task(sweep)
         finally:
             self.context.logs.remove(log)
             del self._feeds[number]

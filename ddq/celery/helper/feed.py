@@ -47,6 +47,11 @@ class Consumer:
         """Whether the consumer has no topic."""
         return not self._queues
 
+    @property
+    def topics(self) -> set[str]:
+        """The topics that the consumer reads."""
+        return set(self._queues)
+
     def subscribe(self, queues: dict[str, str], limit: int) -> None:
         """Set the topics with the labels of their consumers, and the prefetch limit."""
         self._queues, self._limit = queues, limit
@@ -154,6 +159,8 @@ class Listener(Consumer):
         self._listeners = listeners
         try:
             self.claim = await listeners.claim(group)
+        except (errors.StoreFull, errors.TopicFull):
+            pass  # The command may be a revoke, which must reach the store and can make room.
         except errors.DdqError as error:
             if not can_wait or isinstance(error, REJECTIONS):
                 raise
@@ -213,6 +220,11 @@ class Feed:
     def is_hung(self) -> bool:
         """Whether the worker has left a ping unanswered for ``hung_s``."""
         return self._silent_ticks_count > HUNG_TICKS_COUNT
+
+    @property
+    def topics(self) -> set[str]:
+        """The topics of the queues that have a consumer."""
+        return {topic for consumer in self._channels.values() for topic in consumer.topics}
 
     async def _watch(self) -> None:
         # Ticks instead of a clock: a helper that was frozen with its worker must not blame it.

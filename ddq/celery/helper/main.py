@@ -10,6 +10,7 @@ from typing import Any
 
 from ddq import errors
 from ddq.celery import frames
+from ddq.celery.helper import stderr
 from ddq.celery.helper.calls import Helper
 from ddq.celery.helper.context import REJECTIONS
 from ddq.celery.settings import Settings
@@ -53,7 +54,7 @@ def _client(settings: Settings) -> Client:
     return Client(settings.address, timeout_s=settings.timeout_s, access=access)
 
 
-async def _run(listener: socket.socket, settings: Settings) -> None:
+async def _run(listener: socket.socket, parent: int, settings: Settings) -> None:
     helper: Helper | ValueError
     try:
         helper = Helper(_client(settings), settings)
@@ -79,20 +80,19 @@ async def _run(listener: socket.socket, settings: Settings) -> None:
 
     path = listener.getsockname()
     server = await asyncio.start_unix_server(serve, sock=listener, backlog=1024)
-    renewing = asyncio.create_task(helper.leases.renew()) if isinstance(helper, Helper) else None
+    # The listener has stderr's number if the parent had closed that.
+    if listener.fileno() != stderr.STDERR:
+        context = helper.context if isinstance(helper, Helper) else None
+        releasing = asyncio.create_task(stderr.release_after(parent, context))  # noqa: F841, RUF006 - ends with the loop
     await asyncio.to_thread(sys.stdin.read)
     while connections:
         await asyncio.wait(connections)
     remove_socket(path)
     server.close()
-    if isinstance(helper, Helper) and renewing:
-        await helper.context.finish_owed()
-        await helper.context.finish(helper.context.running)
-        for task in (renewing, *helper.context.running):
-            task.cancel()
-        await helper.context.client.close()
+    if isinstance(helper, Helper):
+        await helper.close()
 
 
-def main(listener: int, settings: dict[str, Any]) -> None:
+def main(listener: int, parent: int, settings: dict[str, Any]) -> None:
     """Serve the listening socket with this file descriptor."""
-    asyncio.run(_run(socket.socket(fileno=listener), Settings(**settings)))
+    asyncio.run(_run(socket.socket(fileno=listener), parent, Settings(**settings)))

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from ddq import errors
 from ddq.celery.helper.context import FOREVER, OWED_MAX_S, REJECTIONS, Context
 from ddq.celery.helper.revokes import Revokes
+from ddq.celery.helper.temporary import Temporary
 from ddq.client import OnConflict, Task, TaskState
 
 REGISTERED = timedelta(days=3_650)
@@ -22,13 +23,19 @@ TAKEOVER_S = 2.0
 _SPARED = (errors.RevisionMismatch, errors.FailedPrecondition)
 
 
+def _is_timer(task: Task) -> bool:
+    """Return whether a message was published for a later time. A requeue moves its due time."""
+    due = task.first_due_time or task.due_time
+    return bool(due and task.create_time and due > task.create_time)
+
+
 class Queues:
     """The queues of a namespace. The topic ``_queues`` lists them, since a revoke names none."""
 
     def __init__(self, context: Context) -> None:
         self._context, self._client = context, context.client
         self._registered: set[str] = set()
-        self._revokes = Revokes(context)
+        self._revokes, self.temporary = Revokes(context), Temporary(context)
         self._steps: dict[tuple[str, str], asyncio.Task[None]] = {}
         self._begun: dict[str, tuple[asyncio.Event, asyncio.Task[errors.DdqError | None]]] = {}
 
@@ -48,9 +55,16 @@ class Queues:
         self._registered.add(topic)
 
     async def register_later(self, topic: str) -> None:
-        """Add a queue to the list in the background. A worker must start on a full store too."""
-        context = self._context
-        context.start(context.persist(f"register {topic}", lambda: self.register(topic)))
+        """Note a consumer's queue in the background. A worker must start on a full store too."""
+
+        async def register() -> None:
+            if topic in self.temporary:
+                await self.temporary.hold(topic)
+            else:
+                await self.register(topic)
+                await self.temporary.make_permanent(topic)
+
+        self._context.start(self._context.persist(f"register {topic}", register))
 
     async def publish(
         self, topic: str, message_id: str, key: str | None, eta: str | None, payload: bytes
@@ -59,10 +73,14 @@ class Queues:
         due = datetime.fromisoformat(eta) if eta else None
         due = due and due.replace(tzinfo=due.tzinfo or UTC)
         try:
-            # One timeout covers both requests.
+            # One timeout covers all requests.
             async with asyncio.timeout(self._context.settings.timeout_s + 1):
-                await self.register(topic)
-                await self.enqueue(topic, message_id, key, payload, due)
+                if key:  # A revoke finds no other message.
+                    await self.register(topic)
+                await self.temporary.hold(topic)
+                await self.temporary.outlast_removal(
+                    topic, lambda: self.enqueue(topic, message_id, key, payload, due)
+                )
         except errors.PayloadTooLarge:
             raise errors.PayloadTooLarge(
                 f"the message for {topic} takes {len(payload):,} bytes after compression and "
@@ -137,14 +155,14 @@ class Queues:
         return stats.counts.ready
 
     async def purge(self, topic: str) -> int:
-        """Cancel the scheduled and the ready messages. Leased ones may be running."""
+        """Cancel the waiting messages, except for timers, which a worker on Redis would hold."""
         count = 0
         with contextlib.suppress(errors.TopicNotFound):
             # In this order, a task that becomes ready meanwhile is still found.
             for state in (TaskState.SCHEDULED, TaskState.READY):
                 listed = self._client.list_tasks(topic, state, page_size=1_000)
                 # Without the revision, a task that a worker takes meanwhile could not be requeued.
-                revisions = {each.id: each.revision async for each in listed}
+                revisions = {each.id: each.revision async for each in listed if not _is_timer(each)}
                 ids = [*revisions]
                 for at in range(0, len(ids), 1_000):
                     with contextlib.suppress(*_SPARED):
