@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/resolver"
@@ -16,15 +18,16 @@ var errAddressForm = errors.New("give HOST:PORT, ipv4:IP:PORT,IP:PORT, ipv6:[IP]
 
 // A target is an address in the form that gRPC for Go takes.
 type target struct {
-	name    string
-	servers serverList // set for ipv4: and ipv6:
+	name      string
+	servers   serverList // set for ipv4: and ipv6:
+	authority string     // set if the name is not that of the first server
 	// mistake explains failed calls. Connect does not return it, because a program may give a
 	// placeholder to a client that it never uses, or test an outage with port 0.
 	mistake error
 }
 
 // parseAddress translates the forms that only gRPC for Python knows, and passes the others on.
-func parseAddress(address string) target {
+func parseAddress(address string, proxyOf func(*http.Request) (*url.URL, error)) target {
 	if scheme, path, ok := strings.Cut(address, ":"); ok && (scheme == "unix" || scheme == "unix-abstract") {
 		return target{name: scheme + ":" + socketPath(scheme, path)} // A path may end with a space.
 	}
@@ -51,9 +54,25 @@ func parseAddress(address string) target {
 	if servers == nil {
 		return target{name: address, mistake: errAddressForm}
 	}
-	// As in Python, TLS looks for the first address in the certificate of every server.
-	first := netip.AddrPortFrom(servers[0].Addr().WithZone(""), servers[0].Port())
-	return target{name: servers.Scheme() + ":///" + first.String(), servers: servers}
+	return servers.target(proxyOf)
+}
+
+// target names the first server that needs a proxy, if any does: gRPC applies no_proxy to each
+// server, but only if the name of the target needs a proxy.
+func (l serverList) target(proxyOf func(*http.Request) (*url.URL, error)) target {
+	nameOf := func(server netip.AddrPort) string {
+		return netip.AddrPortFrom(server.Addr().WithZone(""), server.Port()).String()
+	}
+	at := max(0, slices.IndexFunc(l, func(server netip.AddrPort) bool {
+		proxy, _ := proxyOf(&http.Request{URL: &url.URL{Scheme: "https", Host: nameOf(server)}})
+		return proxy != nil
+	}))
+	t := target{name: l.Scheme() + ":///" + nameOf(l[at]), servers: l}
+	if at > 0 {
+		// As in Python, TLS looks for the first address in the certificate of every server.
+		t.authority = nameOf(l[0])
+	}
+	return t
 }
 
 // socketPath expands ~ as the ddq command does, and decodes a relative path as gRPC does an absolute one.

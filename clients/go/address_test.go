@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
+	"net/url"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -123,4 +125,20 @@ func TestAClientAndAWorkerMoveAlongAListUnderTLS(t *testing.T) {
 	servers[<-ran].Stop()
 	equal(t, "after", client.Cancel(t.Context(), "jobs", "c"), nil)
 	eventually(t, "the task of the other server", func() bool { return len(ran) == 1 })
+}
+
+func TestAListUsesTheProxyIfAnyServerNeedsIt(t *testing.T) {
+	for proxied, want := range map[string]string{
+		"":            "ddq-list:///127.0.0.1:1 ",
+		"127.0.0.1:1": "ddq-list:///127.0.0.1:1 ",
+		"127.0.0.2:2": "ddq-list:///127.0.0.2:2 127.0.0.1:1",
+	} {
+		got := parseAddress("ipv4:127.0.0.1:1,127.0.0.2:2", func(request *http.Request) (*url.URL, error) {
+			if request.URL.Host == proxied {
+				return &url.URL{Host: "proxy"}, nil
+			}
+			return nil, nil
+		})
+		equal(t, "name and authority", got.name+" "+got.authority, want)
+	}
 }

@@ -163,15 +163,20 @@ func TestBadOptionsAreExplained(t *testing.T) {
 	utf16, text := filepath.Join(t.TempDir(), "utf16"), filepath.Join(t.TempDir(), "text")
 	os.WriteFile(utf16, []byte("\xff\xfea\x00"), 0o600)
 	os.WriteFile(text, []byte("two words"), 0o600)
+	latin1, large := filepath.Join(t.TempDir(), "latin1"), filepath.Join(t.TempDir(), "large")
+	os.WriteFile(latin1, []byte("Zo\xeb"), 0o600)
+	os.WriteFile(large, []byte(strings.Repeat("a", 64<<10+1)), 0o600)
 	for want, options := range map[string]Options{
-		"positive duration": {Timeout: -1},
-		"unencrypted":       {Address: "unix:" + text, Token: "secret"},
-		"set only one":      {Token: "secret", TokenFile: text},
-		"has no token":      {TokenFile: text},
-		"save it as UTF-8":  {TokenFile: utf16},
-		"no such file":      {TLSCert: text + "x"},
-		"give a PEM file":   {TLSCA: text},
-		"without TLSCert":   {TLSKey: text},
+		"latin1 is not UTF-8":         {TLSCA: latin1},
+		"large is larger than 64 KiB": {TokenFile: large},
+		"positive duration":           {Timeout: -1},
+		"unencrypted":                 {Address: "unix:" + text, Token: "secret"},
+		"set only one":                {Token: "secret", TokenFile: text},
+		"has no token":                {TokenFile: text},
+		"save it as UTF-8":            {TokenFile: utf16},
+		"no such file":                {TLSCert: text + "x"},
+		"give a PEM file":             {TLSCA: text},
+		"without TLSCert":             {TLSKey: text},
 	} {
 		if _, err := Connect(options); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)

@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -90,7 +91,7 @@ func ConnectWith(options Options, dialOptions ...grpc.DialOption) (*Client, erro
 	if options.Timeout < 0 {
 		return nil, fmt.Errorf("ddq: Timeout is %v; give a positive duration, or 0 for the default", options.Timeout)
 	}
-	target := parseAddress(options.Address)
+	target := parseAddress(options.Address, http.ProxyFromEnvironment)
 	transport, err := options.transport()
 	if err != nil {
 		return nil, err
@@ -130,6 +131,9 @@ func (s *shared) duplicate(forWorker bool) (*Client, error) {
 		}),
 		grpc.WithDisableRetry(), // a hidden attempt could have an effect that the error denies
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
+	}
+	if s.transport.Info().ServerName == "" {
+		defaults = append(defaults, grpc.WithAuthority(s.target.authority))
 	}
 	// The last of two options counts, but the first of two resolvers.
 	dial := func(more ...grpc.DialOption) (*grpc.ClientConn, error) {

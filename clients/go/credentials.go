@@ -7,12 +7,20 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+)
+
+const (
+	tokenMaxKiB = 64
+	pemMaxKiB   = 4096
 )
 
 func (o *Options) configHasAuthorities() bool {
@@ -36,7 +44,7 @@ func (o *Options) transport() (credentials.TransportCredentials, error) {
 	}
 	config := cmp.Or(o.TLSConfig.Clone(), &tls.Config{})
 	if o.TLSCA != "" {
-		pem, err := readText(o.TLSCA)
+		pem, err := readText(o.TLSCA, pemMaxKiB)
 		if err != nil {
 			return nil, fmt.Errorf("ddq: TLSCA: %w", err)
 		}
@@ -46,13 +54,13 @@ func (o *Options) transport() (credentials.TransportCredentials, error) {
 	}
 	if o.TLSCert != "" {
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert, certErr := readText(o.TLSCert)
-			key, keyErr := readText(cmp.Or(o.TLSKey, o.TLSCert))
+			cert, certErr := readText(o.TLSCert, pemMaxKiB)
+			key, keyErr := readText(cmp.Or(o.TLSKey, o.TLSCert), pemMaxKiB)
 			pair, err := tls.X509KeyPair([]byte(cert), []byte(key))
 			return &pair, cmp.Or(certErr, keyErr, err)
 		}
 		if _, err := config.GetClientCertificate(nil); err != nil {
-			return nil, fmt.Errorf("ddq: TLSCert and TLSKey: %w", err)
+			return nil, fmt.Errorf("ddq: TLSCert %s and TLSKey %s: %w", o.TLSCert, cmp.Or(o.TLSKey, o.TLSCert), err)
 		}
 	}
 	return credentials.NewTLS(config), nil
@@ -106,7 +114,7 @@ func (t *token) reload() string {
 }
 
 func (t *token) read() error {
-	text, err := readText(t.file)
+	text, err := readText(t.file, tokenMaxKiB)
 	if err != nil {
 		return fmt.Errorf("ddq: TokenFile: %w", err)
 	}
@@ -122,11 +130,21 @@ func (t *token) set(text string) error {
 	return nil
 }
 
-// readText reads a file without its byte order marks; concatenated PEM files can have several.
-func readText(path string) (string, error) {
-	data, err := os.ReadFile(path)
-	if strings.HasPrefix(string(data), "\xff\xfe") || strings.HasPrefix(string(data), "\xfe\xff") {
-		return "", fmt.Errorf("%s is in UTF-16; save it as UTF-8", path)
+// readText reads UTF-8 without its byte order marks; concatenated PEM files can have several.
+func readText(path string, maxKiB int) (string, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return "", err
 	}
-	return strings.ReplaceAll(string(data), "\ufeff", ""), err
+	defer file.Close()
+	data, err := io.ReadAll(io.LimitReader(file, int64(maxKiB)<<10+1))
+	switch {
+	case err != nil:
+		return "", err
+	case len(data) > maxKiB<<10:
+		return "", fmt.Errorf("%s is larger than %d KiB; check that it is the right file", path, maxKiB)
+	case !utf8.Valid(data) || slices.Contains(data, 0):
+		return "", fmt.Errorf("%s is not UTF-8 text; save it as UTF-8, and a certificate or key as PEM", path)
+	}
+	return strings.ReplaceAll(string(data), "\ufeff", ""), nil
 }

@@ -1,15 +1,12 @@
 package ddq
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
-	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // A Reason is ddq's name for an error. Test for one with [errors.Is].
@@ -55,8 +52,10 @@ const (
 	ErrResultDropped Reason = "RESULT_DROPPED" // the result was not stored; also matches ErrResultMissing
 )
 
-// Error is the error of a call, after its retries. [status.Code] returns its Code, also if it is
-// wrapped. Code is that of the last try, so test for [ErrOutcomeUnknown] first.
+// Error is the error of a call, after its retries. Get it with [errors.AsType]. Code is that of the
+// last try, so test for [ErrOutcomeUnknown] first.
+//
+// An Error is no gRPC status, so a service that returns one does not pass ddq's code on to its callers.
 type Error struct {
 	Reason   Reason
 	Code     codes.Code
@@ -68,7 +67,6 @@ type Error struct {
 	retryable  bool
 	lacksToken bool // a worker's token source failed
 	retryDelay time.Duration
-	details    []*anypb.Any // of the server's status
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%s: %s", e.Reason, e.Message) }
@@ -83,17 +81,11 @@ func (e *Error) Is(target error) bool {
 // it returns [context.DeadlineExceeded].
 func (e *Error) Unwrap() error { return e.cause }
 
-// GRPCStatus returns the error as a status, with the server's details unless the outcome is unknown.
-func (e *Error) GRPCStatus() *status.Status {
-	code := cmp.Or(e.Code, codes.Unknown) // An Error that a program built without a Code is no success.
-	return status.FromProto(&spb.Status{Code: int32(code), Message: e.Error(), Details: e.details})
-}
-
 // hasSameContent reports whether an enqueue found an equal task under its id, which will not run.
 func (e *Error) hasSameContent() bool { return e.Metadata["same_content"] == "true" }
 
-// A lostLease is the cause that stops a handler. It has the code of the failed heartbeat, but does
-// not wrap that error, because a handler would take context.DeadlineExceeded for its own timeout.
+// A lostLease is the cause that stops a handler. It does not wrap the error of the heartbeat,
+// because a handler would take context.DeadlineExceeded for its own timeout.
 type lostLease struct{ heartbeat error }
 
 func (l lostLease) Error() string {
@@ -101,14 +93,6 @@ func (l lostLease) Error() string {
 }
 
 func (l lostLease) Unwrap() error { return ErrLeaseLost }
-
-func (l lostLease) GRPCStatus() *status.Status {
-	s, isStatus := status.FromError(l.heartbeat)
-	if !isStatus {
-		s = status.FromContextError(l.heartbeat)
-	}
-	return status.New(s.Code(), l.Error())
-}
 
 func invalid(message string) *Error {
 	return &Error{Reason: ErrInvalidArgument, Code: codes.InvalidArgument, Message: message, definite: true}
@@ -125,7 +109,7 @@ func fromStatus(s *status.Status) *Error {
 	if s.Code() == codes.OK {
 		return nil
 	}
-	e := &Error{Reason: ErrTransport, Code: s.Code(), Message: s.Message(), details: s.Proto().Details}
+	e := &Error{Reason: ErrTransport, Code: s.Code(), Message: s.Message()}
 	switch e.Code {
 	case codes.Unauthenticated:
 		e.Reason, e.definite = ErrUnauthenticated, true

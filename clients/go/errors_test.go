@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-func TestEveryErrorHasItsStatus(t *testing.T) {
+func TestAnErrorHasItsCodeButIsNoStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := dial(t, Options{Address: memory}, inMemory(t, func(_ context.Context, request any, _ int) (any, error) {
 			switch request.(type) {
@@ -33,21 +33,21 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 		for _, c := range []struct {
 			err, is error
 			code    codes.Code
-			details int
 		}{
-			{client.Cancel(ctx, "jobs", "a"), ErrPermissionDenied, codes.PermissionDenied, 1},
-			{client.Work(ctx, "jobs", succeed, WorkerOptions{}), ErrPermissionDenied, codes.PermissionDenied, 1},
-			{client.Reschedule(ctx, "jobs", "a", 0), ErrOutcomeUnknown, codes.DataLoss, 0},
-			{client.Cancel(cancelled, "jobs", "a"), context.Canceled, codes.Canceled, 0},
-			{ofBatch, ErrTaskIDConflict, codes.AlreadyExists, 1},
-			{results[0].Err, ErrTaskIDConflict, codes.AlreadyExists, 1},
-			{results[1].Err, ErrInvalidArgument, codes.InvalidArgument, 0},
-			{&Error{Reason: ErrTopicFull}, ErrTopicFull, codes.Unknown, 0},
+			{client.Cancel(ctx, "jobs", "a"), ErrPermissionDenied, codes.PermissionDenied},
+			{client.Work(ctx, "jobs", succeed, WorkerOptions{}), ErrPermissionDenied, codes.PermissionDenied},
+			{client.Reschedule(ctx, "jobs", "a", 0), ErrOutcomeUnknown, codes.DataLoss},
+			{client.Cancel(cancelled, "jobs", "a"), context.Canceled, codes.Canceled},
+			{ofBatch, ErrTaskIDConflict, codes.AlreadyExists},
+			{results[0].Err, ErrTaskIDConflict, codes.AlreadyExists},
+			{results[1].Err, ErrInvalidArgument, codes.InvalidArgument},
 		} {
 			for _, err := range []error{c.err, fmt.Errorf("shop: %w", c.err)} {
-				equal(t, err.Error(), status.Code(err), c.code)
-				equal(t, "details of "+err.Error(), len(status.Convert(err).Details()), c.details)
-				equal(t, "Is and As of "+err.Error(), errors.Is(err, c.is) && errors.As(err, new(*Error)), true)
+				_, isStatus := status.FromError(err) // as a gRPC server asks of a handler's error
+				equal(t, err.Error()+" is a status", isStatus, false)
+				found, _ := errors.AsType[*Error](err)
+				equal(t, "code of "+err.Error(), found.Code, c.code)
+				equal(t, "reason of "+err.Error(), errors.Is(err, c.is), true)
 			}
 		}
 	})
@@ -55,6 +55,6 @@ func TestEveryErrorHasItsStatus(t *testing.T) {
 
 func TestALeaseThatTimedOutIsNoTimeoutOfItsHandler(t *testing.T) {
 	err := lostLease{context.DeadlineExceeded}
-	equal(t, "code", status.Code(err), codes.DeadlineExceeded)
+	equal(t, "code", status.Code(err), codes.Unknown)
 	equal(t, "lost", errors.Is(err, ErrLeaseLost) && !errors.Is(err, context.DeadlineExceeded), true)
 }

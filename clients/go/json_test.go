@@ -53,6 +53,7 @@ func TestArgumentsAreEncodedForPython(t *testing.T) {
 		{[]any{[]byte{0xfb, 0xff}, time.Unix(7, 0).UTC(), json.RawMessage(nil)}, `["+/8=","1970-01-01T00:00:07Z",null]`},
 		{map[string][]int{"<a>": nil, "b": {1}}, `{"\u003ca\u003e":[],"b":[1]}`},
 		{map[time.Duration][]int{time.Second: nil}, `{` + second + `:[]}`},
+		{map[time.Duration]int{time.Second: 1, time.Second / 2: 2}, `{` + second + `:1,"P0DT0.500000S":2}`},
 		{map[netip.Addr]time.Duration{netip.IPv6Loopback(): time.Second}, `{"::1":` + second + `}`},
 		{outer{inner: &inner{Wait: time.Second}, Hidden: 7}, `{"Wait":` + second + `,"Tagged":[],"Hidden":7}`},
 		{struct {
@@ -118,7 +119,8 @@ func TestTheJSONValuesOfAllLibraries(t *testing.T) {
 }
 
 func TestOnlyBytesAreReadInBothAlphabetsAtAnyDepth(t *testing.T) {
-	type Base struct{ Digest []byte }
+	type digest []byte
+	type Base struct{ Digest digest }
 	type file struct {
 		*Base
 		Parts map[int][]*[]byte `json:"p"`
@@ -132,6 +134,11 @@ func TestOnlyBytesAreReadInBothAlphabetsAtAnyDepth(t *testing.T) {
 	equal(t, "error", err, nil)
 	equal(t, "value", string(must(json.Marshal(got))),
 		`{"Digest":"+/8=","p":{"7":[null,"+/8=","+/8="]},"First":[{"Digest":"+/8="}],"Name":"-_8=","Raw":"-_8=","Any":["-_8="]}`)
+	type unexported struct{ Data []byte }
+	type tagged struct {
+		unexported `json:"in"`
+	}
+	equal(t, "embedded", string(must(received[tagged](`{"in":{"data":"-_8"}}`)).Data), "\xfb\xff")
 	for _, payload := range []string{`{"digest":"!"}`, `{"digest":"-_8=","name":[7]}`, `{"digest":"-_8="`, ``} {
 		_, err := received[file](payload)
 		equal(t, payload, OutcomeOf(err).Action, ActionDeadLetter)

@@ -3,6 +3,7 @@ package ddq
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -250,7 +251,7 @@ func TestATaskThatWasRevokedWhileWaitingStopsAtItsFirstHeartbeat(t *testing.T) {
 		}
 	}
 	b.runFor(t, 5*time.Second, WorkerOptions{})
-	equal(t, "code", status.Code(cause), codes.Aborted)
+	equal(t, "lost", errors.Is(cause, ErrLeaseLost), true)
 	equal(t, "acks", b.acks, 2)
 }
 

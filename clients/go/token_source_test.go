@@ -156,6 +156,6 @@ func TestAPlainCallDoesNotWaitForTheTokenSource(t *testing.T) {
 	client := dial(t, Options{Address: memory, Timeout: 5 * time.Second}, inMemory(t, queue(0, nil)), grpc.WithPerRPCCredentials(source))
 	_, err := client.Enqueue(t.Context(), "jobs", Task{})
 	equal(t, "reason", errors.Is(err, ErrUnauthenticated), true)
-	equal(t, "code", status.Code(err), codes.Unauthenticated)
+	equal(t, "code", err.(*Error).Code, codes.Unauthenticated)
 	equal(t, "tries", source.failures.Load(), 1)
 }

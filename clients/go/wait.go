@@ -60,7 +60,7 @@ func (c *Client) Wait(ctx context.Context, topic, id string) ([]byte, error) {
 		switch {
 		case err != nil && pending != nil && err.(*Error).retryable:
 			e := noResult(ctx, pending)
-			if status.Code(err) != e.Code { // Otherwise the end of ctx merely cut the read short.
+			if err.(*Error).Code != e.Code { // Otherwise the end of ctx merely cut the read short.
 				e.Message += "; the last read failed: " + err.Error()
 			}
 			return nil, e
