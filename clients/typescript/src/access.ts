@@ -1,7 +1,11 @@
-import { readFileSync } from "node:fs";
+import { isUtf8 } from "node:buffer";
+import { closeSync, openSync, readSync } from "node:fs";
 import { createSecureContext } from "node:tls";
 import { isLocal, parseAddress } from "./address.js";
 import { checkFlag } from "./options.js";
+
+const TOKEN_MAX_KIB = 64;
+const PEM_MAX_KIB = 4_096;
 
 /** The server and the credentials. Each unset field comes from its environment variable. */
 export interface AccessOptions {
@@ -66,7 +70,7 @@ export function loadAccess(options: AccessOptions) {
     }),
     token: reloading(() => {
       if (!token && !tokenFile) return undefined;
-      const text = (tokenFile ? read("tokenFile", tokenFile) : token)?.trim() ?? "";
+      const text = (tokenFile ? read("tokenFile", tokenFile, TOKEN_MAX_KIB) : token)?.trim() ?? "";
       if (/^[!-~]+$/.test(text)) return text;
       const source = tokenFile ? `tokenFile ${tokenFile}` : "token";
       throw new TypeError(`${source} has no token; give one line, as ddq token create prints it`);
@@ -94,21 +98,41 @@ function flag(name: string): boolean {
   throw new TypeError(`${name} is "${value}"; give true or false`);
 }
 
-/** Read text as editors and shells save it: with byte order marks, CRLF or in UTF-16. */
-function read(name: string, path: string): string {
+/** Read UTF-8 without its byte order marks; concatenated PEM files can have several. */
+function read(name: string, path: string, maxKib: number): string {
   try {
-    const data = readFileSync(path);
-    if (data[0] === 0xfe && data[1] === 0xff) data.swap16();
-    const encoding = data[0] === 0xff && data[1] === 0xfe ? "utf16le" : "utf8";
-    return data.toString(encoding).replace(/[\ufeff\r]/g, "");
+    const data = readStart(path, maxKib * 1_024 + 1);
+    if (data.length > maxKib * 1_024) {
+      throw new Error(`it is larger than ${maxKib} KiB; check that it is the right file`);
+    }
+    if (!isUtf8(data) || data.includes(0)) {
+      throw new Error("it is not UTF-8 text; save it as UTF-8, and a certificate or key as PEM");
+    }
+    return data.toString().replace(/[\ufeff\r]/g, "");
   } catch (cause) {
-    throw new Error(`${name} cannot be read: ${cause}`, { cause });
+    throw new Error(`${name} ${path} cannot be read: ${(cause as Error).message}`, { cause });
+  }
+}
+
+/** The size of a pipe or a device is unknown, so read until the end or the limit. */
+function readStart(path: string, maxBytes: number): Buffer {
+  const file = openSync(path, "r");
+  try {
+    const chunks: Buffer[] = [];
+    for (let left = maxBytes, count = 1; left && count; left -= count) {
+      const chunk = Buffer.allocUnsafe(Math.min(left, 2_048));
+      count = readSync(file, chunk);
+      chunks.push(chunk.subarray(0, count));
+    }
+    return Buffer.concat(chunks);
+  } finally {
+    closeSync(file);
   }
 }
 
 function pem(name: string, path: string | undefined, label: string): string | undefined {
   if (!path) return undefined;
-  const text = read(name, path);
+  const text = read(name, path, PEM_MAX_KIB);
   if (new RegExp(`-----END [A-Z0-9 ]*${label}-----`).test(text)) return text;
   throw new TypeError(`${name} ${path} has no ${label.toLowerCase()}; give a file in PEM format`);
 }

@@ -6,16 +6,12 @@ import { OptionIgnoredError, OutcomeUnknownError } from "./errors.js";
 import type { Handler, RunningJob, WorkerJob } from "./job.js";
 import { withToJson } from "./json.js";
 import {
-  CALL_OPTIONS,
-  CANCEL_OPTIONS,
   type CallOptions,
   CLIENT_OPTIONS,
   checkFields,
   checkFlag,
-  checkOptions,
   checkText,
-  rejectMisplaced,
-  TASK_FIELDS,
+  limitsOf,
 } from "./options.js";
 import { type BatchResult, Producer } from "./producer.js";
 import type * as api from "./stubs/ddq/v1/delay_queue_service_pb.js";
@@ -38,24 +34,21 @@ const SCHEDULE_FIELDS = "delayMs, dueTime";
  * A connection to ddq; share one per process. Calls are retried with the same ids until they time
  * out, and then throw a RejectedError or an OutcomeUnknownError.
  *
- * An option that the call would lose, such as a misplaced delay, throws a TypeError. Unrelated
- * fields are only logged. JSON.stringify writes the bigints of results as strings, and their bytes
- * as base64.
+ * An unknown or misplaced option throws a TypeError. JSON.stringify writes the bigints of results
+ * as strings, and their bytes as base64.
  */
 export class Client {
   readonly #connection: Connection;
   readonly #producer: Producer;
   readonly #turns = new ReadTurns();
-  readonly #ignored = new Set<string>();
 
   constructor(options: ClientOptions = {}) {
-    const unknown = checkOptions(options || {}, CLIENT_OPTIONS);
+    checkFields("options", options, CLIENT_OPTIONS);
     if (options.logger && typeof options.logger.warn !== "function") {
       throw new TypeError("logger has no warn method; give an object such as console");
     }
     this.#connection = new Connection(options);
     this.#producer = new Producer(this.#connection);
-    this.#ignore(unknown);
   }
 
   /** For the stubs in "ddq/v1/*", with this client's TLS and token but without retries. */
@@ -78,7 +71,7 @@ export class Client {
    * content schedules nothing.
    */
   async enqueue(topic: string, task: NewTask, options?: CallOptions): Promise<api.EnqueueResult> {
-    const limits = this.#enqueueOptions(options, [task]);
+    const limits = limitsOf(options, [task]);
     const { result, error } = await this.#producer.sendOne(topic, itemOf(task), limits);
     if (error) throw error;
     return result;
@@ -95,7 +88,7 @@ export class Client {
   ): Promise<BatchResult[]> {
     if (!Array.isArray(tasks))
       throw new TypeError("tasks is no array; give [task], or call enqueue");
-    const limits = this.#enqueueOptions(options, tasks);
+    const limits = limitsOf(options, tasks);
     const results = await this.#producer.send(topic, tasks.map(itemOf), limits);
     const errors = results.map(({ error }) => error);
     if (!errors.length || errors.some((each) => !each || each instanceof OptionIgnoredError)) {
@@ -115,7 +108,7 @@ export class Client {
    * Its successor is removed, as `metadata.successor_removed` says.
    */
   async cancel(topic: string, id: string, options: CancelOptions = {}): Promise<api.CancelResult> {
-    const limits = this.#checked(options, CANCEL_OPTIONS);
+    const limits = limitsOf(options);
     checkFlag("revokeLease", options.revokeLease);
     const request = { topic, id, revokeLease: options.revokeLease, requestId: randomUUID() };
     const send = (each: CallOptions) => this.#connection.stub.cancel(request, each);
@@ -135,7 +128,7 @@ export class Client {
     checkText("key", key);
     const what = `CancelByKey ${topic}/${key}`;
     // No attempt is cut, because the server may work on it for half of the timeout.
-    const limits = { ...this.#checked(options, CANCEL_OPTIONS), waitMs: Infinity };
+    const limits = { ...limitsOf(options), waitMs: Infinity };
     checkFlag("revokeLease", options.revokeLease);
     const request = { topic, key, revokeLease: options.revokeLease, requestId: randomUUID() };
     const send = (each: CallOptions) => this.#connection.stub.cancelByKey(request, each);
@@ -156,10 +149,7 @@ export class Client {
     options?: CallOptions,
   ): Promise<api.RescheduleResponse> {
     checkFields("the schedule", when, SCHEDULE_FIELDS);
-    const { delayMs, dueTime, delay, runAt, startAfter } = Object(options);
-    const timing = { delayMs, dueTime, delay, runAt, startAfter };
-    const forwarded = rejectMisplaced(timing, [when], "the schedule", SCHEDULE_FIELDS);
-    const limits = this.#checked(options, CALL_OPTIONS, forwarded);
+    const limits = limitsOf(options, [when]);
     const request = { topic, id, schedule: scheduleOf(when), requestId: randomUUID() };
     const send = (each: CallOptions) => this.#connection.stub.reschedule(request, each);
     return withToJson(await this.#connection.call(`Reschedule ${topic}/${id}`, send, limits));
@@ -167,7 +157,7 @@ export class Client {
 
   /** Return a task with its payload or result. An unknown id is rejected with TASK_NOT_FOUND. */
   async get(topic: string, id: string, options?: CallOptions): Promise<Task> {
-    return this.#get(topic, id, TaskView.FULL, this.#checked(options, CALL_OPTIONS));
+    return this.#get(topic, id, TaskView.FULL, limitsOf(options));
   }
 
   /**
@@ -179,7 +169,7 @@ export class Client {
    * client, and further waiters poll.
    */
   async wait(topic: string, id: string, options: WaitOptions): Promise<Uint8Array> {
-    const limits = this.#checked(options, CALL_OPTIONS) as WaitOptions;
+    const limits = limitsOf(options) as WaitOptions;
     return wait(
       (view, each, waitMs) => this.#get(topic, id, view, each, waitMs),
       this.#turns,
@@ -218,24 +208,5 @@ export class Client {
     const what = `GetTask ${topic}/${id}`;
     const limits = { ...options, readOnly: true };
     return withToJson((await this.#connection.call(what, send, limits)).task as Task);
-  }
-
-  #enqueueOptions(options: CallOptions | undefined, tasks: NewTask[]): CallOptions {
-    const forwarded = rejectMisplaced(options || {}, tasks, "the task", TASK_FIELDS);
-    return this.#checked(options, CALL_OPTIONS, forwarded);
-  }
-
-  #checked(options: CallOptions | undefined, known: string, forwarded: string[] = []): CallOptions {
-    this.#ignore(checkOptions(options || {}, known).filter((name) => !forwarded.includes(name)));
-    const { timeoutMs, signal } = options ?? {};
-    return { timeoutMs, signal };
-  }
-
-  #ignore(names: string[]): void {
-    for (const name of names) {
-      if (!this.#ignored.has(name))
-        this.#connection.warn(`the unknown option "${name}" is ignored`);
-      this.#ignored.add(name);
-    }
   }
 }

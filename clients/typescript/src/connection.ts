@@ -1,5 +1,11 @@
 import type { ClientHttp2Stream } from "node:http2";
-import { type Client, Code, ConnectError, createClient, type Transport } from "@connectrpc/connect";
+import {
+  type Client,
+  Code as CodeNumber,
+  ConnectError,
+  createClient,
+  type Transport,
+} from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { type AccessOptions, loadAccess } from "./access.js";
 import { ATTEMPT_HEADER, Attempts } from "./attempts.js";
@@ -7,6 +13,7 @@ import { Channel } from "./channel.js";
 import { afterFakeClock, nextTurn, performance, type Timer } from "./clock.js";
 import { Context } from "./context.js";
 import {
+  Code,
   DdqError,
   type Failure,
   failureOf,
@@ -130,7 +137,7 @@ export class Connection {
   }
 
   close(): void {
-    this.#closed.abort(new ConnectError("the client is closed", Code.Canceled));
+    this.#closed.abort(new ConnectError("the client is closed", CodeNumber.Canceled));
   }
 
   /** Send later calls on a new HTTP/2 connection. The calls in flight continue. */
@@ -313,12 +320,12 @@ export class Connection {
 }
 
 function isTimeout(reply: unknown): boolean {
-  return reply instanceof ConnectError && reply.code === Code.DeadlineExceeded;
+  return reply instanceof ConnectError && reply.code === CodeNumber.DeadlineExceeded;
 }
 
-const TIMED_OUT = new ConnectError("the operation timed out", Code.DeadlineExceeded);
+const TIMED_OUT = new ConnectError("the operation timed out", CodeNumber.DeadlineExceeded);
 
 export const MISMATCH = new ConnectError(
   "the reply does not have one result per item",
-  Code.Internal,
+  CodeNumber.Internal,
 );

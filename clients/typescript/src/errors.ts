@@ -1,8 +1,17 @@
 import { durationMs } from "@bufbuild/protobuf/wkt";
-import { Code, ConnectError } from "@connectrpc/connect";
+import { Code as CodeNumber, ConnectError } from "@connectrpc/connect";
 import type { Task } from "./stubs/ddq/v1/task_pb.js";
 import { ErrorInfoSchema, RetryInfoSchema } from "./stubs/error_details_pb.js";
 import type { Status } from "./stubs/google/rpc/status_pb.js";
+
+/**
+ * The name of a gRPC status code, such as "NotFound". A service that uses grpc-js would send a
+ * number in an error's `code` to its own callers, as if their request had that fault.
+ */
+export type Code = keyof typeof CodeNumber;
+export const Code = Object.fromEntries(
+  Object.values(CodeNumber).flatMap((name) => (typeof name === "string" ? [[name, name]] : [])),
+) as { readonly [Name in Code]: Name };
 
 /** One failed attempt of a call. */
 export interface Failure {
@@ -40,7 +49,8 @@ export abstract class DdqError extends Error {
     this.name = new.target.name;
     this.code = failure.code;
     this.reason = failure.reason;
-    this.metadata = failure.metadata ?? {};
+    // grpc-js takes an error's `metadata` for its trailers, and ends the process if it cannot clone them.
+    this.metadata = Object.defineProperty({ ...failure.metadata }, "clone", { value: () => {} });
     if (failure.retryable) TRANSIENT.add(this);
   }
 }
@@ -91,8 +101,8 @@ export class ResultMissingError extends NoResultError {}
 /** The task succeeded, but the worker or the server dropped its result. */
 export class ResultDroppedError extends ResultMissingError {}
 
-const NO_HANDLER = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented];
-const UNCERTAIN = [Code.Unknown, Code.Internal, Code.DataLoss, Code.DeadlineExceeded];
+const NO_HANDLER: Code[] = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented];
+const UNCERTAIN: Code[] = [Code.Unknown, Code.Internal, Code.DataLoss, Code.DeadlineExceeded];
 const RETRYABLE = ["OVERLOADED", "TOPIC_FULL", "STORE_FULL", "TOPIC_CHANGED", "REQUEST_EXPIRED"];
 
 /**
@@ -106,7 +116,9 @@ export function lostStore(outcome: unknown): boolean {
   if (outcome instanceof ConnectError) return STORE_LOST.includes(failureOf(outcome).reason);
   const { results } = Object(outcome);
   if (!Array.isArray(results)) return false;
-  return outcomes(results.filter((item) => item.status?.code === Code.Unavailable)).some(lostStore);
+  return outcomes(results.filter((item) => item.status?.code === CodeNumber.Unavailable)).some(
+    lostStore,
+  );
 }
 
 /** Return whether an enqueue found an equal task under its id, which will not run. */
@@ -123,7 +135,8 @@ const BAD_GATEWAY = `HTTP 502; the server behind the proxy may be down, or ${AT_
 
 /** `hasSucceeded` says that the address has worked, so that a missing route is an outage. */
 export function failureOf(error: ConnectError, hasSucceeded = false): Failure {
-  const { code, rawMessage } = error;
+  const { rawMessage } = error;
+  const code = (CodeNumber[error.code] ?? Code.Unknown) as Code;
   const message = rawMessage === "HTTP 502" ? BAD_GATEWAY : rawMessage;
   const info = error.findDetails(ErrorInfoSchema).find(({ domain }) => domain === "ddq.v1");
   if (!info) {

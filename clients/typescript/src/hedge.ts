@@ -1,7 +1,6 @@
-import { Code } from "@connectrpc/connect";
 import { ATTEMPT_LIMIT } from "./attempts.js";
 import { after, type Timer } from "./clock.js";
-import { type Failure, hasSameContent } from "./errors.js";
+import { Code, type Failure, hasSameContent } from "./errors.js";
 import { afterReading, onAbort } from "./time.js";
 
 /** The outcome of one item. `mayRetry` also covers a token that was rotated meanwhile. */

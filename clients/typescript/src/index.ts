@@ -1,7 +1,7 @@
-export { Code } from "@connectrpc/connect";
 export { type CancelOptions, Client } from "./client.js";
 export type { ClientOptions } from "./connection.js";
 export {
+  Code,
   DdqError,
   NoResultError,
   OptionIgnoredError,
@@ -22,7 +22,7 @@ export {
   Snooze,
   type WorkerJob,
 } from "./job.js";
-export { jsonPayload } from "./json.js";
+export { jsonPayload, parseJson } from "./json.js";
 export type { CallOptions } from "./options.js";
 export type { BatchResult } from "./producer.js";
 export { type EnqueueResult, OnConflict } from "./stubs/ddq/v1/delay_queue_service_pb.js";

@@ -1,5 +1,5 @@
 import { timestampDate } from "@bufbuild/protobuf/wkt";
-import { withToJson } from "./json.js";
+import { parseJson, withToJson } from "./json.js";
 import type { Task } from "./stubs/ddq/v1/task_pb.js";
 import { checkMs } from "./time.js";
 
@@ -30,7 +30,7 @@ export interface RunningJob extends Job {
   readonly deadline: Date | undefined;
   /** Whether the retry policy allows no further attempt, so that a failure is final. */
   readonly isLastAttempt: boolean;
-  /** Return the payload parsed as JSON. The value is not checked against `T`. */
+  /** Return the payload as {@link parseJson} reads it, with a bigint for an integer from 2^53 on. */
   json<T = unknown>(): T;
 }
 
@@ -67,7 +67,7 @@ export function jobOf(
     deadline: task.deadline && timestampDate(task.deadline),
     isLastAttempt: attempt >= (task.retryPolicy?.maxAttempts || Infinity),
     text: () => new TextDecoder("utf-8", { ignoreBOM: true }).decode(payload),
-    json: () => JSON.parse(new TextDecoder().decode(payload)),
+    json: () => parseJson(payload),
     setResult,
     get signal() {
       return readSignal();

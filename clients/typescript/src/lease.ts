@@ -1,9 +1,8 @@
 import { type Duration, durationMs, timestampMs } from "@bufbuild/protobuf/wkt";
-import { Code } from "@connectrpc/connect";
 import { performance } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { ERROR_MAX_LENGTH, errorText } from "./error-text.js";
-import { DdqError, RejectedError } from "./errors.js";
+import { Code, DdqError, RejectedError } from "./errors.js";
 import { verdictOf } from "./job.js";
 import type { CallOptions } from "./options.js";
 import type { Result } from "./result.js";

@@ -1,5 +1,7 @@
 // Checks for plain JavaScript, where a misspelled or misplaced delay would run a task at once.
 
+import { isDeepStrictEqual } from "node:util";
+
 export interface CallOptions {
   /** Replaces the client's `timeoutMs`. */
   timeoutMs?: number;
@@ -11,34 +13,12 @@ export const TASK_FIELDS =
   "id, payload, headers, delayMs, dueTime, key, keyLimit, expireAfterMs, retry, onConflict, debounceLimitMs";
 export const CLIENT_OPTIONS =
   "address, tls, tlsCa, tlsCert, tlsKey, token, tokenFile, plainToken, timeoutMs, logger";
-const WORK_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal";
-export const WORKER_OPTIONS = `${WORK_OPTIONS}, prefetch, name`;
-export const CALL_OPTIONS = "timeoutMs, signal";
-export const CANCEL_OPTIONS = `${CALL_OPTIONS}, revokeLease`;
+export const WORKER_OPTIONS = "concurrency, leaseMs, maxRunMs, graceMs, signal, prefetch, name";
+const CALL_OPTIONS = "timeoutMs, signal";
+const CANCEL_OPTIONS = `${CALL_OPTIONS}, revokeLease`;
+/** A job or a request has these fields too, and they say nothing of a new task. */
+const OF_CONTEXT = ["id", "payload", "headers", "key"];
 
-/** One object may hold the options of several calls. `name` and `prefetch` are too common to count. */
-const SHARED = `${CLIENT_OPTIONS}, ${WORK_OPTIONS}, ${CANCEL_OPTIONS}`.split(", ");
-/** The names that other libraries have for an option. */
-const OTHER_NAMES: Record<string, RegExp> = {
-  address: /^(host(name)?|port|(base|server)?ur[il]|endpoint|target|servers?|connection)$/i,
-  tls: /^(ssl|secure|ca|cert|credentials)$/,
-  token: /^(auth|apiKey|password)$/,
-  timeoutMs: /^deadline(Ms)?$/,
-  signal: /^abort(Signal)?$/,
-  revokeLease: /^force$/,
-};
-/** Each group says one thing about a task, in ddq's names and in those of other queues. */
-const OF_TASK = [
-  ["delayMs", "dueTime", "delay", "runAt", "startAfter"],
-  ["retry", "attempts", "maxAttempts", "backoff"],
-  ["id", "jobId"],
-  ["keyLimit"],
-  ...["payload", "headers", "key", "expireAfterMs", "onConflict", "debounceLimitMs"].map((name) => [
-    name,
-  ]),
-];
-/** A request or a job of the application has such fields too, and they say nothing of the task. */
-const OF_CONTEXT = ["id", "payload", "headers", "key", "keyLimit"];
 const NO_RECORD = /^(\w*Array|ArrayBuffer|Date|Map|Set|Promise|Headers|URL|AbortSignal)$/;
 
 /** Throw unless the value is an object that keeps its data in fields. */
@@ -61,55 +41,28 @@ export function checkFields(name: string, value: object, known: string): void {
 }
 
 /**
- * Throw for an unknown option that stands for an unset one, which the call would then lose.
- * Return the other unknown names, since an application may pass its own settings or a job.
+ * Return the limits of a call, or throw for an option that it would lose. A wrapper may forward a
+ * context, the options of a cancel, or a field that each of the call's `tasks` has with that value.
  */
-export function checkOptions(options: object, known: string): string[] {
-  checkRecord("options", options, known);
-  if (isJob(options)) return [];
-  const unknown = givenNames(options).filter((name) => !SHARED.includes(name));
-  const unset = known.split(", ").filter((name) => !(name in options));
-  const isAlone = isPlain(options) && !SHARED.some((name) => name in options);
-  // With DDQ_ADDRESS, a host or a port is taken to be the application's own.
-  const missing = unset.filter(
-    (name) => isAlone && !(name === "address" && process.env.DDQ_ADDRESS),
-  );
-  const wrong = unknown.find(
-    (name) =>
-      // Only a worker takes a name. With no other field beside it, the name is meant for the call.
-      (name === "name" && isAlone && unknown.length === 1) ||
-      unset.some((each) => resembles(name, each)) ||
-      missing.some((each) => OTHER_NAMES[each]?.test(name)),
-  );
-  if (wrong === undefined) return unknown;
-  throw new TypeError(`unknown option "${wrong}"; the options are ${known}`);
-}
-
-/**
- * Throw if the options of a call ask for something, such as a delay, that its tasks or its schedule
- * lack. Return the names that these have too, as when a wrapper passes its own options on.
- */
-export function rejectMisplaced(
-  options: object,
-  targets: object[],
-  place: string,
-  known: string,
-): string[] {
-  if (isJob(options)) return [];
-  const names = givenNames(Object(options));
-  const isForeign = (name: string) => !SHARED.includes(name) && !groupOf(name);
-  return names.filter((name) => {
-    const group = groupOf(name);
-    if (!group) return false;
-    const hasIt = (target: object) => group.some((each) => !isDefault(each, Object(target)[each]));
-    if (targets.every(hasIt) || isDefault(name, Reflect.get(options, name))) return true;
-    const isRequest = "signal" in options && "headers" in options;
-    const isContext = isRequest || !isPlain(options) || names.some(isForeign);
-    if (isContext && OF_CONTEXT.includes(name)) return false;
-    throw new TypeError(
-      `"${name}" is no option of the call; set it in ${place}, which has ${known}`,
-    );
-  });
+export function limitsOf(options: CallOptions | undefined, tasks?: object[]): CallOptions {
+  if (!options) return {};
+  checkRecord("options", options, CALL_OPTIONS);
+  for (const name of givenNames(options)) {
+    if (CANCEL_OPTIONS.split(", ").includes(name)) continue;
+    const isOfTask = tasks && TASK_FIELDS.split(", ").includes(name);
+    if (isContext(options) && (!isOfTask || OF_CONTEXT.includes(name))) continue;
+    if (!isOfTask) {
+      const ofTask = tasks ? `, and a task has ${TASK_FIELDS}` : "";
+      throw new TypeError(
+        `unknown option "${name}"; a call has ${CALL_OPTIONS}, a cancel also revokeLease${ofTask}`,
+      );
+    }
+    const value = Reflect.get(options, name);
+    if (!tasks.every((task) => isDeepStrictEqual(Object(task)[name], value))) {
+      throw new TypeError(`"${name}" is no option of the call; set it in the task or schedule`);
+    }
+  }
+  return { timeoutMs: options.timeoutMs, signal: options.signal };
 }
 
 /** Throw for a flag such as "false" or a promise, which would count as true. */
@@ -121,6 +74,9 @@ export function checkFlag(name: string, value: unknown): void {
 
 /** Other values are sent as their text, but an object without one would arrive as its type. */
 export function checkText(name: string, value: unknown): void {
+  if (Number.isInteger(value) && !Number.isSafeInteger(value)) {
+    throw new RangeError(`${name} is a number beyond 2^53, which has lost digits; give a string`);
+  }
   if (typeof value !== "string" && /^\[object \w+]$/.test(String(value))) {
     throw new TypeError(`${name} is an object; give a string`);
   }
@@ -130,40 +86,10 @@ function givenNames(record: object): string[] {
   return Object.keys(record).filter((name) => Reflect.get(record, name) !== undefined);
 }
 
-/** Return the group of a task's field, whatever its case, its separators and its unit. */
-function groupOf(name: string): string[] | undefined {
-  if (SHARED.includes(name)) return undefined;
-  const stem = (text: string) =>
-    text.toLowerCase().replace(/(?<=.)[-_]|(ms|millis|secs?|seconds|minutes)$/g, "");
-  // An application's own `ID` or `job_id` is too likely to mean something else.
-  const matches = (each: string) =>
-    each === name ||
-    (!/id$/i.test(each) && !OF_CONTEXT.includes(each) && stem(each) === stem(name));
-  return OF_TASK.find((group) => group.some(matches));
-}
-
-/** Return whether the value asks for nothing else than a task does without the field. */
-function isDefault(name: string, value: unknown): boolean {
-  return value == null || (!value && !/retry|attempts|backoff|expire|keyLimit/i.test(name));
-}
-
-function isPlain(record: object): boolean {
-  const prototype = Object.getPrototypeOf(record);
-  return !prototype || !Object.getPrototypeOf(prototype);
-}
-
-function isJob(options: object): boolean {
-  return ["task", "attempt", "signal"].every((name) => name in Object(options));
-}
-
-/** Return whether the names differ only in case, separators, a suffix or one slip of the hand. */
-function resembles(given: string, known: string): boolean {
-  const [a, b] = [given, known].map((name) => name.toLowerCase().replace(/[-_]|_?m?s$/g, ""));
-  if (a.length > 3 && a !== "time" && b.startsWith(a)) return true;
-  if (a.length < 5) return a === b;
-  const at = [...a].findIndex((letter, index) => letter !== b[index]);
-  if (at < 0) return true;
-  const swapped = a[at + 1] + a[at] + a.slice(at + 2);
-  const rests = [b.slice(at), b.slice(at + 1)];
-  return rests.includes(a.slice(at + 1)) || rests.includes(a.slice(at)) || rests[0] === swapped;
+/** A context is passed for its signal. It is a job, or an instance of a class such as a request. */
+function isContext(options: object): boolean {
+  const prototype = Object.getPrototypeOf(options);
+  const isInstance = prototype !== null && Object.getPrototypeOf(prototype) !== null;
+  const isJob = "task" in options && "attempt" in options;
+  return "signal" in options && (isJob || isInstance);
 }

@@ -1,11 +1,11 @@
 import { randomUUID } from "node:crypto";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { timestampFromMs } from "@bufbuild/protobuf/wkt";
-import { Code } from "@connectrpc/connect";
 import { nextTurn, performance } from "./clock.js";
 import type { Connection } from "./connection.js";
 import { Context } from "./context.js";
 import {
+  Code,
   DdqError,
   hasSameContent,
   OptionIgnoredError,

@@ -65,7 +65,7 @@ export function functionCall(
   if (typeof name !== "string" || !name)
     throw new TypeError("name is no function's name; give a string");
   checkRecord("args", args ?? {}, "order_id: 7");
-  checkRecord("options", options || {}, "delayMs: 1_000");
+  checkFields("options", options ?? {}, TASK_FIELDS.replace("payload, ", ""));
   return { ...options, payload: jsonPayload({ function: name, arguments: args ?? {} }) };
 }
 
@@ -93,7 +93,9 @@ export function itemOf(task: NewTask) {
     );
   }
   if (id !== undefined && (typeof id !== "string" || !id)) {
-    throw new TypeError(`id is ${JSON.stringify(id)}; give a string that is not empty, or no id`);
+    throw new TypeError(
+      `id is ${id === "" ? '""' : inspect(id)}; give a string that is not empty, or no id`,
+    );
   }
   return create(BatchEnqueueItemSchema, {
     task: {

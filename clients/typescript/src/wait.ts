@@ -1,6 +1,6 @@
-import { Code } from "@connectrpc/connect";
 import { afterFakeClock, performance } from "./clock.js";
 import {
+  Code,
   DdqError,
   isTransient,
   type NoResultError,

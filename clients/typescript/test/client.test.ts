@@ -117,7 +117,7 @@ test("reschedule sends the due time, and get asks for the payload", async (t) =>
   assert.equal((await client.get("jobs", "a")).attempt, 2);
 });
 
-test("the token file is read again, in any encoding, and survives being empty", async (t) => {
+test("the token file is read again, and survives being empty", async (t) => {
   const tokenFile = join(folder(t), "token");
   writeFileSync(tokenFile, "\ufeffold\r\n");
   const seen: unknown[] = [];
@@ -126,7 +126,7 @@ test("the token file is read again, in any encoding, and survives being empty", 
     {
       getTask(_, { requestHeader }) {
         if (seen.push(requestHeader.get("authorization")) > 1) return {};
-        writeFileSync(tokenFile, "\ufeffnew\r\n", "utf16le");
+        writeFileSync(tokenFile, "new\n");
         throw rejection(Code.Unauthenticated, "UNAUTHENTICATED");
       },
     },
@@ -136,6 +136,21 @@ test("the token file is read again, in any encoding, and survives being empty", 
   writeFileSync(tokenFile, "");
   await client.get("jobs", "a");
   assert.deepEqual(seen, ["Bearer old", "Bearer new", "Bearer new"]);
+});
+
+test("a file that is no UTF-8 text, or too large, is named", (t) => {
+  const path = join(folder(t), "secret");
+  for (const [option, data, message] of [
+    ["tokenFile", Buffer.from("\ufefftoken", "utf16le"), /secret .* not UTF-8/],
+    ["tlsCa", Buffer.from("text", "utf16le"), /secret .* not UTF-8/],
+    ["tokenFile", "a".repeat(64 * 1_024 + 1), /secret .* larger than 64 KiB/],
+    ["tlsCert", "a".repeat(4_096 * 1_024 + 1), /secret .* larger than 4096 KiB/],
+  ] as const) {
+    writeFileSync(path, data);
+    assert.throws(() => new Client({ [option]: path }), message);
+  }
+  writeFileSync(path, "a".repeat(64 * 1_024));
+  new Client({ tokenFile: path }).close();
 });
 
 test("bad input is named before anything is sent", async (t) => {
@@ -156,11 +171,17 @@ test("bad input is named before anything is sent", async (t) => {
   new Client({ address: "ddq.invalid:1", token: "t", plainToken: true }).close();
 });
 
+class Context {
+  signal = new AbortController().signal;
+  user = "ada";
+  id = 7;
+}
+
 test("misplaced options and wrong types are rejected", async (t) => {
   const { client } = await serve(t, {});
   const calls: [(wrong: never) => unknown, unknown, RegExp][] = [
     [(x) => client.enqueue("jobs", {}, x), { delayMs: 1, timeoutMs: 1 }, /set it in the task/],
-    [(x) => client.enqueueBatch("jobs", [{}], x), { delay: 1 }, /set it in the task/],
+    [(x) => client.enqueueBatch("jobs", [{}], x), { delay: 1 }, /option "delay".*delayMs/],
     [(x) => client.enqueue("jobs", {}, x), { id: "a" }, /set it in the task/],
     [
       (x) => client.enqueue("jobs", {}, x),
@@ -168,7 +189,7 @@ test("misplaced options and wrong types are rejected", async (t) => {
       /set it in the task/,
     ],
     [(x) => client.enqueue("jobs", { delayMs: 1 }, x), { delayMs: 1, attempts: 1 }, /"attempts"/],
-    [(x) => client.reschedule("jobs", "a", {}, x), { delay: 1 }, /set it in the schedule/],
+    [(x) => client.reschedule("jobs", "a", {}, x), { delay: 1 }, /option "delay"/],
     [(x) => client.cancel("jobs", "a", x), { force: true }, /option "force"/],
     [(x) => client.enqueueBatch("jobs", [{}, { delayMs: 5 }], x), { delayMs: 9 }, /"delayMs"/],
     [(x) => client.enqueue("jobs", { delayMs: 0 }, x), { delayMs: 9 }, /"delayMs"/],
@@ -176,6 +197,19 @@ test("misplaced options and wrong types are rejected", async (t) => {
     [(x) => client.enqueue("jobs", {}, x), { delaySeconds: 9 }, /"delaySeconds"/],
     [(x) => client.enqueue("jobs", {}, x), { key: "k", signal: AbortSignal.abort() }, /"key"/],
     [(x) => client.enqueue("jobs", {}, x), { jobId: "a", removeOnComplete: true }, /"jobId"/],
+    [(x) => client.enqueue("jobs", {}, x), { taskId: "a" }, /option "taskId"/],
+    [(x) => client.enqueue("jobs", {}, x), { id: "a", user: "ada" }, /"id"/],
+    [(x) => client.enqueue("jobs", { id: "a" }, x), { id: "b" }, /"id"/],
+    [(x) => client.enqueue("jobs", {}, x), { token: "t" }, /option "token"/],
+    [(x) => client.enqueue("jobs", x), { key: 2 ** 60 }, /key is a number beyond/],
+    [(x) => client.wait("jobs", "a", x), { timeoutMs: 1, poll: 1 }, /option "poll"/],
+    [(x) => functionCall("f", {}, x), { payload: "" }, /field "payload"/],
+    [(x) => new Client(x), { signal: AbortSignal.abort() }, /field "signal"/],
+    [
+      (x) => client.enqueue("jobs", {}, x),
+      Object.assign(new Context(), { delayMs: 1 }),
+      /"delayMs"/,
+    ],
     [(x) => client.enqueue("jobs", {}, x), 5_000, /options has the type Number/],
     [(x) => client.enqueue("jobs", {}, x), AbortSignal.abort(), /type AbortSignal/],
     [(x) => client.enqueue("jobs", x), 7, /task has the type Number/],
@@ -185,49 +219,38 @@ test("misplaced options and wrong types are rejected", async (t) => {
     [(x) => client.enqueue("jobs", x), { onConflict: "DEBOUNCE" }, /member of OnConflict/],
     [(x) => client.reschedule("jobs", "a", x), 7_200_000, /schedule has the type Number/],
     [(x) => client.reschedule("jobs", "a", x), new Date(), /schedule has the type Date/],
-    [(x) => client.reschedule("jobs", "a", {}, x), { delayMs: 1 }, /set it in the schedule/],
+    [
+      (x) => client.reschedule("jobs", "a", {}, x),
+      { delayMs: 1 },
+      /set it in the task or schedule/,
+    ],
     [(x) => client.cancel("jobs", "a", x), { revoke: true, timeoutMs: 1 }, /option "revoke"/],
     [(x) => client.cancel("jobs", "a", x), { revokeLease: "false" }, /true or false/],
     [(x) => client.cancelByKey("jobs", x), { key: "k" }, /key is an object/],
     [(x) => client.get("jobs", "a", x), { signal: new AbortController() }, /no AbortSignal/],
     [(x) => new Client(x), "127.0.0.1:1", /options has the type String/],
-    [(x) => new Client(x), { host: "127.0.0.1", port: 1 }, /option "host"/],
-    [(x) => new Client(x), { adress: "127.0.0.1:1", tls: true }, /option "adress"/],
-    [(x) => new Client(x), { timeout: 1, tls: true }, /option "timeout"/],
+    [(x) => new Client(x), { host: "127.0.0.1", port: 1 }, /field "host"/],
+    [(x) => new Client(x), { adress: "127.0.0.1:1", tls: true }, /field "adress"/],
+    [(x) => new Client(x), { timeout: 1, tls: true }, /field "timeout"/],
   ];
   for (const [call, wrong, message] of calls)
     await assert.rejects(async () => call(wrong as never), message);
 });
 
-test("an application's own settings, instances and jobs are accepted as options", async (t) => {
-  const settings = { topic: "jobs", concurrency: 2, timeoutMs: 60_000, delayMs: undefined };
-  const { client, warnings } = await serve(t, { batchEnqueue: accept }, settings);
-  const job = { id: "a", attempt: 1, task: {}, signal: new AbortController().signal };
-  class Context {
-    declare signal?: AbortSignal;
-    user = "ada";
-  }
-  for (const options of [settings, job, new Context()]) await client.enqueue("jobs", {}, options);
-  assert.deepEqual(
-    warnings.map((text) => text.split('"')[1]),
-    ["topic", "user"],
-  );
-});
-
-test("options are accepted wherever the call does what it says", async (t) => {
+test("a wrapper may forward its options, a job or a request", async (t) => {
   const methods = { batchEnqueue: accept, reschedule: () => ({}), cancel: () => ({}) };
   const { client, warnings } = await serve(t, methods);
   const { signal } = new AbortController();
   const calls: [NewTask, unknown][] = [
-    [{ delayMs: 5 }, { delayMs: 5 }],
-    [{ dueTime: new Date() }, { delay: 5, timeoutMs: 60_000 }],
+    [{ delayMs: 5 }, { delayMs: 5, timeoutMs: 60_000, signal }],
     [
       { id: "a", retry: { maxAttempts: 2 } },
-      { jobId: "a", attempts: 2 },
+      { id: "a", retry: { maxAttempts: 2 } },
     ],
-    [{}, { delayMs: 0, key: null, signal: false }],
-    [{}, { signal, headers: { accept: "*/*" } }],
-    [{}, { user: "ada", id: 7 }],
+    [{}, { delayMs: undefined, signal: false, revokeLease: true }],
+    [{}, { id: "a", attempt: 1, task: {}, signal }],
+    [{}, new Request("http://localhost", { signal })],
+    [{}, new Context()],
     [{}, false],
   ];
   for (const [task, options] of calls) {
@@ -238,10 +261,15 @@ test("options are accepted wherever the call does what it says", async (t) => {
   await client.reschedule("jobs", "a", false as never, false as never);
   await client.cancel("jobs", "a", false as never);
   new Client(false as never).close();
-  assert.deepEqual(
-    warnings.map((text) => text.split('"')[1]),
-    ["headers", "user", "id"],
-  );
+  assert.deepEqual(warnings, []);
+});
+
+test("an error gives grpc-js neither a status nor trailers to pass on", async (t) => {
+  const results = [itemStatus(Code.AlreadyExists, "TASK_ID_CONFLICT", { state: "READY" })];
+  const { client } = await serve(t, { batchEnqueue: () => ({ results }) });
+  const error = await client.enqueue("jobs", {}).catch((each) => each);
+  assert.deepEqual([error.code, error.metadata], ["AlreadyExists", { state: "READY" }]);
+  assert.equal(error.metadata.clone(), undefined);
 });
 
 test("a batch of which nothing was enqueued throws, with an unknown outcome first", async (t) => {

@@ -14,9 +14,10 @@ import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { anyPack } from "@bufbuild/protobuf/wkt";
-import { Code, ConnectError, type ServiceImpl } from "@connectrpc/connect";
+import { Code as CodeNumber, ConnectError, type ServiceImpl } from "@connectrpc/connect";
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 import { ATTEMPT_LIMIT } from "../src/attempts.js";
+import { Code } from "../src/errors.js";
 import { Client, type ClientOptions } from "../src/index.js";
 import {
   type BatchEnqueueRequest,
@@ -76,12 +77,12 @@ export function certificate(t: TestContext, name: string, host = "IP:127.0.0.1")
 
 export function rejection(code: Code, reason: string): ConnectError {
   const details = [{ desc: ErrorInfoSchema, value: { reason, domain: "ddq.v1" } }];
-  return new ConnectError("from the fake server", code, undefined, details);
+  return new ConnectError("from the fake server", CodeNumber[code], undefined, details);
 }
 
 export function itemStatus(code: Code, reason: string, metadata: Record<string, string> = {}) {
   const info = create(ErrorInfoSchema, { reason, domain: "ddq.v1", metadata });
-  return { status: { code, details: [anyPack(ErrorInfoSchema, info)] } };
+  return { status: { code: CodeNumber[code], details: [anyPack(ErrorInfoSchema, info)] } };
 }
 
 /** The answer to an enqueue of a cancelled task's id and content. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { Code } from "@connectrpc/connect";
 import { ATTEMPT_LIMIT } from "../src/attempts.js";
+import { Code } from "../src/errors.js";
 import { CANCELLED_ID, rejection, serve, until } from "./fake.js";
 
 const hang = () => new Promise<never>(() => {});

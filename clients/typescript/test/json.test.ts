@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { functionCall, jsonPayload, type RunningJob } from "../src/index.js";
+import { functionCall, jsonPayload, parseJson, type RunningJob } from "../src/index.js";
 import { accept, serve, until } from "./fake.js";
 import { start } from "./queue.js";
 
@@ -42,6 +42,20 @@ test("the values that all libraries share are written and read alike", async (t)
     assert.ok(json.includes(jsonPayload(expected)), jsonPayload(expected));
     for (const text of json) assert.deepEqual(convert(type, read[text]), expected);
   }
+});
+
+test("no integer changes on its way", async (t) => {
+  const ids = [2n ** 53n, 2n ** 60n + 1n, -(2n ** 63n) - 1n, 10n ** 400n];
+  const value = { ids, others: [2 ** 53 - 1, 0.1 + 0.2, 1e21, 1.5e300, "1152921504606846977"] };
+  const read: unknown[] = [];
+  const tasks = [{ id: "a", payload: Buffer.from(jsonPayload(value)) }];
+  const { stop } = await start(t, tasks, (job) => read.push(job.json()));
+  await until(() => read.length);
+  await stop();
+  assert.deepEqual(read, [value]);
+  assert.equal(parseJson("9007199254740993"), 9007199254740993n);
+  assert.equal(parseJson(jsonPayload(-(2 ** 60))), -(2n ** 60n));
+  assert.throws(() => parseJson('{"size":-1E+999}'), /size is too large/);
 });
 
 test("results survive JSON.stringify, and keep their types", async (t) => {

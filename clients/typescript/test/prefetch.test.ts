@@ -3,7 +3,7 @@ import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Code, type Handler } from "../src/index.js";
 import { Forecast, PREFETCH } from "../src/prefetch.js";
-import { accept, itemStatus, type Methods, serve, until } from "./fake.js";
+import { itemStatus, type Methods, until } from "./fake.js";
 import { expired, type Queued, returnOnAbort, start } from "./queue.js";
 
 const ids = (length: number) => Array.from({ length }, (_, at) => `${at}`);
@@ -183,10 +183,4 @@ test("the next poll overlaps the waiting tasks, and has a slot of its own", asyn
 test("a prefetch option that is no flag is rejected", async (t) => {
   const { working } = await start(t, [], () => {}, { prefetch: "false" as never });
   await assert.rejects(working, /prefetch has the type string; give true or false/);
-});
-
-test("a request context with a field named prefetch is still a context", async (t) => {
-  const { client } = await serve(t, { batchEnqueue: accept });
-  const context = { id: "request-7", prefetch: true, timeoutMs: 60_000 };
-  await assert.doesNotReject(client.enqueue("jobs", {}, context));
 });
