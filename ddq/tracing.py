@@ -352,7 +352,7 @@ async def exported(service: str, *, wanted: bool) -> AsyncIterator[None]:
     # For OpenTelemetry, an empty variable is an unset one.
     os.environ.update({name: os.environ.get(name) or value for name, value in defaults.items()})
     try:
-        OpenTelemetryConfigurator().configure()
+        OpenTelemetryConfigurator().configure()  # type: ignore[no-untyped-call]
     except (RuntimeError, ValueError) as error:
         raise StartupError(f"cannot export traces: {error}; check the OTEL_* variables") from None
     enable()
