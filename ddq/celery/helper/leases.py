@@ -53,7 +53,7 @@ class Held:
     is_kept: bool = False
 
     def fields(self) -> tuple[int, bool, float]:
-        """Return the arguments of ``Transport.message_of``."""
+        """Return the arguments of ``BaseTransport.message_of``."""
         return self.number, self.lease.attempt > 1, self.leased_s
 
 

@@ -78,17 +78,9 @@ class Revokes:
             ids |= {task.id: None async for task in listed if task.key in keys}
         return [*ids]
 
-    async def _get(self, topic: str, ids: Iterable[str]) -> dict[str, Task]:
-        tasks: dict[str, Task] = {}
-
-        async def get(task_id: str) -> None:
-            with contextlib.suppress(errors.TaskNotFound):
-                task = await self._client.get_task(topic, task_id, with_payload=True)
-                if task.state in _LIVE:
-                    tasks[task_id] = task
-
-        await _for_each(ids, get, REVOKES_IN_FLIGHT)
-        return tasks
+    async def _get(self, topic: str, ids: Sequence[str]) -> dict[str, Task]:
+        found = await self._client.get_tasks(topic, ids)
+        return {task_id: task for task_id, task in found.items() if task.state in _LIVE}
 
     async def _look_up(self, topic: str, keys: Iterable[str]) -> dict[str, Task]:
         tasks: dict[str, Task] = {}
