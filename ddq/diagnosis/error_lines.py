@@ -8,6 +8,7 @@ This module must not need the packages of the extra ``console``.
 from __future__ import annotations
 
 import re
+from itertools import takewhile
 
 _LINES_MAX_COUNT = 3
 SEPARATOR = " | "
@@ -18,6 +19,8 @@ _COMMAND = re.compile(
 )
 # A stack frame of Python, of JavaScript or Java, of Ruby, or of Go.
 _FRAME = re.compile(r"[\s|]+(?:File |at |from \S+:\d|\S+\.go:\d)")
+# The first line of a stack trace, or the mark of its omitted beginning.
+_TRACE_START = re.compile(r"Traceback \(most|^goroutine \d|^\.\.\.$")
 _LEVEL = re.compile(
     r"""(?:^|[\s\[])(?P<plain>TRACE|DEBUG|INFO|WARN|WARNING|ERROR|FATAL|CRITICAL)\b
       | \blevel"?[=:]\ ?"?(?P<field>\w+)""",
@@ -39,12 +42,13 @@ def headline(error: str) -> str:
     first, *rest = text.split("\n")
     if rest and first.rstrip().endswith(_TRACEBACK):
         return first.replace(_TRACEBACK, SEPARATOR.join(failure_lines("\n".join(rest))))
+    if rest and first.rstrip().endswith(":") and not _BOILERPLATE.match(rest[0]):
+        first = f"{first.rstrip()} {rest.pop(0).strip()}"
+    # Such as the fields of a ValidationError, or the exception that a DeadLetter was raised from.
+    message = takewhile(lambda line: not (_FRAME.match(line) or _TRACE_START.search(line)), rest)
+    details = [line for line in message if line[:1].isalnum()][:_LINES_MAX_COUNT]
     causes = [line for line in rest if line.lower().startswith("caused by")]
-    if "ExceptionGroup" in first:
-        causes = sorted({*_exceptions(rest)} - {first})
-    elif rest and first.rstrip().endswith(":") and not _BOILERPLATE.match(rest[0]):
-        first = f"{first.rstrip()} {rest[0].strip()}"
-    return SEPARATOR.join([first, *causes])
+    return SEPARATOR.join(dict.fromkeys([first, *details, *causes, *sorted(_exceptions(rest))]))
 
 
 def failure_lines(output: str) -> list[str]:

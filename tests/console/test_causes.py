@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from ddq.cli.work import exec_handler
 from ddq.config import LIMITS
 from ddq.diagnosis.causes import copyable, error_group
-from ddq.worker import Retry
+from ddq.worker import DeadLetter, Retry
+from ddq.worker.execution import error_report
 
 
 @pytest.mark.parametrize(
@@ -19,13 +20,13 @@ from ddq.worker import Retry
         ("ValueError: order 17\nTraceback (most recent call last):\n  x", "ValueError: order <*>"),
         ("S3Error: no 0b9e6c1e-5f0a-4c57-9d0e-1f3c2a7b8d90", "S3Error: no <*>"),
         ("no commit deadbeef, user_id=-4", "no commit <*>, user_id=<*>"),
-        ("no customer cus_NffrFeUfNVIHib", "no customer <*>"),
+        ("no customer cus_NffrFeUfNVIHib", "no customer cus_<*>"),
         ("KeyError: 'email'", "KeyError: 'email'"),
-        ("KeyError: 'user-7'", "KeyError: '<*>'"),
+        ("KeyError: 'user-7'", "KeyError: 'user-<*>'"),
         ("ids [1, 2, 3] at 2026-01-02T03:04:05.6Z", "ids [<*>] at <*>"),
         ("bounced: ada.l+x@example.org", "bounced: <*>"),
-        ("HTTP 503 from https://api.example.org/u/ada?x=y", "HTTP 503 from https://api.example.org/<*>"),
-        ("[Errno 111] to 10.0.0.7:5432 after 1.5s", "[Errno 111] to <*> after <*>"),
+        ("HTTP 503 from https://api.example.org/u/ada?x=y", "HTTP 503 from https://api.example.org/u/ada?<*>"),
+        ("[Errno 111] to 10.0.0.7:5432 after 1.5s", "[Errno 111] to <*>:5432 after <*>"),
         ("bad code 123456", "bad code <*>"),
         ("订单17不存在", "订单<*>不存在"),
         ("the lease of attempt 5 expired", "the lease of attempt <*> expired"),
@@ -41,6 +42,52 @@ from ddq.worker import Retry
 )  # fmt: skip
 def test_the_group_of_an_error(error, group):
     assert error_group(error) == group
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "address_line2", "address_line_2", "oauth2_token", "sha256", "sha-512", "utf-8", "2fa",
+        "us-east-1", "ed25519", "int64", "E11000", "TS2304", "sha256WithRSAEncryption", "größe2",
+        "missing_ShippingAddress", "report_2024.csv", "Address 2", "version 2", "port=5432",
+        "db1.example.org:6379", "https://example.org/v2/refunds",
+    ],
+)  # fmt: skip
+def test_a_name_keeps_its_digits(name):
+    assert error_group(f"KeyError: '{name}'") == f"KeyError: '{name}'"
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("order-7", "order-1234"),
+        ("INV20260001", "INV20260002"),
+        ("ch_3MmlLrLkdIwHu7ix0snN0B15", "ch_1NirD82eZvKYlo2CIvbtLWuY"),
+        ("01ARZ3NDEKTSV4RRFFQ69G5FAV", "01HF7YAT00W6K8XGJ2ZB3M9QCD"),
+        ("req-0b9e6c1e-5f0a-4c57-9d0e-1f3c2a7b8d90", "req-abcdefab-1111-4c57-beef-1f3c2a7b8d91"),
+        ("object at 0x7f3a2c", "object at 0x7f11aa"),
+        ("commit 94c2b78", "commit e4b8125"),
+        ("took 1h5m, 30MiB", "took 20ms, 1GB"),
+        ("tcp 10.0.0.1:53422->10.0.0.7:5432", "tcp 10.0.0.2:41000->10.0.0.7:5432"),
+        ("https://example.org/orders/17?sig=abc", "https://example.org/orders/4?sig=xyz"),
+    ],
+)
+def test_ids_make_no_groups(first, second):
+    assert error_group(f"failed for {first}") == error_group(f"failed for {second}")
+
+
+@pytest.mark.parametrize("wrapper", [DeadLetter, RuntimeError])
+def test_an_exception_is_grouped_by_the_one_that_caused_it(wrapper):
+    def group(cause):
+        try:
+            try:
+                raise cause
+            except OSError as error:
+                raise wrapper("the payment failed") from error
+        except wrapper as error:
+            return error_group(error_report(error))
+
+    assert group(OSError("disk 1")) == group(OSError("disk 2")) != group(TimeoutError("bank"))
 
 
 @pytest.mark.slow
@@ -83,6 +130,7 @@ FAILURES = [(why, who) for why in ("gone", "busy") for who in ("ada", "grace")]
     "error",
     [
         "TypeError: fetch failed\ncaused by Error: {why}\n    at {who}",
+        "ValidationError: 1 validation error for Order\n{why}\n  Field required [input={who}]",
         "ApiError: the server replied:\n  {why}",
         "x" * 200 + " {why} " + "x" * 200,
         'ExceptionGroup: two\n    |   File "a.py", line 1\n    |     {who}()\n    | Oops: {why}',

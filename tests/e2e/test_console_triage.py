@@ -22,3 +22,12 @@ def test_the_dead_tasks_of_one_error_are_counted_and_deleted(browser, dev):
         assert [task.id for task in client.list_dead("shop")] == ["other"]
         assert browser.run("return window.ran ?? null") is None
         assert browser.errors() == []
+
+
+def test_errors_that_differ_in_a_name_with_digits_are_separate_groups(browser, dev):  # noqa: F811 - a fixture
+    errors = [f"KeyError: '{key}'" for key in ("address_line2", "oauth2_token", "sha256")]
+    with console(dev.address) as url, SyncClient(dev.address) as client:
+        bury(client, "shop", {error: (call_of("charge"), error) for error in errors})
+        browser.open(f"{url}dead/summary?topic=shop")
+        browser.until(lambda: browser.texts(".causes td.error"))
+        assert sorted(browser.texts(".causes td.error")) == errors
