@@ -33,6 +33,7 @@ from ddq.client import Client, ResultStatus, Task, TaskState
 from ddq.client.api.results import ONLY_READ_S
 from ddq.client.results import Polling, drop_text, result_of
 from ddq.client.rpc.steps import after_steps
+from ddq.diagnosis.cancels import cancel_ids, cancel_key
 from ddq.diagnosis.summaries import summarize
 from ddq.errors import NoResult
 from ddq.task_options import OPTION_NAMES
@@ -80,7 +81,7 @@ async def cancel(
         bool,
         typer.Option(
             "--revoke-lease",
-            help="Also stop the attempts that are running, by revoking their leases.",
+            help="Also revoke the leases of running tasks, which tells their workers to stop.",
         ),
     ] = False,
     as_json: Json = False,
@@ -101,17 +102,20 @@ async def cancel(
                         client, topic, key, revoke_lease=revoke_lease, as_json=as_json
                     )
             return
-        results = await client.cancel_batch(topic, ids or [], revoke_lease=revoke_lease)
+        results, running = await cancel_ids(client, topic, ids or [], revoke_lease=revoke_lease)
     first = None
     for result in results:
         if result.error is not None:
             complain(str(result.error))
             first = first or exit_code(result.error)
         elif as_json:
-            emit({"topic": topic, "id": result.id, **plain(result.unwrap())})
+            task = {"topic": topic, "id": result.id, "running": result.id in running}
+            emit(task | plain(result.unwrap()))
         else:
             again = " (already cancelled)" if result.unwrap().already_cancelled else ""
             say(f"cancelled {topic}/{result.id}{again}")
+    if not as_json:
+        report_running(len(running))
     if first is not None:
         raise typer.Exit(first)
 
@@ -121,17 +125,19 @@ async def _cancel_by_key(
 ) -> int:
     """Cancel the tasks of a key, print the result, and return their number."""
     with status_line(f"cancelling the tasks with key {key}"):
-        result = await client.cancel_by_key(topic, key, revoke_lease=revoke_lease)
+        result = await cancel_key(client, topic, key, revoke_lease=revoke_lease)
     if as_json:
         emit({"topic": topic, "key": key, "cancelled": result.cancelled, "running": result.running})
         return result.cancelled
     say(f"cancelled {tasks_text(result.cancelled)} with key {key} in {topic}")
-    if result.running:
-        complain(
-            f"still running: {tasks_text(result.running)}, for the last time; "
-            "--revoke-lease stops those too"
-        )
+    report_running(result.running)
     return result.cancelled
+
+
+def report_running(count: int) -> None:
+    """Say on stderr how many of the cancelled or purged tasks had started."""
+    if count:
+        complain(f"{tasks_text(count)} had started and may still finish, but will not run again")
 
 
 @on_server

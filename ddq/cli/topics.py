@@ -10,13 +10,14 @@ import typer
 
 from ddq.cli.common.connect import Connect, Result, on_server
 from ddq.cli.common.durations import attempts_text
-from ddq.cli.common.exits import UsageError, sure
+from ddq.cli.common.exits import UsageError, complain, sure
 from ddq.cli.common.options import Json, Yes
-from ddq.cli.common.output import emit, facts, plain, setting_text, table, tasks_text, when
+from ddq.cli.common.output import emit, facts, plain, say, setting_text, table, tasks_text, when
 from ddq.cli.common.progress import status_line
-from ddq.cli.dead_retention import confirm_retention
+from ddq.cli.tasks import report_running
 from ddq.cli.topic_settings import reset_paths, with_topic_settings
-from ddq.client import Client, RetryPolicy, TaskCounts, Topic, TopicSettings
+from ddq.client import Client, RetryPolicy, Topic, TopicSettings
+from ddq.diagnosis.retention import purged_by
 from ddq.errors import PermissionDenied, TopicNotFound
 
 app = typer.Typer(
@@ -74,7 +75,8 @@ async def update(
 ) -> Result:
     """Change the given settings of a topic, and keep the others.
 
-    On a terminal, a --dead-retention that would purge tasks at once needs a confirmation.
+    A --dead-retention that purges tasks at once first gives their number, and on a terminal needs a
+    confirmation.
     """
     if settings == TopicSettings() and not reset:
         raise UsageError(
@@ -82,12 +84,21 @@ async def update(
         )
     paths = reset_paths(reset or [])
     async with connect() as client:
-        if settings.dead_retention and not yes and sys.stdin is not None and sys.stdin.isatty():
-            await confirm_retention(client, name, settings.dead_retention)
+        if settings.dead_retention:
+            await _confirm_retention(client, name, settings.dead_retention, yes=yes)
         topic = await client.update_topic(
             name, settings, reset=paths, expected_revision=expected_revision
         )
     return _topic_result(topic)
+
+
+async def _confirm_retention(client: Client, name: str, retention: timedelta, *, yes: bool) -> None:
+    with status_line(f"counting the old dead tasks in {name}"):
+        purged = await purged_by(client, name, retention)
+    if not purged:
+        return
+    complain(f"this purges {purged} in {name}, dead for over {setting_text(retention)}, at once")
+    sure("Continue?", yes=yes or sys.stdin is None or not sys.stdin.isatty())
 
 
 @app.command("list")
@@ -158,13 +169,15 @@ async def _is_paused(client: Client, name: str) -> bool | None:
 @app.command("purge")
 @on_server
 async def purge(connect: Connect, name: Name, yes: Yes = False) -> Result:
-    """Discard all scheduled, ready, leased and dead tasks of the topic."""
+    """Discard all scheduled, ready, leased and dead tasks of the topic.
+
+    Attempts that are running may still finish.
+    """
     async with connect() as client:
-        held = _held((await client.stats(name)).counts)
-        sure(f"Discard {tasks_text(held)} in {name}?", yes=yes)
+        running = await _confirm_discard(client, name, "Discard {held} in {name}?", yes=yes)
         with status_line(f"purging {name}"):
             purged = await client.purge_topic(name)
-    return Result({"topic": name, "purged": purged}, f"purged {tasks_text(purged)} in {name}")
+    return _discarded(name, purged, running, f"purged {tasks_text(purged)} in {name}")
 
 
 @app.command("delete")
@@ -173,28 +186,45 @@ async def delete(connect: Connect, name: Name, yes: Yes = False) -> Result:
     """Delete a topic and all its tasks."""
     async with connect() as client:
         try:
-            held = tasks_text(_held((await client.stats(name)).counts))
+            running = await _confirm_discard(client, name, "Delete {name} with {held}?", yes=yes)
         except TopicNotFound:
             if not (await client.get_topic(name)).deleting:
                 raise
-            held = "the tasks of its unfinished deletion or restore"
-        sure(f"Delete {name} with {held}?", yes=yes)
+            running = 0
+            sure(f"Delete {name} with the tasks of its unfinished deletion or restore?", yes=yes)
         with status_line(f"deleting {name}"):
             purged = await client.delete_topic(name)
-    return Result({"topic": name, "purged": purged}, f"deleted {name} with {tasks_text(purged)}")
+    return _discarded(name, purged, running, f"deleted {name} with {tasks_text(purged)}")
+
+
+async def _confirm_discard(client: Client, name: str, question: str, *, yes: bool) -> int:
+    """Ask before all tasks of a topic are discarded, and return how many are running after that."""
+    counts = (await client.stats(name)).counts
+    if yes:
+        return counts.leased
+    held = tasks_text(counts.scheduled + counts.ready + counts.leased + counts.dead)
+    running = f" ({counts.leased} running)" if counts.leased else ""
+    sure(question.format(name=name, held=held + running), yes=False)
+    return (await client.stats(name)).counts.leased
+
+
+def _discarded(name: str, purged: int, running: int, text: str) -> Result:
+    def show() -> None:
+        say(text)
+        report_running(running)
+
+    return Result({"topic": name, "purged": purged, "running": running}, show)
 
 
 def topic_document(topic: Topic) -> dict[str, Any]:
     """A topic as JSON."""
-    return {**plain(topic), "uid": topic.uid.hex()}
+    document: dict[str, Any] = {**plain(topic), "uid": topic.uid.hex()}
+    del document["denied_actions"]
+    return document
 
 
 def _topic_result(topic: Topic) -> Result:
     return Result(topic_document(topic), lambda: _show(topic))
-
-
-def _held(counts: TaskCounts) -> int:
-    return counts.scheduled + counts.ready + counts.leased + counts.dead
 
 
 def _state(topic: Topic) -> str:

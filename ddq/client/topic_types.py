@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from ddq.client.types import ItemResult, Page, Receipt, RetryPolicy, Task
@@ -60,6 +60,8 @@ class Topic:
         deleting: True if a deletion has started, so the topic neither accepts nor delivers tasks.
             Call ``delete_topic`` to complete the deletion.
         revision: increases with every change to the topic.
+        denied_actions: the actions that the caller's token does not allow with this topic, such as
+            ``admin``. Only ``get_topic`` sets it.
     """
 
     name: str
@@ -70,6 +72,7 @@ class Topic:
     deleting: bool
     revision: int
     create_time: datetime | None
+    denied_actions: tuple[str, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -54,7 +54,7 @@ class Console:
         self._views = views
         self._cookie = cookie
         self._secure = secure
-        pages, actions = Pages(views, series), Actions()
+        pages, actions = Pages(views, series), Actions(views)
         triage = TriagePages(views)
         self.routes = [
             Route("/", self._signed_in(pages.topics)),
@@ -74,6 +74,7 @@ class Console:
             Route("/topic/delete-dead", self._signed_in(actions.delete_all), methods=["POST"]),
             Route("/topic/cancel-key", self._signed_in(actions.cancel_by_key), methods=["POST"]),
             Route("/topic/retention", self._signed_in(actions.set_retention), methods=["POST"]),
+            Route("/topic/limits", self._signed_in(actions.set_limits), methods=["POST"]),
             Route("/topic/pause", self._signed_in(actions.pause), methods=["POST"]),
             Route("/topic/resume", self._signed_in(actions.resume), methods=["POST"]),
             Route("/dead/redrive", self._signed_in(actions.redrive_selected), methods=["POST"]),

@@ -26,9 +26,11 @@ TRANSITIONS_PER_PAGE_COUNT = 50
 STATES = {state.name.lower(): state for state in TaskState}
 NOTICES = {
     "cancelled": "The task is cancelled: it will not be delivered.",
-    "cancelled-key": "Tasks cancelled: {count}. Still running: 0.",
-    "cancelled-key-running": "Tasks cancelled: {count}. Still running: {running}. A running task "
-    "is retried if it fails; to prevent that, cancel again and include running tasks.",
+    "cancelled-running": "The task is cancelled, but it had started and may still finish.",
+    "cancelled-key": "Tasks cancelled: {count}. None was running.",
+    "cancelled-key-running": "Tasks cancelled: {count}. Of these, {running} had started and may "
+    "still finish.",
+    "limits": "The limits are saved.",
     "retention": "The retention of dead tasks is saved.",
     "rescheduled": "The task has a new due time.",
     "redriven": "{count} dead tasks were redriven, with their attempt count reset.",
@@ -163,6 +165,8 @@ class Pages:
             full = await client.get_task(name, task_id)
             if full.payload is not None:
                 content, summary = payload(full.payload), summarize(full.payload)
+        else:
+            (summary,) = await self._summaries.of(client, [task])
         result = None
         if has_changed and task.result_status is ResultStatus.KEPT:
             full = await client.get_task(name, task_id)

@@ -158,15 +158,6 @@ def exact_span(value: timedelta) -> str:
     return exact_span_text(value // timedelta(milliseconds=1))
 
 
-def amount_and_unit(value: timedelta | None) -> tuple[str, str]:
-    """Return a duration for a form, in the largest unit that divides it."""
-    seconds = value.total_seconds() if value else 0
-    for unit, size_s in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
-        if seconds % size_s == 0:
-            return f"{seconds / size_s:.0f}", unit
-    return f"{seconds:.15g}", "seconds"
-
-
 def spark(samples: Sequence[Sample]) -> str:
     """The points of a line of ready tasks over the last hour; empty: there is nothing to draw."""
     top = max((sample.ready for sample in samples), default=0)
@@ -201,7 +192,7 @@ def chart_data(samples: Sequence[Sample]) -> str:
 FILTERS = {
     function.__name__: function
     for function in (
-        visible, shortened, count, size, moment, relative, span, exact_span, amount_and_unit,
+        visible, shortened, count, size, moment, relative, span, exact_span,
         spark, chart_data, has_expired, latest_note, drop_text,
     )
 }  # fmt: skip

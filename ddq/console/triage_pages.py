@@ -11,7 +11,7 @@ from functools import partial
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from ddq.client import Client
+from ddq.client import Client, Topic
 from ddq.console.actions import TIMEOUT_S
 from ddq.console.pages import TASKS_PER_PAGE_COUNT
 from ddq.console.views import FormError, SelectionError, Views, path, read_form
@@ -40,7 +40,8 @@ class TriagePages:
         """Show the progress of a scan; after its end the groups, or the tasks of a selection."""
         query = request.query_params
         name, here = query.get("topic", ""), partial(path, _PAGE, **_address(query))
-        if (kept := await self._find(client, query)) is None:
+        topic = await client.get_topic(name)
+        if (kept := self._find(topic, query)) is None:
             scan_id = secrets.token_urlsafe(12)
             scan = await Scan.begin(client, name, Selection(), SCAN_DEFAULT_COUNT)
             self._scans[scan_id] = scan, asyncio.Lock()
@@ -56,7 +57,7 @@ class TriagePages:
                 await scan.step(client)
                 if clock() >= end_s:
                     break
-        values = {"title": f"Dead tasks of {name}", "topic": scan.topic, "scan": scan, "here": here}
+        values = {"title": f"Dead tasks of {name}", "topic": topic, "scan": scan, "here": here}
         if not scan.has_ended:
             return self._views.render(request, "triage.html", values | {"live": here()})
         if reload := _reload(request):
@@ -90,7 +91,7 @@ class TriagePages:
 
     async def _change(self, request: Request, client: Client, verb: str) -> Response:
         form = await read_form(request)
-        if (kept := await self._find(client, form)) is None:
+        if (kept := self._find(await client.get_topic(form.get("topic", "")), form)) is None:
             raise FormError("The console no longer has this scan. Go back and reload the page.")
         scan, lock = kept
         async with lock:
@@ -131,15 +132,15 @@ class TriagePages:
             return Response(headers={"HX-Redirect": done})
         return RedirectResponse(done, 303)
 
-    async def _find(
-        self, client: Client, fields: Mapping[str, str]
-    ) -> tuple[Scan, asyncio.Lock] | None:
-        """Return the scan that a request names, or None if it is not kept."""
-        name, scan_id = fields.get("topic", ""), fields.get("scan", "")
-        # A scan may be another person's, so check that this token may read the topic.
-        await client.get_topic(name)
+    def _find(self, topic: Topic, fields: Mapping[str, str]) -> tuple[Scan, asyncio.Lock] | None:
+        """Return the scan that a request names, or None if it is not kept.
+
+        Args:
+            topic: as the person who asks has read it, since a scan may be another person's.
+        """
+        scan_id = fields.get("scan", "")
         kept = self._scans.get(scan_id)
-        if kept is None or kept[0].topic.name != name:
+        if kept is None or kept[0].topic.name != topic.name:
             return None
         self._scans.move_to_end(scan_id)
         return kept

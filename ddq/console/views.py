@@ -123,8 +123,6 @@ class Views:
             why: the failure of the store that caused the error, if there is one.
         """
         status, heading = status_of(errors.Unavailable(error.message) if why else error)
-        if isinstance(error, errors.TaskLeased) and "successor_removed" in error.metadata:
-            heading = "Only the successor was cancelled"
         message = error.message
         if isinstance(error, errors.Unimplemented) and "upgrade" not in message:
             # gRPC's own message for an RPC that the server lacks has no remedy.

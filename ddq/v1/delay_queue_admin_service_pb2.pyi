@@ -112,16 +112,24 @@ class GetTopicResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TOPIC_FIELD_NUMBER: _builtins.int
+    DENIED_ACTIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def topic(self) -> _topic_pb2.Topic: ...
+    @_builtins.property
+    def denied_actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The actions that the caller's scopes do not allow with this topic, such as
+        "produce" and "admin". A server older than 1.0 leaves this empty.
+        """
+
     def __init__(
         self,
         *,
         topic: _topic_pb2.Topic | None = ...,
+        denied_actions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["denied_actions", b"denied_actions", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -36,7 +36,7 @@ def update(live, topic, monkeypatch):
 
 def test_it_asks_with_the_count_and_obeys(update, topic):
     ran, retention_s = update(Terminal("n\n"), "1ms")
-    assert f"This purges 3 tasks in {topic} that died more than" in ran.err
+    assert f"this purges 3 dead tasks in {topic}, dead for over 1ms" in ran.err
     assert (ran.status, retention_s) == (1, 0)
     ran, retention_s = update(Terminal("y\n"), "1ms")
     assert (ran.status, retention_s) == (0, 0.001)
@@ -47,8 +47,6 @@ def test_it_asks_with_the_count_and_obeys(update, topic):
     [
         (Terminal, ["1d"], 86_400),
         (Terminal, ["0s"], 0),
-        (Terminal, ["1ms", "--yes"], 0.001),
-        (io.StringIO, ["1ms"], 0.001),
     ],
 )
 def test_it_does_not_ask_otherwise(update, stdin, arguments, expected_s):
@@ -56,12 +54,18 @@ def test_it_does_not_ask_otherwise(update, stdin, arguments, expected_s):
     assert (ran.status, ran.err, retention_s) == (0, "", expected_s)
 
 
+@pytest.mark.parametrize(("stdin", "flags"), [(Terminal, ["--yes"]), (io.StringIO, [])])
+def test_it_gives_the_count_also_without_a_question(update, stdin, flags):
+    ran, retention_s = update(stdin(), "1ms", *flags)
+    assert (ran.status, "this purges 3 dead tasks" in ran.err, retention_s) == (0, True, 0.001)
+
+
 def test_it_asks_if_it_cannot_count_all(update, monkeypatch):
-    monkeypatch.setattr("ddq.cli.dead_retention.SCAN_MAX_COUNT", 2)
-    assert "purges up to 3 tasks" in update(Terminal("n\n"), "1ms")[0].err
+    monkeypatch.setattr("ddq.diagnosis.retention.SCAN_MAX_COUNT", 2)
+    assert "purges up to 3 dead tasks" in update(Terminal("n\n"), "1ms")[0].err
 
     async def denied(*_):
         raise PermissionDenied("no read scope")
 
     monkeypatch.setattr(Client, "stats", denied)
-    assert "purges all tasks" in update(Terminal("n\n"), "1d")[0].err
+    assert "purges an unknown number of dead tasks" in update(Terminal("n\n"), "1d")[0].err

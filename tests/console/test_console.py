@@ -48,6 +48,7 @@ ACTIONS = (
     "/topic/delete-dead",
     "/topic/cancel-key",
     "/topic/retention",
+    "/topic/limits",
     "/topic/pause",
     "/topic/resume",
     "/dead/redrive",

@@ -51,13 +51,13 @@ async def test_rows_and_the_task_page_show_call_options_and_snooze_reason(client
             assert part in body, page
 
 
-async def test_a_successor_is_shown_and_its_removal_is_reported(client, visitor):
+async def test_a_successor_is_shown_and_a_cancel_removes_it(client, visitor):
     await client.enqueue("jobs", task_id="a")
     await client.retrieve("jobs", wait=WAIT, lease=timedelta(minutes=5))
     await client.enqueue("jobs", task_id="a", on_conflict=OnConflict.DEBOUNCE_OR_FOLLOW)
     assert "when this lease ends" in words(await visitor.get("/task?topic=jobs&id=a"))
-    for heading in ("Only the successor was cancelled", "Nothing was done"):
-        assert heading in words(await visitor.post("/task/cancel", {"topic": "jobs", "id": "a"}))
+    page = await follow(visitor, "/task/cancel", {"topic": "jobs", "id": "a"})
+    assert "it had started and may still finish" in words(page)
     assert "when this lease ends" not in words(await visitor.get("/task?topic=jobs&id=a"))
 
 
@@ -82,9 +82,9 @@ async def test_cancel_all_reports_cancelled_and_running_tasks(client, visitor):
     assert found == "/topic?name=jobs&key=order-7"
     assert (await visitor.get(found)).body.count('<th scope="row">') == 3
     page = await follow(visitor, "/topic/cancel-key", KEY)
-    assert "Tasks cancelled: 2. Still running: 1." in words(page)
+    assert "Tasks cancelled: 3. Of these, 1 had started" in words(page)
     page = await follow(visitor, "/topic/cancel-key", KEY | {"revoke_lease": "yes"})
-    assert "Tasks cancelled: 1. Still running: 0." in words(page)
+    assert "Tasks cancelled: 1. Of these, 1 had started" in words(page)
     assert (await visitor.post("/topic/cancel-key", {"topic": "jobs"})).status == 400
     assert (await client.get_task("jobs", "other")).state is TaskState.SCHEDULED
 
@@ -126,10 +126,27 @@ async def test_all_dead_tasks_are_deleted_and_the_retention_is_set(client, visit
     for hours, text in ((36, "purged after 1d12h"), (0, "kept until")):
         page = await follow(visitor, "/topic/retention", form | {"amount": hours})
         assert text in words(page)
-        assert f'value="{hours}"' in page.body
         assert (await client.get_topic("jobs")).settings.dead_retention == hours * HOUR
     for amount in ("", "-1", "1e10", "1e300"):
         assert (await visitor.post("/topic/retention", form | {"amount": amount})).status == 400
+
+
+async def test_a_form_without_one_clear_value_changes_nothing(client, visitor):
+    due_time = (await client.enqueue("jobs", task_id="a", delay=HOUR)).due_time
+    task = {"topic": "jobs", "id": "a", "unit": "hours"}
+    for action, fields in (
+        ("/task/reschedule", {}),
+        ("/task/reschedule", {"due": "2030-01-01T09:00"}),
+        ("/task/reschedule", {"due": "0001-01-01T00:00+02:00"}),
+        ("/task/reschedule", {"due": "2030-01-01T09:00Z", "amount": "1"}),
+        ("/topic/limits", {}),
+        ("/topic/limits", {"max_tasks": "0.5"}),
+        ("/topic/limits", {"max_bytes": "5"}),
+        ("/topic/limits", {"max_leased": "1e13"}),
+    ):
+        assert (await visitor.post(action, task | fields)).status == 400, fields
+    assert (await client.get_task("jobs", "a")).due_time == due_time
+    assert (await client.get_topic("jobs")).revision == 1
 
 
 async def test_a_method_that_the_server_lacks_shows_its_remedy(visitor, monkeypatch):

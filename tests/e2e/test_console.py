@@ -191,9 +191,7 @@ def test_a_person_signs_in_with_a_token(browser: Browser, tmp_path: Path) -> Non
             (cookie,) = browser.cookies()
             assert (cookie["httpOnly"], cookie["sameSite"]) == (True, "Strict")
             browser.open(task)
-            browser.press("button", "Cancel…")
-            browser.press("dialog[open] button", "Cancel the task")
-            browser.shows("h1", ["Your token does not allow this"])
+            assert browser.texts("main [data-open]") == []
             browser.press("button", "Sign out")
             browser.shows("h1", ["Sign in"])
             browser.open(task)
@@ -308,7 +306,7 @@ def test_the_tasks_of_a_key_are_found_and_cancelled(browser, dev):
         browser.shows("tbody th", ["a", "b"])
         browser.press("button", "Cancel all…")
         browser.press("dialog[open] button", "Cancel all")
-        browser.shows(".notice", ["Tasks cancelled: 2. Still running: 0."])
+        browser.shows(".notice", ["Tasks cancelled: 2. None was running."])
         assert [task.id for task in client.list_tasks("mail", TaskState.SCHEDULED)] == ["c", "d"]
         assert browser.run("return window.ran ?? null") is None
         assert browser.errors() == []

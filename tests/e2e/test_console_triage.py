@@ -24,7 +24,7 @@ def test_the_dead_tasks_of_one_error_are_counted_and_deleted(browser, dev):
         assert browser.errors() == []
 
 
-def test_errors_that_differ_in_a_name_with_digits_are_separate_groups(browser, dev):  # noqa: F811 - a fixture
+def test_errors_that_differ_in_a_name_with_digits_are_separate_groups(browser, dev):
     errors = [f"KeyError: '{key}'" for key in ("address_line2", "oauth2_token", "sha256")]
     with console(dev.address) as url, SyncClient(dev.address) as client:
         bury(client, "shop", {error: (call_of("charge"), error) for error in errors})

@@ -199,8 +199,11 @@ func (x *GetTopicRequest) GetName() string {
 }
 
 type GetTopicResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         *Topic                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic *Topic                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The actions that the caller's scopes do not allow with this topic, such as
+	// "produce" and "admin". A server older than 1.0 leaves this empty.
+	DeniedActions []string `protobuf:"bytes,2,rep,name=denied_actions,json=deniedActions,proto3" json:"denied_actions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -238,6 +241,13 @@ func (*GetTopicResponse) Descriptor() ([]byte, []int) {
 func (x *GetTopicResponse) GetTopic() *Topic {
 	if x != nil {
 		return x.Topic
+	}
+	return nil
+}
+
+func (x *GetTopicResponse) GetDeniedActions() []string {
+	if x != nil {
+		return x.DeniedActions
 	}
 	return nil
 }
@@ -3554,9 +3564,10 @@ const file_ddq_v1_delay_queue_admin_service_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\v2\r.ddq.v1.TopicR\x05topic\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\bR\acreated\"%\n" +
 	"\x0fGetTopicRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"7\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"^\n" +
 	"\x10GetTopicResponse\x12#\n" +
-	"\x05topic\x18\x01 \x01(\v2\r.ddq.v1.TopicR\x05topic\"\x7f\n" +
+	"\x05topic\x18\x01 \x01(\v2\r.ddq.v1.TopicR\x05topic\x12%\n" +
+	"\x0edenied_actions\x18\x02 \x03(\tR\rdeniedActions\"\x7f\n" +
 	"\x11ListTopicsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +

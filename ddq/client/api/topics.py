@@ -6,6 +6,7 @@ __lazy_modules__ = ["ddq.client.codec", "ddq.client.topic_types"]
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import batched
 
 from google.protobuf.field_mask_pb2 import FieldMask
@@ -97,7 +98,8 @@ class TopicCalls(Invoker):
         reply = await self._call(
             methods.GET_TOPIC, name, self._admin.GetTopic, request, self._deadline(timeout_s)
         )
-        return convert_topics.topic(reply.topic)
+        topic = convert_topics.topic(reply.topic)
+        return replace(topic, denied_actions=tuple(reply.denied_actions))
 
     async def _uid(self, name: str, timeout_s: float | None) -> bytes:
         """Return the topic's uid, so that a retry cannot affect a recreated one; "" if unknown."""

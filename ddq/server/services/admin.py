@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
+from ddq.access.scopes import Action
 from ddq.config import DEFAULTS, LIMITS, retention_min_ms
 from ddq.errors import RevisionMismatch, TopicExists, TopicNotFound
 from ddq.server import validation as check
@@ -18,7 +19,7 @@ from ddq.server.services.decode import listed_key, page_size, view_is_full
 from ddq.server.services.topic_details import TopicDetails, topic_stats
 from ddq.server.services.workers import LISTED_MAX_COUNT, worker_list
 from ddq.server.status import OK, to_status
-from ddq.server.transport.auth import may_read
+from ddq.server.transport.auth import may, may_read
 from ddq.server.validation import Problems
 from ddq.server.workers.tracker import WorkerTracker
 from ddq.store.pipeline.runner import Call
@@ -88,7 +89,9 @@ class AdminService:
 
     async def get_topic(self, request: pb.GetTopicRequest, call: Call) -> pb.GetTopicResponse:
         """Return one topic."""
-        return pb.GetTopicResponse(topic=encode.topic(await self._load(request.name, call)))
+        topic = await self._load(request.name, call)
+        denied = [action.value for action in Action if not may(action, topic.name)]
+        return pb.GetTopicResponse(topic=encode.topic(topic), denied_actions=denied)
 
     async def list_topics(self, request: pb.ListTopicsRequest, call: Call) -> pb.ListTopicsResponse:
         """Topics by name; a record that cannot be read is an error, not a gap."""

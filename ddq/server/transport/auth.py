@@ -10,7 +10,6 @@ from contextvars import ContextVar
 from typing import Any
 
 from ddq.access import AccessControl, Caller, Waiting, rule_of
-from ddq.access.rules import Topics
 from ddq.access.scopes import Action, Scopes
 from ddq.errors import DdqError
 from ddq.server.throttled_log import ThrottledLog
@@ -21,10 +20,15 @@ log = logging.getLogger(__name__)
 _scopes: ContextVar[Scopes | None] = ContextVar("scopes", default=None)
 
 
-def may_read(topic: str) -> bool:
-    """Return whether the caller of the current call, whose rule is ALLOWED, may read a topic."""
+def may(action: Action, topic: str) -> bool:
+    """Return whether the caller of the current call has an action in its scopes for a topic."""
     scopes = _scopes.get()
-    return scopes is None or scopes.allow(Action.READ, [topic])
+    return scopes is None or scopes.allow(action, [topic])
+
+
+def may_read(topic: str) -> bool:
+    """Return whether the caller of the current call may read a topic."""
+    return may(Action.READ, topic)
 
 
 class MethodAccess:
@@ -58,8 +62,7 @@ class MethodAccess:
             caller = self.authenticate(context)
         if error := self._access.refusal(self._rule, caller, request):
             raise self._recorded(context, error)
-        if self._rule.topics is Topics.ALLOWED:
-            _scopes.set(caller.scopes)
+        _scopes.set(caller.scopes)
 
     @contextlib.contextmanager
     def watch(self, context: Any, request: Any) -> Iterator[Waiting]:

@@ -1,40 +1,30 @@
-"""The question before a dead retention that purges tasks at once."""
+"""Counts the dead tasks that a new retention would purge at once.
+
+This module must not need the packages of the extra ``console``.
+"""
 
 from __future__ import annotations
 
 import contextlib
 from datetime import UTC, datetime, timedelta
 
-from ddq.cli.common.exits import sure
-from ddq.cli.common.output import setting_text, tasks_text
-from ddq.cli.common.progress import status_line
 from ddq.client import Client
 from ddq.errors import PermissionDenied
 
 SCAN_MAX_COUNT = 20_000
-"""Dead tasks that are read for the count. The question takes the rest for old enough."""
+"""Dead tasks that are read for the count. The rest are taken for old enough."""
 
 
-async def confirm_retention(client: Client, topic: str, retention: timedelta) -> None:
-    """Ask for confirmation if tasks have been dead for longer than the retention.
-
-    Raises:
-        CommandError: it was not confirmed.
-    """
+async def purged_by(client: Client, topic: str, retention: timedelta) -> str:
+    """Return the tasks that a retention would purge, such as ``3 dead tasks``; empty for none."""
+    if not retention:
+        return ""
     try:
-        with status_line(f"counting the old dead tasks in {topic}"):
-            count, is_exact = await _count_older(client, topic, retention)
+        count, is_exact = await _count_older(client, topic, retention)
     except PermissionDenied:
-        which = "all tasks"
-    else:
-        if not count:
-            return
-        which = tasks_text(count) if is_exact else f"up to {tasks_text(count)}"
-    sure(
-        f"This purges {which} in {topic} that died more than {setting_text(retention)} ago, at "
-        "once. Continue?",
-        yes=False,
-    )
+        return "an unknown number of dead tasks"
+    text = f"{count:,} dead {'task' if count == 1 else 'tasks'}"
+    return "" if not count else text if is_exact else f"up to {text}"
 
 
 async def _count_older(client: Client, topic: str, age: timedelta) -> tuple[int, bool]:
