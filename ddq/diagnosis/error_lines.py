@@ -20,7 +20,7 @@ _COMMAND = re.compile(
 # A stack frame of Python, of JavaScript or Java, of Ruby, or of Go.
 _FRAME = re.compile(r"[\s|]+(?:File |at |from \S+:\d|\S+\.go:\d)")
 # The first line of a stack trace, or the mark of its omitted beginning.
-_TRACE_START = re.compile(r"Traceback \(most|^goroutine \d|^\.\.\.$")
+_TRACE_START = re.compile(r"\bTraceback\b|^goroutine \d|^\.\.\.$")
 _LEVEL = re.compile(
     r"""(?:^|[\s\[])(?P<plain>TRACE|DEBUG|INFO|WARN|WARNING|ERROR|FATAL|CRITICAL)\b
       | \blevel"?[=:]\ ?"?(?P<field>\w+)""",
