@@ -12,9 +12,10 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import accumulate, groupby, islice
 
 from ddq.client import Client, Task, TaskState
+from ddq.config import MIB
 from ddq.diagnosis.error_lines import headline
 from ddq.durations import exact_span_text
 from ddq.errors import DdqError
@@ -28,7 +29,8 @@ _VALUE_MAX_CHARS = 32
 _ITEMS_MAX_COUNT = 3
 _ARGUMENTS_MAX_COUNT = 20
 _DEPTH_MAX_COUNT = 2
-_READ_MAX_BYTES = 1_000 * SMALL_MAX_BYTES
+_READ_MAX_BYTES = 16 * MIB
+"""About this many bytes of payloads are in memory at once."""
 _CACHED_MAX_COUNT = 5_000
 
 
@@ -175,10 +177,9 @@ class Summaries:
 
 async def with_payloads(client: Client, tasks: Sequence[Task]) -> AsyncIterator[Task]:
     """Yield each of a topic's listed tasks with its payload, or without if that is gone by now."""
-    largest_bytes = max((task.payload_size_bytes for task in tasks), default=0)
-    count = max(_READ_MAX_BYTES // max(largest_bytes, SMALL_MAX_BYTES), 1)
-    for at in range(0, len(tasks), count):
-        some = tasks[at : at + count]
+    totals = accumulate(task.payload_size_bytes for task in tasks)
+    for _, group in groupby(zip(tasks, totals, strict=True), lambda at: at[1] // _READ_MAX_BYTES):
+        some = [task for task, _ in group]
         found = await client.get_tasks(some[0].topic, [task.id for task in some])
         for task in some:
             now = found.get(task.id)
