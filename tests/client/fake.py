@@ -99,7 +99,7 @@ class FakeServer:
 
         async def handle(request: Any, context: Any) -> Message:
             self.requests[name].append(request)
-            if name.startswith("Batch"):
+            if name.startswith("Batch") and name != "BatchGetTask":
                 try:
                     check_batch(request)
                 except InvalidArgument as error:

@@ -114,6 +114,13 @@ async def test_a_busy_client_uses_one_stream(client: Client, server: Server) -> 
     assert len(server.streams) == 1
 
 
+async def test_an_rpc_that_0_10_lacks_is_not_carried(client: Client, server: Server) -> None:
+    server.script["BatchGetTask"] = [pb.BatchGetTaskResponse()]
+    await be_busy(client, server)
+    assert await client.get_tasks("mail", ["a"]) == {}
+    assert "BatchGetTask" not in server.carried
+
+
 @pytest.mark.parametrize("code", [grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.UNAUTHENTICATED])
 async def test_calls_remain_calls_of_their_own_where_streams_are_refused(
     client: Client, server: Server, monkeypatch: pytest.MonkeyPatch, code: grpc.StatusCode

@@ -35,7 +35,8 @@ CARRIED_MAX_BYTES = MIB // 4
 """Larger requests get their own RPC, so that they do not delay others on the shared stream."""
 
 _SERVICE = pb.DESCRIPTOR.services_by_name["DelayQueueService"]
-_NEVER_CARRIED = frozenset({"Retrieve", "ReportWorker"})
+# A server of 0.10 must reject BatchGetTask as UNIMPLEMENTED, which it does only in a unary call.
+_NEVER_CARRIED = frozenset({"Retrieve", "ReportWorker", "BatchGetTask"})
 _METHODS = [
     method
     for method in _SERVICE.methods
@@ -47,7 +48,7 @@ class Multiplexer:
     """Routes unary calls over a shared stream.
 
     Args:
-        stub: whose unary methods are replaced, but for Retrieve and ReportWorker.
+        stub: whose unary methods are replaced, but for those in _NEVER_CARRIED.
     """
 
     def __init__(self, channel: grpc.aio.Channel, stub: Any) -> None:
